@@ -107,7 +107,7 @@ _WITHIN_GRANTS = "A job outside the caller's grants is reported as not found."
 _LEASE_OWNER = f"Only for the owner of an unexpired lease and, if a fence is given, of that claim. {_WITHIN_GRANTS}"
 _LEASE_ERRORS = ("job_not_found", "job_already_terminal", "job_not_claimed", "lease_expired")
 _EXPLICIT_GRANT = (
-    "Requires the conductor role and an explicit grant for the project; a * grant is not enough. "
+    "For conductors with an explicit grant for the project; a * grant is not enough. "
     "An entry outside the caller's grants is reported as missing."
 )
 
@@ -132,7 +132,7 @@ TOOLS: tuple[Tool, ...] = (
         access="Write · Advanced",
         destructive=True,
         idempotent=True,
-        summary="Mark a claimed job as completed or failed, with an optional reference to its output.",
+        summary="Record that a claimed job has completed or failed, with an optional reference to its output.",
         arguments=arguments.JobCompleteArguments,
         result=results.JobCompleteResult,
         boundaries="The owner needs an unexpired lease. A conductor may complete any claimed job within its grants, "
@@ -151,13 +151,13 @@ TOOLS: tuple[Tool, ...] = (
         summary="Create a durable job for an executor or the pump to claim.",
         arguments=arguments.JobCreateArguments,
         result=results.JobCreateResult,
-        boundaries="Requires the conductor role and an explicit grant for the job's project; a * grant is not enough. "
+        boundaries="For conductors with an explicit grant for the job's project; a * grant is not enough. "
         "Untagged jobs need the empty grant, and * is not a valid project. A job in a lane inherits the lane's "
         "project.",
         lifecycle="The job starts as queued, with no owner.",
         errors=("lane_not_found", "project_mismatch", "quota_exceeded"),
         events=("job.created",),
-        example={"kind": "delivery", "payload": '{"uri":"example"}', "project": "shared-ops"},
+        example={"kind": "delivery", "payload": '{"uri":"https://example.com/hook"}', "project": "shared-ops"},
     ),
     Tool(
         name="job_release",
@@ -178,13 +178,13 @@ TOOLS: tuple[Tool, ...] = (
         summary="Create a lane, a reviewable stream of work, in an open quorum.",
         arguments=arguments.LaneCreateArguments,
         result=results.LaneCreateResult,
-        boundaries="Requires the conductor role and an explicit grant for the quorum's project; a * grant is not "
+        boundaries="For conductors with an explicit grant for the quorum's project; a * grant is not "
         "enough. A quorum that is missing or outside the caller's grants is reported as unknown_lane.",
         lifecycle="The lane starts as open, with no review or merge state, and permanently inherits the quorum's "
         "project. The assignee, task and dependency are checked only at creation.",
         errors=("unknown_lane", "quorum_not_open", "unknown_client", "task_not_found", "dependency_not_in_quorum"),
         events=("lane.created",),
-        example={"assignee_client_id": "worker-1", "branch": "feat-x", "quorum_id": _UUID, "repo": "saphira-memory"},
+        example={"assignee_client_id": "worker-1", "branch": "new-search", "quorum_id": _UUID, "repo": "website"},
     ),
     Tool(
         name="lane_list",
@@ -236,7 +236,7 @@ TOOLS: tuple[Tool, ...] = (
         arguments=arguments.LaneSetStateArguments,
         result=results.LaneSetStateResult,
         boundaries="Conductors only. A missing lane and an unknown state are both reported as unknown_lane.",
-        lifecycle="Allowed transitions: open to in_progress; in_progress to done or failed; open or in_progress to "
+        lifecycle="An open lane can become in_progress, and from there done or failed. Until then it can also be "
         "cancelled. done, failed and cancelled are final.",
         errors=("unknown_lane", "illegal_lane_transition"),
         events=("lane.state_changed",),
@@ -388,7 +388,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         "unknown_lane. Only jobs within the caller's grants are counted.",
         errors=("unknown_lane",),
         example={"lane_id": _UUID},
-        returns={"state": "open", "repo": "saphira-memory", "branch": "feat-x", "jobs": {"claimed": 1}},
+        returns={"state": "open", "repo": "website", "branch": "new-search", "jobs": {"claimed": 1}},
     ),
     Tool(
         name="quorum_open",
@@ -396,7 +396,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         summary="Open a quorum: a group of principals that work on lanes of one project.",
         arguments=arguments.QuorumOpenArguments,
         result=results.QuorumResult,
-        boundaries="Requires the conductor role and an explicit grant for the project; a * grant is not enough.",
+        boundaries="For conductors with an explicit grant for the project; a * grant is not enough.",
         lifecycle="The quorum starts as open. Its project never changes.",
         errors=("unknown_principal",),
         events=("quorum.opened", "quorum.participant_added"),

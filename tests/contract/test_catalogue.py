@@ -1,12 +1,9 @@
-"""The tool definitions, schemas and client methods match tool-catalogue.txt."""
+"""The tool definitions, schemas and client methods match the table in `specification`."""
 
 from __future__ import annotations
 
-import hashlib
 import inspect
 import json
-import re
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -15,104 +12,57 @@ from jsonschema import Draft202012Validator  # type: ignore[import-untyped]
 
 from shampoo_queue import AsyncClient, Client, contract
 from shampoo_queue.contract import TOOLS, argument_schema, result_schema, validate_arguments
+from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from tests.contract.argument_cases import REQUIRED, TABLE
 from tests.contract.helpers import MISSING, PROJECT, quorum_with, rejected, single_backend
+from tests.contract.specification import LANE_KEYS, SPECIFICATION
 from tests.support.queue import Clock, Queue
 
 HERE = Path(__file__).parent
-CATALOGUE = (HERE / "tool-catalogue.txt").read_text("utf-8")
-ASPECTS = ("Arguments", "Result", "Boundaries", "Lifecycle", "Errors", "Example")
-
-# Client operations that are not among the nine tools.
 
 each_tool = pytest.mark.parametrize("tool", TOOLS, ids=lambda tool: tool.name)
-
-
-@dataclass(frozen=True)
-class Page:
-    """One tool as the catalogue documents it."""
-
-    name: str
-    access: str
-    aspects: dict[str, str]
-
-    def arguments(self, mark: str) -> set[str]:
-        """Return the arguments listed after `Required:` or `Optional:`."""
-        result = re.search(rf"{mark}: ((?:`\w+`(?:, )?)+)\.", self.aspects["Arguments"])
-        return set(re.findall(r"`(\w+)`", result[1])) if result else set()
-
-    @property
-    def noted(self) -> list[str]:
-        return re.findall(r"- `(\w+)`\.", self.aspects["Arguments"])
-
-    @property
-    def examples(self) -> list[dict[str, Any]]:
-        """The example call and its result."""
-        return [json.loads(text) for text in re.findall(r"```json (.*?) ```", self.aspects["Example"])]
 
 
 def schema_errors(schema: dict[str, Any], value: Any) -> list[str]:
     return [error.message for error in Draft202012Validator(schema).iter_errors(value)]
 
 
-def parse_catalogue() -> dict[str, Page]:
-    """Return the catalogue's pages by tool name."""
-    result = {}
-    for section in re.split(r"\n(?=\w+\n\n(?:Write|Read) · )", CATALOGUE)[1:]:
-        name, access = section.split("\n")[0], section.split("\n")[2]
-        aspects = dict(re.findall(rf"^({'|'.join(ASPECTS)})\n(.+)$", section, re.MULTILINE))
-        result[name] = Page(name, access, aspects)
-    return result
-
-
-PAGES = parse_catalogue()
-
-
-def test_catalogue_is_unmodified() -> None:
-    assert hashlib.sha256(CATALOGUE.encode()).hexdigest() == (
-        "ffec01090e5dfc61a8f3cc4ec9980d74c435c548c8f7a2ec67587b7f53bf1bf1"
-    )
-
-
-def test_whole_catalogue_is_parsed() -> None:
-    count = re.search(r"^(\d+) tools$", CATALOGUE, re.MULTILINE)
-    assert count
-    assert len(PAGES) == int(count[1]) == 9
-    assert all(set(page.aspects) == set(ASPECTS) and len(page.examples) == 2 for page in PAGES.values())
-
-
-def test_tools_match_the_catalogue() -> None:
-    assert [(tool.name, tool.access) for tool in TOOLS] == [(page.name, page.access) for page in PAGES.values()]
+def test_tools_match_the_specification() -> None:
+    assert len(TOOLS) == 9
+    assert [tool.name for tool in TOOLS] == list(SPECIFICATION)
+    assert [tool.access for tool in TOOLS] == [specified.access for specified in SPECIFICATION.values()]
     conductors = {tool.name for tool in TOOLS if tool.conductor_only}
     assert conductors == {"job_create", "lane_create", "lane_merge", "lane_set_state"}
     assert {tool.name for tool in TOOLS if not tool.writes} == {"lane_list"}
 
 
 @each_tool
-def test_arguments_match_the_catalogue(tool: contract.Tool) -> None:
-    page = PAGES[tool.name]
-    assert set(tool.required) == page.arguments("Required")
-    assert set(tool.optional) == page.arguments("Optional")
-    assert sorted(page.noted) == sorted((*tool.required, *tool.optional))
+def test_arguments_match_the_specification(tool: contract.Tool) -> None:
+    specified = SPECIFICATION[tool.name]
+    assert set(tool.required) == specified.required
+    assert set(tool.optional) == specified.optional
 
 
 @each_tool
-def test_result_keys_match_the_catalogue(tool: contract.Tool) -> None:
-    prose = PAGES[tool.name].aspects["Result"].replace("created and changed stamps", "created_at changed_at")
-    entry = contract.LaneEntry.model_fields if tool.name == "lane_list" else {}
-    keys = {*tool.result_keys, *entry}
-    words = set(re.findall(r"\w+", prose))
-    assert keys <= words
-    states = {"changes_requested"}
-    assert {word for word in words - states if "_" in word} <= keys
-    assert {name for name, _ in re.findall(r"(\w+) \((bool|new UUID|always|completed|pending|the )", prose)} <= keys
-    assert set(re.findall(r"(\w+):true", prose)) == keys & {"idempotent"}
+def test_result_keys_match_the_specification(tool: contract.Tool) -> None:
+    assert set(tool.result_keys) == SPECIFICATION[tool.name].result_keys
+
+
+def test_lane_keys_match_the_specification() -> None:
+    assert set(contract.LaneEntry.model_fields) == LANE_KEYS
 
 
 @each_tool
-def test_examples_match_the_catalogue(tool: contract.Tool) -> None:
-    call, result = PAGES[tool.name].examples
-    assert tool.example == call
+def test_error_strings_match_the_specification(tool: contract.Tool) -> None:
+    messages = {code: ERRORS_BY_CODE[code].base_message for code in tool.error_codes}
+    assert messages.items() >= SPECIFICATION[tool.name].errors.items()
+
+
+@each_tool
+def test_examples_match_the_specification(tool: contract.Tool) -> None:
+    specified = SPECIFICATION[tool.name]
+    result = specified.example_result
+    assert tool.example == specified.example
     if tool.name == "lane_list":
         assert tool.example_result["count"] == result["count"]
         assert tool.example_result["lanes"][0].items() >= result["lanes"][0].items()
@@ -197,7 +147,7 @@ def test_real_results_match_their_schemas(queue: Queue, clock: Clock) -> None:
         call("lane_review", lane_id=lane_id, decision=decision)
     call("lane_merge", lane_id=lane_id, outcome="merged", result_commit="abc")
     assert call("lane_list")["lanes"][0]["review_state"] == "approved"
-    assert called == set(PAGES)
+    assert called == set(SPECIFICATION)
 
 
 @each_tool
@@ -219,7 +169,7 @@ def test_client_signatures_match_the_arguments(tool: contract.Tool) -> None:
 def test_clients_have_no_undocumented_tool() -> None:
     prefixes = ("job_", "lane_")
     for client in (Client, AsyncClient):
-        assert {name for name in vars(client) if name.startswith(prefixes)} == set(PAGES)
+        assert {name for name in vars(client) if name.startswith(prefixes)} == set(SPECIFICATION)
 
 
 @single_backend

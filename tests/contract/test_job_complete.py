@@ -1,4 +1,4 @@
-"""``job_complete``: finish a claimed job as completed or failed."""
+"""``job_complete``: record the final outcome of a claimed job."""
 
 from __future__ import annotations
 
