@@ -60,7 +60,7 @@ def _run_pump(options: Options, uri: str, jobs: int) -> Row:
     with run_server(options.server) as server, connect(server) as queue:
         add_principals(queue)
         Workload(queue).bulk_create(jobs, kind="delivery", payload=json.dumps({"uri": uri, "body": BODY}))
-        last_created = queue.ops.jobs(limit=1).entries[0]["event"]
+        last_created = queue.ops.jobs(limit=1).entries[0].last_event
         secrets = server.directory / "secrets.json"
         secrets.write_text(json.dumps({"*": base64.b64encode(os.urandom(32)).decode()}))
         server_before, pump_before = server.read_cpu_us(), _read_children_cpu_us()
@@ -70,7 +70,7 @@ def _run_pump(options: Options, uri: str, jobs: int) -> Row:
             *("--secrets", str(secrets)),
         )
         started_at = datetime.fromisoformat(queue.history(after=last_created, limit=1)[0]["at"])
-        ended_at = datetime.fromisoformat(queue.ops.jobs(limit=1).entries[0]["changed_at"])
+        ended_at = queue.ops.jobs(limit=1).entries[0].changed_at
         return {
             "pump/s": jobs / (ended_at - started_at).total_seconds(),
             "pump µs": (_read_children_cpu_us() - pump_before) / jobs,

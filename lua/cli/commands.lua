@@ -78,7 +78,7 @@ function Commands.failures(ctx, input)
       run(ctx, require('queries.job_list_by_status'), 'operator', '-1', from or '', MAX_FAILURES, filters, page or '')
     show(ctx, status, #rows .. ' shown')
     for _, row in ipairs(rows) do
-      local job = Views.job(ctx, row[2][1])
+      local job = Views.job(ctx, row[2][2])
       show(ctx, job.id .. ' ' .. (job.kind or ''), Views.last_error(ctx, job) or 'no reason recorded')
     end
     local cursor = older ~= '' and older .. '/' .. (page or '') or next_page ~= '' and '/' .. next_page
@@ -87,8 +87,8 @@ function Commands.failures(ctx, input)
 end
 
 function Commands.job(ctx, input)
-  local _, _, progress, payload, _, errors, result =
-    run(ctx, require('queries.job_get'), 'operator', input.id, PAYLOAD_BYTES)
+  local _, _, details, payload = run(ctx, require('queries.job_get'), 'operator', input.id, PAYLOAD_BYTES)
+  local progress, _, errors, result = unpack(details)
   local job = Views.job(ctx, input.id)
   show(ctx, 'status', job.status)
   for _, field in ipairs(Views.FIELDS) do

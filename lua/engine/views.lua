@@ -1,10 +1,11 @@
 -- Jobs as queries show them. A view is the same before and after engine.timers promotes the job.
+local Attempts = require('engine.attempts')
 local Auth = require('lib.auth')
 local Failures = require('engine.failures')
 local History = require('lib.history')
 local Limits = require('limits')
 local Records = require('engine.records')
--- A row has the job's ID, its status, these fields and its last error, like JobRecord in contract/results.py.
+local Results = require('engine.results')
 local FIELDS = {
   'kind', 'project', 'lane_id', 'state', 'owner', 'holder', 'attempts', 'max_attempts', 'priority', 'group',
   'group_limit', 'fence', 'lease_until', 'due_at', 'created_at', 'changed_at', 'result_ref', 'reason', 'last_event',
@@ -51,19 +52,59 @@ function Views.last_error(ctx, job)
   return Failures.summary(ctx, job) or History.field(History.get(ctx, tonumber(job.last_event)), 'reason')
 end
 
+-- Returns the names and values of a job's fields, starting with its ID, for JobInfo in contract/results.py.
 function Views.row(ctx, job)
-  local row = { job.id, job.status }
-  for n, field in ipairs(FIELDS) do row[n + 2] = job[field] or '' end
-  row[#row + 1] = Views.last_error(ctx, job) or ''
+  local row = { 'job_id', job.id, 'status', job.status, 'last_error', Views.last_error(ctx, job) or '' }
+  for _, field in ipairs(FIELDS) do
+    if job[field] then
+      table.insert(row, field)
+      table.insert(row, job[field])
+    end
+  end
   return row
 end
 
+local function read_progress(key, job)
+  local stored = job.status == 'claimed' and redis.call('HGET', key, 'progress') or ''
+  local fence, progress = stored:match('^(%d+) (.*)')
+  return fence == job.fence and progress or ''
+end
+
+-- Returns a job's progress, attempt log, errors and result, and then the bytes of the errors and the result.
+function Views.details(ctx, job)
+  local key = ctx.prefix .. 'job:' .. job.id
+  local errors, error_bytes = Failures.read(ctx, job.id)
+  local result = Results.read(ctx, job)
+  return { read_progress(key, job), job.fence and Attempts.read(key) or '', errors, result }, error_bytes + #result
+end
+
+-- Starts a page of a listing. `count` and `filters` are arguments of the script; `details` is 'details' to read those.
+function Views.new_page(count, filters, details)
+  return {
+    count = tonumber(count), filters = cjson.decode(filters), details = details == 'details', rows = {}, bytes = 0,
+  }
+end
+
+function Views.is_full(page) return #page.rows == page.count or page.bytes >= Limits.batch_bytes end
+
 -- Whether a job has all the given field values.
-function Views.matches(job, filters)
+local function matches(job, filters)
   for field, value in pairs(filters) do
     if job[field] ~= value then return false end
   end
   return true
+end
+
+-- Adds a job's cursor, row and details to a page, if it is visible and matches the filters.
+function Views.add_to_page(ctx, page, cursor, job_id)
+  local job = Views.job(ctx, job_id)
+  if not (job and matches(job, page.filters)) then return end
+  local entry = { cursor, Views.row(ctx, job) }
+  if page.details then
+    local details, bytes = Views.details(ctx, job)
+    entry[3], page.bytes = details, page.bytes + bytes
+  end
+  table.insert(page.rows, entry)
 end
 
 return Views

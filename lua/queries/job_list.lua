@@ -1,8 +1,9 @@
 -- Lists all jobs, or those of a lane, newest first. See also job_list_by_status.
 -- Flags:     no-writes
--- Arguments: cursor (an event number, or ''), count, filters as JSON: field values (see engine.views)
--- Reply:     time, next cursor ('' at the end); per job: its cursor and its row
--- Cost:      O(log N + MAX_READ)
+-- Arguments: cursor (an event number, or ''), count, filters as JSON: field values (see engine.views);
+--            'details' or ''
+-- Reply:     time, next cursor ('' at the end); per job: its cursor, its row and, if asked for, its details
+-- Cost:      O(log N + MAX_READ); stops after Limits.batch_bytes of details
 local Auth = require('lib.auth')
 local Script = require('lib.script')
 local Views = require('engine.views')
@@ -13,17 +14,16 @@ local function scan_index(ctx, page, key)
   local from = page.cursor == '' and '+inf' or '(' .. page.cursor
   local entries = redis.call('ZRANGE', key, from, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, MAX_READ, 'WITHSCORES')
   for n = 1, #entries, 2 do
-    local job = Views.job(ctx, entries[n])
     page.cursor = entries[n + 1]
-    if job and Views.matches(job, page.filters) then table.insert(page.rows, { page.cursor, Views.row(ctx, job) }) end
-    if #page.rows == page.count then return true end
+    Views.add_to_page(ctx, page, page.cursor, entries[n])
+    if Views.is_full(page) then return true end
   end
   return #entries == 2 * MAX_READ
 end
 
-return Script.query(function(ctx, cursor, count, filters)
-  filters = cjson.decode(filters)
-  local page = { cursor = cursor, count = tonumber(count), filters = filters, rows = {} }
+return Script.query(function(ctx, cursor, count, filters, details)
+  local page = Views.new_page(count, filters, details)
+  page.cursor, filters = cursor, page.filters
   local more
   if filters.lane_id then
     local project = redis.call('HGET', ctx.prefix .. 'lane:' .. filters.lane_id, 'project')

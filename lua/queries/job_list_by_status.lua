@@ -1,8 +1,9 @@
 -- Lists the jobs of one status in one page of the caller's queues, by merging their indexes (see engine.index).
 -- A cursor is `<score>:<job ID>`. Promotion keeps a job's score, and a cursor stays valid after its job has left.
 -- Flags:     no-writes
--- Arguments: direction (1 or -1), cursor, count, filters as in job_list, with a status; cursor of the page of queues
--- Reply:     time, next cursor ('' at the end); per job: its cursor and its row; cursor of the next page of queues
+-- Arguments: direction (1 or -1), cursor, count, filters as in job_list, with a status; cursor of the page of queues;
+--            'details' or ''
+-- Reply:     time, next cursor ('' at the end); per job: the same as job_list; cursor of the next page of queues
 -- Cost:      O(grants), O(log^2 N) per queue, and O(log N) per job for at most MAX_READ
 local Queues = require('engine.queues')
 local Script = require('lib.script')
@@ -57,9 +58,10 @@ local function advance(merge, range)
   end), range)
 end
 
-return Script.query(function(ctx, direction, cursor, count, filters, queue_cursor)
-  filters = cjson.decode(filters)
-  local merge, queues, rows = { ascending = direction == '1', cursor = cursor, ranges = {} }, {}, {}
+return Script.query(function(ctx, direction, cursor, count, filters, queue_cursor, details)
+  local page = Views.new_page(count, filters, details)
+  filters = page.filters
+  local merge, queues = { ascending = direction == '1', cursor = cursor, ranges = {} }, {}
   if filters.status == 'damaged' then
     advance(merge, open_range(ctx, merge, ctx.prefix .. 'damaged', 'all'))
   else
@@ -71,12 +73,11 @@ return Script.query(function(ctx, direction, cursor, count, filters, queue_curso
     end
   end
   for _ = 1, MAX_READ do
-    if not merge.ranges[1] or #rows == tonumber(count) then break end
+    if not merge.ranges[1] or Views.is_full(page) then break end
     local range = table.remove(merge.ranges)
-    local job = Views.job(ctx, range.job_id)
     cursor = int(range.score) .. ':' .. range.job_id
-    if job and Views.matches(job, filters) then rows[#rows + 1] = { cursor, Views.row(ctx, job) } end
+    Views.add_to_page(ctx, page, cursor, range.job_id)
     advance(merge, range)
   end
-  return { ctx.now_text, merge.ranges[1] and cursor or '', rows, queue_cursor }
+  return { ctx.now_text, merge.ranges[1] and cursor or '', page.rows, queue_cursor }
 end)

@@ -17,6 +17,7 @@ from shampoo_queue.cli.base import Command, Group
 from shampoo_queue.cli.options import connect, parse_int
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
 from shampoo_queue.contract.errors import CallError
+from shampoo_queue.contract.results import format_time
 from shampoo_queue.operations.admin.controls import MAX_CONCURRENCY, PauseTarget
 from shampoo_queue.operations.admin.settings import get_setting
 
@@ -80,7 +81,7 @@ def pause(whole_profile: bool, wait: bool, release: bool, reason: str, **names: 
         _wait_for_leases(queue, target, name)
     if wait or release:
         held = queue.ops.held_by(target, name)
-        live = sum(claim["status"] == "claimed" for claim in held)
+        live = sum(claim.status == "claimed" for claim in held)
         result |= {"still_held": live, "expired": len(held) - live}
     emit(result, committed=True)
 
@@ -118,7 +119,7 @@ def _release_claims(queue: Shampoo, target: PauseTarget, name: str) -> int:
     released = 0
     while True:
         claims = queue.ops.held_by(target, name)
-        count = sum(queue.ops.release(claim["job_id"], claim["fence"], f"{target} drained") for claim in claims)
+        count = sum(queue.ops.release(claim.job_id, claim.fence or 0, f"{target} drained") for claim in claims)
         if not count:
             return released
         released += count
@@ -130,7 +131,9 @@ def _wait_for_leases(queue: Shampoo, target: PauseTarget, name: str) -> None:
     while True:
         started_at = time.monotonic()
         held = retry_during_outage(lambda: queue.ops.held_by(target, name))
-        deadlines = [claim["lease_until"] for claim in held if claim["status"] == "claimed"]
+        deadlines = [
+            format_time(claim.lease_until) for claim in held if claim.status == "claimed" and claim.lease_until
+        ]
         if not deadlines:
             return
         count = render.pluralize(len(deadlines), "lease")

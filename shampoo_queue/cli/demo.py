@@ -107,12 +107,12 @@ def _run(queue: Shampoo, url: str, files: list[Path], workers: int) -> dict[str,
     expected = {}
     with progress() as report:
         for job_id, payload in payloads.items():
-            stored[job_id] = queue.ops.job(job_id) or {}
+            stored[job_id] = dict(queue.ops.job(job_id))
             expected[job_id] = _hash_directly(payload)
             report("checking results", len(stored), len(files))
     if finished:
         _merge_lane(queue, lane_id, names[0], stored)
-    stored[lane_id] = queue.ops.lane(lane_id) or {}
+    stored[lane_id] = queue.ops.lane(lane_id)
     return check_results(expected, stored, list(iter_events(queue)), orphaned)
 
 
@@ -147,7 +147,7 @@ def _crash_worker(queue: Shampoo, url: str, name: str) -> list[Record]:
     queue.ops.profile_exists()  # after this round trip, the server has run everything the worker sent
     claims = queue.ops.held_by("principal", name)
     _print(f"Killed {name} (pid {child.process.pid}) while it held {pluralize(len(claims), 'job')}", "yellow")
-    return list(claims)
+    return [dict(claim) for claim in claims]
 
 
 def _wait_for_jobs(queue: Shampoo, children: list[Child], total: int) -> bool:
@@ -173,7 +173,7 @@ def _wait_for_jobs(queue: Shampoo, children: list[Child], total: int) -> bool:
 
 def _merge_lane(queue: Shampoo, lane_id: str, assignee: str, jobs: Mapping[str, Record]) -> None:
     """Take the lane through review, and merge it with a digest of all results as the commit."""
-    digest = hashlib.sha256("".join(job["result_ref"] for job in jobs.values()).encode()).hexdigest()
+    digest = hashlib.sha256("".join(job["result_ref"] or "" for job in jobs.values()).encode()).hexdigest()
     conductor = queue.client("conductor")
     conductor.lane_set_state(lane_id=lane_id, state="done")
     queue.client(assignee).lane_review(lane_id=lane_id, decision="submit")

@@ -22,7 +22,7 @@ from shampoo_queue.cli.render import format_project, format_relative
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.admin.controls import BulkResult, check_reason
 from shampoo_queue.operations.queries import triage
-from shampoo_queue.operations.queries.records import STATUSES, Page, get_job, get_lane
+from shampoo_queue.operations.queries.records import STATUSES, Page, get_lane
 from shampoo_queue.operations.reports.explain import ClaimExplanation, JobExplanation
 
 PAGE_SIZE = 100
@@ -71,26 +71,24 @@ def job_list(**options: Any) -> None:
     blocked, failed, exhausted and damaged jobs by when they became so. In those orders, a job that changes during the
     listing may be skipped or appear twice.
     """
-    _print_listing("job", inspect().ops.jobs, **options)
+    _print_listing("job", inspect().ops.jobs, _to_json, **options)
 
 
 @job.command("show")
 @click.argument("job_id")
 @click.option("--payload", is_flag=True, help="Include the payload.")
 def job_show(job_id: str, payload: bool) -> None:
-    """Show a job, its result and the tracebacks of its failed attempts.
+    """Show a job, its result, its attempts and the tracebacks of those that failed.
 
     'state' is the stored value. 'status' also reflects time and attempts, for example 'expired' or 'exhausted'.
     """
     queue = connect()
-    detail = queue.execute(get_job(queue.operator, job_id, payload_bytes=contract.limit("payload") if payload else 0))
-    record = {**detail.job, "result": detail.result, "errors": [asdict(error) for error in detail.errors]}
-    if report := detail.progress:
-        record["progress"] = f"{report.fraction:.0%} {report.message}" if is_interactive() else asdict(report)
-    if detail.job["group"]:
+    info = queue.ops.job(job_id, payload=payload)
+    record = _to_json(info)
+    if info.progress and is_interactive():
+        record["progress"] = f"{info.progress.fraction:.0%} {info.progress.message}"
+    if info.group:
         record["group_delayed_until"] = queue.ops.explain(job_id).group_delayed_until
-    if payload:
-        record["payload"] = detail.payload
     emit(record, _describe_record(record))
 
 
@@ -110,7 +108,7 @@ def failures(kind: str | None, project: str | None, everything: bool) -> None:
         )
     rows = []
     for group in result.groups:
-        latest: Mapping[str, Any] = group.jobs[0]
+        latest = _to_json(group.jobs[0])
         example = {name: latest[name] for name in ("kind", "last_error", "cancelled", "job_id", "changed_at")}
         rows.append({"cause": group.cause, "jobs": group.count, "exhausted": group.exhausted, **example})
     view = _failures_view(rows) if rows and render.terminal_width() >= WIDE_TERMINAL else None
@@ -177,7 +175,7 @@ def job_cancel(job_id: str | None, reason: str, yes: bool, **filters: str | None
         emit({"job_id": job_id, "state": "failed"}, committed=True)
 
 
-def _parse_filter(job_id: str | None, filters: Mapping[str, str | None]) -> triage.JobFilter:
+def _parse_filter(job_id: str | None, filters: Mapping[str, Any]) -> triage.JobFilter:
     for name, value in filters.items():
         if value == "" and name != "project":  # an unset shell variable must not select every job
             raise InvalidArgument(f"{name} must not be empty; omit it instead")
@@ -226,7 +224,7 @@ def lane() -> None:
 @click.option("--assignee", metavar="PRINCIPAL", help="Filter by assignee.")
 def lane_list(**options: Any) -> None:
     """List lanes, newest first."""
-    _print_listing("lane", inspect().ops.lanes, **options)
+    _print_listing("lane", inspect().ops.lanes, dict, **options)
 
 
 @lane.command("show")
@@ -238,15 +236,25 @@ def lane_show(lane_id: str) -> None:
     emit(record, _describe_record(record))
 
 
+def _to_json(job: contract.JobInfo) -> dict[str, Any]:
+    return job.model_dump(mode="json")
+
+
 def _print_listing(
-    noun: str, fetch: Callable[..., Page[Any]], limit: int | None, cursor: str | None, stream: bool, **filters: Any
+    noun: str,
+    fetch: Callable[..., Page[Any]],
+    to_json: Callable[[Any], Mapping[str, Any]],
+    limit: int | None,
+    cursor: str | None,
+    stream: bool,
+    **filters: Any,
 ) -> None:
     if stream and limit:
         raise click.UsageError("--all cannot be combined with --limit.")
     entries: list[Mapping[str, Any]] = []
     while wanted := PAGE_SIZE if stream else (limit or DEFAULT_LIMIT) - len(entries):
         page = fetch(limit=min(wanted, PAGE_SIZE), cursor=cursor, **filters)
-        for entry in page.entries:
+        for entry in map(to_json, page.entries):
             if stream:
                 streams.write_json(entry)
             else:
@@ -265,10 +273,11 @@ def _describe_listing(noun: str, entries: Sequence[Mapping[str, Any]], now: str)
         columns = columns[:3] + columns[6:]  # the reason needs the room of project, attempts and owner
     rows = []
     for entry in entries:
-        row = {name: format_relative(entry[name], now) if name.endswith("_at") else entry[name] for name in columns}
+        row = {name: "" if entry[name] is None else entry[name] for name in columns}
+        row |= {name: format_relative(entry[name], now) for name in columns if name.endswith("_at")}
         if has_errors:
             row["status"] = "cancelled" if entry["cancelled"] else entry["status"]
-            row["reason"] = entry["last_error"][:ERROR_PREVIEW_LENGTH]
+            row["reason"] = (entry["last_error"] or "")[:ERROR_PREVIEW_LENGTH]
         rows.append({name.removesuffix("_at").removesuffix("_state"): value for name, value in row.items()})
     if rows:
         yield render.table(rows, numeric={"attempts"}, flexible=list(rows[0])[1:])
@@ -276,7 +285,11 @@ def _describe_listing(noun: str, entries: Sequence[Mapping[str, Any]], now: str)
 
 
 def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:
-    yield render.fields({name: value for name, value in record.items() if value != "" and name != "errors"})
+    shown = {name: value for name, value in record.items() if value not in ("", None, [])}
+    yield render.fields({name: value for name, value in shown.items() if name not in ("errors", "attempt_log", "lane")})
+    for attempt in record.get("attempt_log", ()):
+        caller = render.format_caller(attempt["owner"], attempt["holder"])
+        yield render.line(f"attempt {attempt['attempt']} started at {attempt['started_at']} by {caller}")
     for error in record.get("errors", ()):
         heading = f"attempt {error['attempt']} failed at {error['at']}"
         if error["duration_ms"] is not None:
@@ -325,7 +338,7 @@ def _describe_job(job: JobExplanation) -> RenderableType:
     details = {
         "kind": job.kind,
         "project": format_project(job.project),
-        "attempts": f"{job.attempts} of {job.attempts_max}",
+        "attempts": f"{job.attempts} of {job.max_attempts}",
         "priority": job.priority,
         "group": job.group and f"{job.group}, limited to {render.pluralize(job.group_limit, 'lease')}",
         "group delayed until": job.group_delayed_until,

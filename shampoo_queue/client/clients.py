@@ -7,7 +7,6 @@ from typing import Generic, TypeVar
 
 from shampoo_queue import contract
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
-from shampoo_queue.contract.results import JobRecord
 from shampoo_queue.operations import lanes, schedules, tools
 from shampoo_queue.operations.admin.controls import Controls, ProfileOperations
 from shampoo_queue.operations.admin.registry import RegistryOperations
@@ -63,7 +62,7 @@ class _ClientMethods(Generic[Execute]):
 
     # Jobs
     enqueue = Method(creation.enqueue)
-    job = Method(waiting.get_job)
+    job = Method(records.get_job)
     wait = Method(waiting.wait)
     result = Method(waiting.result)
     cancel = Method(tools.cancel)
@@ -128,20 +127,14 @@ class AsyncClient(_ClientMethods[AsyncExecute], Async):
 class _Queries(ProfileOperations):
     """The queries whose public form differs from their operation."""
 
-    def job(self, job_id: str) -> Operation[JobRecord | None]:
-        """Return a job without its payload, or `None` if it does not exist."""
-        detail = yield from records.or_none(records.get_job(self._operator, job_id))
-        return detail.job if detail else None
-
     def payload(self, job_id: str) -> Operation[str]:
-        """Return a job's payload, or an empty string if the job has none or does not exist."""
-        query = records.get_job(self._operator, job_id, payload_bytes=contract.limit("payload"))
-        detail = yield from records.or_none(query)
-        return detail.payload if detail else ""
+        """Return a job's payload. Raises `JobNotFound` if the job does not exist."""
+        preview = yield from records.preview_job(self._operator, job_id, payload_bytes=contract.limit("payload"))
+        return preview.payload
 
-    def lane(self, lane_id: str) -> Operation[dict[str, str] | None]:
-        """Return a lane, or `None` if it does not exist."""
-        return records.or_none(records.get_lane(self._operator, lane_id))
+    def lane(self, lane_id: str) -> Operation[dict[str, str]]:
+        """Return a lane. Raises `UnknownLane` if it does not exist."""
+        return records.get_lane(self._operator, lane_id)
 
     def profile_exists(self) -> Operation[bool]:
         """Return whether the profile has ever recorded an event."""
@@ -189,7 +182,7 @@ class _RegistryMethods(Namespace[Execute]):
 
 
 class _OpsMethods(Namespace[Execute]):
-    job = Method(_Queries.job, _Queries)
+    job = Method(records.get_job)
     payload = Method(_Queries.payload, _Queries)
     lane = Method(_Queries.lane, _Queries)
     jobs = Method(records.list_jobs)

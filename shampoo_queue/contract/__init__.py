@@ -6,6 +6,7 @@ from shampoo_queue.contract.events import EVENT_FIELDS as EVENT_FIELDS
 from shampoo_queue.contract.events import FIELDS_BY_EVENT as FIELDS_BY_EVENT
 from shampoo_queue.contract.limits import LIMITS as LIMITS
 from shampoo_queue.contract.limits import limit as limit
+from shampoo_queue.contract.results import Attempt as Attempt
 from shampoo_queue.contract.results import AttemptError as AttemptError
 from shampoo_queue.contract.results import FailedAttempt as FailedAttempt
 from shampoo_queue.contract.results import JobClaimResult as JobClaimResult

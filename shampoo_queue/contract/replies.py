@@ -13,7 +13,7 @@ def encode_reply(value: Any) -> Any:
     """Return the JSON form of what an operation returned or raised."""
     match value:
         case Result():
-            fields = value.model_dump(exclude_unset=True)
+            fields = value.model_dump(mode="json", exclude_unset=True)
             return {"model": type(value).__name__, "fields": fields, "meta": tuple(value.meta)}
         case ToolResult():
             return {"fields": value, "meta": tuple(value.meta)}

@@ -1,16 +1,25 @@
-"""The result models of the tools. Timestamps are ISO 8601 strings in UTC, taken from the Redis server's clock."""
+"""The result models of the tools. Times come from the Redis server's clock, and are ISO 8601 strings in UTC in JSON."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Literal, NamedTuple
+from datetime import datetime
+from typing import Annotated, Any, Literal, NamedTuple
 
-from pydantic import BaseModel, ConfigDict, Field, InstanceOf, StrictInt, with_config
+from pydantic import BaseModel, ConfigDict, Field, InstanceOf, PlainSerializer, StrictInt, with_config
 from pydantic.json_schema import SkipJsonSchema
 from typing_extensions import TypedDict  # pydantic rejects typing.TypedDict before Python 3.12
 
 from shampoo_queue.contract.limits import limit
-from shampoo_queue.contract.states import JOB_REASONS, JobStatus
+from shampoo_queue.contract.states import JOB_REASONS, JobState, JobStatus
+
+
+def format_time(moment: datetime) -> str:
+    """Format a time in UTC as all JSON results do, such as `2027-01-15T08:00:00.000Z`."""
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+Timestamp = Annotated[datetime, PlainSerializer(format_time, when_used="json")]
 
 
 class Meta(NamedTuple):
@@ -245,7 +254,24 @@ class FailedAttempt(AttemptError):
     """
 
     attempt: int
-    at: str
+    at: Timestamp
+
+
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    """One run of a job. A claim that ended in a deferral is not one.
+
+    Attributes:
+        attempt: Its number, which starts from 1 again after a retry by an operator.
+        started_at: When the job was claimed.
+        owner: The principal that claimed it.
+        holder: The process that claimed it, such as `host/4711`, if it gave a name.
+    """
+
+    attempt: int
+    started_at: Timestamp
+    owner: str
+    holder: str | None
 
 
 class LaneRecord(LaneEntry):
@@ -265,80 +291,73 @@ class LaneInfo(LaneRecord, Result):
 
 
 class JobInfo(Result):
-    """A job's current state. Unset fields are empty strings.
+    """A job, as every method, tool and command returns it. Times are in UTC, and what is not set is None.
 
     Attributes:
+        project: Empty for an untagged job.
+        state: The stored state. None only if the job is damaged.
         status: The `state`, or more precisely `delayed`, `blocked`, `expired`, `exhausted` or `damaged`.
-        fence: The fencing token of its latest claim, or 0.
-        lane: Its lane, if the caller can see that lane or holds this job's live lease.
-        result: The JSON text that the job was completed with.
+        cancelled: The job has the status `failed` because it was cancelled.
+        after: The jobs that it depends on.
+        blocked_by: Those of them that have yet to complete.
+        attempts: How many of its `max_attempts` it has used.
+        owner: The principal that holds the job, or held it when it finished.
+        holder: That principal's process.
+        fence: The fencing token of its latest claim.
+        due_at: When a delayed or blocked job is due.
+        changed_at: When its state last changed, so for a finished job when it finished.
+        last_event: The ID of its latest event.
         reason: Why the job failed.
-        due_at: When a delayed job becomes claimable.
+        last_error: A summary of why the job failed or is back in the queue.
+        result: The JSON text that the job was completed with.
         errors: The last five errors recorded for its attempts, oldest first.
-        progress: The running attempt's latest report. None if it has made none, or the job is not running.
+        attempt_log: Its last 25 attempts, oldest first, including a running one. They last as long as the job.
+        progress: The running attempt's latest report.
+        lane: Its lane, if the caller can see that lane or holds this job's live lease.
+        payload: Its payload, if the call asked for it.
     """
 
     job_id: str
     kind: str
     project: str
-    lane_id: str
-    state: Literal["queued", "claimed", "completed", "failed"]
+    state: JobState | None
     status: JobStatus
-    attempts: int
+    cancelled: bool
+
+    lane_id: str | None
+    priority: int
     max_attempts: int
-    owner: str
-    fence: int
-    lease_until: str
-    lane: LaneRecord | None
-    result: str
-    result_ref: str
-    reason: str
-    created_at: str
-    changed_at: str
-    due_at: str
-    errors: list[FailedAttempt]
-    progress: Progress | None
+    group: str | None
+    group_limit: int | None
+    unique_key: str | None
+    after: list[str]
+    blocked_by: list[str]
+
+    attempts: int
+    owner: str | None
+    holder: str | None
+    fence: int | None
+    lease_until: Timestamp | None
+    due_at: Timestamp | None
+    created_at: Timestamp
+    changed_at: Timestamp
+    last_event: int
+    result_ref: str | None
+    reason: str | None
+    last_error: str | None
+
+    # A brief listing does not read these.
+    result: str | None = None
+    errors: list[FailedAttempt] = []
+    attempt_log: list[Attempt] = []
+    progress: Progress | None = None
+    lane: LaneRecord | None = None
+    payload: str | None = Field(default=None, repr=False)
 
     @property
     def ended(self) -> bool:
         """Whether the job can no longer be claimed, unless an operator requeues or repairs it."""
         return self.status in ("completed", "failed", "exhausted", "damaged")
-
-
-class JobRecord(TypedDict):
-    """A job without its payload, in the order of the fields in `views.lua`. Unset text fields are empty strings.
-
-    `event` is the ID of its latest event, and `group_limit` is 0 without a group. `after` has the jobs that it
-    depends on, and `blocked_by` those of them that have yet to complete. A `cancelled` job has the status `failed`.
-    `last_error` summarizes why the job failed or is back in the queue.
-    """
-
-    job_id: str
-    status: JobStatus
-    kind: str
-    project: str
-    lane_id: str
-    state: str
-    owner: str
-    holder: str
-    attempts: int
-    max_attempts: int
-    priority: int
-    group: str
-    group_limit: int
-    fence: int
-    lease_until: str
-    due_at: str
-    created_at: str
-    changed_at: str
-    result_ref: str
-    reason: str
-    event: int
-    unique_key: str
-    after: list[str]
-    blocked_by: list[str]
-    cancelled: bool
-    last_error: str
 
 
 class EventEntry(_Model):
@@ -395,9 +414,9 @@ class ProjectCounts(Counts):
 
 
 class JobListResult(Result):
-    """A page of jobs. `cursor` is empty on the last page."""
+    """A page of jobs, without the details that `job_get` adds. `cursor` is empty on the last page."""
 
-    jobs: list[JobRecord]
+    jobs: list[JobInfo]
     cursor: str
     now: str
 
@@ -447,7 +466,7 @@ class JobExplainResult(Result):
     kind: str
     kind_limit: int | None
     attempts: int
-    attempts_max: int
+    max_attempts: int
     priority: int
     group: str
     group_limit: int

@@ -1,9 +1,12 @@
 """The states of jobs and lanes."""
 
-from typing import Literal
+from typing import Literal, get_args
 
-LANE_STATES = ("open", "in_progress", "done", "failed", "cancelled")
-JOB_STATES = ("queued", "claimed", "completed", "failed")
+JobState = Literal["queued", "claimed", "completed", "failed"]
+LaneState = Literal["open", "in_progress", "done", "failed", "cancelled"]
+
+JOB_STATES: tuple[JobState, ...] = get_args(JobState)
+LANE_STATES: tuple[LaneState, ...] = get_args(LaneState)
 FINISHED_STATES = ("completed", "failed")
 LANE_TRANSITIONS = {"open": ("in_progress", "cancelled"), "in_progress": ("done", "failed", "cancelled")}
 

@@ -97,12 +97,13 @@ _TIMESTAMP = "<iso-8601>"
 _TYPICAL = {
     **dict.fromkeys(("job_id", "lane_id", "quorum_id"), _UUID),
     **dict.fromkeys(("created_at", "changed_at", "now"), _TIMESTAMP),
-    **dict.fromkeys(("max_attempts", "attempts_max"), 5),
+    "max_attempts": 5,
     "assignee": "worker-1",
     "changed": True,
     "kind": "delivery",
     "project": "shared-ops",
 }
+_JOB_TIMES = dict.fromkeys(("created_at", "changed_at"), "2027-01-15T08:00:00.000Z")
 _WITHIN_GRANTS = "A job outside the caller's grants is reported as not found."
 _LEASE_OWNER = f"Only for the owner of an unexpired lease and, if a fence is given, of that claim. {_WITHIN_GRANTS}"
 _LEASE_ERRORS = ("job_not_found", "job_already_terminal", "job_not_claimed", "lease_expired")
@@ -326,13 +327,13 @@ EXTENSIONS: tuple[Tool, ...] = (
     Tool(
         name="job_get",
         access="Read · Basic",
-        summary="Return a job's state, fence, lane, progress, errors and result (as JSON text). Can wait for its end.",
+        summary="Return a job's state, options, fence, lane, attempts, errors and result (as JSON text). Can wait.",
         arguments=arguments.JobGetArguments,
         result=results.JobInfo,
         boundaries=_WITHIN_GRANTS,
         errors=("job_not_found",),
         example={"job_id": _UUID},
-        returns={"errors": []},
+        returns={"errors": [], "attempt_log": [], **_JOB_TIMES},
     ),
     Tool(
         name="job_list",
@@ -343,7 +344,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         boundaries="Only jobs within the caller's grants. A short page is not necessarily the last: pass the returned "
         "cursor until it is empty. A cursor reveals the number of events in the profile.",
         example={"status": "exhausted", "limit": 20},
-        returns={"state": "queued", "attempts": 5, "last_error": "timed out", "event": 4_711},
+        returns={"state": "queued", "attempts": 5, "last_error": "timed out", "last_event": 4_711, **_JOB_TIMES},
     ),
     Tool(
         name="job_history",

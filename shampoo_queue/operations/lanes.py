@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import suppress
 from typing import Any, ClassVar
 
 from shampoo_queue.contract import (
@@ -14,6 +15,7 @@ from shampoo_queue.contract import (
     LaneSetStateResult,
     limit,
 )
+from shampoo_queue.contract.errors import UnknownLane
 from shampoo_queue.contract.results import LaneEntry, LaneInfo
 from shampoo_queue.operations.calls.arguments import INVALID_ID, ScriptArgs, encode_id, new_id
 from shampoo_queue.operations.calls.caller import Caller
@@ -57,7 +59,7 @@ class _List(ToolScript[LaneListResult]):
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
         _now, rows = reply
-        lanes = [records.parse_row(LaneEntry, row) for row in rows]
+        lanes = [records.decode_lane(LaneEntry, row) for *row, _cursor in rows]
         return {"lanes": lanes, "count": len(lanes)}
 
 
@@ -225,12 +227,13 @@ def get_lane(caller: Caller, lane_id: str) -> Operation[LaneInfo]:
     Raises:
         UnknownLane: The lane is missing, or the caller neither sees it nor holds a live lease on one of its jobs.
     """
-    counts = Counter(dict.fromkeys(records.STATUSES, 0))
+    counts = Counter[str](dict.fromkeys(records.STATUSES, 0))
     lane, cursor = None, b"0"
     while cursor:
         statuses, held, cursor = yield from records.run_query(caller, "lane_jobs", encode_id(lane_id), cursor.decode())
         counts.update(map(decode_text, statuses))
         if held and not lane:  # a lease gives the caller access to the lane
-            lane = yield from records.or_none(records.get_lane(caller, lane_id, held.decode()))
+            with suppress(UnknownLane):
+                lane = yield from records.get_lane(caller, lane_id, held.decode())
     lane = lane or (yield from records.get_lane(caller, lane_id))
     return LaneInfo.model_validate({**lane, "jobs": counts})

@@ -175,11 +175,16 @@ def _read_page(field: str, query: AnyOperation, caller: Caller, **arguments: Any
     return {field: list(page.entries), "cursor": page.cursor, "now": page.now}
 
 
+def _list_jobs(caller: Caller, **arguments: Any) -> Operation[Fields]:
+    page = yield from _read_page("jobs", records.list_jobs, caller, brief=True, **arguments)
+    return {**page, "jobs": [job.model_dump(mode="json", exclude_unset=True) for job in page["jobs"]]}
+
+
 # A query takes the caller and the validated arguments as keywords, and returns the result or its fields.
 QUERIES: dict[str, Callable[..., Operation[Result | Fields]]] = {
     "job_get": lambda caller, job_id, wait_seconds=0: waiting.watch_job(caller, job_id, wait_seconds),
     "lane_get": lanes.get_lane,
-    "job_list": partial(_read_page, "jobs", records.list_jobs),
+    "job_list": _list_jobs,
     "job_history": partial(_read_page, "events", history.job_history),
     "queue_status": stats.count_jobs,
     "job_explain": explain.explain_job,
@@ -224,7 +229,9 @@ def call_tool(
     if holder is not None:
         caller = Caller(caller.client_id, holder, caller.request_ids)
     found = yield from QUERIES[name](caller, **validate_arguments(tool, arguments).provided())
-    result = ToolResult(found.model_dump(include=set(tool.result.model_fields)) if isinstance(found, Result) else found)
+    result = ToolResult(
+        found.model_dump(mode="json", include=set(tool.result.model_fields)) if isinstance(found, Result) else found
+    )
     result.meta = Meta(None if request_id is None else check_request_id(request_id))
     return result
 

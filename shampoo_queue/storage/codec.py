@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any
+
+_EPOCH = datetime.fromtimestamp(0, UTC)
 
 
 def format_timestamp(milliseconds: int) -> str:
@@ -24,6 +26,12 @@ def decode_timestamp(value: object) -> str:
     if milliseconds.isascii() and milliseconds.isdigit() and len(milliseconds) < 15:
         return format_timestamp(int(milliseconds))
     return ""
+
+
+def decode_datetime(value: object) -> datetime:
+    """Parse a stored timestamp. Return the start of 1970 if it is missing or corrupt."""
+    milliseconds = decode_int(value)
+    return _EPOCH + timedelta(milliseconds=milliseconds if milliseconds < 10**14 else 0)
 
 
 def decode_int(value: object) -> int:

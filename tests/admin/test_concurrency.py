@@ -12,7 +12,7 @@ from unittest.mock import patch
 import pytest
 
 from shampoo_queue import AttemptError, Shampoo, admin
-from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.contract.errors import JobNotFound, Unavailable
 from shampoo_queue.storage.commands import Operation
 from tests.admin.helpers import codes, corrupt, create_batch, hold_parent, prune, repair
 from tests.support.queue import Engine, Queue
@@ -196,7 +196,8 @@ def test_deletion_continues_until_doctor_counts(sample: SampleProfile) -> None:
     pages = admin.scan_pages(sample.shampoo, admin.ScanState("doctor"))
     assert any(page.state.stage == "counters" for page in pages)
     prune_jobs(sample.queue)
-    assert sample.shampoo.ops.job(sample.ids["completed"]) is None
+    with pytest.raises(JobNotFound):
+        sample.shampoo.ops.job(sample.ids["completed"])
     *_, last = pages
     assert (last.state.found, last.state.inconclusive) == (0, 0)
 
@@ -214,7 +215,8 @@ def test_recount_locks_out_pruning_and_repairs(sample: SampleProfile, monkeypatc
     assert shampoo.ops.job(sample.ids["completed"])
     del pages  # an abandoned scan releases the lock too
     prune_jobs(sample.queue)
-    assert shampoo.ops.job(sample.ids["completed"]) is None
+    with pytest.raises(JobNotFound):
+        shampoo.ops.job(sample.ids["completed"])
 
 
 def test_repair_starts_once_the_lock_is_free(sample: SampleProfile) -> None:

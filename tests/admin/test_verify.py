@@ -7,6 +7,7 @@ import tracemalloc
 import pytest
 
 from shampoo_queue import admin
+from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.operations.admin.replay import family_of
 from tests.admin.helpers import (
     codes,
@@ -162,7 +163,8 @@ def test_held_parent_has_no_findings(sample: SampleProfile, keep: int) -> None:
 @pytest.mark.parametrize("keep", [12, 1000])
 def test_pruned_jobs_are_not_lost(sample: SampleProfile, small_pages: None, keep: int) -> None:
     prune(sample, keep_jobs=0, keep_history=keep)
-    assert sample.shampoo.ops.job(sample.ids["completed"]) is None
+    with pytest.raises(JobNotFound):
+        sample.shampoo.ops.job(sample.ids["completed"])
     assert admin.doctor(sample.shampoo) == []
     corrupt(sample, "DEL job:{deferred}")
     assert codes(admin.verify(sample.shampoo)) == {"record_lost"}

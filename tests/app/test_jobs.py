@@ -154,8 +154,8 @@ def test_annotation_may_be_defined_later(app: App, monkeypatch: pytest.MonkeyPat
 def test_options_override_defaults_for_one_copy(app: App) -> None:
     job = app.job(priority=3, delay_seconds=60)(add)
     handles = [job.options(run_at=datetime(2020, 1, 1, tzinfo=UTC)).enqueue(1), job.enqueue(1)]
-    records = filter(None, (app.queue.ops.job(handle.job_id) for handle in handles))
-    assert [(record["status"], record["priority"]) for record in records] == [("queued", 3), ("delayed", 3)]
+    records = [handle.info() for handle in handles]
+    assert [(record.status, record.priority) for record in records] == [("queued", 3), ("delayed", 3)]
 
 
 def test_rejected_bulk_job_does_not_hide_the_others(app: App) -> None:

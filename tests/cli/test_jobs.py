@@ -70,7 +70,7 @@ def test_job_show(cli: Cli) -> None:
     output = cli.done("job", "show", job_id)
     expected = {"job_id": job_id, "kind": "k", "project": "p", "state": "claimed", "owner": "w", "attempts": 1}
     assert output.items() >= expected.items()
-    assert "payload" not in output
+    assert output["payload"] is None
     assert cli.done("job", "show", job_id, "--payload") == {**output, "payload": "päy\nload"}
 
 

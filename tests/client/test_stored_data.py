@@ -51,7 +51,7 @@ def test_lane_fields_accept_any_name(queue: Queue) -> None:
         fields = dict.fromkeys(("repo", "branch", "base_ref", "worktree", "task_id"), name)
         lane = conductor.lane_create(quorum_id=quorum_id, assignee_client_id=name, **fields)
         assert (lane.project, lane.replayed) == (name, False)
-        assert fields.items() <= dict(queue.shampoo.ops.lane(lane.lane_id) or {}).items()
+        assert fields.items() <= queue.shampoo.ops.lane(lane.lane_id).items()
         for page in (conductor.lane_list(project=name), assignee.lane_list()):
             assert [entry.lane_id for entry in page.lanes] == [lane.lane_id]
 

@@ -31,7 +31,7 @@ def test_owner_finishes_its_job(queue: Queue, clock: Clock, state: str) -> None:
     job = read_job(queue.shampoo, job_id)
     assert (job["state"], job["owner"], job["result_ref"], job["attempts"]) == (state, "w", "verdict:1", 1)
     assert job["changed_at"] == "2027-01-15T08:00:01.000Z"
-    assert job["lease_until"] == ""
+    assert job["lease_until"] is None
     assert last_event(queue, job_id) == {
         "event": f"job.{state}",
         "entity_id": job_id,

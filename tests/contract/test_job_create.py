@@ -43,25 +43,24 @@ def test_new_job_is_queued_and_claimable(queue: Queue, clock: Clock) -> None:
     job_id = result["job_id"]
     assert result == {"job_id": job_id, "state": "queued"}
     assert re.fullmatch(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}", job_id)
-    assert queue.shampoo.ops.job(job_id) == {
+    assert read_job(queue.shampoo, job_id) == {
         "job_id": job_id,
         "kind": "delivery",
         "project": PROJECT,
         "state": "queued",
         "attempts": 0,
         "status": "queued",
-        "fence": 0,
-        "event": 5,
+        "last_event": 5,
         "priority": 0,
         "max_attempts": 5,
-        "group": "",
-        "group_limit": 0,
-        "unique_key": "",
         "after": [],
         "blocked_by": [],
         "cancelled": False,
-        "last_error": "",
-        **dict.fromkeys(("lane_id", "owner", "holder", "lease_until", "due_at", "result_ref", "reason"), ""),
+        "errors": [],
+        "attempt_log": [],
+        **dict.fromkeys(("group", "group_limit", "unique_key", "fence", "last_error")),
+        **dict.fromkeys(("result", "progress", "lane", "payload")),
+        **dict.fromkeys(("lane_id", "owner", "holder", "lease_until", "due_at", "result_ref", "reason")),
         "created_at": "2027-01-15T08:00:00.000Z",
         "changed_at": "2027-01-15T08:00:00.000Z",
     }

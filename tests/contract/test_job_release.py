@@ -27,7 +27,7 @@ def test_release_requeues_the_job_and_keeps_its_attempts(queue: Queue, clock: Cl
     result = worker.call("job_release", {"job_id": job_id}, fence=fence)
     assert result == {"job_id": job_id, "state": "queued"}
     job = read_job(queue.shampoo, job_id)
-    assert (job["state"], job["owner"], job["holder"], job["lease_until"]) == ("queued", "", "", "")
+    assert (job["state"], job["owner"], job["holder"], job["lease_until"]) == ("queued", None, None, None)
     assert (job["attempts"], job["fence"]) == (1, fence)
     assert last_event(queue, job_id) == {
         "event": "job.released",

@@ -5,7 +5,7 @@ from itertools import count
 from typing import Any, NamedTuple, TypeVar
 
 from shampoo_queue import Client, JobOutcome
-from shampoo_queue.contract.results import JobClaimResult, JobRecord
+from shampoo_queue.contract.results import JobClaimResult, JobInfo
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs import batches
 from shampoo_queue.operations.jobs.demand import Demand
@@ -34,9 +34,9 @@ def read_pages(read: Callable[..., Page[T]], **filters: Any) -> list[T]:
     return entries
 
 
-def all_jobs(queue: Queue, caller: Caller, **filters: Any) -> list[JobRecord]:
+def all_jobs(queue: Queue, caller: Caller, **filters: Any) -> list[JobInfo]:
     """Return every job that a principal can list."""
-    return read_pages(lambda **options: queue.shampoo.execute(list_jobs(caller, **options)), **filters)
+    return read_pages(lambda **options: queue.shampoo.execute(list_jobs(caller, brief=True, **options)), **filters)
 
 
 def after_each_step(operation: Operation[T], callback: Callable[[int], object]) -> Operation[T]:

@@ -24,7 +24,7 @@ def test_delayed_job_is_claimable_exactly_when_due(queue: Queue, clock: Clock) -
             assert not client.job_claim(kind="k")
     clock.advance(0.001)
     assert worker.job_claim().job_id == job_id
-    assert read_job(queue.shampoo, job_id)["due_at"] == ""
+    assert read_job(queue.shampoo, job_id)["due_at"] is None
 
 
 def test_delay_is_rounded_up_to_a_millisecond(queue: Queue, clock: Clock) -> None:
@@ -39,7 +39,7 @@ def test_delay_is_rounded_up_to_a_millisecond(queue: Queue, clock: Clock) -> Non
 def test_zero_delay_is_immediate(queue: Queue, clock: Clock, seconds: float) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id = conductor.job_create(kind="k", project=PROJECT, delay_seconds=seconds).job_id
-    assert read_job(queue.shampoo, job_id)["due_at"] == ""
+    assert read_job(queue.shampoo, job_id)["due_at"] is None
     assert conductor.job_claim().job_id == job_id
 
 
@@ -133,7 +133,7 @@ def test_released_job_is_claimable_after_its_delay(queue: Queue, clock: Clock) -
     clock.advance(1)
     assert worker.release(claim, delay_seconds=2.5, reason="no disk").state == "queued"
     job = read_job(queue.shampoo, job_id)
-    assert (job["state"], job["owner"], job["lease_until"], job["attempts"]) == ("queued", "", "", 1)
+    assert (job["state"], job["owner"], job["lease_until"], job["attempts"]) == ("queued", None, None, 1)
     assert job["due_at"] == format_timestamp(clock.now + 2_500)
     assert last_event(queue, job_id) == {
         "event": "job.released",
@@ -153,7 +153,7 @@ def test_released_job_is_claimable_after_its_delay(queue: Queue, clock: Clock) -
     assert not conductor.job_claim(kind="k")
     clock.advance(0.001)
     assert conductor.job_claim().attempts == 2
-    assert read_job(queue.shampoo, job_id)["due_at"] == ""
+    assert read_job(queue.shampoo, job_id)["due_at"] is None
 
 
 def test_expired_claim_can_be_released_with_a_delay(queue: Queue, clock: Clock) -> None:
@@ -186,7 +186,7 @@ def test_exhausted_job_stays_exhausted_after_its_delay(queue: Queue, clock: Cloc
         clock.advance(10)
     assert not conductor.job_claim()
     queue.shampoo.ops.retry(job_id)
-    assert read_job(queue.shampoo, job_id)["due_at"] == ""
+    assert read_job(queue.shampoo, job_id)["due_at"] is None
     assert conductor.job_claim().attempts == 1
 
 
@@ -198,7 +198,7 @@ def test_delayed_exhausted_job_can_be_requeued_or_cancelled(queue: Queue, clock:
             clock.advance(10)
             conductor.release(conductor.job_claim(), delay_seconds=10)
         action(job_id)
-        assert read_job(queue.shampoo, job_id)["due_at"] == ""
+        assert read_job(queue.shampoo, job_id)["due_at"] is None
         if action == queue.shampoo.ops.retry:
             conductor.complete(conductor.job_claim())
     assert not conductor.job_claim()
@@ -218,7 +218,7 @@ def test_retry_keeps_the_schedule_of_a_job_that_never_ran(queue: Queue, clock: C
     due_at = format_timestamp(clock.now + 60_000)
     for _ in range(2):
         conductor.cancel(job_id)
-        assert read_job(queue.shampoo, job_id)["due_at"] == ""
+        assert read_job(queue.shampoo, job_id)["due_at"] is None
         assert queue.problems() == []
         assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
         clock.advance(20)

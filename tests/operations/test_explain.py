@@ -242,7 +242,7 @@ def test_deferral_does_not_use_the_last_attempt(scenario: Scenario) -> None:
     scenario.worker.defer(scenario.worker.job_claim(), delay_seconds=5, group="g", group_limit=2)
     scenario.check_job("delayed", wait=5)
     result = scenario.ops.explain(scenario.job_id)
-    assert (result.deferred, result.attempts, result.attempts_max, result.group, result.group_limit) == (
+    assert (result.deferred, result.attempts, result.max_attempts, result.group, result.group_limit) == (
         True,
         0,
         1,

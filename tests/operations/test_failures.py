@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -10,7 +11,6 @@ import pytest
 from shampoo_queue import AttemptError, Client, JobOutcome, admin
 from shampoo_queue.admin.export import export_pages
 from shampoo_queue.contract import FailedAttempt
-from shampoo_queue.storage.codec import format_timestamp
 from tests.contract.helpers import rejected
 from tests.support.queue import Clock, Queue
 from tests.support.retention import prune_jobs
@@ -37,11 +37,13 @@ def test_each_attempt_stores_its_error_once(queue: Queue, clock: Clock, client: 
     for _ in range(2):
         client.fail(claim, error=AttemptError("Timeout", ""))
     expected = [
-        FailedAttempt(**asdict(ERROR), attempt=1, at=format_timestamp(clock.now - 1_000)),
-        FailedAttempt("Timeout", "", attempt=2, at=format_timestamp(clock.now)),
+        FailedAttempt(**asdict(ERROR), attempt=1, at=datetime.fromtimestamp((clock.now - 1_000) / 1000, UTC)),
+        FailedAttempt("Timeout", "", attempt=2, at=datetime.fromtimestamp(clock.now / 1000, UTC)),
     ]
     assert client.job(job_id).errors == expected
-    assert next(export_pages(queue.shampoo, "jobs:0"))[0]["errors"] == list(map(asdict, expected))
+    assert (
+        next(export_pages(queue.shampoo, "jobs:0"))[0]["errors"] == client.call("job_get", {"job_id": job_id})["errors"]
+    )
 
 
 def test_only_the_latest_errors_are_kept(queue: Queue, client: Client, job_id: str) -> None:

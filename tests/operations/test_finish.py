@@ -86,6 +86,6 @@ def test_release_reason_appears_only_in_history(queue: Queue, clock: Clock) -> N
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
     conductor.release(conductor.job_claim(), reason="drained")
-    assert read_job(queue.shampoo, job_id)["reason"] == ""
+    assert read_job(queue.shampoo, job_id)["reason"] is None
     assert conductor.job(job_id).reason == ""
     assert queue.shampoo.history(job_id)[-1].reason == "drained"

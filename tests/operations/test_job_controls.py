@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue.contract.errors import JobNotFound
 from tests.contract.helpers import PROJECT, exhaust_attempts, last_event, rejected, unknown_ids
 from tests.support.queue import Clock, Queue
 from tests.support.records import read_job
@@ -56,8 +57,8 @@ def test_requeue_clears_the_cancel_reason(queue: Queue) -> None:
     (job_id,) = queue.create(conductor, project=PROJECT)
     queue.shampoo.ops.cancel(job_id, "enough")
     queue.shampoo.ops.retry(job_id)
-    assert read_job(queue.shampoo, job_id)["reason"] == ""
-    assert read_job(queue.shampoo, job_id)["fence"] == 0
+    assert read_job(queue.shampoo, job_id)["reason"] is None
+    assert read_job(queue.shampoo, job_id)["fence"] is None
     assert conductor.job_claim().job_id == job_id
 
 
@@ -156,7 +157,8 @@ def test_unknown_job_is_not_found(queue: Queue) -> None:
     for name in unknown_ids(job_id):
         rejected(queue, "job_not_found", queue.shampoo.ops.retry, name)
         rejected(queue, "job_not_found", queue.shampoo.ops.cancel, name, "why")
-        assert (queue.shampoo.ops.job(name), queue.shampoo.ops.payload(name)) == (None, "")
+        with pytest.raises(JobNotFound):
+            queue.shampoo.ops.job(name)
 
 
 def test_cancel_validates_its_reason(queue: Queue) -> None:

@@ -1,152 +1,147 @@
-"""`Client.job` and `Client.wait`: read a job within the caller's grants."""
+"""The job that every reader returns, and its log of attempts."""
 
-from __future__ import annotations
-
-import time
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from shampoo_queue.storage.codec import format_timestamp
-from tests.contract.helpers import (
-    MISSING,
-    PROJECT,
-    add_roles,
-    create_lane,
-    error_fingerprint,
-    expected_by_role,
-    rejected,
-    result_code,
-    unknown_ids,
-)
+from shampoo_queue import AttemptError, Client
+from shampoo_queue.contract import Attempt, Progress
+from shampoo_queue.contract.errors import JobNotFound, UnknownLane
+from tests.operations.helpers import MISSING_ID
 from tests.support.queue import Clock, Queue
 
+START = datetime(2027, 1, 15, 8, tzinfo=UTC)
+DETAILS = {"result", "errors", "attempt_log", "progress", "lane", "payload"}
 
-def test_job_info_follows_the_lifecycle(queue: Queue, clock: Clock) -> None:
-    conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    start = clock.now
-    job_id = conductor.job_create(kind="k", project=PROJECT, payload="x", delay_seconds=2).job_id
-    info = conductor.job(job_id)
-    assert info.model_dump() == {
-        "owner": "",
-        "fence": 0,
-        "lease_until": "",
-        "lane": None,
-        "job_id": job_id,
-        "kind": "k",
-        "project": PROJECT,
-        "lane_id": "",
-        "state": "queued",
-        "status": "delayed",
-        "attempts": 0,
-        "max_attempts": 5,
-        "result": "",
-        "result_ref": "",
-        "reason": "",
-        "created_at": format_timestamp(start),
-        "changed_at": format_timestamp(start),
-        "due_at": format_timestamp(start + 2_000),
-        "errors": [],
-        "progress": None,
-    }
-    assert not info.ended
-    clock.advance(2)
-    claim = worker.job_claim()
-    info = conductor.job(job_id)
-    assert (info.state, info.attempts, info.due_at, info.changed_at) == ("claimed", 1, "", format_timestamp(clock.now))
+
+def after(seconds: float) -> datetime:
+    return START + timedelta(seconds=seconds)
+
+
+def complete_next(client: Client, result: object) -> None:
+    client.call("job_finish", {"job_id": client.job_claim().job_id, "outcome": "completed", "result": result})
+
+
+@pytest.fixture
+def boss(queue: Queue, clock: Clock) -> Client:
+    return queue.principal("boss", "p", conductor=True)
+
+
+def test_every_reader_returns_the_same_job(queue: Queue, boss: Client) -> None:
+    lane_id = boss.lane_create(quorum_id=boss.quorum_open("p").quorum_id).lane_id
+    job_id = boss.enqueue(kind="k", lane_id=lane_id).job_id
+    boss.release(boss.job_claim(), error=AttemptError("Busy", "later"))
+    complete_next(boss, {"sum": 5})
+    job = boss.job(job_id)
+    assert (job.result, job.errors[0].at, len(job.attempt_log)) == ('{"sum":5}', START, 2)
+    assert job.lane and job.lane.lane_id == lane_id
+    assert job == queue.shampoo.ops.job(job_id) == boss.wait(job_id)
+    assert queue.shampoo.ops.jobs().entries == (job,)
+    assert boss.call("job_get", {"job_id": job_id}) == job.model_dump(mode="json")
+    assert boss.call("job_list")["jobs"] == [job.model_dump(mode="json", exclude=DETAILS)]
+
+
+def test_job_has_its_options_and_its_claim(queue: Queue, boss: Client, clock: Clock) -> None:
+    job_id = boss.enqueue(
+        kind="k", project="p", priority=-7, max_attempts=2, group="g", group_limit=3, unique_key="u", delay_seconds=5
+    ).job_id
+    assert boss.job(job_id).due_at == after(5)
+    clock.advance(5)
+    claim = boss.job_claim(lease_seconds=60)
+    boss.progress(claim, 0.5)
+    job = boss.job(job_id)
+    assert (job.priority, job.max_attempts, job.group, job.group_limit, job.unique_key) == (-7, 2, "g", 3, "u")
+    assert (job.owner, job.holder, job.fence, job.progress) == ("boss", "h", claim.fence, Progress(0.5))
+    assert (job.created_at, job.changed_at, job.lease_until, job.due_at) == (START, after(5), after(65), None)
+    assert job.last_event == queue.shampoo.history()[-1].id
+    assert queue.shampoo.ops.jobs(status="claimed").entries == (job,)
+
+
+def test_payload_is_read_on_request_and_stays_out_of_the_repr(boss: Client) -> None:
+    job_id = boss.enqueue(kind="k", project="p", payload="secret").job_id
+    assert boss.job(job_id).payload is None
+    job = boss.job(job_id, payload=True)
+    assert job.payload == "secret"
+    assert "secret" not in repr(job)
+
+
+def test_missing_job_or_lane_raises(queue: Queue, boss: Client) -> None:
+    for read in (boss.job, queue.shampoo.ops.job, queue.shampoo.ops.payload):
+        with pytest.raises(JobNotFound):
+            read(MISSING_ID)
+    with pytest.raises(UnknownLane):
+        queue.shampoo.ops.lane(MISSING_ID)
+
+
+def test_listing_continues_after_large_results(queue: Queue, boss: Client) -> None:
+    job_ids = queue.create(boss, 3, project="p")
+    for _ in job_ids:
+        complete_next(boss, ["x" * 600_000])
+    sizes = [(job.job_id, len(job.result or "")) for job in queue.shampoo.ops.jobs().entries]
+    assert sizes == [(job_id, 600_004) for job_id in reversed(job_ids)]
+
+
+def test_log_has_each_attempt_however_it_ended(queue: Queue, boss: Client, clock: Clock) -> None:
+    job_id = boss.enqueue(kind="k", project="p").job_id
+    queue.principal("w", "p")
+    worker = queue.shampoo.client("w", holder='höst "2"')
+    claim = boss.job_claim()
     clock.advance(1)
-    worker.fail(claim, reason="no disk", result_ref="log:1")
-    info = conductor.job(job_id)
-    assert (info.state, info.reason, info.result_ref, info.ended) == ("failed", "no disk", "log:1", True)
-    assert (info.created_at, info.changed_at) == (format_timestamp(start), format_timestamp(start + 3_000))
-    queue.shampoo.ops.retry(job_id)
-    info = conductor.job(job_id)
-    assert (info.state, info.attempts, info.reason, info.result_ref, info.ended) == ("queued", 0, "", "", False)
-    worker.complete(worker.job_claim(), result_ref="log:2")
-    info = conductor.job(job_id)
-    assert (info.state, info.result_ref, info.reason, info.ended) == ("completed", "log:2", "", True)
-
-
-def test_job_info_includes_the_lane(queue: Queue, clock: Clock) -> None:
-    conductor = queue.principal("c", PROJECT, conductor=True)
-    lane_id = create_lane(queue, conductor)
-    info = conductor.job(conductor.job_create(kind="k", lane_id=lane_id).job_id)
-    assert (info.lane_id, info.project) == (lane_id, PROJECT)
-
-
-def test_access_by_role(queue: Queue, clock: Clock) -> None:
-    callers = add_roles(queue)
-    (job_id,) = queue.create(callers["conductor"], project=PROJECT)
-    results = {role: result_code(caller.job, job_id) for role, caller in callers.items()}
-    assert results == expected_by_role("done", outsider="job_not_found", bare_conductor="job_not_found")
-
-
-def test_missing_and_hidden_jobs_are_indistinguishable(queue: Queue, clock: Clock) -> None:
-    conductor, outsider = queue.principal("c", PROJECT, conductor=True), queue.principal("o", "q")
-    (job_id,) = queue.create(conductor, project=PROJECT)
-    names = [job_id, MISSING, *unknown_ids(job_id)]
-    assert len({error_fingerprint(rejected(queue, "job_not_found", outsider.job, name)) for name in names}) == 1
-    for name in names[1:]:
-        rejected(queue, "job_not_found", conductor.job, name)
-    odd: list[Any] = [5, None, [job_id]]
-    for name in odd:
-        rejected(queue, "job_not_found", conductor.job, name)
-
-
-def test_revocation_hides_the_job(queue: Queue, clock: Clock) -> None:
-    conductor = queue.principal("c", PROJECT, conductor=True)
-    (job_id,) = queue.create(conductor, project=PROJECT)
-    conductor.job(job_id)
-    queue.shampoo.registry.revoke("c", PROJECT)
-    rejected(queue, "job_not_found", conductor.job, job_id)
-
-
-def test_wait_returns_the_finished_job(queue: Queue) -> None:
-    conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
-    (job_id,) = queue.create(conductor, project=PROJECT)
+    boss.release(claim)
+    boss.defer(boss.job_claim(), delay_seconds=1)
+    clock.advance(1)
+    worker.job_claim(lease_seconds=60)
+    clock.advance(60)
+    claim = boss.job_claim()  # takes over the expired lease
+    clock.advance(1)
+    boss.fail(claim)
+    clock.advance(1)
+    boss.retry(job_id)
     claim = worker.job_claim()
-    with ThreadPoolExecutor(1) as thread:
-        waiting = thread.submit(conductor.wait, job_id, timeout=60)
-        worker.complete(claim, result_ref="r")
-        info = waiting.result(60)
-    assert (info.state, info.result_ref) == ("completed", "r")
-    assert conductor.wait(job_id, timeout=0).ended
-    assert conductor.wait(job_id).ended
+    clock.advance(1)
+    worker.complete(claim)
+    assert boss.job(job_id).attempt_log == [
+        Attempt(1, START, "boss", "h"),
+        Attempt(2, after(2), "w", 'höst "2"'),
+        Attempt(3, after(62), "boss", "h"),
+        Attempt(1, after(64), "w", 'höst "2"'),
+    ]
 
 
-@pytest.mark.parametrize("attempts", [1, 5])
-@pytest.mark.parametrize("cause", ["release", "expiry"])
-def test_wait_returns_at_exhaustion(queue: Queue, clock: Clock, cause: str, attempts: int) -> None:
-    client = queue.principal("c", PROJECT, conductor=True)
-    job_id = client.enqueue(kind="k", project=PROJECT, max_attempts=attempts).job_id
-    for _ in range(attempts):
-        assert not client.job(job_id).ended
-        claim = client.job_claim(lease_seconds=1)
-        assert not client.job(job_id).ended
-        if cause == "release":
-            client.release(claim, delay_seconds=60 if claim.attempts == attempts else 0)
-        else:
-            clock.advance(1)
-    assert client.wait(job_id, timeout=0).status == "exhausted"
+def test_cancelling_and_retrying_adds_no_attempt(boss: Client) -> None:
+    job_id = boss.enqueue(kind="k", project="p").job_id
+    boss.release(boss.job_claim())
+    boss.cancel(job_id)
+    boss.retry(job_id)
+    assert boss.job(job_id).attempt_log == [Attempt(1, START, "boss", "h")]
 
 
-def test_wait_returns_a_damaged_job(queue: Queue) -> None:
-    client = queue.principal("c", PROJECT, conductor=True)
-    (job_id,) = queue.create(client, project=PROJECT)
-    queue.command("HSET", queue.key("job", job_id), "attempts", "x")
-    assert client.wait(job_id, timeout=0).status == "damaged"
-    queue.command("HDEL", queue.key("job", job_id), "attempts")
+def test_log_keeps_the_last_25_attempts(boss: Client, clock: Clock) -> None:
+    job_id = boss.enqueue(kind="k", project="p").job_id
+    for _ in range(27):
+        boss.fail(boss.job_claim())
+        boss.retry(job_id)
+        clock.advance(1)
+    boss.job_claim()
+    assert [attempt.started_at for attempt in boss.job(job_id).attempt_log] == [after(n) for n in range(3, 28)]
 
 
-def test_wait_times_out_and_validates_its_arguments(queue: Queue) -> None:
-    conductor = queue.principal("c", PROJECT, conductor=True)
-    (job_id,) = queue.create(conductor, project=PROJECT)
-    started = time.monotonic()
-    with pytest.raises(TimeoutError):
-        conductor.wait(job_id, timeout=0.2)
-    assert time.monotonic() - started >= 0.2
-    rejected(queue, "job_not_found", conductor.wait, MISSING, timeout=0)
-    wrong: list[Any] = ["5", True, float("nan")]
-    for timeout in wrong:
-        rejected(queue, "invalid_argument", conductor.wait, job_id, timeout=timeout)
+def test_log_outlives_the_history(unaudited: Queue) -> None:
+    clock = unaudited.stop_clock()
+    boss = unaudited.principal("boss", "p", conductor=True)
+    job_id = boss.enqueue(kind="k", project="p").job_id
+    boss.release(boss.job_claim())
+    clock.advance(1)
+    boss.complete(boss.job_claim())
+    unaudited.command("XTRIM", unaudited.key("history"), "MAXLEN", 0)
+    assert boss.job(job_id).attempt_log == [Attempt(1, START, "boss", "h"), Attempt(2, after(1), "boss", "h")]
+
+
+def test_corrupt_job_stays_readable(unaudited: Queue) -> None:
+    unaudited.stop_clock()
+    boss = unaudited.principal("boss", "p", conductor=True)
+    job_id = boss.enqueue(kind="k", project="p").job_id
+    boss.job_claim()
+    unaudited.command("HSET", unaudited.key("job", job_id), "attempt_log", "[1]\n?\n", "state", "?", "created_at", "?")
+    job = boss.job(job_id)
+    assert (job.status, job.state, job.attempt_log) == ("damaged", None, [Attempt(1, START, "boss", "h")])

@@ -198,7 +198,7 @@ def test_wildcard_skips_thousands_of_blocked_projects(queue: Queue, clock: Clock
             for job_id in blocked_ids[:-1]:
                 queue.shampoo.ops.cancel(job_id, "enough")
 
-    blocked_ids = [job["job_id"] for job in reversed(all_jobs(queue, star.caller, kind="k"))]
+    blocked_ids = [job.job_id for job in reversed(all_jobs(queue, star.caller, kind="k"))]
     assert queue.shampoo.execute(after_each_step(CLAIM.run(star.caller, {}), cancel_scanned_jobs)).job_id == free
 
 

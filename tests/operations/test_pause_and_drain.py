@@ -130,7 +130,7 @@ def test_release_requires_the_current_fence(queue: Queue, clock: Clock) -> None:
     ops = queue.shampoo.ops
     ops.pause("principal", "w")
     listed = ops.held_by("principal", "w")
-    claims = [(job["job_id"], job["fence"]) for job in listed]
+    claims = [(job.job_id, job.fence or 0) for job in listed]
     assert sorted(claims) == sorted((str(claim.job_id), claim.fence) for claim in held)
     assert ops.release(str(other.job_id), 1) is False
     assert [ops.release(job_id, fence, "drained") for job_id, fence in claims] == [True, True]
@@ -156,9 +156,9 @@ def test_held_by_finds_claims_among_thousands(queue: Queue, clock: Clock, spread
         held += quiet.claim_many(3, lease_seconds=lease)
     clock.advance(11)
     listed = ops.held_by("principal", "quiet")
-    claims = [(job["job_id"], job["fence"]) for job in listed]
+    claims = [(job.job_id, job.fence or 0) for job in listed]
     assert sorted(claims) == sorted((str(claim.job_id), claim.fence) for claim in held)
-    assert sum(job["status"] == "claimed" for job in listed) == 3
+    assert sum(job.status == "claimed" for job in listed) == 3
     assert len(ops.held_by("principal", "busy")) == 2_400
 
 
@@ -191,7 +191,7 @@ def test_paused_profile_rejects_writes_and_serves_reads(queue: Queue, clock: Clo
         with pytest.raises(Unavailable, match="an operator paused this profile"):
             call()
     assert client.lane_list().count == 0
-    assert no_retries.ops.job(job_id) is not None
+    assert no_retries.ops.job(job_id).job_id == job_id
     assert [event.event for event in no_retries.history(queue.profile)] == ["profile.paused"]
     assert queue.contents() == before
     assert queue.shampoo.ops.resume_profile() is True

@@ -8,20 +8,20 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.contract.results import JobRecord
+from shampoo_queue.contract.results import JobInfo
+from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.history import job_history, lane_history, list_events
 from shampoo_queue.operations.queries.records import (
     STATUSES,
-    get_job,
     list_claims,
     list_jobs,
     list_lanes,
+    preview_job,
 )
 from shampoo_queue.operations.reports.stats import count_jobs
-from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
 from tests.operations.helpers import MISSING_ID, PROJECT_A, WILDCARD, all_jobs, read_pages
 from tests.support.queue import Clock, Queue
@@ -34,55 +34,11 @@ from tests.support.sample_jobs import (
 )
 
 
-def ids(jobs: Iterable[JobRecord]) -> list[str]:
-    return [job["job_id"] for job in jobs]
+def ids(jobs: Iterable[JobInfo]) -> list[str]:
+    return [job.job_id for job in jobs]
 
 
 # Jobs
-
-
-def test_get_job_returns_every_field(queue: Queue, clock: Clock) -> None:
-    clients = add_principals(queue)
-    (job_id,) = queue.create(clients["boss"], project="a")
-    clock.advance(5)
-    claim = clients["a"].job_claim(lease_seconds=60)
-    detail = queue.shampoo.execute(get_job(PROJECT_A, job_id))
-    assert detail.job == {
-        "job_id": job_id,
-        "status": "claimed",
-        "kind": "k",
-        "project": "a",
-        "lane_id": "",
-        "state": "claimed",
-        "owner": "a",
-        "holder": "h",
-        "attempts": 1,
-        "max_attempts": 5,
-        "priority": 0,
-        "group": "",
-        "group_limit": 0,
-        "fence": claim.fence,
-        "lease_until": format_timestamp(clock.now + 60_000),
-        "due_at": "",
-        "created_at": format_timestamp(clock.now - 5_000),
-        "changed_at": format_timestamp(clock.now),
-        "result_ref": "",
-        "reason": "",
-        "event": queue.shampoo.history()[-1].id,
-        "after": [],
-        "blocked_by": [],
-        "unique_key": "",
-        "cancelled": False,
-        "last_error": "",
-    }
-    assert detail.now == format_timestamp(clock.now)
-    assert queue.shampoo.ops.job(job_id) == detail.job
-
-
-def test_get_job_returns_its_options(queue: Queue) -> None:
-    options: dict[str, Any] = {"priority": -7, "max_attempts": 2, "group": "g", "group_limit": 3}
-    job_id = add_principals(queue)["boss"].enqueue(kind="k", project="a", **options).job_id
-    assert queue.shampoo.execute(get_job(PROJECT_A, job_id)).job.items() >= options.items()
 
 
 def test_promotion_changes_no_query_result(queue: Queue, clock: Clock) -> None:
@@ -99,15 +55,10 @@ def test_promotion_changes_no_query_result(queue: Queue, clock: Clock) -> None:
     assert read_everything() == before
 
 
-def test_ops_returns_nothing_for_a_missing_job_or_lane(queue: Queue) -> None:
-    ops = queue.shampoo.ops
-    assert (ops.job(MISSING_ID), ops.payload(MISSING_ID), ops.lane(MISSING_ID)) == (None, "", None)
-
-
 @pytest.mark.parametrize(("size", "payload", "truncated"), [(0, "", True), (3, "ä", True), (10**9, "äää", False)])
 def test_payload_is_truncated_between_characters(queue: Queue, size: int, payload: str, truncated: bool) -> None:
     (job_id,) = queue.create(add_principals(queue)["boss"], project="a", payload="äää")
-    detail = queue.shampoo.execute(get_job(PROJECT_A, job_id, payload_bytes=size))
+    detail = queue.shampoo.execute(preview_job(PROJECT_A, job_id, payload_bytes=size))
     assert (detail.payload, detail.payload_bytes, detail.truncated) == (payload, 6, truncated)
 
 
@@ -131,7 +82,7 @@ def test_job_filters_match_the_stored_jobs(queue: Queue, clock: Clock) -> None:
     by_change = sorted(stored, key=lambda job_id: -int(stored[job_id]["last_event"]))
     creations = read_pages(lambda **page: queue.shampoo.execute(list_events(WILDCARD, **page)), event="job.created")
     by_creation = [event["entity_id"] for event in creations]
-    cases: list[dict[str, str]] = [
+    cases: list[dict[str, Any]] = [
         {},
         *({"status": status} for status in STATUSES),
         {"kind": "k"},
@@ -151,9 +102,9 @@ def test_job_filters_match_the_stored_jobs(queue: Queue, clock: Clock) -> None:
         if filters.get("status") in (None, "queued", "completed", "failed"):
             assert ids(jobs) == expected, filters
         else:
-            order = [(job["lease_until"] or job["due_at"] or job["changed_at"], job["job_id"]) for job in jobs]
+            order = [(job.lease_until or job.due_at or job.changed_at, job.job_id) for job in jobs]
             assert order == sorted(order, reverse=filters["status"] != "delayed"), filters
-        assert all(job["status"] == stored[job["job_id"]]["status"] for job in jobs)
+        assert all(job.status == stored[job.job_id]["status"] for job in jobs)
 
 
 def test_jobs_of_a_lane_are_listed_in_creation_order(queue: Queue) -> None:
@@ -188,7 +139,7 @@ def test_paging_has_no_gaps_or_duplicates_while_jobs_change(queue: Queue) -> Non
     unchanged = queue.create(clients["boss"], 30, kind="l", project="a")
     changing = queue.create(clients["boss"], 30, project="a")
 
-    def read_and_change(cursor: str | None) -> records.Page[JobRecord]:
+    def read_and_change(cursor: str | None) -> records.Page[JobInfo]:
         page = queue.shampoo.ops.jobs(limit=rng.randint(1, 10), cursor=cursor)
         for claim in clients["a"].claim_many(rng.randint(1, 6), kind="k"):
             clients["a"].release(claim)
@@ -201,7 +152,7 @@ def test_paging_has_no_gaps_or_duplicates_while_jobs_change(queue: Queue) -> Non
 
 
 @pytest.mark.parametrize(("status", "kinds"), [("failed", 300), ("exhausted", 1), ("exhausted", 300), ("delayed", 2)])
-def test_cursor_survives_removing_the_listed_jobs(unaudited: Queue, status: str, kinds: int) -> None:
+def test_cursor_survives_removing_the_listed_jobs(unaudited: Queue, status: JobStatus, kinds: int) -> None:
     """The jobs of a batch have equal scores, and 300 kinds need two pages of queues."""
     clients, ops = add_principals(unaudited), unaudited.shampoo.ops
     options = {"project": "a", "max_attempts": 1, "delay_seconds": 900 if status == "delayed" else 0}
@@ -212,7 +163,7 @@ def test_cursor_survives_removing_the_listed_jobs(unaudited: Queue, status: str,
     assert len(set(expected)) == 300
     remove = partial(ops.cancel_many, reason="r") if status == "delayed" else ops.retry_many
 
-    def read_and_remove(cursor: str | None) -> records.Page[JobRecord]:
+    def read_and_remove(cursor: str | None) -> records.Page[JobInfo]:
         page = ops.jobs(status=status, limit=45, cursor=cursor)
         assert not remove(ids(page.entries[-3:])).rejected
         return page
@@ -352,7 +303,7 @@ def test_lanes_are_filtered_and_paged_newest_first(queue: Queue) -> None:
         for size in (7, 100):
             assert [lane["lane_id"] for lane in read_pages(queue.shampoo.ops.lanes, limit=size, **filters)] == expected
     with pytest.raises(InvalidArgument):
-        queue.shampoo.ops.lanes(state="unknown")
+        queue.shampoo.ops.lanes(state="unknown")  # type: ignore[arg-type]
 
 
 def test_empty_filters_are_rejected_instead_of_ignored(queue: Queue) -> None:
@@ -361,7 +312,7 @@ def test_empty_filters_are_rejected_instead_of_ignored(queue: Queue) -> None:
         lambda: ops.jobs(kind=""),
         lambda: ops.jobs(lane_id=""),
         lambda: ops.jobs(owner=""),
-        lambda: ops.jobs(status=""),
+        lambda: ops.jobs(status=""),  # type: ignore[arg-type]
         lambda: ops.lanes(assignee=""),
         lambda: ops.lanes(quorum_id=""),
         lambda: ops.explain_claim("w", ""),

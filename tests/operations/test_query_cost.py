@@ -12,9 +12,9 @@ from shampoo_queue.operations.jobs.workers import list_workers, send_heartbeat
 from shampoo_queue.operations.lanes import get_lane
 from shampoo_queue.operations.queries.history import event_before, job_history, list_events
 from shampoo_queue.operations.queries.records import (
-    get_job,
     list_claims,
     list_jobs,
+    preview_job,
 )
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.operations.reports.rates import read_rates
@@ -55,9 +55,9 @@ def test_deep_queue(unaudited: Queue) -> None:
     unaudited.principal("other", "b").claim_many(50)
 
     check(list_jobs(WILDCARD), commands=270)
-    check(list_jobs(PROJECT_A), calls=16, commands=270)
+    check(list_jobs(PROJECT_A, brief=True), calls=16, commands=270)
     check(list_jobs(WILDCARD, owner="nobody"), calls=22, commands=270)
-    check(list_jobs(WILDCARD, lane_id=lane_id), commands=10)
+    check(list_jobs(WILDCARD, lane_id=lane_id, brief=True), commands=10)
     check(list_events(PROJECT_A), calls=7, commands=30)
     check(list_events(WILDCARD, limit=1_000), calls=5, commands=10)
     check(read_rates(WILDCARD), calls=10, commands=600)
@@ -66,7 +66,7 @@ def test_deep_queue(unaudited: Queue) -> None:
         check(count_jobs(scope), commands=100)
         check(list_claims(scope), calls=3, commands=200)
         check(explain_job(scope, job_id), commands=20)
-        check(get_job(scope, job_id), commands=10)
+        check(preview_job(scope, job_id), commands=10)
         check(job_history(scope, job_id), commands=10)
 
 

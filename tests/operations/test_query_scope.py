@@ -77,7 +77,7 @@ def test_operator_with_a_token_is_limited_to_its_grants(queue: Queue, clock: Clo
     for name in ("list_jobs", "list_claimed_jobs", "list_claims", "count_jobs", "read_rates", "list_events"):
         query = QUERIES[name]
         assert run(query(operator)) == run(query(PROJECT_A)) != run(query(WILDCARD)) == run(query(Operator("root")))
-    job_id = all_jobs(queue, PROJECT_A, status="queued")[0]["job_id"]
+    job_id = all_jobs(queue, PROJECT_A, status="queued")[0].job_id
     assert run(explain_job(operator, job_id)).claimable_by == run(explain_job(PROJECT_A, job_id)).claimable_by == ""
     with pytest.raises(Unauthenticated):
         run(events_after(operator, "boss"))
@@ -89,10 +89,10 @@ def test_operator_with_a_token_is_limited_to_its_grants(queue: Queue, clock: Clo
 def test_principal_sees_exactly_its_projects(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
     run = queue.shampoo.execute
-    assert all_jobs(queue, PROJECT_A) == [job for job in all_jobs(queue, WILDCARD) if job["project"] == "a"]
+    assert all_jobs(queue, PROJECT_A) == [job for job in all_jobs(queue, WILDCARD) if job.project == "a"]
     assert all_jobs(queue, PROJECT_A, project="b") == all_jobs(queue, PROJECT_A, owner="one-b") == []
     claims = run(list_claims(WILDCARD)).claims
-    assert run(list_claims(PROJECT_A)).claims == tuple(job for job in claims if job["project"] == "a")
+    assert run(list_claims(PROJECT_A)).claims == tuple(job for job in claims if job.project == "a")
     events = run(list_events(WILDCARD, event="job.", project="a", limit=1_000)).entries
     assert run(list_events(PROJECT_A, limit=1_000)).entries == events != ()
 
@@ -126,7 +126,7 @@ def test_grant_does_not_cover_projects_with_similar_names(queue: Queue) -> None:
 def test_cursor_points_at_a_visible_job(queue: Queue) -> None:
     add_principals(queue)["boss"].create_many({"kind": "k", "project": project} for project in "a" + "b" * 150 + "a")
     first = queue.shampoo.execute(list_jobs(PROJECT_A, limit=1))
-    assert first.cursor == str(first.entries[0]["event"])
+    assert first.cursor == str(first.entries[0].last_event)
     second = queue.shampoo.execute(list_jobs(PROJECT_A, limit=1, cursor=first.cursor))
     assert (len(second.entries), second.cursor) == (1, "")
 

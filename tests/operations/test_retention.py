@@ -135,7 +135,7 @@ def test_job_traffic_does_not_push_out_other_events(queue: Queue, jobs: JobFacto
     (job_id,) = jobs.create(kind="waiting")
     finish_in_batches(jobs, 100)
     assert (queue.events(lane_id), queue.events(job_id)) == (["lane.created"], [])
-    assert [job["job_id"] for job in queue.shampoo.ops.jobs(kind="waiting").entries] == [job_id]
+    assert [job.job_id for job in queue.shampoo.ops.jobs(kind="waiting").entries] == [job_id]
     assert jobs.worker.job_claim().job_id == job_id
 
 
@@ -144,7 +144,7 @@ def test_job_traffic_does_not_push_out_other_events(queue: Queue, jobs: JobFacto
 
 def test_unfinished_jobs_are_never_deleted(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
-    queue.shampoo.ops.retry(queue.shampoo.ops.jobs(status="failed").entries[0]["job_id"])
+    queue.shampoo.ops.retry(queue.shampoo.ops.jobs(status="failed").entries[0].job_id)
     unfinished = {job_id for job_id, job in stored_jobs(queue).items() if job["state"] in ("queued", "claimed")}
     set_retention(queue, keep_jobs=0, keep_failed=0)
     prune_jobs(queue)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from shampoo_queue import Client
 from shampoo_queue.contract import AttemptError, tokens
 from shampoo_queue.contract.errors import Denied, JobNotDelayed, JobNotFound
-from shampoo_queue.contract.results import JobRecord
+from shampoo_queue.contract.results import JobInfo
 from shampoo_queue.operations.admin.controls import Controls
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.queries.triage import JobFilter, group_failures, identify_cause, select_jobs
@@ -27,7 +28,7 @@ def fail_job(client: Client, kind: str = "k", project: str = "p", **outcome: Any
 
 
 def count_causes(*errors: str) -> int:
-    jobs = (cast(JobRecord, {"kind": "k", "cancelled": False, "last_error": error}) for error in errors)
+    jobs = (cast(JobInfo, SimpleNamespace(kind="k", cancelled=False, last_error=error)) for error in errors)
     return len(set(map(identify_cause, jobs)))
 
 
@@ -62,7 +63,7 @@ def test_last_error_describes_the_latest_attempt(queue: Queue, boss: Client, clo
     job_id = boss.enqueue(kind="k", project="p").job_id
 
     def last_error() -> str:
-        return queue.shampoo.ops.jobs().entries[0]["last_error"]
+        return queue.shampoo.ops.jobs().entries[0].last_error or ""
 
     boss.release(boss.job_claim(), reason="vague", error=AttemptError("Rejected", "no", status=404))
     assert last_error() == "Rejected: no (status 404)"
@@ -87,7 +88,7 @@ def test_groups_are_by_kind_and_error_within_grants(queue: Queue, boss: Client) 
     queue.shampoo.ops.cancel_many([boss.enqueue(kind="k", project="p").job_id for _ in range(3)], "no order 5")
     caller = queue.principal("reader", "p").caller
     failures = queue.shampoo.execute(group_failures(caller, limit=5))
-    rows = [(each.count, each.exhausted, each.jobs[0]["last_error"]) for each in failures.groups]
+    rows = [(each.count, each.exhausted, each.jobs[0].last_error) for each in failures.groups]
     assert (rows, failures.partial) == ([(2, 1, "no order 4"), (1, 0, "no order 1"), (3, 0, "no order 5")], False)
     bounded = queue.shampoo.execute(group_failures(caller, limit=2))
     assert ([group.count for group in bounded.groups], bounded.partial) == ([1, 2], True)
@@ -99,7 +100,7 @@ def test_cancelled_jobs_are_retried_only_by_their_cause(queue: Queue, boss: Clie
     assert execute(select_jobs(boss.caller, "retry", JobFilter(kind="k"))).events == {}
     where = JobFilter(cause=identify_cause(ops.jobs().entries[0]))
     ops.retry_many(execute(select_jobs(boss.caller, "retry", where)).events)
-    assert [(job["status"], job["cancelled"]) for job in ops.jobs().entries] == [("queued", False)]
+    assert [(job.status, job.cancelled) for job in ops.jobs().entries] == [("queued", False)]
 
 
 def test_jobs_that_changed_after_their_selection_are_left_alone(queue: Queue, boss: Client) -> None:

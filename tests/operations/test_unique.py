@@ -60,7 +60,7 @@ def test_unfinished_job_is_returned(queue: Queue, client: Client, clock: Clock) 
         assert (again.job_id, again.meta.duplicate, client.job(first.job_id).status) == (first.job_id, True, status)
         assert queue.events() == events
         clock.advance(1)
-    assert [job["unique_key"] for job in queue.shampoo.ops.jobs().entries] == ["order 7"]
+    assert [job.unique_key for job in queue.shampoo.ops.jobs().entries] == ["order 7"]
 
 
 def test_batch_is_deduplicated_per_project_and_kind(client: Client) -> None:
@@ -147,4 +147,4 @@ def test_32_racing_processes_create_one_job(queue: Queue) -> None:
     queue.principal("c", "p", conductor=True)
     output = subprocess.check_output([sys.executable, "-c", RACE, queue.engine.url, queue.profile], text=True)
     (job,) = queue.shampoo.ops.jobs().entries
-    assert sorted(output.splitlines()) == [f"{job['job_id']} False", *[f"{job['job_id']} True"] * 31]
+    assert sorted(output.splitlines()) == [f"{job.job_id} False", *[f"{job.job_id} True"] * 31]

@@ -6,7 +6,6 @@ import json
 import threading
 import time
 from collections.abc import Iterator
-from datetime import datetime
 from typing import Any
 
 import pytest
@@ -102,8 +101,8 @@ def test_all_forms_of_a_host_share_a_group(queue: Queue, producer: Producer, uri
     with run_pump(queue, sender=Sender(resolve=resolve_to_loopback)):
         for uri in uris:
             producer.wait(producer.create(uri))
-    (group,) = {job["group"] for job in queue.shampoo.ops.jobs().entries}
-    assert group.startswith("host:")
+    (group,) = {job.group for job in queue.shampoo.ops.jobs().entries}
+    assert group and group.startswith("host:")
 
 
 @pytest.mark.parametrize("group, limit", [("mine", 3), (None, 100), (None, 1)], ids=["other", "higher", "lower"])
@@ -168,7 +167,7 @@ def test_retries_follow_the_schedule_and_record_each_failure(queue: Queue, produ
     for seconds in (120, 1000):
         pump.run(queue.shampoo, "w", burst=True)
         job = producer.client.job(job_id)
-        delay = datetime.fromisoformat(job.due_at) - datetime.fromisoformat(job.changed_at)
+        delay = (job.due_at or job.changed_at) - job.changed_at
         assert seconds <= delay.total_seconds() <= seconds * 1.25
         clock.advance(seconds * 1.25)
     pump.run(queue.shampoo, "w", burst=True)

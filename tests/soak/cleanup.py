@@ -8,8 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from shampoo_queue import JobOutcome, Shampoo, admin
-from shampoo_queue.contract.errors import JobNotDelayed
-from shampoo_queue.contract.results import JobRecord
+from shampoo_queue.contract.errors import JobNotDelayed, JobNotFound
+from shampoo_queue.contract.results import JobInfo
+from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.worker.state import isolation
 from tests.soak.decoding import Event
 from tests.soak.journal import RecordingQueue
@@ -46,7 +47,7 @@ def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
                 _, claims = client.finish_and_claim([JobOutcome(claim, "completed") for claim in claims], BATCH_SIZE)
             counts = queue.ops.status(thorough=False).jobs
             if counts["exhausted"]:
-                queue.ops.cancel_many([job["job_id"] for job in _list_jobs(queue, "exhausted")], "no attempts left")
+                queue.ops.cancel_many([job.job_id for job in _list_jobs(queue, "exhausted")], "no attempts left")
             elif any(counts[status] for status in ("queued", "delayed", "claimed", "expired")):
                 _end_isolation_delays(queue, last_events)
                 time.sleep(0.1)
@@ -61,25 +62,31 @@ def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
 def _end_isolation_delays(queue: Shampoo, last_events: _LastEvents) -> None:
     """Bring back the jobs that a worker deferred to run them alone, and was stopped before it could."""
     for job in list(_list_jobs(queue, "delayed")):
-        if last_events.find(job["job_id"]).reason == isolation.REASON:
+        if last_events.find(job.job_id).reason == isolation.REASON:
             with suppress(JobNotDelayed):
-                queue.ops.run_now(job["job_id"])
+                queue.ops.run_now(job.job_id)
 
 
 def _cancel_requeued_dependents(queue: Shampoo, last_events: _LastEvents) -> None:
     """Cancel the jobs that were requeued after a parent had failed. No other job may stay blocked."""
     for job in list(_list_jobs(queue, "blocked")):
-        parents = filter(None, map(queue.ops.job, job["blocked_by"]))
-        if last_events.find(job["job_id"]).name == "job.requeued" and any(
-            parent["state"] == "failed" and int(parent["event"]) < int(job["event"]) for parent in parents
+        parents = _read_stored(queue, job.blocked_by)
+        if last_events.find(job.job_id).name == "job.requeued" and any(
+            parent.state == "failed" and parent.last_event < job.last_event for parent in parents
         ):
-            queue.ops.cancel_many([job["job_id"]], "its parent was not requeued")
+            queue.ops.cancel_many([job.job_id], "its parent was not requeued")
 
 
-def _list_jobs(queue: Shampoo, status: str) -> Iterator[JobRecord]:
+def _read_stored(queue: Shampoo, job_ids: list[str]) -> Iterator[JobInfo]:
+    for job_id in job_ids:
+        with suppress(JobNotFound):
+            yield queue.ops.job(job_id)
+
+
+def _list_jobs(queue: Shampoo, status: JobStatus) -> Iterator[JobInfo]:
     cursor: str | None = None
     while cursor != "":  # a page can be empty before the scan is complete
-        page = queue.ops.jobs(status=status, cursor=cursor)
+        page = queue.ops.jobs(status=status, cursor=cursor, brief=True)
         yield from page.entries
         cursor = page.cursor
 

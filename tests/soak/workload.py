@@ -216,7 +216,7 @@ def _interfere(session: Session, job_id: str) -> None:
 def _cancel_running_job(session: Session) -> None:
     """Cancel a job that has a slot of its group, which its worker must free by reporting that it has stopped."""
     running = session.queue.ops.jobs(status="claimed", kind=session.rng.choice(("handler", "threaded")), limit=20)
-    grouped = [job["job_id"] for job in running.entries if job["group"]]
+    grouped = [job.job_id for job in running.entries if job.group]
     if grouped:
         session.client.cancel(session.rng.choice(grouped))
 

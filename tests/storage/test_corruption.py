@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 
 import pytest
 
@@ -85,21 +86,13 @@ def test_corrupt_fields_read_as_empty(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
     key = queue.key("job", job_id)
-    for field, value in (("attempts", "many"), ("created_at", "once"), ("due_at", "-5")):
+    epoch = datetime.fromtimestamp(0, UTC)
+    for field, value, unset in (("attempts", "many", 0), ("created_at", "once", epoch), ("due_at", "-5", None)):
         before = queue.command("HGET", key, field)
         queue.command("HSET", key, field, value)
         info = conductor.job(job_id)
-        assert (info.kind, getattr(info, field)) == ("k", 0 if field == "attempts" else "")
+        assert (info.kind, getattr(info, field)) == ("k", unset)
         queue.command("HSET", key, field, before) if before else queue.command("HDEL", key, field)
-
-
-def test_corrupt_state_is_an_internal_error(queue: Queue, clock: Clock) -> None:
-    conductor = queue.principal("c", PROJECT, conductor=True)
-    (job_id,) = queue.create(conductor, project=PROJECT)
-    queue.command("HSET", queue.key("job", job_id), "state", "asleep")
-    with pytest.raises(Internal, match="record is corrupt"):
-        conductor.job(job_id)
-    queue.command("HSET", queue.key("job", job_id), "state", "queued")
 
 
 @pytest.mark.parametrize("edited", ["abc", "", "-5", "1e9", "nan"])

@@ -100,4 +100,4 @@ def test_overfull_server_stores_only_small_results(queue: Queue, server: Server)
     worker.run(queue.shampoo, "c", burst=True)
     assert client.result(small) == [0]
     job = client.job(large)
-    assert (job.state, job.attempts) == ("failed", 1) and "maxmemory" in job.reason
+    assert (job.state, job.attempts) == ("failed", 1) and "maxmemory" in (job.reason or "")

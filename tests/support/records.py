@@ -6,14 +6,10 @@ from shampoo_queue import Shampoo
 
 
 def read_job(shampoo: Shampoo, job_id: str) -> dict[str, Any]:
-    """Return a job's fields."""
-    job = shampoo.ops.job(job_id)
-    assert job is not None
-    return dict(job)
+    """Return a job's fields as JSON."""
+    return shampoo.ops.job(job_id).model_dump(mode="json")
 
 
 def read_lane(shampoo: Shampoo, lane_id: str) -> dict[str, Any]:
     """Return a lane's fields."""
-    lane = shampoo.ops.lane(lane_id)
-    assert lane is not None
-    return dict(lane)
+    return shampoo.ops.lane(lane_id)

@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -158,9 +157,7 @@ class Harness:
     def delay_seconds(self, job_id: str) -> float:
         """Return the delay with which a job was released."""
         job = self.job(job_id)
-        return (
-            datetime.fromisoformat(job.due_at or job.changed_at) - datetime.fromisoformat(job.changed_at)
-        ).total_seconds()
+        return ((job.due_at or job.changed_at) - job.changed_at).total_seconds()
 
     def script_calls(self) -> int:
         """Return how many scripts the server has run."""

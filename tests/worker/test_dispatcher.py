@@ -8,7 +8,7 @@ import threading
 import time
 from collections import Counter
 from contextlib import ExitStack
-from datetime import datetime
+from datetime import UTC, datetime
 from queue import SimpleQueue
 from typing import Any
 
@@ -231,7 +231,7 @@ def test_each_job_gets_the_lease_of_its_kind(harness: Harness, gate: Gate, idle:
             stack.enter_context(harness.run(worker))
         gate.await_arrival(2)
         for kind, job_id in job_ids.items():
-            assert datetime.fromisoformat(harness.job(job_id).lease_until).timestamp() == now_ms / 1000 + leases[kind]
+            assert harness.job(job_id).lease_until == datetime.fromtimestamp(now_ms / 1000 + leases[kind], UTC)
 
 
 def test_kinds_share_one_pool_of_threads(harness: Harness, gate: Gate) -> None:

@@ -137,7 +137,7 @@ def test_program_that_disappears_costs_no_attempt(harness: Harness) -> None:
 def test_reason_names_an_attempt_limit_below_that_of_the_job(harness: Harness) -> None:
     job_id = enqueue(harness, "raise SystemExit(3)")
     burst(harness, "--attempts", "1")
-    assert harness.job(job_id).reason.startswith("no attempts left (the handler allows 1): the command exited")
+    assert str(harness.job(job_id).reason).startswith("no attempts left (the handler allows 1): the command exited")
 
 
 def test_time_limit_and_attempts_apply(harness: Harness) -> None:

@@ -203,7 +203,7 @@ def test_rejected_check_raises_even_if_the_lease_was_settled_meanwhile(
 def test_check_on_the_event_loop_suggests_acheck(harness: Harness) -> None:
     job_id = harness.create("check")
     harness.burst(make_worker("async", attempts=1))
-    assert "await job.acheck()" in harness.job(job_id).reason
+    assert "await job.acheck()" in (harness.job(job_id).reason or "")
 
 
 @pytest.mark.parametrize(

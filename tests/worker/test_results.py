@@ -44,7 +44,7 @@ def test_any_exception_is_recorded_and_frees_its_slot(harness: Harness, pool: st
     assert harness.burst(make_worker(pool, attempts=1, concurrency=1)).failed == len(ERRORS)
     for name, job_id in jobs.items():
         assert harness.events(job_id) == ["created", "claimed", "failed"]
-        reason = harness.job(job_id).reason
+        reason = harness.job(job_id).reason or ""
         assert reason.startswith(prefixes.get(name, "ValueError"))
         assert len(reason) <= limit("reason")
 
@@ -90,7 +90,7 @@ def test_invalid_return_value_fails_the_job(harness: Harness, value: Any, reason
     worker.handles("k")(lambda _job: value)
     assert harness.burst(worker).failed == 1
     job = harness.job(job_id)
-    assert reason in job.reason
+    assert reason in (job.reason or "")
     assert [error.type for error in job.errors] == ["InvalidResult"]
 
 

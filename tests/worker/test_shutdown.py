@@ -53,7 +53,7 @@ def test_interrupting_the_only_attempt_fails_the_job(harness: Harness, gate: Gat
     with harness.run(make_worker(pool, attempts=1)) as run:
         gate.await_arrival()
         assert run.stop(now=True).failed == 1
-    assert "interrupted by a worker shutdown" in harness.job(job_id).reason
+    assert "interrupted by a worker shutdown" in (harness.job(job_id).reason or "")
 
 
 def test_stop_before_run_applies_to_the_next_run_only(harness: Harness) -> None:

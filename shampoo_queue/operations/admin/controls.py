@@ -10,7 +10,7 @@ from typing import Any, Literal, get_args
 
 from shampoo_queue import contract
 from shampoo_queue.contract import errors
-from shampoo_queue.contract.results import JobRecord
+from shampoo_queue.contract.results import JobInfo
 from shampoo_queue.operations.calls.arguments import check_fence, check_integer, check_name, encode_id, is_unicode
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.calls.tool_script import gather
@@ -198,7 +198,7 @@ class Controls(ProfileOperations):
             return self._set_kind(name, "paused", "")
         return self._change("drain_set", target, _check_target(target, name), "")
 
-    def held_by(self, target: PauseTarget, name: str) -> Operation[tuple[JobRecord, ...]]:
+    def held_by(self, target: PauseTarget, name: str) -> Operation[tuple[JobInfo, ...]]:
         """Return the claims of a kind, principal, holder or project, including those whose lease has expired."""
         filters = {"owner" if target == "principal" else target: _check_target(target, name)}
         return (yield from list_claims(self._operator, limit=None, **filters)).claims

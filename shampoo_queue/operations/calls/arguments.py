@@ -6,16 +6,14 @@ import json
 import math
 import os
 import re
-from collections.abc import Collection, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Collection, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeGuard
 
 import orjson
 
-from shampoo_queue.contract import AttemptError, FailedAttempt, JobOptions, Progress, limit
+from shampoo_queue.contract import AttemptError, JobOptions, Progress, limit
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.storage.codec import decode_text, decode_timestamp
 
 ScriptArgs = tuple[str, ...]
 
@@ -178,16 +176,6 @@ def encode_error(error: object) -> str:
     numbers = {"status": error.status, "duration_ms": error.duration_ms}
     valid = {name: round(value) for name, value in numbers.items() if is_number(value) and abs(value) < 2**53}
     return orjson.dumps(texts | valid).decode()
-
-
-def decode_errors(entries: Iterable[bytes]) -> list[FailedAttempt]:
-    """Decode a job's stored errors. Corrupt ones are skipped, so that the job stays readable."""
-    errors = []
-    for entry in entries:
-        with suppress(ValueError, TypeError):
-            attempt, at_ms, encoded = decode_text(entry).split(" ", 2)
-            errors.append(FailedAttempt(attempt=int(attempt), at=decode_timestamp(at_ms), **orjson.loads(encoded)))
-    return errors
 
 
 def _shorten(value: object, max_bytes: int) -> str:

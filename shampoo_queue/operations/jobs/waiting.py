@@ -15,12 +15,11 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from shampoo_queue.contract import JOB_STATES, JobClaimResult, JobInfo, limit, safe_name
-from shampoo_queue.contract.errors import Internal, InvalidArgument, JobFailed, Unavailable
+from shampoo_queue.contract import JobClaimResult, JobInfo, limit, safe_name
+from shampoo_queue.contract.errors import InvalidArgument, JobFailed, Unavailable
 from shampoo_queue.operations.calls.arguments import is_number, is_unicode
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import MAX_WAIT_SECONDS, remote
-from shampoo_queue.operations.calls.tool_script import Fields
 from shampoo_queue.operations.jobs import leases
 from shampoo_queue.operations.jobs.demand import ANY_KIND, Demand, check_kinds
 from shampoo_queue.operations.queries import records
@@ -113,22 +112,6 @@ def unregister_waiter(caller: Caller, waiter: str, interrupt: bool = False) -> O
     yield from caller.run_script("waiter_leave", waiter, "interrupt" if interrupt else "")
 
 
-@remote("job.get.v1", "job_get")
-def get_job(caller: Caller, job_id: str) -> Operation[JobInfo]:
-    """Return a job's current state.
-
-    Raises:
-        JobNotFound: The job is missing or outside the caller's grants.
-    """
-    detail = yield from records.get_job(caller, job_id)
-    job: Fields = {**detail.job, "errors": detail.errors, "progress": detail.progress, "result": detail.result}
-    if job["state"] not in JOB_STATES:
-        raise Internal("the job's record is corrupt")
-    lane = (yield from records.or_none(records.get_lane(caller, job["lane_id"], job_id))) if job["lane_id"] else None
-    fields = {name: job[name] for name in JobInfo.model_fields if name in job}
-    return JobInfo.model_validate({**fields, "lane": lane})
-
-
 def wait(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operation[JobInfo]:
     """Wait for the notification that a job has ended, and return it.
 
@@ -160,7 +143,7 @@ def watch_job(caller: Caller, job_id: str, timeout: float) -> Operation[JobInfo]
             return 0.0
         return min(add_poll_jitter(delay_ms / 1000), deadline - time.monotonic())
 
-    while not (job := (yield from get_job(caller, job_id))).ended and time.monotonic() < deadline:
+    while not (job := (yield from records.get_job(caller, job_id))).ended and time.monotonic() < deadline:
         yield Watch(job.job_id, waiter, register)
     return job
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import TypedDict
 
+from shampoo_queue.contract.results import format_time
 from shampoo_queue.operations.calls.arguments import check_name, is_unicode
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
@@ -84,8 +85,8 @@ def list_workers(scope: Scope) -> Operation[Workers]:
         return worker
 
     for job in scan.claims:
-        worker = add(job["owner"], job["holder"], [job["kind"]], job["changed_at"])
-        worker["running" if job["status"] == "claimed" else "expired"] += 1
+        worker = add(job.owner or "", job.holder or "", [job.kind], format_time(job.changed_at))
+        worker["running" if job.status == "claimed" else "expired"] += 1
     reported = Counter[tuple[bytes, str]]()
     for principal, entry in rows:
         at, holder, concurrency, running, *kinds = json.loads(decode_text(entry))

@@ -4,8 +4,8 @@ Each query takes a scope. A principal sees only what its grants cover: a hidden 
 leaves no gap in a page. An operator sees everything. Any query can raise `Unauthenticated`, `Unavailable` or
 `InvalidArgument`.
 
-Timestamps are ISO 8601 in UTC, ``now`` is the server's time, and unset text fields are empty strings. A cursor can hold
-an event ID, so it reveals how many events the profile has had, but nothing else about hidden entries.
+``now`` is the server's time in ISO 8601, and a lane's unset fields are empty strings. A cursor can hold an event ID, so
+it reveals how many events the profile has had, but nothing else about hidden entries.
 """
 
 from __future__ import annotations
@@ -21,13 +21,14 @@ from functools import partial
 from typing import Any, Generic, TypeVar, get_args
 
 from shampoo_queue import clock, contract
-from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, UnknownLane
-from shampoo_queue.contract.results import JobRecord, LaneEntry, LaneRecord
-from shampoo_queue.contract.states import JobStatus
-from shampoo_queue.operations.calls.arguments import check_progress, decode_errors, encode_id, is_integer, is_unicode
+from shampoo_queue.contract.errors import InvalidArgument, UnknownLane
+from shampoo_queue.contract.results import JobInfo, LaneEntry, LaneRecord
+from shampoo_queue.contract.states import JobStatus, LaneState
+from shampoo_queue.operations.calls.arguments import encode_id, is_integer, is_unicode
 from shampoo_queue.operations.calls.caller import Caller, CallHeader, Operator
 from shampoo_queue.operations.calls.remote import remote
-from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
+from shampoo_queue.operations.queries.job_rows import decode_job
+from shampoo_queue.storage.codec import decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation, ScriptCall
 
 T = TypeVar("T")
@@ -35,7 +36,7 @@ Scope = Caller | Operator
 # One step of a listing: the server's time, the next cursor, and each entry under the cursor that continues after it.
 _Batch = tuple[bytes, str, dict[str, T]]
 
-STATUSES: tuple[str, ...] = get_args(JobStatus)
+STATUSES: tuple[JobStatus, ...] = get_args(JobStatus)
 """A job's status is derived from its stored state, due time, lease and attempts."""
 
 PAGE_SECONDS = 1.0
@@ -47,13 +48,6 @@ _ASCENDING, _DESCENDING = 1, -1
 _INDEX_ORDER = {"delayed": _ASCENDING} | dict.fromkeys(
     ("blocked", "claimed", "expired", "exhausted", "failed", "damaged"), _DESCENDING
 )
-_DECODERS: dict[str, Callable[[str], object]] = {
-    "cancelled": bool,
-    "priority": lambda text: -decode_int(text[1:]) if text.startswith("-") else decode_int(text),
-    **dict.fromkeys(("attempts", "max_attempts", "group_limit", "fence", "event"), decode_int),
-    **dict.fromkeys(("after", "blocked_by"), str.split),
-    **dict.fromkeys(("lease_until", "due_at", "created_at", "changed_at"), decode_timestamp),
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,13 +60,10 @@ class Page(Generic[T]):
 
 
 @dataclass(frozen=True, slots=True)
-class JobDetail:
-    """A job, its errors, its result and the start of its payload, whose full size is ``payload_bytes``."""
+class JobPreview:
+    """A job without its lane, and the start of its payload, whose full size is ``payload_bytes``."""
 
-    job: JobRecord
-    errors: list[contract.FailedAttempt]
-    progress: contract.Progress | None
-    result: str
+    job: JobInfo
     payload: str
     payload_bytes: int
     truncated: bool
@@ -83,7 +74,7 @@ class JobDetail:
 class ClaimList:
     """Claimed jobs, earliest lease expiry first. ``more`` means the list may be incomplete."""
 
-    claims: tuple[JobRecord, ...]
+    claims: tuple[JobInfo, ...]
     more: bool
     now: str
 
@@ -105,26 +96,28 @@ def list_grants(caller: Caller) -> Operation[list[str]]:
 # Jobs
 
 
-def get_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operation[JobDetail]:
-    """Return a job with the first ``payload_bytes`` of its payload.
+@remote("job.get.v1", "job_get")
+def get_job(scope: Scope, job_id: str, *, payload: bool = False) -> Operation[JobInfo]:
+    """Return a job with its options, attempts, errors and result, and with its `payload` if that is asked for.
 
     Raises:
-        JobNotFound: The job is missing or outside the scope.
+        JobNotFound: The job is missing or outside the caller's grants.
     """
+    preview = yield from preview_job(scope, job_id, payload_bytes=contract.limit("payload") if payload else 0)
+    job = preview.job
+    if payload:
+        job = job.model_copy(update={"payload": preview.payload})
+    (job,) = yield from _add_lanes(scope, [job])
+    return job
+
+
+def preview_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operation[JobPreview]:
+    """Return a job with the first ``payload_bytes`` of its payload. Errors are those of `get_job`."""
     size = clamp("payload_bytes", payload_bytes, contract.limit("payload"), minimum=0)
-    now, row, report, payload, length, errors, result = yield from run_query(
-        scope, "job_get", encode_id(job_id), str(size)
-    )
-    progress = None
-    with suppress(ValueError, InvalidArgument):  # unset or corrupt
-        fraction, _, message = decode_text(report).partition(" ")
-        progress = check_progress(float(fraction), message)
+    now, row, details, payload, length = yield from run_query(scope, "job_get", encode_id(job_id), str(size))
     truncated = len(payload) < int(length)
-    return JobDetail(
-        job=parse_row(JobRecord, row),
-        errors=decode_errors(errors),
-        progress=progress,
-        result=decode_text(result),
+    return JobPreview(
+        job=decode_job(row, details),
         payload=payload.decode("utf-8", "ignore" if truncated else "replace"),  # A cut can split a character.
         payload_bytes=int(length),
         truncated=truncated,
@@ -132,17 +125,34 @@ def get_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operation[J
     )
 
 
+def _add_lanes(scope: Scope, jobs: Iterable[JobInfo]) -> Operation[tuple[JobInfo, ...]]:
+    """Return the jobs with those of their lanes that the scope may see."""
+    lanes: dict[str, LaneRecord] = {}
+    result = []
+    for job in jobs:
+        if job.lane_id and job.lane_id not in lanes:
+            with suppress(UnknownLane):
+                fields = yield from get_lane(scope, job.lane_id, job.job_id)
+                lanes[job.lane_id] = LaneRecord.model_validate(fields)
+        if job.lane_id in lanes:
+            result.append(job.model_copy(update={"lane": lanes[job.lane_id]}))
+        else:
+            result.append(job)
+    return tuple(result)
+
+
 def list_jobs(
     scope: Scope,
     *,
-    status: str | None = None,
+    status: JobStatus | None = None,
     kind: str | None = None,
     project: str | None = None,
     lane_id: str | None = None,
     owner: str | None = None,
     limit: int = 100,
     cursor: str | None = None,
-) -> Operation[Page[JobRecord]]:
+    brief: bool = False,
+) -> Operation[Page[JobInfo]]:
     """Return one page of jobs, most recently created first.
 
     Without ``lane_id``, some statuses have their own index and order: claimed and expired jobs by the end of their
@@ -155,15 +165,24 @@ def list_jobs(
         owner: Only jobs that this principal owns or finished.
         limit: The page size, clamped to 1..100.
         cursor: The previous page's cursor. In those orders, a job that changes between pages can be skipped.
+        brief: Do not read results, errors, attempt logs, progress or lanes, which makes a long scan faster.
     """
     _check_choice("status", status, STATUSES)
     filters = json.dumps(check_filters(status=status, kind=kind, project=project, lane_id=lane_id, owner=owner))
-    direction = None if lane_id else _INDEX_ORDER.get(status or "")
-    read = partial(_read_by_status, scope, filters, direction) if direction else partial(_read_in_order, scope, filters)
-    # All projects share the index of damaged jobs, so the cursor of a short page could name a hidden job.
-    seconds = math.inf if direction and status == "damaged" else PAGE_SECONDS
-    limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor, with_job_id=bool(direction))
-    return (yield from _fill_page(read, cursor, limit, seconds))
+    limit = clamp("limit", limit, _MAX_PAGE_SIZE)
+    details = "" if brief else "details"
+    if status in _INDEX_ORDER and not lane_id:
+        read = partial(_read_by_status, scope, filters, details, _INDEX_ORDER[status])
+        # All projects share the index of damaged jobs, so the cursor of a short page could name a hidden job.
+        seconds = math.inf if status == "damaged" else PAGE_SECONDS
+        page = yield from _fill_page(read, encode_cursor(cursor, with_job_id=True), limit, seconds)
+    else:
+        read = partial(_read_in_order, scope, filters, details)
+        page = yield from _fill_page(read, encode_cursor(cursor), limit, PAGE_SECONDS)
+    if brief:
+        return page
+    jobs = yield from _add_lanes(scope, page.entries)
+    return Page(jobs, page.cursor, page.now)
 
 
 def _fill_page(
@@ -181,29 +200,34 @@ def _fill_page(
             return Page(tuple(found.values())[:limit], cursor, decode_timestamp(now))
 
 
-def _read_in_order(scope: Scope, filters: str, cursor: str, count: int) -> Operation[_Batch[JobRecord]]:
-    now, stop, rows = yield from run_query(scope, "job_list", cursor, str(count), filters)
-    return now, decode_text(stop), {decode_text(position): parse_row(JobRecord, row) for position, row in rows}
+def _read_in_order(scope: Scope, filters: str, details: str, cursor: str, count: int) -> Operation[_Batch[JobInfo]]:
+    now, stop, rows = yield from run_query(scope, "job_list", cursor, str(count), filters, details)
+    return now, decode_text(stop), {decode_text(position): decode_job(*job) for position, *job in rows}
 
 
 def _read_by_status(
-    scope: Scope, filters: str, direction: int, cursor: str, count: int
-) -> Operation[_Batch[JobRecord]]:
+    scope: Scope, filters: str, details: str, direction: int, cursor: str, count: int
+) -> Operation[_Batch[JobInfo]]:
     """Read the next jobs from each page of queues, and merge them in index order.
 
     The result ends where the first page stopped, because that page may have unread jobs beyond it.
     """
-    rows, stops, next_queue = {}, set(), None
-    while next_queue != b"":
-        now, stop, page, next_queue = yield from run_query(
-            scope, "job_list_by_status", str(direction), cursor, str(count), filters, decode_text(next_queue or "")
+    rows = {}
+    stops = set()
+    queues = ""
+    while True:
+        now, stop, page, next_queues = yield from run_query(
+            scope, "job_list_by_status", str(direction), cursor, str(count), filters, queues, details
         )
-        rows.update({decode_text(position): row for position, row in page})
+        rows.update({decode_text(position): job for position, *job in page})
         stops.add(decode_text(stop))
+        queues = decode_text(next_queues)
+        if not queues:
+            break
     jobs = {}
     for position in sorted({*rows, *stops} - {""}, key=_index_position, reverse=direction == _DESCENDING):
         if position in rows:
-            jobs[position] = parse_row(JobRecord, rows[position])
+            jobs[position] = decode_job(*rows[position])
         if position in stops:
             return now, position, jobs
     return now, "", jobs
@@ -218,24 +242,24 @@ def _index_position(cursor: str) -> tuple[int, str]:
 
 
 def list_claims(scope: Scope, *, limit: int | None = 100, **filters: str | None) -> Operation[ClaimList]:
-    """Return claimed jobs, whether their leases are live or expired.
+    """Return claimed jobs in brief, whether their leases are live or expired.
 
     Args:
         limit: Return only the jobs whose leases end first, or all if None.
-        filters: Values of `JobRecord` fields, such as ``kind``, ``project``, ``owner`` or ``holder``.
+        filters: Values of `JobInfo` fields, such as ``kind``, ``project``, ``owner`` or ``holder``.
     """
     # By ID, because a lease that is renewed or expires during the scan appears twice.
-    claims: dict[str, JobRecord] = {}
+    claims: dict[str, JobInfo] = {}
     more = False
     for status in ("claimed", "expired", "exhausted"):
         where = json.dumps(check_filters(status=status, state="claimed", **filters))
-        read = partial(_read_by_status, scope, where, _ASCENDING)
+        read = partial(_read_by_status, scope, where, "", _ASCENDING)
         # Any number of exhausted jobs may have been released, so only a complete listing searches through them.
         seconds = 0 if limit and status == "exhausted" else math.inf
         page = yield from _fill_page(read, "", limit or sys.maxsize, seconds)
-        claims |= {job["job_id"]: job for job in page.entries}
+        claims |= {job.job_id: job for job in page.entries}
         more = more or bool(page.cursor)
-    ordered = sorted(claims.values(), key=lambda job: (job["lease_until"], job["job_id"]))[:limit]
+    ordered = sorted(claims.values(), key=lambda job: (job.lease_until or job.changed_at, job.job_id))[:limit]
     return ClaimList(tuple(ordered), more or len(ordered) < len(claims), page.now)
 
 
@@ -250,13 +274,13 @@ def get_lane(scope: Scope, lane_id: str, job_id: str = "") -> Operation[dict[str
     """
     _, *fields = LaneRecord.model_fields
     _now, row = yield from run_query(scope, "lane_get", encode_id(lane_id), job_id, *fields)
-    return dict(parse_row(LaneRecord, (lane_id, *row)))
+    return decode_lane(LaneRecord, (lane_id, *row))
 
 
 def list_lanes(
     operator: Operator,
     *,
-    state: str | None = None,
+    state: LaneState | None = None,
     project: str | None = None,
     quorum_id: str | None = None,
     assignee: str | None = None,
@@ -272,7 +296,7 @@ def list_lanes(
 
     def read(cursor: str, _count: int) -> Operation[_Batch[dict[str, str]]]:
         now, rows = yield from run_query(operator, "lane_list", *filters, str(_MAX_PAGE_SIZE), cursor)
-        lanes = {decode_text(position): parse_row(LaneEntry, row) for *row, position in rows}
+        lanes = {decode_text(position): decode_lane(LaneEntry, row) for *row, position in rows}
         cursor = list(lanes)[-1] if len(rows) == _MAX_PAGE_SIZE else ""
         return now, cursor, {position: lane for position, lane in lanes.items() if assignee in (None, lane["assignee"])}
 
@@ -282,18 +306,10 @@ def list_lanes(
 # Arguments and replies
 
 
-def or_none(query: Operation[T]) -> Operation[T | None]:
-    """Run a query for one job or lane, returning None if it is not found."""
-    try:
-        return (yield from query)
-    except (JobNotFound, UnknownLane):
-        return None
-
-
-def parse_row(row_type: type, values: Iterable[Any]) -> Any:
-    """Decode a reply into a dict. Its values come in the field order of a model or a TypedDict."""
-    fields = zip(getattr(row_type, "model_fields", row_type.__annotations__), map(decode_text, values), strict=False)
-    return {name: _DECODERS.get(name, str)(value) for name, value in fields}
+def decode_lane(model: type[LaneEntry], values: Iterable[Any]) -> dict[str, str]:
+    """Decode a lane whose values come in the order of the model's fields."""
+    lane = dict(zip(model.model_fields, map(decode_text, values), strict=True))
+    return lane | {name: decode_timestamp(lane[name]) for name in ("created_at", "changed_at")}
 
 
 def check_filters(**filters: Any) -> dict[str, str]:

@@ -10,17 +10,19 @@ import math
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from datetime import datetime
 from itertools import islice
 
 from shampoo_queue import clock
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.contract.results import JobRecord
+from shampoo_queue.contract.results import JobInfo
+from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.queries.records import STATUSES, Scope, list_jobs
 from shampoo_queue.storage.commands import Operation
 
 Report = Callable[[str, int, int], None]  # progress: a label, a count, and the total or 0
 
-FAILURE_STATUSES = ("exhausted", "failed")
+FAILURE_STATUSES: tuple[JobStatus, ...] = ("exhausted", "failed")
 ACTION_STATUSES = {
     "retry": FAILURE_STATUSES,
     "cancel": tuple(status for status in STATUSES if status not in ("completed", "failed")),
@@ -52,7 +54,7 @@ class FailureGroup:
     cause: str
     count: int = 0
     exhausted: int = 0
-    jobs: list[JobRecord] = field(default_factory=list)
+    jobs: list[JobInfo] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +71,7 @@ class Selection:
 
     # For each job ID, the event that must still be the job's latest, or 0 if any change is acceptable.
     events: dict[str, int] = field(default_factory=dict)
-    sample: list[JobRecord] = field(default_factory=list)  # the first 20 jobs
+    sample: list[JobInfo] = field(default_factory=list)  # the first 20 jobs
     partial: bool = False  # the search stopped at a limit, so more jobs may match
 
     def batches(self) -> Iterator[dict[str, int]]:
@@ -79,10 +81,10 @@ class Selection:
             yield batch
 
 
-def identify_cause(job: JobRecord) -> str:
+def identify_cause(job: JobInfo) -> str:
     """Return a short ID for a job's kind and error. It ignores IDs and numbers, other than status and exit codes."""
-    pattern = _VARIABLE_TEXT.sub(lambda match: match["keep"] or "#", job["last_error"])
-    return hashlib.sha256(f"{job['kind']}\n{job['cancelled']}\n{pattern}".encode()).hexdigest()[:12]
+    pattern = _VARIABLE_TEXT.sub(lambda match: match["keep"] or "#", job.last_error or "")
+    return hashlib.sha256(f"{job.kind}\n{job.cancelled}\n{pattern}".encode()).hexdigest()[:12]
 
 
 def group_failures(
@@ -100,7 +102,13 @@ def group_failures(
         cursor, count, deadline = None, 0, clock.now() + (_GROUP_SECONDS if limit else math.inf)
         while cursor != "" and count != limit and clock.now() < deadline:
             page = yield from list_jobs(
-                scope, status=status, kind=kind, project=project, limit=limit - count if limit else 100, cursor=cursor
+                scope,
+                status=status,
+                kind=kind,
+                project=project,
+                limit=limit - count if limit else 100,
+                cursor=cursor,
+                brief=True,
             )
             cursor, count = page.cursor, count + len(page.entries)
             report(f"{status} jobs read", count, 0)
@@ -109,16 +117,16 @@ def group_failures(
                 group = groups.setdefault(cause, FailureGroup(cause))
                 group.count += 1
                 group.exhausted += status == "exhausted"
-                group.jobs = sorted([*group.jobs, job], key=lambda each: -each["event"])[:_SAMPLE_SIZE]
+                group.jobs = sorted([*group.jobs, job], key=lambda each: -each.last_event)[:_SAMPLE_SIZE]
         partial = partial or bool(cursor)
-    return Failures(sorted(groups.values(), key=lambda group: (group.jobs[0]["cancelled"], -group.count)), partial)
+    return Failures(sorted(groups.values(), key=lambda group: (group.jobs[0].cancelled, -group.count)), partial)
 
 
 @dataclass(frozen=True, slots=True)
 class JobFilter:
     """The filters of `list_jobs`, plus the ``cause`` of a `FailureGroup` and text that the last ``error`` contains."""
 
-    status: str | None = None
+    status: JobStatus | None = None
     kind: str | None = None
     project: str | None = None
     lane_id: str | None = None
@@ -126,10 +134,10 @@ class JobFilter:
     cause: str | None = None
     error: str | None = None
 
-    def matches_error(self, job: JobRecord) -> bool:
+    def matches_error(self, job: JobInfo) -> bool:
         """Apply ``cause`` and ``error``. Only its cause selects a cancelled job, so none is retried by accident."""
-        has_cause = identify_cause(job) == self.cause if self.cause else not job["cancelled"]
-        return has_cause and (self.error or "").lower() in job["last_error"].lower()
+        has_cause = identify_cause(job) == self.cause if self.cause else not job.cancelled
+        return has_cause and (self.error or "").lower() in (job.last_error or "").lower()
 
 
 def select_jobs(
@@ -145,7 +153,7 @@ def select_jobs(
     eligible = ACTION_STATUSES[action]
     if where.status not in (None, *eligible):
         raise InvalidArgument(f"to {action} jobs, status must be one of {', '.join(eligible)}")
-    statuses: list[str | None] = [where.status]
+    statuses: list[JobStatus | None] = [where.status]
     if not where.status and (action == "retry" or where.cause):
         statuses = [status for status in FAILURE_STATUSES if status in eligible]
     # Kind, project and lane never change, so a job selected only by those still matches whatever happens to it.
@@ -153,18 +161,19 @@ def select_jobs(
     filters = {"kind": where.kind, "project": where.project, "lane_id": where.lane_id, "owner": where.owner}
     selection = Selection()
     deadline = clock.now() + seconds
-    started_at = ""
+    started_at = None
     for status in reversed(statuses):
         cursor = None
         while cursor != "":
             if len(selection.events) >= limit or clock.now() >= deadline:
                 selection.partial = True
                 return selection
-            page = yield from list_jobs(scope, status=status, limit=100, cursor=cursor, **filters)
-            cursor, started_at = page.cursor, started_at or page.now
-            jobs = [job for job in page.entries if job["status"] in eligible and where.matches_error(job)]
-            jobs = [job for job in jobs if job["job_id"] not in selection.events and job["created_at"] <= started_at]
-            selection.events |= {job["job_id"]: job["event"] if guarded else 0 for job in jobs}
+            page = yield from list_jobs(scope, status=status, limit=100, cursor=cursor, brief=True, **filters)
+            cursor = page.cursor
+            started_at = started_at or datetime.fromisoformat(page.now)
+            jobs = [job for job in page.entries if job.status in eligible and where.matches_error(job)]
+            jobs = [job for job in jobs if job.job_id not in selection.events and job.created_at <= started_at]
+            selection.events |= {job.job_id: job.last_event if guarded else 0 for job in jobs}
             selection.sample = [*selection.sample, *jobs][:_SAMPLE_SIZE]
             report("jobs found", len(selection.events), 0)
     return selection

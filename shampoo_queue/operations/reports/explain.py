@@ -8,13 +8,12 @@ from dataclasses import dataclass
 from itertools import starmap
 from typing import Any, NamedTuple, TypedDict
 
-from pydantic import ConfigDict
-
-from shampoo_queue.contract.results import JobExplainResult, JobRecord
+from shampoo_queue.contract.results import JobExplainResult
 from shampoo_queue.contract.states import JOB_REASONS
 from shampoo_queue.operations.calls.arguments import check_name, encode_id
 from shampoo_queue.operations.calls.caller import Caller, Operator
-from shampoo_queue.operations.queries.records import Scope, check_filters, parse_row, run_query
+from shampoo_queue.operations.queries.job_rows import decode_job
+from shampoo_queue.operations.queries.records import Scope, check_filters, run_query
 from shampoo_queue.operations.reports.stats import QueueCounts
 from shampoo_queue.operations.schedules import list_schedules
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
@@ -61,8 +60,6 @@ class JobExplanation(JobExplainResult):
         claimable_by: One principal that may claim the job. Set for operators only.
         partial: Only the first 1,000 principals were considered.
     """
-
-    model_config = ConfigDict(extra="ignore")
 
     blocked_by: tuple[str, ...]
     other_reasons: tuple[str, ...]
@@ -146,14 +143,21 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
         JobNotFound: The job is missing or outside the scope.
     """
     reply = _JobReply(*(yield from run_query(scope, "job_explain", encode_id(job_id))))
-    job: dict[str, Any] = {**parse_row(JobRecord, reply.row), "reason": decode_text(reply.reason)}
+    job = decode_job(reply.row)
+    reason = decode_text(reply.reason)
     other_reasons = tuple(map(decode_text, reply.other_reasons))
-    message = JOB_REASONS[job["reason"]]
+    message = JOB_REASONS[reason]
     if "group_delayed" in other_reasons:
         message += " " + JOB_REASONS["group_delayed"]
     return JobExplanation(
-        **job,
-        claimable=job["reason"] == "claimable",
+        **job.model_dump(include={"job_id", "kind", "project", "attempts", "max_attempts", "priority"}),
+        group=job.group or "",
+        group_limit=job.group_limit or 0,
+        blocked_by=tuple(job.blocked_by),
+        owner=job.owner or "",
+        holder=job.holder or "",
+        reason=reason,
+        claimable=reason == "claimable",
         message=message,
         until=decode_timestamp(reply.until),
         group_delayed_until=decode_timestamp(reply.group_delayed_until),
@@ -161,7 +165,6 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
         other_reasons=other_reasons,
         jobs_ahead=reply.jobs_ahead,
         kind_limit=None if reply.kind_limit < 0 else reply.kind_limit,
-        attempts_max=job["max_attempts"],
         deferred=reply.last_event == b"job.deferred",
         claimable_by=decode_text(reply.claimable_by),
         partial=bool(reply.partial),

@@ -9,7 +9,7 @@ from typing import Any
 
 from starlette.responses import Response
 
-from shampoo_queue.contract import LANE_TRANSITIONS
+from shampoo_queue.contract import LANE_TRANSITIONS, JobInfo
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgument, NotFound, QuotaExceeded
 from shampoo_queue.operations.admin.registry import RegistryOperations, Token
 from shampoo_queue.operations.queries.triage import ACTION_STATUSES, CANCEL_REASON, Selection
@@ -111,16 +111,16 @@ async def _apply(page: Page, change: Awaitable[object], path: str, action: str) 
     return page.redirect_with_flash(path, action)
 
 
-def list_job_actions(user: RequestContext, role: Role, job: Mapping[str, Any], *, group_delayed: bool) -> set[str]:
+def list_job_actions(user: RequestContext, role: Role, job: JobInfo, *, group_delayed: bool) -> set[str]:
     """Return the actions of `update_job` that would currently succeed for this user."""
-    owns = job["owner"] == user.identity.client_id
-    claimed = job["state"] == "claimed"
-    waits_for_group = group_delayed and job["status"] in _WAITING_STATUSES
+    owns = job.owner == user.identity.client_id
+    claimed = job.state == "claimed"
+    waits_for_group = group_delayed and job.status in _WAITING_STATUSES
     allowed = {
         "release": claimed and (role.conductor or owns),
-        "fail": claimed and (role.conductor or (owns and job["status"] == "claimed")),
-        "run-now": role.conductor and (job["status"] == "delayed" or waits_for_group),
-        **{action: role.conductor and job["status"] in statuses for action, statuses in ACTION_STATUSES.items()},
+        "fail": claimed and (role.conductor or (owns and job.status == "claimed")),
+        "run-now": role.conductor and (job.status == "delayed" or waits_for_group),
+        **{action: role.conductor and job.status in statuses for action, statuses in ACTION_STATUSES.items()},
     }
     return {action for action in allowed if allowed[action] and user.has_scope("ops:write")}
 

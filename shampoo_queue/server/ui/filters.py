@@ -10,6 +10,8 @@ from urllib.parse import quote
 
 from markupsafe import Markup, escape
 
+from shampoo_queue.contract.results import format_time
+
 # Characters that Python considers printable but that render as nothing: fillers and variation selectors.
 _INVISIBLE = frozenset(
     "\u034f\u115f\u1160\u17b4\u17b5\u180b\u180c\u180d\u180f\u2800\u3164\uffa0\ufffc\U00016fe4\U0001d159"
@@ -34,7 +36,7 @@ _EVENT_TONES = {
 
 def format_untrusted(value: object, max_length: int = 160, placeholder: str = "") -> Markup:
     """Render untrusted text on one line: escaped, truncated, bidi-isolated, with invisible characters revealed."""
-    text = str(value)
+    text = "" if value is None else str(value)
     if not text and placeholder:
         return Markup('<span class="placeholder">{}</span>').format(placeholder)
     if not text:
@@ -103,6 +105,11 @@ def format_count(number: float) -> str:
     return f"{number:,.0f}"
 
 
+def format_iso(moment: datetime | str) -> str:
+    """Return a time as ISO 8601 text. A job has datetimes, and other records have text."""
+    return format_time(moment) if isinstance(moment, datetime) else moment
+
+
 def format_datetime(timestamp: str) -> str:
     """Shorten an ISO 8601 timestamp to whole seconds."""
     return timestamp[:19].replace("T", " ")
@@ -147,6 +154,7 @@ FILTERS: dict[str, Callable[..., object]] = {
     "duration": format_duration,
     "milliseconds": format_milliseconds,
     "number": format_count,
+    "iso": format_iso,
     "datetime": format_datetime,
     "remaining": format_remaining,
     "age": format_age,

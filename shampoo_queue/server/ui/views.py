@@ -70,7 +70,7 @@ async def show_failures(page: Page) -> Response:
     values["can_operate"] = await actions.can_operate(page.user)
     for group in failures.groups:
         if group.cause == values.get("cause"):
-            detail = await page.user.run(records.get_job, group.jobs[0]["job_id"])
+            detail = await page.user.run(records.preview_job, group.jobs[0].job_id)
             return page.render("cause.html", now=detail.now, group=group, detail=detail, **values)
     counts = await page.user.run(stats.count_jobs)
     return page.render("failures.html", now=counts.now, counts=counts, **values)
@@ -117,7 +117,9 @@ async def show_jobs(page: Page) -> Response:
     if job_id:
         return redirect(build_job_url(job_id.lower()))
     filters = page.read_filters(*_JOB_FILTERS)
-    query = records.list_jobs(page.user.caller, limit=_PAGE_SIZE, cursor=page.get("cursor"), **_to_arguments(filters))
+    query = records.list_jobs(
+        page.user.caller, brief=True, limit=_PAGE_SIZE, cursor=page.get("cursor"), **_to_arguments(filters)
+    )
     listing = await page.user.execute(query)
     bulk_actions: Mapping[str, Any] = {}
     if await actions.can_operate(page.user):
@@ -136,7 +138,7 @@ async def show_jobs(page: Page) -> Response:
 async def show_job(page: Page, job_id: str) -> Response:
     """Show a job's fields, payload and history, and explain whether it can be claimed."""
     before = page.get("before")
-    detail = await page.user.run(records.get_job, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES)
+    detail = await page.user.run(records.preview_job, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES)
     explanation = await page.user.run(explain.explain_job, job_id)
     role = await page.user.verify()
     group_delayed = bool(explanation.group_delayed_until)
@@ -184,7 +186,7 @@ async def show_lane(page: Page, lane_id: str) -> Response:
     """Show a lane's states, fields, jobs and history."""
     before = page.get("before")
     lane = await page.user.run(records.get_lane, lane_id)
-    jobs = await page.user.run(records.list_jobs, lane_id=lane_id, limit=_PAGE_SIZE)
+    jobs = await page.user.run(records.list_jobs, lane_id=lane_id, limit=_PAGE_SIZE, brief=True)
     return page.render(
         "lane.html",
         now=jobs.now,

@@ -110,7 +110,7 @@ def test_count_primes_matches_a_sieve(shampoo: Shampoo, terminals: Terminals) ->
     code, lines = run_with_worker(terminals, *commands("count_primes.py"))
     expected = primes(500_000)
     assert (code, lines) == (0, [f"{len(expected):,} primes below 500,000, counted in 10 jobs"])
-    values = [int(job.result) for job in list_jobs(shampoo, "default")]
+    values = [int(job.result or "") for job in list_jobs(shampoo, "default")]
     assert values == [sum(n // count_primes.CHUNK_SIZE == chunk for n in expected) for chunk in range(10)]
 
 

@@ -51,4 +51,4 @@ def test_django_enqueues_on_commit_and_not_on_rollback(tmp_path: Path, monkeypat
         work = [sys.executable, "-m", "shampoo_queue.cli", "work", "examples.django_app:app", "--burst"]
         output = subprocess.check_output(work, stderr=subprocess.STDOUT, text=True)
         assert re.findall(r"To: (\S+)", output) == ["commit@example.com"]
-        assert [job["state"] for job in queue.ops.jobs().entries] == ["completed"]
+        assert [job.state for job in queue.ops.jobs().entries] == ["completed"]

@@ -103,7 +103,7 @@ def test_larger_cause_is_found_read_and_retried_within_five_clicks(large_queue: 
     assert report == {"counts": ["300", "200"], "traceback": build_error(500, 497).detail, "result": "Retried 300 jobs"}
     first = ops.jobs(status="failed")
     second = ops.jobs(status="failed", cursor=first.cursor)
-    assert ({job["job_id"] for job in first.entries + second.entries}, second.cursor) == (smaller, "")
+    assert ({job.job_id for job in first.entries + second.entries}, second.cursor) == (smaller, "")
 
 
 @pytest.mark.slow

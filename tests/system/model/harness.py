@@ -153,10 +153,10 @@ class Harness:
         for job_id, job in model.jobs.items():
             expected = {name: getattr(job, name) for name in JOB_FIELDS + OPTION_FIELDS}
             expected |= _format_times(vars(job) | {"due_at": job.due_at}, "lease_until", "due_at")
-            self._compare_fields({**(shampoo.ops.job(job_id) or {}), "payload": shampoo.ops.payload(job_id)}, expected)
+            self._compare_fields(shampoo.ops.job(job_id, payload=True).model_dump(mode="json"), expected)
         for lane_id, lane in model.lanes.items():
             expected = lane | _format_times(lane, "created_at", "changed_at")
-            self._compare_fields(shampoo.ops.lane(lane_id) or {}, expected)
+            self._compare_fields(shampoo.ops.lane(lane_id), expected)
         self._compare_stored_jobs()
         self._compare_events(0)
         self.assert_equal(

@@ -134,5 +134,5 @@ def test_concurrent_calls_are_linearizable(queue: Queue) -> None:
     assert any(event.event == "job.reclaimed" for event in events)
     assert_linearizable(model, recorder.calls, [event for event in events if event.event != "job.reclaimed"])
     for job_id, state in replay(events).items():
-        stored = dict(queue.shampoo.ops.job(job_id) or {})
+        stored = dict(queue.shampoo.ops.job(job_id))
         assert {name: stored.get(name) or type(value)() for name, value in state.items()} == state
