@@ -21,9 +21,9 @@ x-shampoo: &shampoo
 
 x-serve: &serve
   <<: *shampoo
-  command: [serve, --host, 0.0.0.0, --behind-proxy, --grace, "20",
+  command: [serve, --host, 0.0.0.0, --behind-proxy, --grace-seconds, "20",
             --allow-host, queue.example.org, --allow-host, serve-1, --allow-host, serve-2]
-  # Longer than --grace.
+  # Longer than --grace-seconds.
   stop_grace_period: 40s
   healthcheck:
     test: [CMD, python, -c, "import urllib.request as u; u.urlopen('http://127.0.0.1:8080/readyz', timeout=3).read()"]
@@ -83,8 +83,8 @@ services:
 
   worker:
     <<: *shampoo
-    command: [work, "examples.count_primes:app", --as, worker-1, --grace, "30"]
-    # Allow for --grace, plus time to release unfinished jobs.
+    command: [work, "examples.count_primes:app", --as, worker-1, --grace-seconds, "30"]
+    # Allow for --grace-seconds, plus time to release unfinished jobs.
     stop_grace_period: 60s
     # There is no port to probe. If the process hangs, its leases expire and other workers claim the jobs.
     healthcheck: {disable: true}
@@ -92,7 +92,7 @@ services:
 
   pump:
     <<: *shampoo
-    command: [pump, --as, pump-1, --secrets, /run/secrets/pump_secrets, --grace, "30"]
+    command: [pump, --as, pump-1, --secrets, /run/secrets/pump_secrets, --grace-seconds, "30"]
     secrets: [shampoo_url, pump_secrets]
     networks: [inside, outside]
     stop_grace_period: 60s

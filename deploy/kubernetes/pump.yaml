@@ -16,7 +16,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Allow for --grace, plus time to release unfinished jobs.
+      # Allow for --grace-seconds, plus time to release unfinished jobs.
       terminationGracePeriodSeconds: 75
       securityContext:
         runAsNonRoot: true
@@ -32,7 +32,7 @@ spec:
       containers:
         - name: pump
           image: shampoo_queue
-          args: [pump, --as, pump-1, --secrets, /run/secrets/pump/pump-secrets.json, --grace, "30",
+          args: [pump, --as, pump-1, --secrets, /run/secrets/pump/pump-secrets.json, --grace-seconds, "30",
                  --log-format, json, --health-host, 0.0.0.0, --health-port, "8080"]
           ports:
             - {name: health, containerPort: 8080}

@@ -16,7 +16,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Longer than preStop and --grace together.
+      # Longer than preStop and --grace-seconds together.
       terminationGracePeriodSeconds: 45
       securityContext:
         runAsNonRoot: true
@@ -32,7 +32,7 @@ spec:
       containers:
         - name: serve
           image: shampoo_queue
-          args: [serve, --host, 0.0.0.0, --behind-proxy, --grace, "20", --allow-host, queue.example.org]
+          args: [serve, --host, 0.0.0.0, --behind-proxy, --grace-seconds, "20", --allow-host, queue.example.org]
           ports:
             - {name: http, containerPort: 8080}
           env:

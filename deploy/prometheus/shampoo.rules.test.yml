@@ -116,7 +116,7 @@ tests:
           - exp_labels: { severity: warning, profile: p, kind: k }
             exp_annotations:
               summary: "3 k jobs in p have no attempts left"
-              description: "An operator must requeue or cancel them."
+              description: "An operator must retry or cancel them."
       - eval_time: 20m
         alertname: ShampooLeasesExpired
         exp_alerts:

@@ -44,7 +44,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} {{ $labels.kind }} jobs in {{ $labels.profile }} have no attempts left"
-          description: "An operator must requeue or cancel them."
+          description: "An operator must retry or cancel them."
 
       - alert: ShampooLeasesExpired
         expr: max by (profile, kind) (shampoo_jobs{status="expired"}) > 0

@@ -4,7 +4,7 @@ Every function is synchronous, works in bounded steps, and is safe to run on a l
 """
 
 from shampoo_queue.admin.export import export_pages
-from shampoo_queue.admin.run import ScanPage, doctor, scan_pages, verify
+from shampoo_queue.admin.run import ScanPage, doctor, scan_pages
 from shampoo_queue.admin.state import CODES, Finding, ScanState
 
-__all__ = ["CODES", "Finding", "ScanPage", "ScanState", "doctor", "export_pages", "scan_pages", "verify"]
+__all__ = ["CODES", "Finding", "ScanPage", "ScanState", "doctor", "export_pages", "scan_pages"]

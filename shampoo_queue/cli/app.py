@@ -67,10 +67,8 @@ SECTIONS = {
     ],
     "Maintain": [
         Entry("doctor", "admin", "Check records, indexes and counters."),
-        Entry("verify", "admin", "Check stored records against the history."),
         Entry("export", "admin", "Export jobs, events and schedules as JSON lines."),
         Entry("prune", "admin", "Delete finished jobs and events beyond the retention limits now."),
-        Entry("expire", "admin", "Process due delays and expired leases now."),
         Entry("scripts", "admin", "Manage the Lua libraries on the server."),
     ],
 }

@@ -42,7 +42,7 @@ _FILTERS = (
     click.Option(["--status"], help=f"Filter by status: {', '.join(STATUSES)}."),
     _KIND,
     _PROJECT,
-    click.Option(["--lane", "lane_id"], metavar="LANE_ID", help="Filter by lane."),
+    click.Option(["--lane-id"], metavar="LANE_ID", help="Filter by lane."),
     click.Option(["--owner"], metavar="PRINCIPAL", help="Filter by current or final owner."),
 )
 _PAGING = (

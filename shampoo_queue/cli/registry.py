@@ -110,8 +110,9 @@ def quorum_open(project: str, participants: tuple[str, ...]) -> None:
 
 
 _add_change(quorum, "close QUORUM_ID", Registry.quorum_close, "Close a quorum to new lanes.")
-_add_change(quorum, "add QUORUM_ID PRINCIPAL", Registry.add_participant, "Add a participant.")
-_add_change(quorum, "remove QUORUM_ID PRINCIPAL", Registry.remove_participant, "Remove a participant.")
+_add_change(quorum, "add QUORUM_ID PRINCIPAL", Registry.quorum_set_participant, "Add a participant.")
+_remove_participant = partial(Registry.quorum_set_participant, participant=False)
+_add_change(quorum, "remove QUORUM_ID PRINCIPAL", _remove_participant, "Remove a participant.")
 _add_list(quorum, Registry.quorums, "List quorums, oldest first.")
 
 

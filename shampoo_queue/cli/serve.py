@@ -45,7 +45,7 @@ Exit status:
 @click.option("--jwt-audience", metavar="URL", help="Required JWT audience, ideally this server's URL.")
 @click.option("--jwt-keys", metavar="FILE|URL", help="The issuer's key set (JWKS).")
 @click.option("--jwt-profile", metavar="NAME", default="default", help="Profile that JWT callers use.")
-@click.option("--jwt-client-claim", metavar="NAME", default="sub", help="JWT claim that contains the client ID.")
+@click.option("--jwt-principal-claim", metavar="NAME", default="sub", help="JWT claim that names the principal.")
 @click.option(
     "--calls-per-second", type=click.FloatRange(0.001, 1e6), help="Rate limit per principal. Unlimited by default."
 )
@@ -62,15 +62,17 @@ Exit status:
     default=1000,
     help="Maximum concurrent requests and, separately, maximum waiting claims.",
 )
-@click.option("--grace", type=click.FloatRange(min=0), metavar="SECONDS", default=20, help="Shutdown grace period.")
-def serve(limit_concurrency: int, grace: float, log_level: str | None, log_format: str, **options: Any) -> None:
+@click.option(
+    "--grace-seconds", type=click.FloatRange(min=0), metavar="SECONDS", default=20, help="Shutdown grace period."
+)
+def serve(limit_concurrency: int, grace_seconds: float, log_level: str | None, log_format: str, **options: Any) -> None:
     """Serve the HTTP API, MCP, metrics and dashboard.
 
     Callers authenticate with a token from 'shampoo token issue', which determines their principal and profile. Several
     servers can share one Redis.
 
     The URL is printed to stderr, and with --json also to stdout. On SIGTERM or Ctrl-C, the server rejects new requests
-    and gives open ones --grace seconds to finish. A second signal exits immediately.
+    and gives open ones --grace-seconds to finish. A second signal exits immediately.
     """
     if options["open_metrics"] and options["behind_proxy"]:
         raise ConfigurationError("--open-metrics cannot be combined with --behind-proxy: every client could look local")
@@ -83,7 +85,7 @@ def serve(limit_concurrency: int, grace: float, log_level: str | None, log_forma
         verifier=_create_verifier(**jwt_options),
         concurrency=limit_concurrency,
         max_long_polls=limit_concurrency,
-        grace_seconds=grace,
+        grace_seconds=grace_seconds,
         environment=current().environment,
         **options,
     )

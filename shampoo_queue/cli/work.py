@@ -111,7 +111,7 @@ def _exit_stuck() -> None:
 @click.option("--per-host", default=4, help="Parallel deliveries per project and host, across all pumps.")
 @click.option("--concurrency", type=click.IntRange(1, 10_000), default=1000, help="Parallel deliveries in total.")
 @click.option("--retry-schedule", default="5s,5m,1h,12h", help="One delay per retry, up to four. Then the job fails.")
-@click.option("--lease", "lease_seconds", default=15, metavar="SECONDS", help="How long a crashed pump keeps its jobs.")
+@click.option("--lease-seconds", default=15, metavar="SECONDS", help="How long a crashed pump keeps its jobs.")
 @click.option("--timeout", "timeout_seconds", default=30.0, metavar="SECONDS", help="Time limit of one attempt.")
 @click.option("--ca-file", metavar="FILE", help="Also trust the certificate authorities in this PEM file.")
 @click.option(

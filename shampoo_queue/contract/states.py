@@ -19,7 +19,7 @@ JOB_REASONS = {
     "leased": "The job is claimed. It can be claimed again if the lease expires.",
     "delayed": "The job is not due yet. An operator can run it now.",
     "blocked": "The job is waiting for other jobs to complete.",
-    "exhausted": "The job has no attempts left. An operator can requeue it.",
+    "exhausted": "The job has no attempts left. An operator can retry it.",
     "terminal": "The job has already finished.",
     "group_full": "The job's group is at its concurrency limit.",
     "group_delayed": "A worker has delayed the job's whole group. An operator can end that with "

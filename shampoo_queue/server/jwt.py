@@ -49,14 +49,14 @@ class JwtVerifier:
         audience: The required ``aud`` claim, ideally this server's public URL.
         jwks: The issuer's key set: a file or an HTTPS URL. Plain HTTP is allowed on loopback.
         profile: The profile that all of the issuer's tokens belong to.
-        client_claim: The claim that contains the client ID.
+        principal_claim: The claim that contains the client ID.
 
     Raises:
         ConfigurationError: An argument is invalid.
     """
 
     def __init__(
-        self, issuer: str, audience: str, jwks: str | Path, *, profile: str = "default", client_claim: str = "sub"
+        self, issuer: str, audience: str, jwks: str | Path, *, profile: str = "default", principal_claim: str = "sub"
     ) -> None:
         if not issuer or not audience:
             raise ConfigurationError("a JWT issuer and audience are required")
@@ -65,7 +65,7 @@ class JwtVerifier:
         self.issuer = issuer
         self.audience = audience
         self.profile = profile
-        self._client_claim = client_claim
+        self._principal_claim = principal_claim
         self._keys = _KeyCache(str(jwks))
 
     async def verify(self, credential: str) -> Identity | None:
@@ -96,7 +96,7 @@ class JwtVerifier:
 
     def _parse_identity(self, claims: dict[str, Any]) -> Identity | None:
         """Read the principal and scope. If a token has several of our scopes, the first in `SCOPES` applies."""
-        client_id = claims.get(self._client_claim)
+        client_id = claims.get(self._principal_claim)
         scopes = claims.get("scope")
         if isinstance(scopes, str):
             scopes = scopes.split(" ")

@@ -1,4 +1,4 @@
-"""The output, exit status and resume files of `shampoo doctor` and `shampoo verify`."""
+"""The output, exit status and resume files of `shampoo doctor`."""
 
 from __future__ import annotations
 
@@ -63,11 +63,11 @@ def test_repair_waits_for_the_lock(sample: SampleProfile, cli: Cli, monkeypatch:
     assert "waiting: " in result.err and "held by 'pruner'" in result.err
 
 
-def test_verify_prints_findings_and_a_summary(sample: SampleProfile, cli: Cli) -> None:
+def test_history_only_prints_findings_and_a_summary(sample: SampleProfile, cli: Cli) -> None:
     count = len(read_events(sample))
-    assert cli.done("verify").items() >= {"found": 0, "events": count, "number": count}.items()
+    assert cli.done("doctor", "--history-only").items() >= {"found": 0, "events": count, "number": count}.items()
     corrupt(sample, "XDEL history 0-2")
-    result = cli.run("verify")
+    result = cli.run("doctor", "--history-only")
     finding, summary = json_lines(result.out)
     assert (result.status, finding["code"], summary["found"]) == (1, "events_missing", 1)
 
@@ -88,6 +88,6 @@ def test_unusable_resume_file_is_rejected(cli: Cli, tmp_path: Path) -> None:
     states = (admin.ScanState("doctor"), admin.ScanState("verify", stage="x"))
     for content in ("", "{", "{}", "[]", *(state.to_json() for state in states)):
         path.write_text(content)
-        assert cli.run("verify", "--resume", str(path)).error == "2 invalid_argument", content
+        assert cli.run("doctor", "--history-only", "--resume", str(path)).error == "2 invalid_argument", content
     for unwritable in (tmp_path, tmp_path / "missing" / "progress"):
-        assert cli.run("verify", "--resume", str(unwritable)).error == "2 configuration"
+        assert cli.run("doctor", "--history-only", "--resume", str(unwritable)).error == "2 configuration"

@@ -71,10 +71,10 @@ def test_no_false_findings_on_a_busy_queue(sample: SampleProfile, small_pages: N
         assert admin.doctor(shampoo, repair=True) == []
 
 
-@pytest.mark.parametrize("command", ["verify", "doctor"])
+@pytest.mark.parametrize("history_only", [True, False])
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
 def test_no_false_findings_while_deletion_runs(
-    sample: SampleProfile, small_pages: None, monkeypatch: pytest.MonkeyPatch, command: str, seed: int
+    sample: SampleProfile, small_pages: None, monkeypatch: pytest.MonkeyPatch, history_only: bool, seed: int
 ) -> None:
     monkeypatch.setattr("shampoo_queue.admin.scan.Scanner.renew_lock", lambda _: None)  # as for a read-only user
     rng = random.Random(seed)
@@ -88,7 +88,7 @@ def test_no_false_findings_while_deletion_runs(
             trim_history(sample.queue, rng.randrange(20, 150))
 
     with interleaved(sample, action) as shampoo:
-        assert getattr(admin, command)(shampoo) == []
+        assert admin.doctor(shampoo, history_only=history_only) == []
 
 
 def test_count_is_inconclusive_if_its_events_are_trimmed(sample: SampleProfile) -> None:

@@ -53,11 +53,11 @@ RECORD_DAMAGE = [
 
 
 def test_intact_profile_has_no_findings(sample: SampleProfile) -> None:
-    assert admin.verify(sample.shampoo) == []
+    assert admin.doctor(sample.shampoo, history_only=True) == []
 
 
 def test_empty_profile_has_no_findings(queue: Queue) -> None:
-    assert admin.verify(queue.shampoo) == []
+    assert admin.doctor(queue.shampoo, history_only=True) == []
 
 
 @pytest.mark.parametrize("keep", [1, 10, 40, 1000])
@@ -78,7 +78,7 @@ def test_only_the_damaged_key_is_reported(sample: SampleProfile, code: str, dama
     if trimmed:
         trim_up_to_last_event(sample, key)
     corrupt(sample, damage)
-    assert [(finding.code, finding.key) for finding in admin.verify(sample.shampoo)] == [(code, key)]
+    assert [(finding.code, finding.key) for finding in admin.doctor(sample.shampoo, history_only=True)] == [(code, key)]
 
 
 @pytest.mark.parametrize(
@@ -94,21 +94,23 @@ def test_only_the_damaged_key_is_reported(sample: SampleProfile, code: str, dama
 )
 def test_missing_events_are_reported_once(sample: SampleProfile, damage: str, message: str) -> None:
     corrupt(sample, damage)
-    assert [finding.message for finding in admin.verify(sample.shampoo)] == [message]
+    assert [finding.message for finding in admin.doctor(sample.shampoo, history_only=True)] == [message]
 
 
 def test_lost_newest_event(sample: SampleProfile) -> None:
     corrupt(sample, f"XDEL history 0-{len(read_events(sample))}")
-    assert codes(admin.verify(sample.shampoo)) == {"record_altered"}
+    assert codes(admin.doctor(sample.shampoo, history_only=True)) == {"record_altered"}
     create_batch(sample)
-    assert codes(admin.verify(sample.shampoo)) == {"events_missing"}
+    assert codes(admin.doctor(sample.shampoo, history_only=True)) == {"events_missing"}
 
 
 def test_malformed_entries_do_not_stop_the_scan(sample: SampleProfile, small_pages: None) -> None:
     edit_event(sample, 11, {"caller": ""})
     edit_event(sample, 13, {"event": "job.vanished"})
     corrupt(sample, "DEL job:{queued}")
-    assert [finding.code for finding in admin.verify(sample.shampoo)] == ["event_malformed"] * 2 + ["record_lost"]
+    assert [finding.code for finding in admin.doctor(sample.shampoo, history_only=True)] == ["event_malformed"] * 2 + [
+        "record_lost"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -123,19 +125,19 @@ def test_edited_event(sample: SampleProfile, small_pages: None, field: str, valu
     events = read_events(sample)
     *_, claim = (event for event in events if event["entity_id"] == sample.ids["claimed"])
     edit_event(sample, int(claim["number"]), {field: value})
-    assert codes(admin.verify(sample.shampoo)) == {code}
+    assert codes(admin.doctor(sample.shampoo, history_only=True)) == {code}
 
 
 def test_failure_without_a_claim_needs_a_cause(sample: SampleProfile) -> None:
     corrupt(sample, "HDEL job:{cancelled} cancelled")
-    assert codes(admin.verify(sample.shampoo)) == {"record_altered"}
+    assert codes(admin.doctor(sample.shampoo, history_only=True)) == {"record_altered"}
 
 
 def test_event_missing_from_the_journal_is_not_taken_for_trimmed(sample: SampleProfile, small_pages: None) -> None:
     last_event = sample.command("HGET", sample.key("lane", sample.ids["done_lane"]), "last_event")
     trim_history(sample.queue, keep=1)
     corrupt(sample, f"XDEL journal 0-{last_event.decode()}")
-    assert codes(admin.verify(sample.shampoo)) == {"record_altered"}
+    assert codes(admin.doctor(sample.shampoo, history_only=True)) == {"record_altered"}
 
 
 @pytest.mark.parametrize("keep", [1, 20])
@@ -167,26 +169,26 @@ def test_pruned_jobs_are_not_lost(sample: SampleProfile, small_pages: None, keep
         sample.shampoo.ops.job(sample.ids["completed"])
     assert admin.doctor(sample.shampoo) == []
     corrupt(sample, "DEL job:{deferred}")
-    assert codes(admin.verify(sample.shampoo)) == {"record_lost"}
+    assert codes(admin.doctor(sample.shampoo, history_only=True)) == {"record_lost"}
 
 
 def test_lost_job_without_events_is_found_through_the_indexes(sample: SampleProfile) -> None:
     trim_history(sample.queue, keep=1)
     corrupt(sample, "DEL job:{claimed}")
-    assert admin.verify(sample.shampoo) == []
+    assert admin.doctor(sample.shampoo, history_only=True) == []
     assert ("index_stale", "jobs") in [(finding.code, finding.key) for finding in admin.doctor(sample.shampoo)]
 
 
 def test_deleted_successes_do_not_excuse_a_lost_failure(sample: SampleProfile) -> None:
     hold_parent(sample)
     corrupt(sample, "DEL job:{failed}")
-    assert codes(admin.verify(sample.shampoo)) == {"record_lost"}
+    assert codes(admin.doctor(sample.shampoo, history_only=True)) == {"record_lost"}
 
 
 @pytest.mark.parametrize("field", ["completed_pruned", "failed_pruned"])
 def test_deletion_beyond_the_newest_event(sample: SampleProfile, field: str) -> None:
     corrupt(sample, f"HSET profile {field} 1000000")
-    assert codes(admin.verify(sample.shampoo)) == {"profile_mismatch"}
+    assert codes(admin.doctor(sample.shampoo, history_only=True)) == {"profile_mismatch"}
 
 
 @pytest.mark.slow
@@ -196,7 +198,7 @@ def test_memory_does_not_grow_with_the_history(sample: SampleProfile, small_page
         create_batch(sample, 1000)
         tracemalloc.start()
         try:
-            assert admin.verify(sample.shampoo) == []
+            assert admin.doctor(sample.shampoo, history_only=True) == []
             peaks.append(tracemalloc.get_traced_memory()[1])
         finally:
             tracemalloc.stop()

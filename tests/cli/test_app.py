@@ -182,8 +182,8 @@ def test_rejection_is_one_line_and_writes_nothing(cli: Cli, line: str, error: st
 def test_bug_reports_its_location_but_not_its_message(
     cli: Cli, monkeypatch: pytest.MonkeyPatch, error: Exception, name: str
 ) -> None:
-    monkeypatch.setattr(Ops, "expire", Mock(side_effect=error))
-    result = cli.run("expire")
+    monkeypatch.setattr(Ops, "controls", Mock(side_effect=error))
+    result = cli.run("kind", "list")
     assert result.status == 1
     assert re.fullmatch(rf"internal: internal error: {name} at (\w+\.py:\d+(, )?)+\n", result.err)
 

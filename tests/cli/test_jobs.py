@@ -14,7 +14,6 @@ from shampoo_queue.operations.admin.controls import BulkResult
 from shampoo_queue.operations.reports.explain import CLAIM_REASONS
 from tests.cli.helpers import add_exhausted_job, add_jobs, json_lines
 from tests.support.cli import Cli, on_terminal, plain
-from tests.support.queue import Clock
 
 
 def test_job_list_filters_and_pages(populated: Cli) -> None:
@@ -264,12 +263,14 @@ def test_bulk_rejections_are_counted_and_fail_the_command(cli: Cli) -> None:
     assert (result.status, result.json) == (1, {"cancelled": 1, "rejected": {"job_already_terminal": 1}})
 
 
-def test_expire_processes_due_timers(cli: Cli, clock: Clock) -> None:
-    job_id = add_jobs(cli)[0]
-    cli.queue.shampoo.client("w").job_claim(lease_seconds=1)
-    clock.advance(1)
-    assert cli.done("expire") == {"processed": 1}
-    assert cli.done("call", "job_claim", "--as", "w")["job_id"] == job_id
+def test_repair_fails_the_remaining_dependents(cli: Cli) -> None:
+    (parent,) = add_jobs(cli)
+    cli.queue.shampoo.client("c").create_many([{"kind": "k", "project": "p", "after": [parent]}] * 150)
+    ops = cli.queue.shampoo.ops
+    ops.cancel(parent, "not needed")
+    assert ops.jobs(status="blocked").entries
+    cli.done("doctor", "--repair")
+    assert not ops.jobs(status="blocked").entries
 
 
 @pytest.mark.usefixtures("clock")
@@ -306,7 +307,7 @@ def test_explain_describes_a_full_group(cli: Cli) -> None:
 
 
 def test_verify_labels_its_summary(cli: Cli) -> None:
-    assert re.search(r"problems found +0", plain(on_terminal(cli, "verify")))
+    assert re.search(r"problems found +0", plain(on_terminal(cli, "doctor", "--history-only")))
 
 
 def test_group_delay_is_displayed(cli: Cli) -> None:

@@ -97,7 +97,7 @@ def test_url_file_overrides_the_environment_but_not_the_option(cli: Cli, tmp_pat
         "job retry --cause EMPTY",
         "job cancel --error EMPTY",
         "job list --kind EMPTY",
-        "job list --lane EMPTY",
+        "job list --lane-id EMPTY",
         "job list --owner EMPTY",
         "job list --status EMPTY",
         "lane list --quorum-id EMPTY",

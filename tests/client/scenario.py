@@ -173,8 +173,8 @@ def _manage_lanes(record: Callable[..., Any], shampoo: Any, clock: Clock) -> Non
         record(registry.quorum_open, project, members) for project, members in (("p", ["w"]), ("q", []), ("", []))
     ]
     record(registry.quorum_open, "p", ["nobody"])
-    record(registry.add_participant, quorums[1], "w")
-    record(registry.remove_participant, quorums[1], "w")
+    record(registry.quorum_set_participant, quorums[1], "w")
+    record(registry.quorum_set_participant, quorums[1], "w", participant=False)
     lane = record(c.lane_create, quorum_id=quorums[0], assignee_client_id="w", task_id="t", repo="r", branch="b/é")
     record(c.lane_create, quorum_id=quorums[0], depends_on=lane.lane_id, base_ref="x", worktree="y")
     for quorum, more in (

@@ -29,8 +29,8 @@ def run_every_operation(queue: Queue, clock: Clock) -> dict[str, str]:
     registry.disable_principal("w")
     registry.enable_principal("w")
     quorum = registry.quorum_open(PROJECT, ["w"])
-    registry.remove_participant(quorum, "w")
-    registry.add_participant(quorum, "w")
+    registry.quorum_set_participant(quorum, "w", participant=False)
+    registry.quorum_set_participant(quorum, "w")
     task = registry.add_task("t")
     lane_id = conductor.lane_create(quorum_id=quorum, task_id=task, assignee_client_id="w").lane_id
     registry.close_task(task)

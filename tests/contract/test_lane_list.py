@@ -106,7 +106,7 @@ def test_visibility_follows_participation_and_grants(queue: Queue, grant: str | 
     if grant:
         registry.grant("w", grant)
     assert list_ids(queue, worker) == (sees if grant == "*" else [])
-    registry.add_participant(quorum_id, "w")
+    registry.quorum_set_participant(quorum_id, "w")
     assert list_ids(queue, worker) == list_ids(queue, worker, quorum_id=quorum_id) == sees
     registry.quorum_close(quorum_id)
     assert list_ids(queue, worker) == sees

@@ -162,9 +162,9 @@ def test_access_follows_participation_and_grants(queue: Queue) -> None:
     conductor, worker = queue.principal("c", PROJECT, conductor=True), queue.principal("w", PROJECT)
     quorum_id, registry = quorum_with(queue, "w"), queue.shampoo.registry
     call = {"lane_id": create_lane(queue, conductor, quorum_id=quorum_id, assignee_client_id="w"), "decision": "submit"}
-    registry.remove_participant(quorum_id, "w")
+    registry.quorum_set_participant(quorum_id, "w", participant=False)
     rejected(queue, "unknown_lane", worker.call, "lane_review", call)
-    registry.add_participant(quorum_id, "w")
+    registry.quorum_set_participant(quorum_id, "w")
     registry.revoke("w", PROJECT)
     rejected(queue, "unknown_lane", worker.call, "lane_review", call)
     registry.grant("w", PROJECT)

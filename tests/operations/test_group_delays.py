@@ -88,7 +88,7 @@ def test_run_now_ends_the_group_delay(queue: Queue, boss: Client, clock: Clock, 
     assert (event.project, event.group, event.reason) == ("p", "g", job_id)
     assert queue.problems() == []
     assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
-    assert not admin.verify(queue.shampoo)
+    assert not admin.doctor(queue.shampoo, history_only=True)
     if status == "blocked":
         assert not boss.job_claim(kind="k")
         boss.complete(boss.job_claim(kind="parent"))

@@ -44,8 +44,14 @@ def test_registry_changes(queue: Queue, clock: Clock) -> None:
         (retried.set_conductor("w"), lambda: registry.set_conductor("w", False)),
         (retried.disable_principal("w"), lambda: registry.enable_principal("w")),
         (retried.quorum_open(PROJECT), lambda: registry.quorum_close(registry.quorums()[-1].quorum_id)),
-        (retried.add_participant(quorum_id, "w"), lambda: registry.remove_participant(quorum_id, "w")),
-        (retried.remove_participant(quorum_id, "v"), lambda: registry.add_participant(quorum_id, "v")),
+        (
+            retried.quorum_set_participant(quorum_id, "w"),
+            lambda: registry.quorum_set_participant(quorum_id, "w", participant=False),
+        ),
+        (
+            retried.quorum_set_participant(quorum_id, "v", participant=False),
+            lambda: registry.quorum_set_participant(quorum_id, "v"),
+        ),
         (retried.quorum_close(quorum_id), None),
         (retried.add_task("new"), lambda: registry.close_task("new")),
         (retried.close_task("old"), None),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from shampoo_queue import Principal, Quorum, Task
@@ -126,8 +127,12 @@ def test_quorum_changes_are_recorded_once(queue: Queue) -> None:
     assert queue.events(quorum_id) == ["quorum.opened", "quorum.participant_added"]
     closed = {"from": "open", "to": "closed"}
     steps: list[tuple[Any, tuple[str, ...], dict[str, str]]] = [
-        (registry.remove_participant, (quorum_id, "w"), {"event": "quorum.participant_removed", "reason": "w"}),
-        (registry.add_participant, (quorum_id, "w"), {"event": "quorum.participant_added", "reason": "w"}),
+        (
+            partial(registry.quorum_set_participant, participant=False),
+            (quorum_id, "w"),
+            {"event": "quorum.participant_removed", "reason": "w"},
+        ),
+        (registry.quorum_set_participant, (quorum_id, "w"), {"event": "quorum.participant_added", "reason": "w"}),
         (registry.quorum_close, (quorum_id,), {"event": "quorum.closed", **closed}),
     ]
     for change, arguments, fields in steps:
@@ -143,8 +148,8 @@ def test_participants_of_a_closed_quorum_can_change(queue: Queue) -> None:
     registry.add_principal("w")
     quorum_id = registry.quorum_open(PROJECT)
     registry.quorum_close(quorum_id)
-    assert registry.add_participant(quorum_id, "w") is True
-    assert registry.remove_participant(quorum_id, "w") is True
+    assert registry.quorum_set_participant(quorum_id, "w") is True
+    assert registry.quorum_set_participant(quorum_id, "w", participant=False) is True
 
 
 def test_unknown_quorum_is_rejected(queue: Queue) -> None:
@@ -153,8 +158,8 @@ def test_unknown_quorum_is_rejected(queue: Queue) -> None:
     for quorum_id in (*unknown_ids(registry.quorum_open(PROJECT)), 7, None):
         name: Any = quorum_id
         rejected(queue, "unknown_quorum", registry.quorum_close, name)
-        rejected(queue, "unknown_quorum", registry.add_participant, name, "nobody")
-        rejected(queue, "unknown_quorum", registry.remove_participant, name, "nobody")
+        rejected(queue, "unknown_quorum", registry.quorum_set_participant, name, "nobody")
+        rejected(queue, "unknown_quorum", partial(registry.quorum_set_participant, participant=False), name, "nobody")
 
 
 def test_participant_must_be_a_principal(queue: Queue) -> None:
@@ -164,9 +169,9 @@ def test_participant_must_be_a_principal(queue: Queue) -> None:
     registry.disable_principal("d")
     rejected(queue, "unknown_principal", registry.quorum_open, PROJECT, ["w", "nobody"])
     quorum_id = registry.quorum_open(PROJECT, ["w"])
-    rejected(queue, "unknown_principal", registry.add_participant, quorum_id, "nobody")
-    assert registry.add_participant(quorum_id, "d") is True
-    assert_no_op(queue, registry.remove_participant, quorum_id, "nobody")
+    rejected(queue, "unknown_principal", registry.quorum_set_participant, quorum_id, "nobody")
+    assert registry.quorum_set_participant(quorum_id, "d") is True
+    assert_no_op(queue, partial(registry.quorum_set_participant, participant=False), quorum_id, "nobody")
 
 
 def test_participants_are_limited(queue: Queue) -> None:
@@ -176,10 +181,10 @@ def test_participants_are_limited(queue: Queue) -> None:
         registry.add_principal(name)
     rejected(queue, "invalid_argument", registry.quorum_open, PROJECT, names)
     quorum_id = registry.quorum_open(PROJECT, names[1:])
-    rejected(queue, "limit_reached", registry.add_participant, quorum_id, names[0])
-    assert registry.add_participant(quorum_id, names[1]) is False
-    registry.remove_participant(quorum_id, names[1])
-    assert registry.add_participant(quorum_id, names[0]) is True
+    rejected(queue, "limit_reached", registry.quorum_set_participant, quorum_id, names[0])
+    assert registry.quorum_set_participant(quorum_id, names[1]) is False
+    registry.quorum_set_participant(quorum_id, names[1], participant=False)
+    assert registry.quorum_set_participant(quorum_id, names[0]) is True
     assert len(registry.quorums()[0].participants) == maximum == 1_000
 
 
@@ -222,7 +227,7 @@ def test_invalid_names_are_rejected(queue: Queue) -> None:
         rejected(queue, "invalid_argument", registry.add_principal, name)
         rejected(queue, "invalid_argument", registry.disable_principal, name)
         rejected(queue, "invalid_argument", registry.grant, name, "a")
-        rejected(queue, "invalid_argument", registry.add_participant, quorum_id, name)
+        rejected(queue, "invalid_argument", registry.quorum_set_participant, quorum_id, name)
         rejected(queue, "invalid_argument", registry.quorum_open, PROJECT, [name])
         rejected(queue, "invalid_argument", registry.close_task, name)
         if name is not None:

@@ -52,7 +52,18 @@ class PumpProcess:
 
     def __init__(self, stack: ExitStack, queue: Queue, log: Path) -> None:
         self._log = log
-        options = ["--as", "w", "--allow-network", "127.0.0.0/8", "--lease", "3", "--timeout", "5", "--grace", "1"]
+        options = [
+            "--as",
+            "w",
+            "--allow-network",
+            "127.0.0.0/8",
+            "--lease-seconds",
+            "3",
+            "--timeout",
+            "5",
+            "--grace-seconds",
+            "1",
+        ]
         with log.open("w") as stderr:
             self.process = subprocess.Popen([*PROGRAM, "pump", *options], env=Cli(queue).environment(), stderr=stderr)
         stack.callback(self.process.wait)

@@ -111,7 +111,7 @@ def test_defaults_block_loopback_and_warn_about_missing_secrets(
         (["--timeout", "0"], "configuration: the timeout must be a positive"),
         (["--retry-schedule", "1,soon"], "invalid_argument: expected a duration"),
         (["--retry-schedule", "1,2,3,4,5"], "configuration: invalid retry schedule: a job has 5 attempts"),
-        (["--lease", "0"], "configuration: "),
+        (["--lease-seconds", "0"], "configuration: "),
         (["--concurrency", "0"], "Usage: "),
         (["--kind", ""], "configuration: handler for ''"),
     ],

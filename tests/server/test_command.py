@@ -60,7 +60,7 @@ def test_serves_https_logs_requests_and_stops_on_sigterm(queue: Queue, conductor
 
 def test_second_signal_aborts_the_drain(queue: Queue, worker: str) -> None:
     with (
-        serve(queue, "--grace", "300", "--log-level", "warning") as (process, url),
+        serve(queue, "--grace-seconds", "300", "--log-level", "warning") as (process, url),
         socket.create_connection(("127.0.0.1", int(url.rpartition(":")[2]))) as connection,
     ):
         connection.sendall(

@@ -92,6 +92,6 @@ def _list_jobs(queue: Shampoo, status: JobStatus) -> Iterator[JobInfo]:
 
 
 def check_consistency(queue: Shampoo) -> list[str]:
-    """Run the checks of ``shampoo verify`` and ``shampoo doctor``."""
-    findings = [*admin.verify(queue), *admin.doctor(queue)]
+    """Run the checks of ``shampoo doctor``."""
+    findings = admin.doctor(queue)
     return [f"{finding.key}: {finding.message} ({finding.code})" for finding in findings]

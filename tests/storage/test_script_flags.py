@@ -55,7 +55,7 @@ def test_full_server_rejects_new_work_but_can_be_drained(queue: Queue, server: S
 
         # Access can still be taken away.
         assert registry.revoke_token(token.token_id)
-        assert registry.remove_participant(quorum_id, "c")
+        assert registry.quorum_set_participant(quorum_id, "c", participant=False)
         assert registry.quorum_close(quorum_id)
         assert registry.close_task(task_id)
         assert registry.revoke("c", PROJECT)
@@ -76,7 +76,7 @@ def test_reads_work_while_the_server_rejects_writes(queue: Queue, server: Server
     assert queue.shampoo.ops.lane(lane_id)
     assert queue.shampoo.ops.status().jobs["queued"] == 1
     assert queue.shampoo.ops.explain_claim("c").job_id == job_id
-    assert admin.verify(queue.shampoo) == []
+    assert admin.doctor(queue.shampoo, history_only=True) == []
 
 
 def test_writing_scripts_are_rejected_before_they_start(server: Server) -> None:

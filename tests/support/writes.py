@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 from unittest.mock import ANY
 
@@ -317,6 +318,14 @@ def _registry_write(
     )
 
 
+def _participant_write(name: str, principal: str, event: str, *, participant: bool) -> Write:
+    def change(session: Session, scenario: Scenario, participant: bool) -> bool:
+        return session.registry.quorum_set_participant(scenario.quorum, principal, participant=participant)
+
+    undo = partial(change, participant=not participant)
+    return Write(name, noop, partial(change, participant=participant), lambda _: True, [event], undo)
+
+
 REGISTRY_WRITES = [
     _registry_write("add_principal", ["new"], "principal.added", "principal.granted", grants=["p"]),
     _registry_write("grant", ["w", "p2"], "principal.granted", undo="revoke"),
@@ -335,8 +344,8 @@ REGISTRY_WRITES = [
     ),
     _registry_write("quorum_open", ["p"], "quorum.opened", "quorum.participant_added", result=ANY, participants=["w"]),
     _registry_write("quorum_close", [_QUORUM], "quorum.closed"),
-    _registry_write("add_participant", [_QUORUM, "w2"], "quorum.participant_added", undo="remove_participant"),
-    _registry_write("remove_participant", [_QUORUM, "w"], "quorum.participant_removed", undo="add_participant"),
+    _participant_write("add_participant", "w2", "quorum.participant_added", participant=True),
+    _participant_write("remove_participant", "w", "quorum.participant_removed", participant=False),
     _registry_write("add_task", ["t2"], "task.added", undo="close_task", result="t2"),
     _registry_write("close_task", ["t"], "task.closed"),
 ]

@@ -166,7 +166,7 @@ def await_pids(count: int) -> list[int]:
 )
 def test_command_and_its_children_die_when_the_job_is_lost(harness: Harness, event: str) -> None:
     job_id = enqueue(harness, "os.fork(); os.fork() or os.setsid(); open(f'{os.getpid()}.pid', 'w'); time.sleep(300)")
-    with spawn(harness, "--grace", "0", "--lease-seconds", "5" if event == "SIGSTOP" else "300") as worker:
+    with spawn(harness, "--grace-seconds", "0", "--lease-seconds", "5" if event == "SIGSTOP" else "300") as worker:
         pids = await_pids(4)
         if event == "cancel":
             harness.conductor.cancel(job_id)

@@ -247,7 +247,7 @@ def test_processes_drain_when_the_supervisor_ends(harness: Harness, gate: Gate, 
 @pytest.mark.slow
 def test_supervisor_forwards_a_forced_stop(harness: Harness, gate: Gate) -> None:
     job_id = harness.create("wait", gate.path, kind="async")
-    with service(harness, "--processes", "1", "--grace", "600") as process:
+    with service(harness, "--processes", "1", "--grace-seconds", "600") as process:
         gate.await_arrival()
         signal_until_exit(process, signal.SIGTERM)
     assert (process.returncode, harness.job(job_id).state) == (143, "queued")

@@ -116,7 +116,7 @@ def test_sigterm_works_while_the_loop_is_blocked_and_handlers_are_restored(harne
 
 def test_second_sigint_defers_the_jobs_of_every_pool(harness: Harness, gate: Gate) -> None:
     jobs = [harness.create("wait", gate.path, kind=pool) for pool in POOLS]
-    with harness.spawn("--grace", "600") as process:
+    with harness.spawn("--grace-seconds", "600") as process:
         gate.await_arrival(3)
         harness.await_idle()
         signal_until_exit(process, signal.SIGINT)
@@ -128,7 +128,7 @@ def test_second_sigint_defers_the_jobs_of_every_pool(harness: Harness, gate: Gat
 @pytest.mark.parametrize("pool, action", [("thread", "block"), ("async", "block"), ("async", "ignore cancellation")])
 def test_stuck_handler_does_not_prevent_exit(harness: Harness, gate: Gate, pool: str, action: str) -> None:
     job_id = harness.create(action, gate.path, kind=pool)
-    with harness.spawn("--grace", "0") as process:
+    with harness.spawn("--grace-seconds", "0") as process:
         gate.await_arrival()
         process.terminate()
         assert process.wait(TIMEOUT) == 1
@@ -139,7 +139,7 @@ def test_stuck_handler_does_not_prevent_exit(harness: Harness, gate: Gate, pool:
 @pytest.mark.parametrize("seed", range(9))
 def test_sigterm_at_a_random_moment_leaves_no_job_claimed(harness: Harness, seed: int) -> None:
     jobs = [job_id for pool in POOLS for job_id in harness.create_many(40, "sleep", 0.01, kind=pool)]
-    with harness.spawn("--grace", ("0", "0.05", "10")[seed % 3]) as process:
+    with harness.spawn("--grace-seconds", ("0", "0.05", "10")[seed % 3]) as process:
         harness.wait(jobs[0])
         time.sleep(random.Random(seed).uniform(0, 0.4))
         process.terminate()

@@ -167,15 +167,11 @@ class RegistryOperations(ProfileOperations):
         """Close a quorum to new lanes and return whether it was open."""
         return self._change("quorum_change", "operator", encode_id(quorum_id), "close")
 
-    def add_participant(self, quorum_id: str, principal: str) -> Operation[bool]:
-        """Add a principal to a quorum and return whether it is a new participant."""
+    def quorum_set_participant(self, quorum_id: str, principal: str, *, participant: bool = True) -> Operation[bool]:
+        """Add a principal to a quorum, or remove it. Return whether that changed the quorum."""
         check_name("principal", principal)
-        return self._change("quorum_change", "operator", encode_id(quorum_id), "add", principal)
-
-    def remove_participant(self, quorum_id: str, principal: str) -> Operation[bool]:
-        """Remove a principal from a quorum and return whether it was a participant."""
-        check_name("principal", principal)
-        return self._change("quorum_change", "operator", encode_id(quorum_id), "remove", principal)
+        change = "add" if participant else "remove"
+        return self._change("quorum_change", "operator", encode_id(quorum_id), change, principal)
 
     def quorums(self) -> Operation[list[Quorum]]:
         """Return all quorums, oldest first."""

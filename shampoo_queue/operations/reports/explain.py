@@ -40,7 +40,7 @@ CLAIM_REASONS = {
     "all_leased": "Every job in the principal's projects is already claimed.",
     "none_due": "Every job in the principal's projects is claimed or not due yet.",
     "all_blocked": "The jobs in the principal's projects are waiting for other jobs to complete.",
-    "all_exhausted": "The jobs in the principal's projects have no attempts left. An operator can requeue them.",
+    "all_exhausted": "The jobs in the principal's projects have no attempts left. An operator can retry them.",
     "damaged": "The next job's record is corrupt, so a claim will quarantine it. Run `shampoo doctor`.",
     "unindexed": "Jobs in the principal's projects are missing from the indexes. Run `shampoo doctor --repair`.",
     "other_projects": "Jobs are waiting only in projects outside the principal's grants.",

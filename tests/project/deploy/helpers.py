@@ -22,7 +22,7 @@ from tests.system.interop.install import FOLDER
 ROOT = Path(__file__).parents[3]
 DEPLOY = ROOT / "deploy"
 VALIDATORS = FOLDER / "deploy" / "bin"  # installed by `make interop TIER=all`
-SHUTDOWN_MARGIN_SECONDS = 15  # how long a process may need after --grace
+SHUTDOWN_MARGIN_SECONDS = 15  # how long a process may need after --grace-seconds
 SERVERS = ["valkey", pytest.param("redis", marks=pytest.mark.slow)]
 
 
@@ -60,7 +60,7 @@ def read_shell_blocks() -> list[str]:
 
 def shutdown_seconds(arguments: list[str]) -> int:
     """Return how long a service with these arguments may take to stop."""
-    return int(arguments[arguments.index("--grace") + 1]) + SHUTDOWN_MARGIN_SECONDS
+    return int(arguments[arguments.index("--grace-seconds") + 1]) + SHUTDOWN_MARGIN_SECONDS
 
 
 def parse_command(arguments: list[str]) -> str:

@@ -415,7 +415,7 @@ def test_role_can_run_inspection_commands(server: Server, urls: dict[str, str], 
     jobs = [{"kind": "k", "project": "p", "group": "g", "delay_seconds": delay} for delay in (0, 60)]
     scenario.queue.shampoo.client("c").create_many(jobs)
     commands = [
-        *("status", "who", "settings", "history", "export", "verify", "doctor", "explain --claim w"),
+        *("status", "who", "settings", "history", "export", "doctor --history-only", "doctor", "explain --claim w"),
         *(f"{noun} list" for noun in ("job", "lane", "principal", "kind")),
         *(f"{command} {scenario.job}" for command in ("job show", "explain", "history")),
     ]
@@ -432,7 +432,7 @@ def test_operator_can_run_maintenance_commands(server: Server, urls: dict[str, s
     registry = scenario.queue.shampoo.registry
     revoke = f"token revoke -- {registry.issue_token('w').token_id}"
     with assert_no_denials(server):
-        for command in ("prune", "doctor --repair", "expire", "scripts list", "token issue w", revoke):
+        for command in ("prune", "doctor --repair", "scripts list", "token issue w", revoke):
             result = Cli(scenario.queue).run(*command.split(), env={"SHAMPOO_URL": urls["operator"]})
             assert result.status == 0, (command, result.err)
     assert not server.call("EXISTS", scenario.queue.key("job", scenario.job))

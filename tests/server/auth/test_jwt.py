@@ -57,8 +57,8 @@ def test_valid_token_yields_its_identity(jwks_file: Path, key: Key) -> None:
     assert verify_all(create_verifier(jwks_file, profile="p1"), key.sign()) == [Identity("w", "p1", "tools")]
 
 
-def test_client_claim_is_configurable(jwks_file: Path) -> None:
-    verifier = create_verifier(jwks_file, client_claim="azp")
+def test_principal_claim_is_configurable(jwks_file: Path) -> None:
+    verifier = create_verifier(jwks_file, principal_claim="azp")
     token = RSA.sign(azp="agent-7", scope=["openid", "metrics"])
     (claims,) = verify_all(verifier, token)
     assert claims is not None

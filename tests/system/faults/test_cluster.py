@@ -80,4 +80,4 @@ def test_deletion_continues_after_a_failover(
     assert (load.errors, load.completed) == ([], load.created)
     stored = stored_job_ids(queue)
     assert set(load.created[-5:]) <= stored <= set(load.created[-40:])
-    assert [*admin.verify(queue.shampoo), *admin.doctor(queue.shampoo)] == []
+    assert admin.doctor(queue.shampoo) == []

@@ -60,7 +60,7 @@ def test_services_and_commands(binary: str, restrictions: tuple[str, ...], tmp_p
     overview = services.http.post("/ui/sign-in", data={"token": viewer}, follow_redirects=True)
     assert (overview.status_code, overview.url.path) == (200, "/ui")
     assert [log.count("cannot check the eviction policy") for log in services.stop()] == [1, 1, 1]
-    for command in ("status", "doctor --repair", "verify", "prune"):
+    for command in ("status", "doctor --repair", "doctor --history-only", "prune"):
         result = Cli(queue).run(*command.split(), tty=True)
         assert result.status == 0, result.err
         assert "internal error" not in result.err

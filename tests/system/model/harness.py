@@ -282,6 +282,8 @@ def _operate(shampoo: Shampoo, action: str, args: Sequence[Any]) -> Any:
             return (registry.enable_principal if live else registry.disable_principal)(client_id)
         case "rate_limit_kind", (kind, count):
             return shampoo.ops.rate_limit_kind(kind, count and f"{count}/{RATE_PERIOD_MS // 1000}s")
+        case "add_participant" | "remove_participant", (quorum_id, client_id):
+            return registry.quorum_set_participant(quorum_id, client_id, participant=action == "add_participant")
         case "add_task", (task_id,):
             registry.add_task(task_id)
             return None

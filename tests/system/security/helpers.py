@@ -8,7 +8,7 @@ from tests.support.cli import Cli, CliResult
 from tests.support.queue import Queue
 
 READ_COMMANDS = [
-    *("status", "who", "settings", "export", "verify", "doctor"),
+    *("status", "who", "settings", "export", "doctor --history-only", "doctor"),
     *(f"{noun} list" for noun in ("job", "lane", "principal", "quorum", "task", "token", "kind")),
     *("job show {job} --payload", "lane show {lane}", "explain {job}", "explain --claim {principal}"),
     *("history", "history {job}", "history {lane}"),
