@@ -9,8 +9,9 @@ if TYPE_CHECKING:
     from shampoo_queue import contract
     from shampoo_queue.app import App, JobFunction, JobHandle
     from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
-    from shampoo_queue.contract import AttemptError, Meta, ToolResult, errors
+    from shampoo_queue.contract import AttemptError, JobInfo, Meta, ToolResult, errors
     from shampoo_queue.contract.errors import (
+        CallError,
         ConfigurationError,
         EngineError,
         JobFailed,
@@ -18,12 +19,11 @@ if TYPE_CHECKING:
         OperatorError,
         ShampooError,
         ToolError,
+        Unavailable,
     )
-    from shampoo_queue.operations.admin.registry import Principal, Quorum, Task
-    from shampoo_queue.operations.admin.replay import replay
     from shampoo_queue.operations.jobs.outcomes import JobOutcome
     from shampoo_queue.operations.queries.history import Event
-    from shampoo_queue.worker import current_job
+    from shampoo_queue.worker import Defer, Fail, Job, Release, Worker, current_job
 else:
     # Each name is imported on first use, so that a program loads only the parts that it needs.
     _SUBMODULES = {"contract": "contract", "errors": "contract.errors"}
@@ -32,26 +32,30 @@ else:
         "AsyncClient": "client",
         "AsyncShampoo": "client",
         "AttemptError": "contract",
+        "CallError": "contract.errors",
         "Client": "client",
         "ConfigurationError": "contract.errors",
+        "Defer": "worker",
         "EngineError": "contract.errors",
         "Event": "operations.queries.history",
+        "Fail": "worker",
+        "Job": "worker",
         "JobFailed": "contract.errors",
         "JobFunction": "app",
         "JobHandle": "app",
+        "JobInfo": "contract",
         "JobOutcome": "operations.jobs.outcomes",
         "Meta": "contract",
         "NotDurable": "contract.errors",
         "OperatorError": "contract.errors",
-        "Principal": "operations.admin.registry",
-        "Quorum": "operations.admin.registry",
+        "Release": "worker",
         "Shampoo": "client",
         "ShampooError": "contract.errors",
-        "Task": "operations.admin.registry",
         "ToolError": "contract.errors",
         "ToolResult": "contract",
+        "Unavailable": "contract.errors",
+        "Worker": "worker",
         "current_job": "worker",
-        "replay": "operations.admin.replay",
     }
 
     def __getattr__(name: str) -> object:
@@ -73,27 +77,31 @@ __all__ = [
     "AsyncClient",
     "AsyncShampoo",
     "AttemptError",
+    "CallError",
     "Client",
     "ConfigurationError",
+    "Defer",
     "EngineError",
     "Event",
+    "Fail",
+    "Job",
     "JobFailed",
     "JobFunction",
     "JobHandle",
+    "JobInfo",
     "JobOutcome",
     "Meta",
     "NotDurable",
     "OperatorError",
-    "Principal",
-    "Quorum",
+    "Release",
     "Shampoo",
     "ShampooError",
-    "Task",
     "ToolError",
     "ToolResult",
+    "Unavailable",
+    "Worker",
     "__version__",
     "contract",
     "current_job",
     "errors",
-    "replay",
 ]

@@ -20,7 +20,7 @@ from urllib.parse import quote
 
 import click
 
-from shampoo_queue import Event, Shampoo, ToolError, replay
+from shampoo_queue import Event, Shampoo, ToolError
 from shampoo_queue.cli import render
 from shampoo_queue.cli.base import Command, ExitStatus, current
 from shampoo_queue.cli.history import iter_events
@@ -28,6 +28,7 @@ from shampoo_queue.cli.output import progress
 from shampoo_queue.cli.render import pluralize
 from shampoo_queue.client.environment import DEFAULT_URL
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.operations.admin.replay import replay
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker import Fail, Job
 from shampoo_queue.worker.demo import KIND, hash_file, run_worker

@@ -2,5 +2,22 @@
 
 from shampoo_queue.client.clients import AsyncClient, AsyncOps, AsyncRegistry, Client, Ops, Registry
 from shampoo_queue.client.connection import AsyncShampoo, Shampoo
+from shampoo_queue.operations.admin.controls import BulkResult
+from shampoo_queue.operations.admin.registry import IssuedToken, Principal, Quorum, Task, Token
 
-__all__ = ["AsyncClient", "AsyncOps", "AsyncRegistry", "AsyncShampoo", "Client", "Ops", "Registry", "Shampoo"]
+__all__ = [
+    "AsyncClient",
+    "AsyncOps",
+    "AsyncRegistry",
+    "AsyncShampoo",
+    "BulkResult",
+    "Client",
+    "IssuedToken",
+    "Ops",
+    "Principal",
+    "Quorum",
+    "Registry",
+    "Shampoo",
+    "Task",
+    "Token",
+]

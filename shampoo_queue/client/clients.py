@@ -93,7 +93,6 @@ class _ClientMethods(Generic[Execute]):
     # Schedules
     add_schedule = Method(schedules.add_schedule)
     remove_schedule = Method(schedules.remove_schedule)
-    fire_schedules = Method(schedules.fire_schedules)
     schedules = Method(schedules.list_schedules)
 
 

@@ -67,11 +67,11 @@ class ToolError(CallError):
 
     Attributes:
         result: What the call had achieved when it failed, if anything, such as the first claims of `claim_many`.
-        resume: The rest of the call, for `Client.resend`. Like `result`, it is lost if the error is pickled.
+        resend: The rest of the call, for `Client.resend`. Like `result`, it is lost if the error is pickled.
     """
 
     result: Any = None
-    resume: Callable[[], Any] | None = None
+    resend: Callable[[], Any] | None = None
 
 
 class Unauthenticated(ToolError, code="unauthenticated", message="unauthenticated", http=401):

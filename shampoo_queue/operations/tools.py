@@ -58,7 +58,7 @@ class _Finish(outcomes.FinishScript):
             if fields.get(name):
                 raise InvalidArgument(f"{name} cannot be used with the outcome {fields['outcome']}")
         if "result" in fields:
-            fields["result"] = encode_value("result", fields["result"])
+            fields["result_json"] = encode_value("result", fields.pop("result"))
         if error := fields.get("error"):
             fields.setdefault("reason", f"{error.type}: {error.message}")
         claim = {name: fields.pop(name) for name in ("job_id", "fence") if name in fields}
@@ -252,9 +252,9 @@ def resend(caller: Caller, error: ToolError) -> Operation[Any]:
     Raises:
         InvalidArgument: The error did not come from such a call.
     """
-    if not isinstance(error, ToolError) or error.resume is None:
+    if not isinstance(error, ToolError) or error.resend is None:
         raise InvalidArgument("this error has no call to resend; make the call again")
-    return (yield from error.resume())
+    return (yield from error.resend())
 
 
 def to_tool_result(model: Result) -> ToolResult:

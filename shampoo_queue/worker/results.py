@@ -84,7 +84,7 @@ class HandlerResult(NamedTuple):
     def to_outcome(self, claim: JobClaimResult, handler: Handler) -> JobOutcome:
         """Return the outcome to record. Both the handler's ``attempts`` and the job's own limit apply."""
         if self.action == "complete":
-            return JobOutcome(claim, "completed", self.result_ref, result=self.result)
+            return JobOutcome(claim, "completed", self.result_ref, result_json=self.result)
         reason = self.reason
         delay = self.delay_seconds
         if self.action == "defer":

@@ -1,4 +1,4 @@
-"""`resume` finishes a call whose request or reply was lost, and applies nothing twice."""
+"""`resend` finishes a call whose request or reply was lost, and applies nothing twice."""
 
 from collections.abc import Iterator
 from typing import Any

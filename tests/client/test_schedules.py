@@ -11,7 +11,7 @@ import pytest
 
 from shampoo_queue import Client, Shampoo
 from shampoo_queue.contract.errors import Denied, InvalidArgument, QuotaExceeded
-from shampoo_queue.operations.schedules import list_schedules
+from shampoo_queue.operations.schedules import fire_schedules, list_schedules
 from shampoo_queue.storage.commands import Operation
 from tests.support.cli import Cli, on_terminal
 from tests.support.queue import Clock, Queue
@@ -34,7 +34,7 @@ def worker(queue: Queue, owner: Client) -> Client:
 
 
 def fire(client: Client, *declared: dict[str, Any], replace: bool = False) -> int:
-    return len(client.fire_schedules(declared, replace=replace)["job_ids"])
+    return len(client.execute(fire_schedules(client.caller, declared, replace=replace))["job_ids"])
 
 
 def fire_raw(client: Client, version: str, tick: int, next_tick: int) -> Any:
@@ -46,7 +46,7 @@ def fire_raw(client: Client, version: str, tick: int, next_tick: int) -> Any:
 def test_tick_creates_one_job_as_the_owner(queue: Queue, clock: Clock, owner: Client, worker: Client) -> None:
     assert owner.add_schedule("s", **OLD, payload="é", max_attempts=2)
     clock.advance(59)
-    assert worker.fire_schedules() == {"job_ids": [], "wait_seconds": 1, "problems": []}
+    assert worker.execute(fire_schedules(worker.caller)) == {"job_ids": [], "wait_seconds": 1, "problems": []}
     clock.advance(1)
     assert [fire(worker), fire(worker)] == [1, 0]
     claim = worker.job_claim()
@@ -122,7 +122,7 @@ def test_schedules_follow_the_grants(queue: Queue, worker: Client) -> None:
             client.add_schedule("s", **OLD)
         with pytest.raises(Denied):
             client.remove_schedule("s", project="p")
-    assert "needs a conductor" in worker.fire_schedules([OLD])["problems"][0]
+    assert "needs a conductor" in worker.execute(fire_schedules(worker.caller, [OLD]))["problems"][0]
 
 
 @pytest.mark.parametrize(

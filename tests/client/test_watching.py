@@ -82,7 +82,9 @@ def test_async_waiters_share_one_listener(queue: Queue, client: Client, count: i
             cancelled.cancel()
             assert len({queue.command("HGET", queue.key("job", job_id), "watchers") for job_id in job_ids}) == 1
             claims = client.claim_many(count)
-            client.finish_many(JobOutcome(claim, "completed", result=f'"{claim.job_id}{padding}"') for claim in claims)
+            client.finish_many(
+                JobOutcome(claim, "completed", result_json=f'"{claim.job_id}{padding}"') for claim in claims
+            )
             assert await asyncio.gather(*tasks) == [job_id + padding for job_id in job_ids * 2][1:]
 
     asyncio.run(main())

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from shampoo_queue import Principal, Quorum, Task
+from shampoo_queue.client import Principal, Quorum, Task
 from shampoo_queue.contract import limit
 from tests.contract.helpers import PROJECT, last_event, quorum_with, rejected, unknown_ids
 from tests.support.queue import Clock, Queue

@@ -195,7 +195,7 @@ def test_limits_span_projects_and_empty_queues_leave_no_key(queue: Queue, state:
 
 def complete_parent(client: Client) -> str:
     claim = client.job_claim(kind="parent")
-    client.complete(claim, result="42")
+    client.complete(claim, result=42)
     return claim.job_id
 
 
@@ -335,7 +335,7 @@ def test_work_per_call_is_bounded_after_lowering_a_limit(queue: Queue, jobs: Job
     trigger_step(jobs)
     assert count_finished(queue) == 800
     jobs.create(kind="large", payload="x" * 65_536)
-    jobs.worker.complete(jobs.worker.job_claim(kind="large"), result='"' + "x" * 200_000 + '"')  # four steps are due
+    jobs.worker.complete(jobs.worker.job_claim(kind="large"), result="x" * 200_000)  # four steps are due
     assert count_finished(queue) == 801 - 600
     assert prune_jobs(queue) == 191
 

@@ -20,6 +20,7 @@ from shampoo_queue import App, AsyncShampoo, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import AttemptError, Progress, errors
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
+from shampoo_queue.operations.schedules import fire_schedules
 from tests.server.helpers import issue_token, revoke, write_certificate
 from tests.support.cli import Cli
 from tests.support.client_modes import MODES, ClientMode
@@ -116,7 +117,7 @@ def test_large_batches_keep_their_order_and_errors(client: Any) -> None:
     released, claims = client.finish_and_claim([JobOutcome(claim, "released") for claim in claims], 9)
     assert [result.state for result in released] == ["queued"] * 120
     assert client.finish_many([JobOutcome(claims.pop(), "completed", "ref")])[0].state == "completed"
-    outcomes = [JobOutcome(claim, "completed", result=json.dumps("x" * (2**20 - 2))) for claim in claims]
+    outcomes = [JobOutcome(claim, "completed", result_json=json.dumps("x" * (2**20 - 2))) for claim in claims]
     assert [result.state for result in client.finish_many(outcomes)] == ["completed"] * 8
 
 
@@ -133,9 +134,9 @@ def test_stop_frees_the_slot_of_a_cancelled_job_that_was_deleted(client: Any, qu
 def test_schedules(client: Any, clock: Clock) -> None:
     declared = [{"kind": "k", "cron": "* * * * *", "project": "p"}]
     assert client.add_schedule("tick", "* * * * *", payload={"a": 1}, priority=3)
-    client.fire_schedules(declared)
+    client.execute(fire_schedules(client.caller, declared))
     clock.advance(60)
-    assert len(client.fire_schedules(declared)["job_ids"]) == 2
+    assert len(client.execute(fire_schedules(client.caller, declared))["job_ids"]) == 2
     assert client.remove_schedule("tick")
     assert [schedule["owner"] for schedule in client.schedules()] == ["boss"]
 

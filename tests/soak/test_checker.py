@@ -104,7 +104,7 @@ def run_job(queue: Shampoo) -> str:
     for client, claim in ((first, stale), (outsider, current)):
         with pytest.raises(ToolError):
             client.complete(claim)
-    second.complete(current, result="5")
+    second.complete(current, result=5)
     conductor.job(job_id)
     assert not second.job_claim()
     return job_id

@@ -19,6 +19,7 @@ from typing import Any
 from shampoo_queue import Client, EngineError, JobOutcome, Shampoo, ToolError
 from shampoo_queue.contract import AttemptError, JobClaimResult
 from shampoo_queue.contract.errors import CallError, Unavailable
+from shampoo_queue.operations.schedules import fire_schedules
 from tests.soak import recorder
 from tests.soak.decoding import TOKEN_OWNER
 from tests.soak.journal import RecordingQueue
@@ -278,7 +279,7 @@ def _abandons(rng: random.Random, claim: JobClaimResult) -> bool:
 
 def _choose_outcome(rng: random.Random, claim: JobClaimResult) -> JobOutcome:
     if rng.random() < 0.9:
-        return JobOutcome(claim, "completed", result=rng.choice((None, str(rng.random()))))
+        return JobOutcome(claim, "completed", result_json=rng.choice((None, str(rng.random()))))
     error = rng.choice((None, AttemptError("ValueError", "random failure")))
     if rng.random() < 0.3:
         return JobOutcome(claim, "failed", reason="random failure", error=error)
@@ -300,7 +301,7 @@ def process_single_jobs(session: Session) -> None:
             if rng.random() < 0.01:
                 outsider.job_claim()
             if rng.random() < 0.02:  # race the workers for ticks, and the producer for unique keys
-                client.fire_schedules()
+                client.execute(fire_schedules(client.caller))
                 session.queue.client("c2").enqueue(kind=rng.choice(KINDS), project="p", unique_key="u0")
             claim = client.claim_wait(rng.choice((None, "single", "single")), lease_seconds=LEASE_SECONDS, timeout=0.5)
             if claim.claimed and rng.random() < 0.02:

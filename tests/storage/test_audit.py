@@ -65,7 +65,7 @@ def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
         set_retention(sample.queue, keep_jobs=0)
         prune_jobs(sample.queue)
     if family == "result":
-        sample.star.complete(sample.star.job_claim(), result="1")
+        sample.star.complete(sample.star.job_claim(), result=1)
     if family == "errors":
         sample.star.fail(sample.star.job_claim(), error=AttemptError("E", "x"))
     if family in ("schedule", "schedules"):

@@ -163,7 +163,7 @@ def test_prefetch_without_a_reply_is_resent_while_its_request_id_lasts(seconds: 
     driver.reply()
     (listen,) = driver.take(Listen)
     error = Unavailable("timed out", outcome_unknown=True)
-    error.resume = object
+    error.resend = object
     driver.now += seconds
     driver.machine.listen_failed(listen, error, driver.now)
     driver.advance()

@@ -112,7 +112,7 @@ class RemoteRequest:
         self.outcome_unknown |= call.unanswered or any(outage.outcome_unknown for outage in outages)
         for outage in outages:
             outage.request_id = self._arguments.get("request_id") or reservation.request_id
-            outage.outcome_unknown, outage.resume = self.outcome_unknown, self.send
+            outage.outcome_unknown, outage.resend = self.outcome_unknown, self.send
         self.done = not outages
         if self.done and self.outcome_unknown:
             with suppress(CallError):

@@ -126,7 +126,7 @@ class ToolScript(Generic[R]):
                 error.result = self.build_result(fields, error.result, request_id)
             if isinstance(error, (Unavailable, Internal)):
                 retry_id = None if reservation and is_final(error) else request_id
-                error.resume = partial(
+                error.resend = partial(
                     self.run, caller, arguments, request_id=retry_id, fence=fence, holder=holder, extra=extra
                 )
             if reservation:
@@ -152,8 +152,8 @@ def convert_result(run: Callable[[], Operation[Any]], convert: Callable[[Any], T
     except ToolError as error:
         if isinstance(error, NotDurable):
             error.result = convert(error.result)
-        if error.resume:
-            error.resume = partial(convert_result, error.resume, convert)
+        if error.resend:
+            error.resend = partial(convert_result, error.resend, convert)
         raise
 
 

@@ -97,7 +97,7 @@ class Batch(ABC, Generic[R]):
                 self._results[position] = result
             if request.error or not request.done:
                 for error in find_all([request.error, request.results], ToolError):
-                    error.resume = resume or partial(self.send, sent)
+                    error.resend = resume or partial(self.send, sent)
         return self._results.copy()
 
     def _split(

@@ -1,7 +1,7 @@
 """Create, claim and finish many jobs in few script calls, with the same encoding as for single calls.
 
 Each item has its own checks, event, and result or error. The items of one script call share a request ID. If that call
-fails, its error's `resume` sends it again, and leaves alone the calls that already have their reply.
+fails, its error's `resend` sends it again, and leaves alone the calls that already have their reply.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ OUTCOME_ERRORS = (JobNotFound, JobNotClaimed, JobAlreadyTerminal, LeaseExpired, 
 def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[list[JobCreateResult | ToolError]]:
     """Create many jobs in few round trips. Each job succeeds or fails independently.
 
-    If any error has `outcome_unknown` set, pass it to `resume`. Creating those jobs again could duplicate them.
+    If any error has `outcome_unknown` set, pass it to `resend`. Creating those jobs again could duplicate them.
 
     Args:
         jobs: For each job, a mapping with the arguments of `enqueue`, except `request_id`.
@@ -192,7 +192,7 @@ def _exchange(request: ExchangeRequest) -> Operation[ExchangeReply]:
         return [request.error], [], None, None
     if isinstance(request.error, NotDurable):
         request.error.result = request.results, request.claims, request.cursor, request.poll_seconds
-    request.error.resume = partial(_exchange, request)
+    request.error.resend = partial(_exchange, request)
     raise request.error
 
 
@@ -224,7 +224,7 @@ class _ClaimMany(Generic[R]):
             claims += request.claims
             if request.error:
                 request.error.result = claims
-                request.error.resume = self.run
+                request.error.resend = self.run
                 raise request.error
             cursor = request.cursor
             position += 1
@@ -258,7 +258,7 @@ class _FinishAndClaim(Generic[R]):
             claims = yield from self._claim_further(cursor)
         except ToolError as error:
             error.result = finished, []
-            error.resume = self.run
+            error.resend = self.run
             raise
         return finished, claims
 

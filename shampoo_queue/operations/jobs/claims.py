@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from shampoo_queue.contract import AttemptError, JobClaimResult, JobCompleteResult, JobReleaseResult, JobRenewResult
-from shampoo_queue.operations.calls.arguments import check_progress
+from shampoo_queue.operations.calls.arguments import check_progress, encode_value
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.jobs import leases, outcomes
@@ -98,18 +100,19 @@ def progress(caller: Caller, claim: JobClaimResult, fraction: float, message: st
 
 
 def complete(
-    caller: Caller, claim: JobClaimResult, *, result: str | None = None, result_ref: str | None = None
+    caller: Caller, claim: JobClaimResult, *, result: Any = None, result_ref: str | None = None
 ) -> Operation[JobCompleteResult]:
     """Mark a job as completed by calling `job_complete` with the claim's fence. A repeat keeps the first result.
 
     Args:
-        result: The job's output, as JSON text of up to 1 MiB.
+        result: The job's output: any JSON value of up to 1 MiB, which `result` returns. None stores nothing.
         result_ref: An opaque reference to output that is stored elsewhere.
 
     Raises:
         QuotaExceeded: Redis has no memory left for a large result. The job stays claimed.
     """
-    return finish(caller, JobOutcome(claim, "completed", result_ref, result=result))
+    result_json = None if result is None else encode_value("result", result)
+    return finish(caller, JobOutcome(claim, "completed", result_ref, result_json=result_json))
 
 
 def fail(

@@ -46,7 +46,7 @@ class JobOutcome(NamedTuple):
         group_limit: That group's limit. Defaults to 1.
         group_delay_seconds: Seconds for which no job of this job's group is claimed. Ignored if it has no group.
         error: What went wrong in this attempt, stored with a failed or released job.
-        result: The output of a completed job, as JSON text of up to 1 MiB.
+        result_json: The output of a completed job, as JSON text of up to 1 MiB.
     """
 
     claim: JobClaimResult
@@ -58,7 +58,7 @@ class JobOutcome(NamedTuple):
     group_limit: int | None = None
     group_delay_seconds: float = 0.0
     error: AttemptError | None = None
-    result: str | None = None
+    result_json: str | None = None
 
 
 _PLAIN_COMPLETION = JobOutcome(JobClaimResult(claimed=False), "completed")[1:]
@@ -115,7 +115,7 @@ def outcome_options(item: JobOutcome) -> Fields:
     """Validate an outcome, and return its options as `options.lua` names them."""
     if item.outcome != "deferred" and (item.group is not None or item.group_limit is not None):
         raise InvalidArgument("only a deferred job can be given a group")
-    if item.outcome != "completed" and item.result is not None:
+    if item.outcome != "completed" and item.result_json is not None:
         raise InvalidArgument("only a completed job can be given a result")
     if item.outcome == "stopped":
         return _stop_options(item.claim.meta)
@@ -123,7 +123,7 @@ def outcome_options(item: JobOutcome) -> Fields:
     if item.group_delay_seconds:
         options["group_delay_ms"] = encode_delay("group_delay_seconds", item.group_delay_seconds)
     if item.outcome == "completed":
-        return options if item.result is None else options | {"result": check_result(item.result)}
+        return options if item.result_json is None else options | {"result": check_result(item.result_json)}
     if item.outcome in ("released", "deferred"):
         options |= encode_job_options({name: getattr(item, name) for name in ("delay_seconds", "group", "group_limit")})
     elif item.outcome != "failed":

@@ -159,7 +159,7 @@ class Machine:
     def listen_failed(self, command: Listen, error: ToolError, _now: float) -> None:
         """Handle a `Listen` that failed. The next claim finds out whether the queue is down."""
         self.polling.listened(woken=True)
-        if command.demand and isinstance(error, Unavailable) and error.outcome_unknown and error.resume:
+        if command.demand and isinstance(error, Unavailable) and error.outcome_unknown and error.resend:
             resend = Exchange([], command.demand, unconfirmed=error)
             self._unconfirmed.append(_Call(resend, [], command.sent_at, command.sent_at, was_idle=False))
 

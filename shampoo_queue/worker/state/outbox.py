@@ -143,7 +143,7 @@ class Outbox:
 
 def _estimate_size(outcome: JobOutcome) -> int:
     """Return an estimate of the bytes that an outcome adds to a request, on the high side."""
-    size = len(outcome.result or outcome.result_ref or "") * MAX_ESCAPE_FACTOR
+    size = len(outcome.result_json or outcome.result_ref or "") * MAX_ESCAPE_FACTOR
     if outcome.error:
         size += limit("error")
     return size

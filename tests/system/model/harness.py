@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 from shampoo_queue import Client, JobOutcome, Shampoo, ToolError
 from shampoo_queue.contract import AttemptError, JobClaimResult, Meta, Result
 from shampoo_queue.contract.errors import CallError
+from shampoo_queue.operations.schedules import fire_schedules
 from tests.support.queue import Queue
 from tests.support.retention import prune_jobs
 from tests.system.model.model import Model, Response
@@ -115,7 +117,9 @@ class Harness:
             fired = {(client.job(job_id).project, ops.payload(job_id)): job_id for job_id in job_ids}
             return self._predict(client_id, "fire_schedules", {"fired": fired})
 
-        return self._check(f"{client_id} fire_schedules", lambda: client.fire_schedules()["job_ids"], predict)
+        return self._check(
+            f"{client_id} fire_schedules", lambda: client.execute(fire_schedules(client.caller))["job_ids"], predict
+        )
 
     def operate(self, action: str, *args: Any) -> Any:
         """Run an operator action, named after the model's method."""
@@ -309,6 +313,8 @@ def _call_method(client: Client, operation: str, fields: Fields, fence: int | No
                 "progress": job.progress and job.progress.fraction,
             }
     claim = _build_claim(arguments.pop("job_id"), fence)
+    if "result_json" in arguments:
+        arguments["result"] = json.loads(arguments.pop("result_json"))
     method = "fail" if arguments.pop("outcome", "") == "failed" else operation.removeprefix("job_")
     return getattr(client, method)(claim, **arguments)
 
@@ -317,6 +323,8 @@ def _to_arguments(fields: Fields) -> Fields:
     arguments = dict(fields)
     if "delay" in fields:
         arguments["delay_seconds"] = arguments.pop("delay") / 1000
+    if "result" in fields:
+        arguments["result_json"] = arguments.pop("result")
     if "error" in fields:
         arguments["error"] = AttemptError("ValueError", fields["error"])
     if "run_at" in fields:

@@ -115,7 +115,7 @@ def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> di
         "defer": {"job_id": job, **sometimes(0.5, delay_seconds=2, group="g")},
         "enqueue": {"kind": pick(*KINDS), "project": project, **random_options(rng), **sometimes(0.5, after=[job])},
         "progress": {"job_id": job, "fraction": 0.5},
-        "complete": {"job_id": job, "result": "[1]"},
+        "complete": {"job_id": job, "result": [1]},
         "release": {"job_id": job, "error": AttemptError("ValueError", "visible")},
         "job": {"job_id": job},
         "cancel": {"job_id": job},

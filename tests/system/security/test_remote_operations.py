@@ -27,7 +27,13 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
     """Return valid arguments for every operation."""
     claim = {"claimed": True, "job_id": job_id, "meta": {"fence": fence, "lease_seconds": 60}}
     error = {"type": "E", "message": "m", "detail": "d", "status": 500}
-    completed = {"claim": claim, "outcome": "completed", "result_ref": "r", "result": "1", "group_delay_seconds": 0}
+    completed = {
+        "claim": claim,
+        "outcome": "completed",
+        "result_ref": "r",
+        "result_json": "1",
+        "group_delay_seconds": 0,
+    }
     released = {"claim": claim, "outcome": "released", "reason": "r", "delay_seconds": 0, "error": error}
     deferred = {"claim": claim, "outcome": "deferred", "group": "g", "group_limit": 9}
     job = {"kind": "k", "project": project, "payload": "x"}

@@ -17,11 +17,13 @@ from typing import Any
 
 from pydantic_core import to_jsonable_python
 
+from shampoo_queue import Client
 from shampoo_queue.contract import AttemptError, JobClaimResult, Meta
 from shampoo_queue.contract.errors import CallError, QuotaExceeded
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs.demand import Demand
 from shampoo_queue.operations.jobs.waiting import claim_or_register
+from shampoo_queue.operations.schedules import fire_schedules
 from tests.support.audit import TEMPORARY_FAMILIES
 from tests.support.interfaces import Http, Interface, Outcome, capture_outcome, iter_stored, normalize
 
@@ -126,7 +128,7 @@ class World:
             arguments["claim"] = JobClaimResult(meta=Meta(fence=fence), claimed=True, job_id=arguments.pop("job_id"))
         if call.tool in METHODS:
             try:
-                result = to_jsonable_python(getattr(client, call.tool)(**arguments))
+                result = to_jsonable_python(_call_method(client, call.tool, arguments))
             except CallError as error:
                 return Outcome(error.code, error.message)
             return Outcome("ok", "", result if isinstance(result, dict) else {"value": result})
@@ -214,7 +216,7 @@ def run_hidden_activity(full: World, empty: World, rng: random.Random) -> None:
     boss, worker = full.queue.shampoo.client("hidden-boss"), full.queue.shampoo.client("hidden-worker")
     kind = rng.choice((*KINDS, *["hidden-kind"] * 3))
     if rng.random() < 0.1:
-        worker.fire_schedules()
+        worker.execute(fire_schedules(worker.caller))
     elif rng.random() < 1 / 3:
         with suppress(QuotaExceeded):
             project = rng.choice(HIDDEN_PROJECTS)
@@ -222,7 +224,7 @@ def run_hidden_activity(full: World, empty: World, rng: random.Random) -> None:
             boss.enqueue(kind=kind, project=project, after=[parent.job_id])
     elif claim := worker.job_claim(kind=kind):
         if rng.random() < 0.5:
-            worker.complete(claim, result='"hidden"')
+            worker.complete(claim, result="hidden")
         elif rng.random() < 0.5:
             worker.release(claim, error=AttemptError("hidden", "hidden"))
         else:
@@ -265,7 +267,7 @@ def _add_hidden_entries(world: World, lanes: bool) -> None:
         for kind in ("k", "hidden-kind"):
             for job_id in queue.create(boss, 4, kind, project=project, payload="hidden"):
                 world.add_label("hidden job", job_id)
-            worker.complete(worker.job_claim(kind=kind), result_ref="hidden", result='"hidden"')
+            worker.complete(worker.job_claim(kind=kind), result_ref="hidden", result="hidden")
             worker.progress(worker.job_claim(kind=kind, lease_seconds=3_600), 0.5, "hidden")
             worker.release(worker.job_claim(kind=kind), reason="hidden", error=AttemptError("hidden", "hidden"))
             boss.enqueue(kind=kind, project=project, unique_key="u", after=[job_id])
@@ -278,3 +280,9 @@ def _add_hidden_entries(world: World, lanes: bool) -> None:
             world.add_label("hidden lane", lane_id)
             boss.lane_set_state(lane_id=lane_id, state=state)
     registry.quorum_close(world.ids["hidden quorum 1"])
+
+
+def _call_method(client: Client, name: str, arguments: dict[str, Any]) -> Any:
+    if name == "fire_schedules":  # what a worker runs
+        return client.execute(fire_schedules(client.caller))
+    return getattr(client, name)(**arguments)

@@ -160,8 +160,8 @@ class Driver:
 
     def _exchange(self, command: commands.Exchange) -> Process[None]:
         if command.unconfirmed:
-            assert command.unconfirmed.resume
-            operation = command.unconfirmed.resume()
+            assert command.unconfirmed.resend
+            operation = command.unconfirmed.resend()
         else:
             operation = exchange(self._caller, command.outcomes, command.demand, command.waiter, command.cursor)
         try:
