@@ -106,7 +106,7 @@ class _CloseQuorum(_ChangeQuorum):
 class _SetParticipant(_ChangeQuorum):
     def encode(self, arguments: Fields) -> ScriptArgs:
         action = "add" if arguments.get("participant", True) else "remove"
-        return (_AS_PRINCIPAL, encode_id(arguments["quorum_id"]), action, arguments["client_id"])
+        return (_AS_PRINCIPAL, encode_id(arguments["quorum_id"]), action, arguments["principal"])
 
 
 ENQUEUE = _Enqueue("job_enqueue", JobEnqueueResult, "job_create")
