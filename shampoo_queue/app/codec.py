@@ -6,21 +6,69 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import Any, NamedTuple, NewType, NotRequired, cast, get_type_hints
+from typing import Any, NamedTuple, NotRequired, cast, get_type_hints
 
-from pydantic import ConfigDict, JsonValue, PydanticUserError, TypeAdapter, ValidationError
+from pydantic import PydanticUserError, ValidationError
 from pydantic.fields import FieldInfo
 from typing_extensions import TypedDict
 
+from shampoo_queue.app import records
+from shampoo_queue.app.comparison import ChangedValue, Predicate, build_exact_test, check_same
+from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.worker import Fail, Result
 
-_CONFIG = ConfigDict(extra="forbid", ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="strings")
+_UNKNOWN_NAME_ERRORS = ("extra_forbidden", "unexpected_keyword_argument")
 
 
-class _Adapters(NamedTuple):
-    arguments: TypeAdapter[dict[str, Any]]
-    result: TypeAdapter[Any]
+class UnknownArgument(Exception):
+    """A payload has an argument, or a field in one, that a newer version of the function may accept."""
+
+
+class _Format:
+    """The JSON format of one annotation."""
+
+    def __init__(self, hint: Any) -> None:
+        self._adapter = records.build_adapter(hint)
+        self._has_records = records.has_records(self._adapter.core_schema)
+
+    def dump(self, value: object, *, exclude_unset: bool = False) -> str:
+        """Return a value's JSON, unchecked."""
+        data = self._adapter.dump_json(
+            value, by_alias=True, round_trip=True, exclude_unset=exclude_unset, warnings=False
+        )
+        return data.decode()
+
+    def decode(self, text: str) -> Any:
+        """Return the value in some JSON. Raises `ValidationError`."""
+        if self._has_records:
+            return records.read_with_notes(self._adapter, text)
+        return self._adapter.validate_json(text)
+
+    def encode(self, value: object, check: Callable[[Any], None]) -> str:
+        """Return JSON for a value, after passing what the receiver will read to `check`."""
+        if not self._has_records:
+            return self._verify(self.dump(value), check)
+        try:
+            text = self.dump(value)
+        except ValueError:  # a default may be a sentinel that has no JSON
+            text = self.dump(value, exclude_unset=True)
+        *preferred_rules, last_rule = records.OMIT_RULES
+        for omit in preferred_rules:
+            with suppress(Exception):
+                return self._verify(records.add_notes(value, text, omit), check)
+        return self._verify(records.add_notes(value, text, last_rule), check)
+
+    def _verify(self, text: str, check: Callable[[Any], None]) -> str:
+        check(self.decode(text))
+        return text
+
+
+class _Formats(NamedTuple):
+    arguments: _Format
+    is_exact_argument: dict[str, Predicate]
+    result: _Format
+    is_exact_result: Predicate
     returns_none: bool
 
 
@@ -48,86 +96,107 @@ class Codec:
                 raise ConfigurationError(f"job {self._name}: write {name}: Annotated[..., Field(...)]")
         with suppress(NameError):  # an annotation may name a class further down in the module
             get_type_hints(function)
-            _ = self._adapters
+            _ = self._formats
 
     @cached_property
-    def _adapters(self) -> _Adapters:
+    def _formats(self) -> _Formats:
         try:
             hints = get_type_hints(self._function, include_extras=True)
             fields: dict[str, Any] = {}
             for name, parameter in self._signature.parameters.items():
-                hint = hints.get(name, JsonValue)
+                hint = hints.get(name, Any)
                 fields[name] = hint if parameter.default is parameter.empty else NotRequired[hint]
             # Unlike a model, a TypedDict has no reserved field names.
-            arguments = _build_adapter(cast(Any, TypedDict)(self._name, fields))
+            arguments = _Format(cast(Any, TypedDict)(self._name, fields))
             returns = hints.get("return", Any)
-            result = _build_adapter(returns)
+            result = _Format(returns)
         except (NameError, PydanticUserError) as error:
             problem = str(error).partition(". ")[0]
             advice = "annotate it with types that pydantic can convert to JSON, available at module level at run time"
             raise ConfigurationError(f"job {self._name}: {problem}: {advice}") from None
-        return _Adapters(arguments, result, returns in (type(None), Any))
+        is_exact = {name: build_exact_test(hints.get(name, Any)) for name in fields}
+        return _Formats(arguments, is_exact, result, build_exact_test(returns), returns in (type(None), Any))
 
     def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
-        """Return the payload for a call. Raises `InvalidArgument`."""
-        adapter = self._adapters.arguments
+        """Return the payload for a call. Raises `InvalidArgument` unless the job would receive the same arguments."""
+        formats = self._formats
         try:
             arguments = self._signature.bind(*args, **kwargs).arguments
-            payload = _encode(adapter, arguments)
-        except (TypeError, ValueError) as error:
-            raise InvalidArgument(f"{self._name}(): {_describe(error, redact=False)}") from None
-        if '"NaN"' in payload or 'Infinity"' in payload:  # only an annotation turns these back into numbers
-            for name, received in adapter.validate_json(payload).items():
-                if name not in self._function.__annotations__ and received != arguments[name]:
-                    raise InvalidArgument(f"{self._name}(): {name}: NaN and infinity need a float annotation")
-        return payload
+        except TypeError as error:
+            raise InvalidArgument(f"{self._name}(): {error}") from None
+
+        def check(received: dict[str, Any]) -> None:
+            for name, value in arguments.items():
+                check_same(value, received[name], name)
+
+        try:
+            if all(formats.is_exact_argument[name](value) for name, value in arguments.items()):
+                return formats.arguments.dump(arguments)
+            return formats.arguments.encode(arguments, check)
+        except Exception as error:  # validators and serializers are the application's code
+            problem = _describe(error, self._find_culprits(arguments), redact=False)
+            raise InvalidArgument(f"{self._name}(): {problem}") from None
+
+    def _find_culprits(self, arguments: Mapping[str, Any]) -> str:
+        """Name the argument that has no JSON, which pydantic's error does not, or else all that could have failed."""
+        for name, value in arguments.items():
+            try:
+                self._formats.arguments.dump({name: value})
+            except Exception:
+                return name
+        return ", ".join(name for name, value in arguments.items() if not self._formats.is_exact_argument[name](value))
 
     def decode_arguments(self, payload: str) -> dict[str, Any]:
-        """Return the keyword arguments in a payload. Raises `Fail`, because a retry would not help."""
+        """Return the keyword arguments in a payload.
+
+        Raises:
+            UnknownArgument: The payload may be meant for a newer version of the function.
+            Fail: It is invalid in another way, so a retry would not help.
+        """
         try:
-            return self._adapters.arguments.validate_json(payload or "{}")
+            return cast("dict[str, Any]", self._formats.arguments.decode(payload or "{}"))
         except ValidationError as error:
-            raise Fail(f"invalid payload for {self._name}: {_describe(error)}") from None
+            for item in error.errors():
+                if item["type"] in _UNKNOWN_NAME_ERRORS and item["loc"]:
+                    name = safe_name(str(item["loc"][0]))
+                    unknown = f"the argument {name}" if len(item["loc"]) == 1 else f"a field in the argument {name}"
+                    raise UnknownArgument(f"this worker's {self._name}() does not know {unknown}") from None
+            raise Fail(f"invalid payload for {self._name}: {_describe(error, '')}") from None
 
     def encode_result(self, value: object) -> Result | None:
         """Return the result to store, if any. Raises `Fail`, because a retry would repeat the job's side effects."""
-        if value is None and self._adapters.returns_none:
+        formats = self._formats
+        if value is None and formats.returns_none:
             return None
         if inspect.iscoroutine(value):
             value.close()
             raise Fail(f"{self._name} returned a coroutine: await it, and use async def in the job's decorators too")
         try:
-            text = _encode(self._adapters.result, value)
+            if formats.is_exact_result(value):
+                text = formats.result.dump(value)
+            else:
+                text = formats.result.encode(value, lambda received: check_same(value, received, "return value"))
         except Exception as error:
-            raise Fail(f"invalid result of {self._name}: {_describe(error)}") from None
+            raise Fail(f"invalid result of {self._name}: {_describe(error, 'return value')}") from None
         return None if text == "null" else Result(text)
 
     def decode_result(self, text: str) -> Any:
         """Convert a stored result to the return type."""
-        return self._adapters.result.validate_json(text)
+        return self._formats.result.decode(text)
 
 
-def _build_adapter(hint: Any) -> TypeAdapter[Any]:
-    # pydantic accepts a configuration for a TypedDict, dataclass or model only when another type wraps it.
-    return TypeAdapter(cast(Any, NewType)("Value", hint), config=_CONFIG)
-
-
-def _encode(adapter: TypeAdapter[Any], value: object) -> str:
-    """Validate and serialize a value, and check that the receiver will be able to read it."""
-    value = adapter.validate_python(value)
-    text = adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False).decode()
-    received = adapter.validate_json(text)
-    if '"**********"' in text and received != value:
-        raise ValueError("a pydantic secret would arrive masked: pass the name of the secret instead")
-    return text
-
-
-def _describe(error: Exception, *, redact: bool = True) -> str:
+def _describe(error: Exception, subject: str, *, redact: bool = True) -> str:
     """Name the invalid fields. With `redact`, omit the messages that can quote a value, such as a validator's own."""
-    if not isinstance(error, ValidationError):
+    if isinstance(error, ChangedValue):
         return str(error)
+    if not isinstance(error, ValidationError):
+        problem = type(error).__name__ if redact else str(error)
+        return f"{subject}: cannot be sent as JSON ({problem}): annotate it with a type that pydantic can convert"
     problems = []
     for item in error.errors()[:5]:
-        message = item["type"] if redact and item.get("ctx", {}).keys() & {"error", "tag"} else item["msg"]
-        problems.append(f"{'.'.join(map(str, item['loc']))}: {message}" if item["loc"] else message)
-    return "; ".join(problems)
+        message = item["msg"]
+        if redact and item.get("ctx", {}).keys() & {"error", "tag"}:
+            message = item["type"]
+        location = ".".join(map(str, item["loc"])) or subject
+        problems.append(f"{location}: {message}" if location else message)
+    return f"{'; '.join(problems)}: make the value and the annotation agree"

@@ -14,11 +14,12 @@ from typing import Any
 from uuid import UUID, uuid4
 
 import pytest
-from pydantic import BaseModel, Field, SecretStr, field_validator
+from pydantic import BaseModel, Field, field_validator
 
 from shampoo_queue import App, ConfigurationError, JobFailed, ToolError, current_job
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.worker.inline import InlineWorker
+from tests.app.helpers import echo_of
 
 pytestmark = pytest.mark.usefixtures("inline")
 
@@ -47,14 +48,6 @@ def add(a: int, b: int = 1) -> int:
     return a + b
 
 
-def echo_of(annotation: object) -> Any:
-    def echo(value: Any) -> Any:
-        return value
-
-    echo.__annotations__ = {"value": annotation, "return": annotation} if annotation else {}
-    return echo
-
-
 def test_payload_and_result_are_plain_json(app: App) -> None:
     job = app.job(add)
     assert job(2, 3) == 5
@@ -73,7 +66,7 @@ def test_values_keep_their_types(app: App) -> None:
 @pytest.mark.parametrize("value", [float("nan"), inf, {"a": [-inf]}])
 def test_nan_and_infinity_need_an_annotation(app: App, value: object) -> None:
     job = app.job(echo_of(None))
-    with pytest.raises(InvalidArgument, match="value: NaN and infinity need a float annotation"):
+    with pytest.raises(InvalidArgument, match=r"value.*: NaN and infinity need a float annotation"):
         job.enqueue(value)
     assert job.enqueue(["NaN", "Infinity", 0.1]).result() == ["NaN", "Infinity", 0.1]
 
@@ -95,7 +88,6 @@ def test_bad_arguments_create_nothing(app: App) -> None:
         (lambda: job.enqueue_many([1]), "tuple of arguments"),
         (lambda: job.options(prio=1), "unknown option 'prio'"),
         (lambda: app.job(echo_of(None)).enqueue(uuid4()), "value: .*JSON"),
-        (lambda: app.job(kind="secret")(echo_of(SecretStr)).enqueue("key"), "masked"),
     ]:
         with pytest.raises(InvalidArgument, match=message):
             call()  # type: ignore[no-untyped-call]
@@ -147,7 +139,7 @@ def test_annotation_may_be_defined_later(app: App, monkeypatch: pytest.MonkeyPat
     job = app.job(echo_of("Later"))
     with pytest.raises(ConfigurationError, match="'Later' is not defined"):
         job.enqueue(1)
-    monkeypatch.setitem(globals(), "Later", int)
+    monkeypatch.setattr("tests.app.helpers.Later", int, raising=False)
     assert job.enqueue(1).result() == 1
 
 

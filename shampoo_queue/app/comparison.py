@@ -1,0 +1,132 @@
+"""Compare a value with what its receiver would get. `==` is not enough: `True == 1`, and it ignores unset fields."""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from datetime import datetime, time
+from decimal import Decimal
+from types import NoneType, UnionType
+from typing import Any, Union, get_args, get_origin
+
+from pydantic import BaseModel
+
+MAX_EXACT_INT_BITS = 1024  # far below the length at which the JSON parser gives up
+
+Predicate = Callable[[Any], bool]
+
+
+class ChangedValue(ValueError):
+    """A value would not arrive as it was sent. The message has no values or keys, because it may be logged."""
+
+    def __init__(self, path: str, problem: str, remedy: str) -> None:
+        super().__init__(f"{path}: {problem}: {remedy}")
+
+
+def build_exact_test(hint: Any) -> Predicate:
+    """Return a quick test for values that JSON cannot change under this annotation. Others need `check_same`."""
+    if hint in (str, bool, bytes, NoneType):
+        return lambda value: type(value) is hint
+    if hint is int:
+        return lambda value: type(value) is int and value.bit_length() <= MAX_EXACT_INT_BITS
+    if hint is float:
+        return lambda value: type(value) is float and math.isfinite(value)
+    origin = get_origin(hint)
+    members = get_args(hint)
+    if origin in (Union, UnionType) and len(members) == 2 and members[1] is NoneType:
+        is_exact = build_exact_test(members[0])
+        return lambda value: value is None or is_exact(value)
+    if origin is list and members:
+        is_exact = build_exact_test(members[0])
+        return lambda value: type(value) is list and all(map(is_exact, value))
+    if origin is dict and members[:1] == (str,):
+        is_key = build_exact_test(str)
+        is_exact = build_exact_test(members[-1])
+        return lambda value: type(value) is dict and all(map(is_key, value)) and all(map(is_exact, value.values()))
+    return lambda _value: False
+
+
+def check_same(sent: Any, received: Any, path: str) -> None:
+    """Raise `ChangedValue` unless the values are equal, with the same types and the same fields set at every level."""
+    if type(sent) is not type(received):
+        _check_conversion(sent, received, path)
+    elif isinstance(sent, BaseModel):
+        _check_model(sent, received, path)
+    elif dataclasses.is_dataclass(sent):
+        for field in dataclasses.fields(sent):
+            if field.init or field.compare:
+                check_same(getattr(sent, field.name, None), getattr(received, field.name, None), f"{path}.{field.name}")
+    elif isinstance(sent, Mapping):
+        _check_members(sent, received, f"a key of {path}")
+        for key, value in sent.items():
+            check_same(value, received[key], f"{path}[...]")
+    elif isinstance(sent, set | frozenset):
+        _check_members(sent, received, f"a member of {path}")
+    elif isinstance(sent, list | tuple | deque) and len(sent) == len(received):
+        for index, value in enumerate(sent):
+            check_same(value, received[index], f"{path}[{index}]")
+    elif not _is_equal(sent, received):
+        raise _describe_change(sent, path)
+
+
+def _check_conversion(sent: object, received: object, path: str) -> None:
+    if type(sent) is int and type(received) is float and sent == received:
+        return
+    if isinstance(sent, float) and not math.isfinite(sent):
+        remedy = "in a model, also set ser_json_inf_nan='strings'"
+        raise ChangedValue(path, "NaN and infinity need a float annotation", remedy)
+    sent_name = type(sent).__name__
+    received_name = type(received).__name__
+    remedy = f"pass {received_name}, or use an annotation that reads this JSON as {sent_name}"
+    if isinstance(sent, BaseModel) or dataclasses.is_dataclass(sent):
+        remedy = f"name {sent_name} in the annotation, and give each class in a union its own Literal field"
+    raise ChangedValue(path, f"{sent_name} would arrive as {received_name}", remedy)
+
+
+def _check_model(sent: BaseModel, received: BaseModel, path: str) -> None:
+    model = type(sent)
+    for name in model.model_fields:  # vars() does not warn about deprecated fields
+        check_same(vars(sent).get(name), vars(received).get(name), f"{path}.{name}")
+    check_same(sent.model_extra, received.model_extra, f"{path}.model_extra")
+    if sent.model_fields_set != received.model_fields_set:
+        problem = "it would arrive with other fields set"
+        raise ChangedValue(path, problem, "set every field, or remove the validator or serializer that changes them")
+    for name in model.__private_attributes__:
+        if not _is_equal(getattr(sent, name, None), getattr(received, name, None)):
+            raise ChangedValue(f"{path}.{name}", "a private attribute is not sent", "make it a field")
+
+
+def _check_members(sent: Any, received: Iterable[Any], path: str) -> None:
+    """Compare the members of two sets, or the keys of two mappings."""
+    unmatched = {member: member for member in received}
+    missing = []
+    for member in sent:
+        if member in unmatched:
+            check_same(member, unmatched.pop(member), path)
+        else:
+            missing.append(member)
+    if missing and unmatched:
+        check_same(missing[0], next(iter(unmatched)), path)  # for its more precise message
+    if missing or unmatched:
+        raise ChangedValue(path, "it would be lost or added", "annotate it with its exact type")
+
+
+def _is_equal(sent: Any, received: Any) -> bool:
+    if isinstance(sent, Decimal | complex):
+        return str(sent) == str(received) or sent == received  # NaN does not equal itself
+    if isinstance(sent, float) and isinstance(received, float) and math.isnan(sent):
+        return math.isnan(received)
+    if isinstance(sent, datetime | time) and sent.fold != getattr(received, "fold", None):
+        return False
+    return bool(sent == received)
+
+
+def _describe_change(sent: object, path: str) -> ChangedValue:
+    if hasattr(sent, "get_secret_value"):
+        return ChangedValue(path, "a pydantic secret would arrive masked", "pass the name of the secret instead")
+    remedy = "pass a value that its validators and serializers leave unchanged, and do not exclude it"
+    if isinstance(sent, datetime | time):
+        remedy = "convert it to UTC, with fold=0"
+    return ChangedValue(path, f"a different {type(sent).__name__} would arrive", remedy)

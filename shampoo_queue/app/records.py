@@ -1,0 +1,211 @@
+"""Keep the state of models and dataclasses that pydantic's JSON loses.
+
+Two keys may be added to the JSON object of one:
+
+- `__unset__` lists the fields of a model that were not set. Their values are still sent, because the receiver's
+  default may differ, as with `default_factory=uuid4`.
+- `__computed__` holds the `init=False` fields of a dataclass, which its constructor does not accept.
+
+Neither names a class. They apply to the objects that the annotations produce.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
+from typing import Any, Literal, NewType, cast, get_origin, get_type_hints
+
+from pydantic import AliasChoices, BaseModel, ConfigDict, RootModel, TypeAdapter
+from pydantic.fields import FieldInfo
+
+UNSET = "__unset__"
+COMPUTED = "__computed__"
+
+_CONFIG = ConfigDict(extra="forbid", ser_json_bytes="base64", val_json_bytes="base64", ser_json_inf_nan="strings")
+_EMPTY_FACTORIES = (list, dict, set, frozenset, tuple)
+
+OmitRule = Callable[[FieldInfo, Any], bool]
+
+
+def build_adapter(hint: Any) -> TypeAdapter[Any]:
+    """Return the converter for an annotation."""
+    # pydantic accepts a configuration for a TypedDict, dataclass or model only when another type wraps it.
+    return TypeAdapter(cast(Any, NewType)("Value", hint), config=_CONFIG)
+
+
+def has_records(schema: object) -> bool:
+    """Return whether a core schema contains a model or a dataclass."""
+    if isinstance(schema, dict):
+        return schema.get("type") in ("model", "dataclass") or any(map(has_records, schema.values()))
+    return isinstance(schema, list | tuple) and any(map(has_records, schema))
+
+
+def has_notes(text: str) -> bool:
+    """Return whether JSON text may contain one of this module's keys."""
+    return f'"{UNSET}"' in text or f'"{COMPUTED}"' in text
+
+
+def _is_empty_default(field: FieldInfo, value: Any) -> bool:
+    if field.default_factory in _EMPTY_FACTORIES:
+        return not value
+    return field.default is None and value is None
+
+
+def _is_constant_default(field: FieldInfo, value: Any) -> bool:
+    if field.default_factory or get_origin(field.annotation) is Literal:
+        return _is_empty_default(field, value)
+    return bool(field.default == value)
+
+
+# Which unset fields to leave out, in order of preference. A union may need every field to tell its members apart,
+# and a default is never validated, so it may not be valid as input.
+OMIT_RULES: tuple[OmitRule, ...] = (_is_empty_default, lambda _field, _value: False, _is_constant_default)
+
+
+def add_notes(value: object, text: str, omit: OmitRule) -> str:
+    """Rewrite a value's JSON so that `read_with_notes` can rebuild it."""
+    data = json.loads(text)
+    for record, fields in list(_find_records(value, data, _output_key)):
+        if isinstance(record, BaseModel):
+            _note_unset(record, fields, omit)
+        else:
+            _note_computed(record, fields)
+        _use_input_keys(record, fields)
+    return _dump(data)
+
+
+def read_with_notes(adapter: TypeAdapter[Any], text: str) -> Any:
+    """Validate JSON that `add_notes` may have written. Raises `ValidationError`."""
+    if not has_notes(text):
+        return adapter.validate_json(text)
+    try:
+        data = json.loads(text)
+        plain_text = _dump(json.loads(text, object_hook=_drop_notes))
+    except (ValueError, RecursionError):
+        return adapter.validate_json(text)  # reports it like any other invalid JSON
+    value = adapter.validate_json(plain_text)
+    for record, fields in _find_records(value, data, _input_key):
+        if isinstance(record, BaseModel):
+            _restore_unset(record, fields.get(UNSET))
+        else:
+            _restore_computed(record, fields.get(COMPUTED))
+    return value
+
+
+def _dump(data: object) -> str:
+    return json.dumps(data, ensure_ascii=False, separators=(",", ":"))
+
+
+def _drop_notes(fields: dict[str, Any]) -> dict[str, Any]:
+    return {key: value for key, value in fields.items() if key not in (UNSET, COMPUTED)}
+
+
+def _find_records(value: Any, data: Any, get_key: Callable[[Any, str], str]) -> Iterator[tuple[Any, dict[str, Any]]]:
+    """Yield each model and dataclass in a value with its JSON object, outermost first."""
+    children: Any = ()
+    if isinstance(value, RootModel):
+        children = [(value.root, data)]
+    elif isinstance(data, list) and isinstance(value, list | tuple | deque | set | frozenset):
+        # The receiver's set has another order, so there is no telling which member a note belongs to.
+        if get_key is _output_key or not isinstance(value, set | frozenset):
+            children = zip(value, data, strict=False)
+    elif isinstance(data, dict) and isinstance(value, Mapping):
+        if value.keys() <= data.keys():
+            children = [(value[key], data[key]) for key in value]
+        else:  # JSON has turned the keys into strings
+            children = zip(value.values(), data.values(), strict=False)
+    elif isinstance(data, dict) and (isinstance(value, BaseModel) or dataclasses.is_dataclass(value)):
+        yield value, data
+        children = [(child, data.get(get_key(value, name))) for name, child in _read_fields(value).items()]
+    for child, child_data in children:
+        if isinstance(child_data, dict | list):
+            yield from _find_records(child, child_data, get_key)
+
+
+def _read_fields(record: Any) -> dict[str, Any]:
+    if isinstance(record, BaseModel):
+        return {name: vars(record).get(name) for name in type(record).model_fields}
+    return {field.name: getattr(record, field.name, None) for field in dataclasses.fields(record)}
+
+
+def _get_field_infos(record: Any) -> Mapping[str, FieldInfo]:
+    if isinstance(record, BaseModel):
+        return type(record).model_fields
+    return getattr(record, "__pydantic_fields__", {})
+
+
+def _output_key(record: Any, name: str) -> str:
+    field = _get_field_infos(record).get(name)
+    if field is None or field.serialization_alias is None:
+        return name
+    return field.serialization_alias
+
+
+def _input_key(record: Any, name: str) -> str:
+    field = _get_field_infos(record).get(name)
+    if field is None or getattr(record, "model_config", {}).get("validate_by_alias") is False:
+        return name
+    aliases: list[Any] = [field.validation_alias]
+    if isinstance(field.validation_alias, AliasChoices):
+        aliases = field.validation_alias.choices
+    return next((alias for alias in aliases if isinstance(alias, str)), name)
+
+
+def _use_input_keys(record: Any, fields: dict[str, Any]) -> None:
+    renamed = {}
+    for name in _get_field_infos(record):
+        output_key = _output_key(record, name)
+        input_key = _input_key(record, name)
+        if output_key != input_key and output_key in fields:
+            renamed[input_key] = fields.pop(output_key)
+    fields.update(renamed)
+
+
+def _note_unset(model: BaseModel, fields: dict[str, Any], omit: OmitRule) -> None:
+    unset = []
+    for name, field in type(model).model_fields.items():
+        if name in model.model_fields_set:
+            continue
+        key = _output_key(model, name)
+        if omit(field, vars(model).get(name)):
+            fields.pop(key, None)
+        elif key in fields:
+            unset.append(name)
+        elif field.default_factory not in (None, *_EMPTY_FACTORIES):
+            # The factory may give the same value now, and another one when the job runs.
+            raise ValueError(f"{type(model).__name__}.{name} is generated but not sent: do not exclude it")
+    if unset:
+        fields[UNSET] = unset
+
+
+def _restore_unset(model: BaseModel, names: object) -> None:
+    if isinstance(names, list):
+        model.model_fields_set.difference_update(map(str, names))
+
+
+def _note_computed(record: Any, fields: dict[str, Any]) -> None:
+    for field in dataclasses.fields(record):
+        key = _output_key(record, field.name)
+        if not field.init and key in fields:
+            fields.setdefault(COMPUTED, {})[field.name] = fields.pop(key)
+
+
+def _restore_computed(record: Any, values: object) -> None:
+    if not isinstance(values, dict):
+        return
+    for field in dataclasses.fields(record):
+        if field.init or field.name not in values:
+            continue
+        adapter = _build_field_adapter(cast(Any, type(record)), field.name)
+        # What __post_init__ has computed is better than a copy from JSON, if they agree.
+        computed = adapter.dump_json(getattr(record, field.name, None), warnings=False)
+        if not hasattr(record, field.name) or json.loads(computed) != values[field.name]:
+            object.__setattr__(record, field.name, read_with_notes(adapter, _dump(values[field.name])))
+
+
+@lru_cache(maxsize=256)
+def _build_field_adapter(cls: type, name: str) -> TypeAdapter[Any]:
+    return build_adapter(get_type_hints(cls, include_extras=True)[name])

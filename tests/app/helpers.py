@@ -1,0 +1,38 @@
+"""Jobs that return their argument, and an exact description of a value."""
+
+import dataclasses
+from datetime import datetime
+from typing import Any
+
+from pydantic import BaseModel
+
+
+def echo_of(annotation: object, received: list[Any] | None = None) -> Any:
+    def echo(value: Any) -> Any:
+        if received is not None:
+            received.append(value)
+        return value
+
+    echo.__annotations__ = {"value": annotation, "return": annotation} if annotation else {}
+    return echo
+
+
+def describe(value: Any) -> Any:
+    """Return data that is equal for two values only if their types, contents and set fields are."""
+    content: Any
+    if isinstance(value, BaseModel):
+        fields = {name: getattr(value, name) for name in type(value).model_fields}
+        content = (describe(fields), describe(value.model_extra), value.model_fields_set)
+    elif dataclasses.is_dataclass(value):
+        content = [describe(getattr(value, field.name)) for field in dataclasses.fields(value)]
+    elif isinstance(value, dict):
+        content = {(type(key), key): describe(item) for key, item in value.items()}
+    elif isinstance(value, set | frozenset):
+        content = {(type(item), item) for item in value}
+    elif isinstance(value, list | tuple):
+        content = [describe(item) for item in value]
+    elif isinstance(value, datetime):
+        content = (value.isoformat(), value.fold)
+    else:
+        content = repr(value)
+    return type(value), content
