@@ -9,10 +9,12 @@ from functools import partial
 from typing import Any, Protocol, Unpack, overload
 from uuid import UUID
 
+from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPolicy
 from shampoo_queue.app.jobs import EnqueueOptions, JobFunction, JobHandle, LazyConnection, P, R, T
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.operations.calls.arguments import is_number
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.handlers import HandlerOptions
 from shampoo_queue.worker.inline import InlineWorker
@@ -48,6 +50,8 @@ class App:
         project: The project of new jobs. If it is set, the app's workers run only that project's jobs.
         projects: The projects whose jobs the workers run instead, or `["*"]` for all that the grants cover.
         durability: When a write is acknowledged.
+        unknown_argument_seconds: How long workers leave a job with an argument that they do not know for a newer
+            worker, before they fail it.
 
     Attributes:
         jobs: The registered functions, by kind.
@@ -64,7 +68,11 @@ class App:
         project: str | None = None,
         projects: Sequence[str] | None = None,
         durability: str | None = None,
+        unknown_argument_seconds: float = DEFAULT_WAIT_SECONDS,
     ) -> None:
+        if not (is_number(unknown_argument_seconds) and unknown_argument_seconds >= 0):
+            raise ConfigurationError("unknown_argument_seconds must be a number of seconds, at least 0")
+        self._policy = UnknownArgumentPolicy(unknown_argument_seconds)
         self.jobs: dict[str, JobFunction[..., Any, Any]] = {}
         own_project = Environment.read(project=project).project
         if projects is None and own_project is not None:
@@ -102,7 +110,7 @@ class App:
             raise ConfigurationError("timezone needs cron, such as cron='0 9 * * 1-5'")
         handler_options = {name: settings.pop(name) for name in HandlerOptions.__optional_keys__ & settings.keys()}
         kind = settings.pop("kind", None)
-        job: JobFunction[..., Any, Any] = JobFunction(self.connection, function, kind).options(**settings)
+        job: JobFunction[..., Any, Any] = JobFunction(self.connection, function, kind, self._policy).options(**settings)
         self.worker.handles(job.kind, **handler_options)(job.handler)
         if "attempts" in handler_options:  # stored with each job, so that listings show the limit that applies
             job = job.options(max_attempts=settings.setdefault("max_attempts", handler_options["attempts"]))

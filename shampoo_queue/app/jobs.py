@@ -14,7 +14,8 @@ from functools import update_wrapper
 from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 from uuid import UUID
 
-from shampoo_queue.app.codec import Codec
+from shampoo_queue.app.codec import Codec, UnknownArgument
+from shampoo_queue.app.deployment import UnknownArgumentPolicy
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions
@@ -155,14 +156,16 @@ class JobFunction(Generic[P, T, R]):
         handler: The raw handler, which takes a `Job`.
     """
 
-    def __init__(self, connection: LazyConnection, function: Callable[P, T], kind: str | None) -> None:
+    def __init__(
+        self, connection: LazyConnection, function: Callable[P, T], kind: str | None, policy: UnknownArgumentPolicy
+    ) -> None:
         update_wrapper(self, function)
         self._connection = connection
         self._function = function
         self._codec = Codec(function)
         self._options: dict[str, Any] = {}
         self.kind = function.__name__ if kind is None else kind
-        self.handler = _build_handler(function, self._codec)
+        self.handler = _build_handler(function, self._codec, connection, policy)
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> T:
         if inspect.iscoroutinefunction(self._function):
@@ -230,14 +233,32 @@ class JobFunction(Generic[P, T, R]):
         return handles
 
 
-def _build_handler(function: Callable[..., Any], codec: Codec) -> Callable[[Job], Any]:
+def _build_handler(
+    function: Callable[..., Any], codec: Codec, connection: LazyConnection, policy: UnknownArgumentPolicy
+) -> Callable[[Job], Any]:
+    def decide(job: Job, error: UnknownArgument) -> Exception:
+        try:
+            client = job.client
+        except RuntimeError:  # in a child process
+            client = connection.client
+        return policy.decide(client, job.job_id, str(error))
+
     def run(job: Job) -> Any:
-        return codec.encode_result(function(**codec.decode_arguments(job.payload)))
+        try:
+            arguments = codec.decode_arguments(job.payload)
+        except UnknownArgument as error:
+            raise decide(job, error) from None
+        return codec.encode_result(function(**arguments))
 
     async def run_async(job: Job) -> Any:
-        return codec.encode_result(await function(**codec.decode_arguments(job.payload)))
+        try:
+            arguments = codec.decode_arguments(job.payload)
+        except UnknownArgument as error:
+            raise await asyncio.to_thread(decide, job, error) from None
+        return codec.encode_result(await function(**arguments))
 
     handler = run_async if inspect.iscoroutinefunction(function) else run
     # A child process imports the handler by this name.
-    handler.__module__, handler.__qualname__ = function.__module__, f"{function.__qualname__}.handler"
+    handler.__module__ = function.__module__
+    handler.__qualname__ = f"{function.__qualname__}.handler"
     return handler

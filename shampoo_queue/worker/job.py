@@ -95,6 +95,7 @@ class Defer(Decision):
         delay_seconds: How long until the job can be claimed again, up to one year.
         group: Moves the job to this concurrency group. By default it keeps its group and limit.
         group_limit: The limit for ``group``. Defaults to 1.
+        error: Why the job cannot start, stored with the job and logged.
         group_delay_seconds: As for `Release`.
 
     Raises:
@@ -110,13 +111,14 @@ class Defer(Decision):
         delay_seconds: float = 0.0,
         group: str | None = None,
         group_limit: int | None = None,
+        error: AttemptError | None = None,
         group_delay_seconds: float = 0.0,
     ) -> None:
         try:
             encode_job_options({"group": group, "group_limit": group_limit})
-        except InvalidArgument as error:
-            raise ValueError(error.message) from None
-        super().__init__(reason, delay_seconds=delay_seconds, group_delay_seconds=group_delay_seconds)
+        except InvalidArgument as invalid:
+            raise ValueError(invalid.message) from None
+        super().__init__(reason, delay_seconds=delay_seconds, error=error, group_delay_seconds=group_delay_seconds)
         self.group = group
         self.group_limit = group_limit
 

@@ -89,7 +89,15 @@ class HandlerResult(NamedTuple):
         delay = self.delay_seconds
         if self.action == "defer":
             return JobOutcome(
-                claim, "deferred", None, reason, delay, self.group, self.group_limit, self.group_delay_seconds
+                claim,
+                "deferred",
+                None,
+                reason,
+                delay,
+                self.group,
+                self.group_limit,
+                self.group_delay_seconds,
+                error=self.cause,
             )
         if self.action != "fail" and claim.attempts < min(handler.attempts, claim.meta.max_attempts):
             if self.action == "retry":

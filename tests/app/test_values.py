@@ -125,7 +125,7 @@ class Derived(BaseModel):
 
 
 class Hidden(BaseModel):
-    token: str = Field("", exclude=True)
+    token: str = Field(default="", exclude=True)
 
 
 class HiddenDay(BaseModel):
@@ -211,7 +211,7 @@ ARRIVING: list[tuple[Any, Any]] = [
     (Document, Document(Path("scans/invoice.pdf"))),
     (Document, changed(Document(Path("a.pdf")), lambda document: setattr(document, "suffix", ".txt"))),
     (Ticket, Ticket(Event())),
-    (Envelope, Envelope(firstEvent=Event())),  # type: ignore[call-arg]
+    (Envelope, Envelope(firstEvent=Event())),
     (Point, Point(1, Event())),
     (Row, {"second": Update(), "first": Event()}),
 ]

@@ -45,7 +45,7 @@ class JobOutcome(NamedTuple):
         group: The concurrency group that a deferred job moves to.
         group_limit: That group's limit. Defaults to 1.
         group_delay_seconds: Seconds for which no job of this job's group is claimed. Ignored if it has no group.
-        error: What went wrong in this attempt, stored with a failed or released job.
+        error: What went wrong in this attempt, stored with a failed, released or deferred job.
         result_json: The output of a completed job, as JSON text of up to 1 MiB.
     """
 
@@ -130,7 +130,7 @@ def outcome_options(item: JobOutcome) -> Fields:
         raise InvalidArgument("outcome must be 'completed', 'failed', 'released', 'deferred' or 'stopped'")
     if item.reason and (reason := encode_reason(item.reason)):
         options["reason"] = reason
-    if item.error is not None and item.outcome != "deferred":
+    if item.error is not None:
         options["error"] = encode_error(item.error)
     return options
 

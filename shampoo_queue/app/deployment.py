@@ -1,0 +1,43 @@
+"""Leave a job that has an unknown argument for a worker with newer code."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from shampoo_queue.client import Client
+from shampoo_queue.contract import AttemptError
+from shampoo_queue.contract.errors import ShampooError
+from shampoo_queue.worker import Defer, Fail
+
+DEFAULT_WAIT_SECONDS = 3600.0
+MIN_DELAY_SECONDS = 1.0
+MAX_DELAY_SECONDS = 60.0
+
+# The type of the error that is stored with the first deferral. Its time tells every worker when the wait began.
+WAITING = "UnknownArgument"
+
+
+@dataclass(frozen=True)
+class UnknownArgumentPolicy:
+    """Defers such a job for `wait_seconds` from when a worker first saw it, and then fails it."""
+
+    wait_seconds: float
+
+    def decide(self, client: Client, job_id: str, problem: str) -> Defer | Fail:
+        """Return the exception that ends this claim."""
+        try:
+            job = client.job(job_id)
+        except ShampooError:  # must not cost the job an attempt
+            return Defer(problem, delay_seconds=MAX_DELAY_SECONDS)
+        is_waiting = bool(job.errors) and job.errors[-1].type == WAITING
+        waited_seconds = 0.0
+        if is_waiting:  # both times are the server's, and the job last changed when it was claimed
+            waited_seconds = (job.changed_at - job.errors[-1].at).total_seconds()
+        if waited_seconds >= self.wait_seconds:
+            remedy = "deploy a worker that does and retry the job, or raise unknown_argument_seconds"
+            return Fail(f"{problem}, and no worker ran the job within {self.wait_seconds:g} s: {remedy}")
+        reason = f"{problem}: the job waits up to {self.wait_seconds:g} s for a newer worker"
+        if not is_waiting:
+            return Defer(reason, delay_seconds=MIN_DELAY_SECONDS, error=AttemptError(WAITING, reason))
+        delay_seconds = min(waited_seconds / 2, MAX_DELAY_SECONDS, self.wait_seconds - waited_seconds)
+        return Defer(reason, delay_seconds=max(delay_seconds, MIN_DELAY_SECONDS))
