@@ -6,7 +6,7 @@ import atexit
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Any, Protocol, Unpack, overload
+from typing import Any, Protocol, TypedDict, Unpack, overload
 from uuid import UUID
 
 from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPolicy
@@ -16,16 +16,29 @@ from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.operations.calls.arguments import is_number
 from shampoo_queue.worker import Stats, Worker
-from shampoo_queue.worker.handlers import HandlerOptions
+from shampoo_queue.worker.handlers import ExecutionOptions
 from shampoo_queue.worker.inline import InlineWorker
 
 
-class JobSettings(HandlerOptions, EnqueueOptions, total=False):
+class JobSettings(ExecutionOptions, EnqueueOptions, total=False):
     """The options of `App.job`."""
 
     kind: str
     cron: str
     timezone: str
+
+
+class RunSettings(TypedDict, total=False):
+    """The options of `App.run`, which are those of `Worker.run`."""
+
+    principal: str | None
+    holder: str | None
+    concurrency: int | None
+    projects: Sequence[str] | None
+    burst: bool
+    grace_seconds: float | None
+    signals: bool
+    on_stuck: Callable[[], None] | None
 
 
 class _Decorator(Protocol):
@@ -90,11 +103,11 @@ class App:
     @overload
     def job(self, /, **settings: Unpack[JobSettings]) -> _Decorator: ...
     def job(self, function: Any = None, /, **settings: Any) -> Any:
-        """Decorate a function, plain or async, as a job: `@app.job` or `@app.job(attempts=3, priority=5)`.
+        """Decorate a function, plain or async, as a job: `@app.job` or `@app.job(max_attempts=3, priority=5)`.
 
         Args:
             function: Its annotations define the payload and the result.
-            **settings: `kind` (by default the function's name), `HandlerOptions`, and defaults for
+            **settings: `kind` (by default the function's name), `ExecutionOptions`, and defaults for
                 `JobFunction.options`. With `cron` and optionally `timezone`, workers also run it on that schedule.
 
         Raises:
@@ -103,17 +116,17 @@ class App:
         """
         if function is None:
             return partial(self.job, **settings)
-        if unknown := settings.keys() - (known := JobSettings.__optional_keys__):
+        known = JobSettings.__optional_keys__
+        if unknown := settings.keys() - known:
             raise InvalidArgument(f"unknown option {min(unknown)!r}: choose from {', '.join(sorted(known))}")
-        cron, timezone = settings.pop("cron", None), settings.pop("timezone", None)
+        kind = settings.pop("kind", None)
+        cron = settings.pop("cron", None)
+        timezone = settings.pop("timezone", None)
         if cron is None and timezone is not None:
             raise ConfigurationError("timezone needs cron, such as cron='0 9 * * 1-5'")
-        handler_options = {name: settings.pop(name) for name in HandlerOptions.__optional_keys__ & settings.keys()}
-        kind = settings.pop("kind", None)
+        execution = {name: settings.pop(name) for name in ExecutionOptions.__optional_keys__ & settings.keys()}
         job: JobFunction[..., Any, Any] = JobFunction(self.connection, function, kind, self._policy).options(**settings)
-        self.worker.handles(job.kind, **handler_options)(job.handler)
-        if "attempts" in handler_options:  # stored with each job, so that listings show the limit that applies
-            job = job.options(max_attempts=settings.setdefault("max_attempts", handler_options["attempts"]))
+        self.worker.handles(job.kind, **execution)(job.handler)
         if cron is not None:
             try:
                 job.build_job((), {})
@@ -137,7 +150,7 @@ class App:
         """Return a handle for a job of any kind. Its result is plain JSON; `JobFunction.handle` gives a typed one."""
         return JobHandle(str(job_id), self.connection)
 
-    def run(self, *, kinds: Sequence[str] = (), **options: Any) -> Stats:
+    def run(self, *, kinds: Sequence[str] = (), **options: Unpack[RunSettings]) -> Stats:
         """Run a worker in this process, for some `kinds` or all. See `Worker.run` for options, such as `burst`."""
         return self.worker.only(kinds).run(self.queue, **options)
 

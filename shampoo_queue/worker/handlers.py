@@ -23,7 +23,7 @@ JITTER = 0.2
 MAX_BACKOFF_SECONDS = round(contract.limit("delay") / (1 + JITTER))
 
 
-class HandlerOptions(TypedDict, total=False):
+class ExecutionOptions(TypedDict, total=False):
     """How a worker runs the jobs of one kind.
 
     Attributes:
@@ -34,8 +34,6 @@ class HandlerOptions(TypedDict, total=False):
         lease_seconds: Lease duration, by default 300. The lease is renewed for as long as the handler runs.
         time_limit: Seconds after which the handler counts as having raised, and is cancelled or killed. A thread,
             or a task that ignores cancellation, sees `Job.lost` and is replaced if it does not return.
-        attempts: How often a job may start, counting crashes and `Release`: by default and at most 5. An attempt
-            that a shutdown interrupts is refunded, unless this is 1: then the job fails.
         backoff: Seconds before each retry, by default 1, 2, 4 and 8, with 20% jitter. The last value repeats.
         max_jobs_per_child: Replace a child process after this many jobs.
         max_memory_mb: Replace a child process whose resident memory exceeds this many MiB after a job.
@@ -45,10 +43,20 @@ class HandlerOptions(TypedDict, total=False):
     concurrency: int
     lease_seconds: int
     time_limit: float | None
-    attempts: int
     backoff: Sequence[float]
     max_jobs_per_child: int | None
     max_memory_mb: int | None
+
+
+class HandlerOptions(ExecutionOptions, total=False):
+    """The options of `Worker.handles`: `ExecutionOptions`, and a limit for jobs that others create.
+
+    Attributes:
+        attempts: How often a job may start, counting crashes and `Release`: by default and at most 5. An attempt
+            that a shutdown interrupts is refunded, unless this is 1: then the job fails.
+    """
+
+    attempts: int
 
 
 @dataclass(slots=True, eq=False)

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Any, TypeVar, Unpack
 
 from shampoo_queue.client import Shampoo
-from shampoo_queue.contract import limit, safe_name
+from shampoo_queue.contract import JobOptions, limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.operations import schedules
 from shampoo_queue.operations.jobs.demand import check_projects
@@ -78,7 +78,16 @@ class Worker:
 
         return register
 
-    def schedule(self, kind: str, cron: str, **options: Any) -> None:
+    def schedule(
+        self,
+        kind: str,
+        cron: str,
+        *,
+        timezone: str | None = None,
+        project: str | None = None,
+        payload: Any = None,
+        **options: Unpack[JobOptions],
+    ) -> None:
         """Create a job of a kind at each tick of ``cron``, for as long as any worker with this schedule runs.
 
         Options and required rights are those of `Client.add_schedule`, but ``project`` defaults to `Shampoo.project`.
@@ -86,14 +95,15 @@ class Worker:
         Raises:
             ConfigurationError: An argument is invalid, or the kind already has a schedule.
         """
-        options = {name: value for name, value in options.items() if value is not None}
+        given: dict[str, Any] = {"timezone": timezone, "project": project, "payload": payload, **options}
+        arguments = {name: value for name, value in given.items() if value is not None}
         try:
-            schedules.define(kind, cron, **options)
+            schedules.define(kind, cron, **arguments)
         except InvalidArgument as error:
             raise ConfigurationError(f"cannot schedule {safe_name(kind)}: {error.message}") from None
         if kind in self._schedules:
             raise ConfigurationError(f"kind {safe_name(kind)} already has a schedule")
-        self._schedules[kind] = {"kind": kind, "cron": cron, **options}
+        self._schedules[kind] = {"kind": kind, "cron": cron, **arguments}
 
     def middleware(self, function: Middleware) -> Middleware:
         """Register a generator ``function(job)`` that wraps every handler, in the handler's thread, task or process.

@@ -16,7 +16,7 @@ def test_burst_worker_runs_a_missed_tick_once(queue: Queue, clock: Clock) -> Non
     queue.principal("c", "p", conductor=True)
     with closing(App(queue.engine.url, profile=queue.profile, principal="c", project="p")) as app:
 
-        @app.job(cron="30 9 * * *", timezone="Europe/Berlin", priority=5, attempts=2)
+        @app.job(cron="30 9 * * *", timezone="Europe/Berlin", priority=5, max_attempts=2)
         def report(days: int = 7) -> int:
             return days
 

@@ -174,7 +174,7 @@ def test_direct_call_has_a_current_job(app: App) -> None:
 
 def test_traceback_starts_in_the_application(app: App) -> None:
     with pytest.raises(JobFailed) as caught:
-        app.job(kind="divide", attempts=1)(lambda: 1 / 0).enqueue().result()
+        app.job(kind="divide", max_attempts=1)(lambda: 1 / 0).enqueue().result()
     assert __file__ in caught.value.traceback.splitlines()[1]
 
 
@@ -197,7 +197,7 @@ def test_handle_accepts_a_uuid(app: App) -> None:
 
 
 def test_unknown_setting_lists_the_worker_options_too(app: App) -> None:
-    with pytest.raises(InvalidArgument, match=r"'max_retries'.* attempts, backoff, .*cron"):
+    with pytest.raises(InvalidArgument, match=r"'max_retries'.* backoff, .*cron"):
         app.job(max_retries=3)(add)  # type: ignore[call-overload]
 
 
@@ -222,10 +222,13 @@ def test_client_encodes_a_dict_payload(app: App) -> None:
     assert [claim.payload for claim in app.client.claim_many(3)] == ['{"a":1}', '{"a":2}']
 
 
-def test_attempts_are_stored_with_the_job(app: App) -> None:
-    job = app.job(kind="k", attempts=2)(lambda: None)
-    assert job.enqueue().info().max_attempts == 2
-    assert job.options(max_attempts=1).enqueue().info().max_attempts == 1
+def test_one_call_can_raise_or_lower_max_attempts(app: App) -> None:
+    job = app.job(kind="k", max_attempts=2, backoff=[])(lambda: 1 / 0)
+    handles = [job.enqueue(), job.options(max_attempts=1).enqueue(), job.options(max_attempts=5).enqueue()]
+    app.run(burst=True)
+    assert [(handle.info().attempts, handle.info().max_attempts) for handle in handles] == [(2, 2), (1, 1), (5, 5)]
+    with pytest.raises(InvalidArgument, match=r"unknown option 'attempts'.* max_attempts"):
+        app.job(attempts=2)(add)  # type: ignore[call-overload]
 
 
 def test_local_principal_can_use_any_project(app: App) -> None:

@@ -32,7 +32,7 @@ def test_middleware_and_hooks_run(app: App, inline: InlineWorker) -> None:
         events.append("middleware")
         yield
 
-    @app.job(attempts=1)
+    @app.job(max_attempts=1)
     async def broken() -> None:
         raise KeyError("missing")
 

@@ -2,11 +2,14 @@
 
 import subprocess
 import sys
+from inspect import signature
 from typing import assert_type
 
 import pytest
 
 from shampoo_queue import App, JobHandle
+from shampoo_queue.app.app import RunSettings
+from shampoo_queue.worker import Worker
 
 
 async def usage(app: App) -> None:
@@ -14,7 +17,7 @@ async def usage(app: App) -> None:
     def add(a: int, b: int = 1) -> int:
         return a + b
 
-    @app.job(attempts=2, priority=1)
+    @app.job(max_attempts=2, priority=1)
     async def fetch(url: str) -> bytes:
         return b""
 
@@ -26,6 +29,12 @@ async def usage(app: App) -> None:
     fetch.enqueue()  # type: ignore[call-arg]
     add.options(priority="high")  # type: ignore[arg-type]
     app.job(retries=3)  # type: ignore[call-overload]
+    app.run(brust=True)  # type: ignore[call-arg]
+    app.worker.schedule("add", "* * * * *", prio=1)  # type: ignore[call-arg]
+
+
+def test_app_run_takes_the_options_of_worker_run() -> None:
+    assert RunSettings.__optional_keys__ == signature(Worker.run).parameters.keys() - {"self", "shampoo"}
 
 
 @pytest.mark.integration
