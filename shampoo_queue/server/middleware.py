@@ -183,7 +183,10 @@ class Middleware:
         origin = headers.get("origin", "").lower()
         if origin == "null" and headers.get("sec-fetch-site") == "same-origin":
             return True  # the dashboard's no-referrer policy makes browsers hide its origin
-        return not origin or origin in self._origins or origin.partition("://")[2] == headers.get("host", "").lower()
+        if not origin or origin in self._origins:
+            return True
+        _, _, host = origin.partition("://")
+        return host == headers.get("host", "").lower()
 
 
 def _find_header_problem(headers: Headers) -> str | None:

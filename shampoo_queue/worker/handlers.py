@@ -124,7 +124,8 @@ def backoff_seconds(backoff: Sequence[float], attempt: int) -> float:
     """Return the jittered delay after a failed attempt, counted from 1. The last value of ``backoff`` repeats."""
     if not backoff:
         return 0.0
-    return backoff[min(attempt, len(backoff)) - 1] * uniform(1 - JITTER, 1 + JITTER)
+    step = min(attempt, len(backoff))
+    return backoff[step - 1] * uniform(1 - JITTER, 1 + JITTER)
 
 
 def _is_duration(value: object) -> bool:

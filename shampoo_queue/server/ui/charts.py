@@ -33,7 +33,9 @@ class ThroughputChart(Summary):
     def __init__(self, buckets: Buckets) -> None:
         super().__init__(buckets)
         self.empty = not any(self.totals.values())
-        self.axis_max = _choose_axis_max([max(each["created"], each["completed"] + each["failed"]) for each in buckets])
+        created = [bucket["created"] for bucket in buckets]
+        finished = [bucket["completed"] + bucket["failed"] for bucket in buckets]
+        self.axis_max = _choose_axis_max(created + finished)
         self.created = "".join(_plot_lines(buckets, "created", self.axis_max))
         self.completed = ""
         self.failed = ""
