@@ -116,7 +116,7 @@ def test_invalid_json_payload_raises_fail() -> None:
 
 @pytest.mark.parametrize("delay", [-1, float("nan"), float("inf"), 31_536_001, True, "5", None])
 def test_release_rejects_an_invalid_delay(delay: Any) -> None:
-    with pytest.raises(ValueError, match="delay must be"):
+    with pytest.raises(ValueError, match="delay_seconds must be"):
         Release(delay_seconds=delay)
 
 
