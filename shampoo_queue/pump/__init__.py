@@ -3,7 +3,7 @@
     pump = Pump(Signer.read("secrets.json"))
     pump.run(shampoo, principal)
 
-``shampoo pump --as CLIENT`` does the same from the command line. Requires ``pip install 'shampoo_queue[pump]'``.
+``shampoo pump --as PRINCIPAL`` does the same from the command line. Requires ``pip install 'shampoo_queue[pump]'``.
 """
 
 from shampoo_queue.pump.deliver import Sender
