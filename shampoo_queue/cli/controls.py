@@ -19,7 +19,7 @@ from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
 from shampoo_queue.contract.errors import CallError
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.operations.admin.controls import MAX_CONCURRENCY, PauseTarget
-from shampoo_queue.operations.admin.settings import get_setting
+from shampoo_queue.operations.admin.settings import SettingValue, get_setting
 
 DRAIN_POLL_SECONDS = 1.0
 MAX_DRAIN_POLL_SECONDS = 10.0
@@ -186,7 +186,8 @@ def kind_unlimit(kind: str, concurrency: bool, rate: bool) -> None:
 def kind_list() -> None:
     """List the kinds that have a limit."""
     controls = connect().ops.controls()
-    limits, rates = controls["limited_kinds"], controls["rate_limits"]
+    limits = controls["limited_kinds"]
+    rates = controls["rate_limits"]
     rows = [{"kind": name, "limit": limits.get(name), "rate": rates.get(name)} for name in sorted(limits | rates)]
     emit_list("kinds", rows)
 
@@ -202,21 +203,25 @@ def settings(project: str | None, assignments: tuple[str, ...]) -> None:
     """
     changes = _parse_assignments(assignments, for_project=project is not None)
     queue = connect()
-    changed = [
-        queue.ops.change_setting(name, _parse_limit(text), project) if text else queue.ops.reset_setting(name, project)
-        for name, text in changes.items()
-    ]
+    changed = False
+    for name, text in changes.items():
+        if text:
+            changed |= queue.ops.change_setting(name, _parse_limit(text), project)
+        else:
+            changed |= queue.ops.reset_setting(name, project)
     values = queue.ops.settings(project).values()
     entries = [{key: UNLIMITED if field is None else field for key, field in asdict(value).items()} for value in values]
-    rows = []
-    for value in values:
-        limit = Text(_format_limit(value.value), style="yellow" if value.is_set else "")
-        default = f" (default: {_format_limit(value.default)})" if value.is_set else ""
-        rows.append(
-            {"setting": value.name, "value": limit, "unit": value.unit, "description": value.description + default}
-        )
-    table = render.table(rows, numeric={"value"}, flexible={"description"})
-    emit({"settings": entries, "count": len(entries)}, [table], committed=any(changed))
+    table = render.table([_setting_row(value) for value in values], numeric={"value"}, flexible={"description"})
+    emit({"settings": entries, "count": len(entries)}, [table], committed=changed)
+
+
+def _setting_row(setting: SettingValue) -> dict[str, object]:
+    limit = Text(_format_limit(setting.value))
+    description = setting.description
+    if setting.is_set:
+        limit.style = "yellow"
+        description += f" (default: {_format_limit(setting.default)})"
+    return {"setting": setting.name, "value": limit, "unit": setting.unit, "description": description}
 
 
 def _parse_assignments(assignments: tuple[str, ...], *, for_project: bool) -> dict[str, str]:
@@ -235,7 +240,9 @@ def _parse_assignments(assignments: tuple[str, ...], *, for_project: bool) -> di
 
 
 def _parse_limit(text: str) -> Any:
-    return None if text == UNLIMITED else parse_int(text)
+    if text == UNLIMITED:
+        return None
+    return parse_int(text)
 
 
 def _format_limit(limit: int | None) -> str:

@@ -75,7 +75,8 @@ class Method(Generic[P, T]):
 
     def build(self, is_async: bool) -> Any:
         """Return the function, with the signature that `help()` should show."""
-        operation, group = self._operation, self._group
+        operation = self._operation
+        group = self._group
 
         def run(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Any:
             first = group(self._identity, self.profile) if group else self._identity
@@ -97,5 +98,7 @@ class Method(Generic[P, T]):
 def _define_methods(cls: type, is_async: bool) -> None:
     for name, method in inspect.getmembers(cls, lambda member: isinstance(member, Method)):
         function = method.build(is_async)
-        function.__module__, function.__name__, function.__qualname__ = cls.__module__, name, f"{cls.__name__}.{name}"
+        function.__module__ = cls.__module__
+        function.__name__ = name
+        function.__qualname__ = f"{cls.__name__}.{name}"
         setattr(cls, name, function)

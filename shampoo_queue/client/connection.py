@@ -53,6 +53,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
 
     transport: RedisTransport
     _transport: Transport
+    _transport_type: Callable[..., RedisTransport]
     _client_type: Callable[..., ClientT]
     _registry_type: Callable[..., RegistryT]
     _ops_type: Callable[..., OpsT]
@@ -72,8 +73,9 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         level = DurabilityLevel.parse(environment.durability, environment.durability_seconds)
         self._environment = environment
         self._url_is_explicit = isinstance(target, str)
-        target = read_url() if target is None else target
-        self.remote = isinstance(target, str) and target.lower().startswith(REMOTE_SCHEMES)
+        if target is None:
+            target = read_url()
+        self.remote = _is_remote(target)
         self._needs_identity = self.remote
         self.warnings: list[str] = []
         self.rollbacks: list[Rollback] = []
@@ -81,9 +83,9 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             self._transport = self._create_http_transport(target)
             self.principal = environment.principal or ""  # until the server names it
         else:
-            transport_type = AsyncTransport if isinstance(self, Async) else SyncTransport
-            self._transport = self.transport = transport_type(target, profile, retry_seconds, level)
-            self.warnings, self.rollbacks = self.transport.warnings, self.transport.rollbacks
+            self._transport = self.transport = self._transport_type(target, profile, retry_seconds, level)
+            self.warnings = self.transport.warnings
+            self.rollbacks = self.transport.rollbacks
         self.url = self._transport.url
         self.in_memory = not self.remote and self.transport.route.in_memory
         self._has_local_principal = environment.principal is None and self.url.startswith(LOCAL_SCHEMES)
@@ -98,12 +100,16 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             raise ConfigurationError("over HTTP, the server decides durability: use `shampoo serve --durability`")
         from shampoo_queue.transport.http import AsyncHttpTransport, SyncHttpTransport
 
-        transport_type = AsyncHttpTransport if isinstance(self, Async) else SyncHttpTransport
-        return transport_type(url, self._environment.token, self.retry_seconds)
+        if isinstance(self, Async):
+            return AsyncHttpTransport(url, self._environment.token, self.retry_seconds)
+        return SyncHttpTransport(url, self._environment.token, self.retry_seconds)
 
     async def _start(self) -> None:
         try:
-            await (self._transport.run(self._identify()) if self.remote else self.transport.start())
+            if self.remote:
+                await self._transport.run(self._identify())
+            else:
+                await self.transport.start()
         except BaseException:
             await self._transport.close()
             raise
@@ -118,10 +124,13 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
                 raise EngineError(description) from None
             error.add_note(description)
             raise
-        principal, profile = identity["principal"], identity["profile"]
+        principal = identity["principal"]
+        profile = identity["profile"]
         if self.principal not in ("", principal) or self.profile not in (DEFAULT_NAME, profile):
             raise ConfigurationError(f"the token is for {safe_name(principal)} in profile {profile}: do not set others")
-        self.principal, self.profile, self._needs_identity = principal, profile, False
+        self.principal = principal
+        self.profile = profile
+        self._needs_identity = False
 
     @classmethod
     def connect(
@@ -164,7 +173,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             EngineError: The server rejects the credentials or is not supported.
             Unauthenticated: The token is invalid.
         """
-        if token is not None and not str(read_url() if target is None else target).lower().startswith(REMOTE_SCHEMES):
+        if token is not None and not _is_remote(read_url() if target is None else target):
             raise ConfigurationError("a token needs the https:// URL of a `shampoo serve`")
         names = {"profile": profile, "principal": principal, "project": project, "operator": operator, "token": token}
         environment = Environment.read(durability=durability, durability_seconds=durability_seconds, **names)
@@ -178,12 +187,16 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
                 is configured, the first call on `embedded://` or `memory://` registers it, with access to all jobs.
             holder: The name of this process in the history. Defaults to SHAMPOO_HOLDER, or else `host/pid`.
         """
-        holder = self._environment.holder if holder is None else holder
+        if holder is None:
+            holder = self._environment.holder
         # The default is not None, so that an application's missing user ID cannot select the default principal.
-        is_default = principal is ...
-        caller = Caller(self.principal if is_default else principal, holder, remote=self.remote)
-        caller.project = self.project if is_default else self._environment.project
-        if is_default and not self.remote:
+        if principal is not ...:
+            caller = Caller(principal, holder, remote=self.remote)
+            caller.project = self._environment.project
+            return self._client_type(caller, self.execute)
+        caller = Caller(self.principal, holder, remote=self.remote)
+        caller.project = self.project
+        if not self.remote:
             # A forgotten URL must not give a token's holder the rights of the default principal.
             if self._environment.token and self._environment.principal is None and not self.in_memory:
                 raise ConfigurationError("a token needs the https:// URL of a `shampoo serve`: set SHAMPOO_URL to it")
@@ -222,9 +235,10 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         except (Unauthenticated, Denied) as error:
             self._suggest_init(error, projects[0] if projects else None)
             raise
-        for item, project in zip_longest(result, projects) if isinstance(result, list) else ():
-            if isinstance(item, (Unauthenticated, Denied)):
-                self._suggest_init(item, project)
+        if isinstance(result, list):
+            for item, project in zip_longest(result, projects):
+                if isinstance(item, (Unauthenticated, Denied)):
+                    self._suggest_init(item, project)
         return result
 
     def _grant_locally(self, grants: set[str]) -> Operation[None]:
@@ -243,7 +257,9 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             if isinstance(error, Denied) or "shampoo init" in error.message:
                 return
             project = self.project
-        command = ["shampoo", "init", *(["--url", self.url] if self._url_is_explicit else [])]
+        command = ["shampoo", "init"]
+        if self._url_is_explicit:
+            command += ["--url", self.url]
         for option, name in (("--profile", self.profile), ("--as", self.principal), ("--project", project)):
             command += [option, name]
         problem = "lacks the role or grant" if isinstance(error, Denied) else "is unknown or disabled"
@@ -271,7 +287,10 @@ class Shampoo(Connection[Client, Registry, Ops], Blocking):
         transport: The low-level transport to Redis. A remote connection has none.
     """
 
-    _client_type, _registry_type, _ops_type = Client, Registry, Ops
+    _transport_type = SyncTransport
+    _client_type = Client
+    _registry_type = Registry
+    _ops_type = Ops
 
     def execute(self, operation: Operation[T]) -> T:
         """Run a low-level operation from `shampoo_queue.operations` and return its result."""
@@ -291,7 +310,10 @@ class Shampoo(Connection[Client, Registry, Ops], Blocking):
 class AsyncShampoo(Connection[AsyncClient, AsyncRegistry, AsyncOps], Async):
     """`Shampoo` for asyncio. It connects lazily, once per event loop."""
 
-    _client_type, _registry_type, _ops_type = AsyncClient, AsyncRegistry, AsyncOps
+    _transport_type = AsyncTransport
+    _client_type = AsyncClient
+    _registry_type = AsyncRegistry
+    _ops_type = AsyncOps
     transport: AsyncTransport
 
     async def execute(self, operation: Operation[T]) -> T:
@@ -310,6 +332,10 @@ class AsyncShampoo(Connection[AsyncClient, AsyncRegistry, AsyncOps], Async):
 
     async def __aexit__(self, *exc_info: object) -> None:
         await self.close()
+
+
+def _is_remote(target: object) -> bool:
+    return isinstance(target, str) and target.lower().startswith(REMOTE_SCHEMES)
 
 
 def _login_name() -> str:

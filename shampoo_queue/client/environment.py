@@ -34,11 +34,12 @@ class Environment:
         values = {name: value for name, value in explicit.items() if value is not None}
         for setting in fields(cls):
             text = _read_variable(setting.name)
-            if text and setting.name not in values:
-                try:
-                    values[setting.name] = float(text) if isinstance(setting.default, float) else text
-                except ValueError:
-                    raise ConfigurationError(f"SHAMPOO_{setting.name.upper()} must be a number") from None
+            if not text or setting.name in values:
+                continue
+            if isinstance(setting.default, float):
+                values[setting.name] = _parse_number(setting.name, text)
+            else:
+                values[setting.name] = text
         return cls(**values)
 
 
@@ -50,12 +51,20 @@ def read_url(url_file: str | None = None) -> str:
     try:
         with open(path, encoding="utf-8") as file:
             url = file.readline().strip()
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "not a UTF-8 text file"
-        raise ConfigurationError(f"cannot read SHAMPOO_URL_FILE: {reason}") from None
+    except OSError as error:
+        raise ConfigurationError(f"cannot read SHAMPOO_URL_FILE: {error.strerror}") from None
+    except UnicodeDecodeError:
+        raise ConfigurationError("cannot read SHAMPOO_URL_FILE: not a UTF-8 text file") from None
     if not url:
         raise ConfigurationError("SHAMPOO_URL_FILE must contain the URL on its first line")
     return url
+
+
+def _parse_number(name: str, text: str) -> float:
+    try:
+        return float(text)
+    except ValueError:
+        raise ConfigurationError(f"SHAMPOO_{name.upper()} must be a number") from None
 
 
 def _read_variable(name: str) -> str | None:

@@ -135,7 +135,8 @@ class Controls(ProfileOperations):
 
         Claims do this themselves, so it never needs to be scheduled. No job's state or owner changes.
         """
-        total, more = 0, True
+        total = 0
+        more = True
         while more:
             _, promoted, more = yield from self._operator.run_script("job_expire")
             total += promoted
@@ -149,8 +150,10 @@ class Controls(ProfileOperations):
         Raises:
             LimitReached: 50 kinds are already limited or paused.
         """
-        stored = "" if limit is None else check_integer("limit", limit, 1, MAX_CONCURRENCY)
-        return self._set_kind(kind, "limit", str(stored))
+        if limit is None:
+            return self._set_kind(kind, "limit", "")
+        check_integer("limit", limit, 1, MAX_CONCURRENCY)
+        return self._set_kind(kind, "limit", str(limit))
 
     def rate_limit_kind(self, kind: str, rate: str | None) -> Operation[bool]:
         """Limit how often jobs of a kind are claimed across the profile, independently of its concurrency limit.
@@ -164,7 +167,8 @@ class Controls(ProfileOperations):
         """
         if rate is None:
             return self._set_kind(kind, "rate", "")
-        match, most = isinstance(rate, str) and _RATE.fullmatch(rate), contract.limit("rate")
+        match = isinstance(rate, str) and _RATE.fullmatch(rate)
+        most = contract.limit("rate")
         if not match or int(match[1]) > most:
             message = f"rate must be 1 to {most:,} claims per s, m, h or d, such as '100/m' or '5/10s'"
             raise errors.InvalidArgument(message)
@@ -200,7 +204,8 @@ class Controls(ProfileOperations):
 
     def held_by(self, target: PauseTarget, name: str) -> Operation[tuple[JobInfo, ...]]:
         """Return the claims of a kind, principal, holder or project, including those whose lease has expired."""
-        filters = {"owner" if target == "principal" else target: _check_target(target, name)}
+        field = "owner" if target == "principal" else target
+        filters = {field: _check_target(target, name)}
         return (yield from list_claims(self._operator, limit=None, **filters)).claims
 
     def _set_kind(self, kind: str, field: str, value: str) -> Operation[bool]:
@@ -212,7 +217,8 @@ class Controls(ProfileOperations):
 
 
 def _run_bulk(change: Callable[..., Operation[None]], jobs: Iterable[str] | Mapping[str, int]) -> Operation[BulkResult]:
-    job_ids, events = list(jobs), jobs if isinstance(jobs, Mapping) else {}
+    job_ids = list(jobs)
+    events = jobs if isinstance(jobs, Mapping) else {}
     if len(job_ids) > _MAX_BULK_SIZE:
         raise errors.InvalidArgument(f"a bulk operation takes at most {_MAX_BULK_SIZE:,} jobs")
 
@@ -223,7 +229,8 @@ def _run_bulk(change: Callable[..., Operation[None]], jobs: Iterable[str] | Mapp
             return error
         return None
 
-    succeeded, rejected = [], []
+    succeeded = []
+    rejected = []
     for job_id, error in zip(job_ids, (yield from gather(map(attempt, job_ids))), strict=True):
         if isinstance(error, errors.Unavailable):
             raise error

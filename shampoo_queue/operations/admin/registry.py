@@ -183,8 +183,9 @@ class RegistryOperations(ProfileOperations):
         Raises:
             UnknownTask: A task with this ID was closed.
         """
-        task_id = new_id() if task_id is None else check_name("task_id", task_id)
-        yield from self._change("task_add", task_id)
+        if task_id is None:
+            task_id = new_id()
+        yield from self._change("task_add", check_name("task_id", task_id))
         return task_id
 
     def close_task(self, task_id: str) -> Operation[bool]:
@@ -250,10 +251,13 @@ class RegistryOperations(ProfileOperations):
 
     def read_page(self, record_type: type[T], cursor: str = "") -> Operation[tuple[list[T], str]]:
         """Return up to 100 records of one type, and the next page's cursor, which is empty at the end."""
-        family, start = record_type.__name__.lower(), encode_cursor(cursor) or "0"
+        family = record_type.__name__.lower()
+        start = encode_cursor(cursor) or "0"
         rows = yield from run_query(self._operator, "registry_list", family, start, str(_PAGE_SIZE))
         records = [_decode_record(record_type, decode_text(name), decode_hash(fields)) for _, name, fields in rows]
-        return records, decode_text(rows[-1][0]) if len(rows) == _PAGE_SIZE else ""
+        if len(rows) < _PAGE_SIZE:
+            return records, ""
+        return records, decode_text(rows[-1][0])
 
     def _change(self, script: str, *arguments: str) -> Operation[bool]:
         """Run a script and return whether it changed anything."""
@@ -304,7 +308,9 @@ def _encode_conductor(conductor: Any) -> str:
 
 
 def _encode_token_id(token_id: Any) -> str:
-    return token_id if isinstance(token_id, str) and tokens.TOKEN_ID.fullmatch(token_id) else INVALID_ID
+    if isinstance(token_id, str) and tokens.TOKEN_ID.fullmatch(token_id):
+        return token_id
+    return INVALID_ID
 
 
 def _encode_ttl(seconds: Any) -> str:

@@ -60,7 +60,9 @@ _JOB_SOURCE_STATES = {
 def parse_event(entry: Any) -> StoredEvent | None:
     """Decode a raw stream entry. Return None unless it has a known name and an actor."""
     event = decode_event(entry) | {"number": str(event_id(entry))}
-    return event if event["event"] in FIELDS_BY_EVENT and event["actor"] else None
+    if event["event"] not in FIELDS_BY_EVENT or not event["actor"]:
+        return None
+    return event
 
 
 def family_of(event: StoredEvent) -> str:
@@ -77,8 +79,10 @@ def compare(family: str, fields: Fields, stored: Fields) -> list[tuple[str, str,
     """Return (name, stored value, expected value) for each replayed field that differs. Unset equals ""."""
     if family == "job":
         stored = {"attempts": "0", "changed_at": fields.get("created_at", "")} | stored
+    names = set(fields)
     # Without the first events, a grant or participant that no retained event mentions may be legitimate.
-    names = fields.keys() if fields["first"] == UNKNOWN else fields.keys() | stored.keys()
+    if fields["first"] != UNKNOWN:
+        names.update(stored)
     members = sorted(name for name in names if name.startswith(("grant:", "participant:")))
     return [
         (name, stored.get(name, ""), fields.get(name, ""))
@@ -91,20 +95,28 @@ def fold(fields: Fields | None, event: StoredEvent) -> Fields:
     """Return an entity's fields after an event, without validating it. Pass None before the first event."""
     family, _, action = event["event"].partition(".")
     after = (fields or {"first": event["number"]}) | {"last_event": event["number"]}
-    if changed := _changed_field(event):
+    changed = _changed_field(event)
+    if changed:
         after[changed] = event["to"]
         if family in ("job", "lane"):
             after["changed_at"] = event["at"]
     if action in _CREATIONS:
         after |= {"project": event["project"], "created_at": event["at"]}
-    after |= _job_changes(action, event) if family == "job" else _other_changes(family, action, event)
+    if family == "job":
+        after |= _job_changes(action, event)
+    else:
+        after |= _other_changes(family, action, event)
     return {name: value for name, value in after.items() if value}
 
 
 def _changed_field(event: StoredEvent) -> str:
     if event["event"] in ("profile.set", "project.limited"):
         return event["reason"]
-    return _CHANGED_FIELD.get(event["event"], "state" if event["to"] and family_of(event) != "profile" else "")
+    if event["event"] in _CHANGED_FIELD:
+        return _CHANGED_FIELD[event["event"]]
+    if event["to"] and family_of(event) != "profile":
+        return "state"
+    return ""
 
 
 def _job_changes(action: str, event: StoredEvent) -> Fields:
@@ -126,25 +138,34 @@ def _other_changes(family: str, action: str, event: StoredEvent) -> Fields:
             return {"client_id": event["reason"]}
         case "principal", "added":
             return {"state": "live", "conductor": "1" if event["to"] == "conductor" else "0"}
-        case "principal", "granted" | "revoked":
-            return {f"grant:{event['project']}": "1" if action == "granted" else ""}
-        case "quorum", "participant_added" | "participant_removed":
-            return {f"participant:{event['reason']}": "1" if action == "participant_added" else ""}
+        case "principal", "granted":
+            return {f"grant:{event['project']}": "1"}
+        case "principal", "revoked":
+            return {f"grant:{event['project']}": ""}
+        case "quorum", "participant_added":
+            return {f"participant:{event['reason']}": "1"}
+        case "quorum", "participant_removed":
+            return {f"participant:{event['reason']}": ""}
         case _, "paused" | "drained":
             return {action: event["reason"] or "1"}
-    return {"paused": "", "drained": ""} if action == "resumed" else {}
+        case _, "resumed":
+            return {"paused": "", "drained": ""}
+    return {}
 
 
 def contradictions(fields: Fields | None, event: StoredEvent) -> list[str]:
     """Describe each way in which an event contradicts the entity's fields before it."""
     family, _, action = event["event"].partition(".")
     if action in _CREATIONS:
-        return ["creates an entity that already exists"] if fields or event["prev"] else []
+        if fields or event["prev"]:
+            return ["creates an entity that already exists"]
+        return []
     if fields is None and "created_at" in _REPLAYED_FIELDS[family]:
         return ["refers to an entity that was never created"]
     before = fields or {}
     expected = {"prev": before.get("last_event", "")}
-    if changed := _changed_field(event):
+    changed = _changed_field(event)
+    if changed:
         expected["from"] = before.get(changed, "")
     if "project" in _REPLAYED_FIELDS[family]:
         expected["project"] = before.get("project", "")
@@ -165,7 +186,8 @@ def _job_contradictions(job: Fields, action: str, event: StoredEvent) -> Iterato
     if action == "reclaimed":
         yield from _differences(event, {"reason": job.get("owner", "")})
         return
-    attempts, fence = decode_int(job.get("attempts", "")), job.get("fence", "")
+    fence = job.get("fence", "")
+    attempts = decode_int(job.get("attempts", ""))
     attempts = {"claimed": attempts + 1, "deferred": attempts - 1, "requeued": 0}.get(action, attempts)
     yield from _differences(event, {"attempts": str(attempts)})
     if action != "claimed":
@@ -195,11 +217,13 @@ def replay(
     """
     known = {} if entities is None else entities
     for event in events:
-        family, entity_id = event["event"].partition(".")[0], event["entity_id"]
-        summary = known.setdefault(entity_id, {})
+        family = event["event"].partition(".")[0]
+        summary = known.setdefault(event["entity_id"], {})
         if family in _SUMMARIES:
             stored = dict.fromkeys(EVENT_FIELDS, "") | {name: str(value) for name, value in event.items()}
             fields = fold({name: str(value) for name, value in summary.items()}, stored | {"number": stored["id"]})
             for name in _SUMMARIES[family]:
                 summary[name] = int(fields.get(name, 0)) if name in ("attempts", "fence") else fields.get(name, "")
-    return {name: fields for name, fields in known.items() if fields} if entities is None else known
+    if entities is not None:
+        return entities
+    return {name: fields for name, fields in known.items() if fields}

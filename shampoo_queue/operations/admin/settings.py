@@ -41,14 +41,19 @@ class Setting:
             return "none"
         if not is_integer(value) or not self.minimum <= value <= self.maximum:
             message = f"{self.name} must be a whole number of {self.unit} from {self.minimum:,} to {self.maximum:,}"
-            raise InvalidArgument(message if self.bounded else f"{message}, or none for no limit")
+            if not self.bounded:
+                message += ", or none for no limit"
+            raise InvalidArgument(message)
         return str(value)
 
     def decode(self, stored: str | None) -> SettingValue:
         """Parse a stored value. As in the scripts, anything that is not a number means unlimited."""
-        value = self.default
-        if stored is not None:
-            value = int(stored) if stored.isascii() and stored.isdigit() else None
+        if stored is None:
+            value = self.default
+        elif stored.isascii() and stored.isdigit():
+            value = int(stored)
+        else:
+            value = None
         return SettingValue(self.name, value, self.unit, stored is not None, self.default, self.description)
 
 
@@ -83,7 +88,7 @@ SETTINGS = {
     )
 }
 
-PROJECT_SETTINGS = ("max_jobs", "max_bytes")
+PROJECT_SETTINGS: tuple[str, ...] = ("max_jobs", "max_bytes")
 """The settings that a project can override."""
 
 
@@ -102,9 +107,10 @@ class Settings(ProfileOperations):
     def settings(self, project: str | None = None) -> Operation[dict[str, SettingValue]]:
         """Return the profile's settings by name, or the quotas in effect for one project."""
         stored = yield from self._read_hash("profile")
+        names = tuple(SETTINGS)
         if project is not None:
             stored |= yield from self._read_hash("project", check_name("project", project, empty=True))
-        names = SETTINGS if project is None else PROJECT_SETTINGS
+            names = PROJECT_SETTINGS
         return {name: SETTINGS[name].decode(stored.get(name)) for name in names}
 
     def change_setting(self, name: str, value: int | None, project: str | None = None) -> Operation[bool]:
@@ -116,5 +122,6 @@ class Settings(ProfileOperations):
         return self._store(get_setting(name, for_project=project is not None).name, "", project)
 
     def _store(self, name: str, stored: str, project: str | None) -> Operation[bool]:
-        target = () if project is None else (check_name("project", project, empty=True),)
-        return self._change("setting_set", name, stored, *target)
+        if project is None:
+            return self._change("setting_set", name, stored)
+        return self._change("setting_set", name, stored, check_name("project", project, empty=True))
