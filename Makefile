@@ -15,7 +15,7 @@ SEEDS ?= 2000
 FUZZ_SECONDS ?= 60
 
 .PHONY: help demo test test-newest test-lowest test-integration test-all prerequisites interop coverage mutants soak \
-  simulate fuzz check generate docs bench wheel clean
+  simulate fuzz test-upgrade check generate docs bench wheel clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-18s%s\n", $$1, $$2 }' Makefile
@@ -40,6 +40,9 @@ test-integration: interop $(VENV)/.dev $(VENV)/.docs ## run the integration test
 test-all: TIER = all
 test-all: interop $(VENV)/.dev $(VENV)/.docs ## run every test, including the slow ones
 	$(PYTEST) $(TESTS)
+
+test-upgrade: $(VENV)/.test ## run the commit FROM=ref and the working tree together on one queue; needs git
+	$(BIN)/python -m tests.system.upgrade "$(FROM)"
 
 prerequisites:
 	@$(PYTHON) -m tests.support.programs $(TIER)

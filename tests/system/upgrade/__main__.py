@@ -1,0 +1,45 @@
+"""The command behind `make test-upgrade`."""
+
+from __future__ import annotations
+
+import subprocess
+import tempfile
+from pathlib import Path
+
+import click
+
+from tests.support.programs import require
+from tests.system.upgrade.fleet import UpgradeFailed, run_together
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+def check_out(repository: Path, ref: str, target: Path) -> None:
+    """Write the files of a commit to a new folder, without touching the repository."""
+    git = require("git")
+    resolved = subprocess.run(
+        [git, "rev-parse", "--verify", "--quiet", f"{ref}^{{commit}}"], cwd=repository, capture_output=True, text=True
+    )
+    if resolved.returncode:
+        raise click.UsageError(f"{ref!r} is not a commit: name a tag, branch or hash, as in FROM=HEAD~1")
+    subprocess.run([git, "clone", "--quiet", "--shared", "--no-checkout", repository, target], check=True)
+    subprocess.run([git, "checkout", "--quiet", "--detach", resolved.stdout.strip()], cwd=target, check=True)
+
+
+@click.command()
+@click.argument("ref")
+@click.option("--repository", type=click.Path(exists=True, path_type=Path), default=ROOT, help="Where REF is.")
+@click.option("--jobs", type=click.IntRange(1, 200), default=100, help="Jobs per producer and kind, roughly.")
+def main(ref: str, repository: Path, jobs: int) -> None:
+    """Run producers, workers and servers of the commit REF and of the working tree on one queue."""
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name).resolve()
+        check_out(repository, ref, folder / "old")
+        try:
+            click.echo(run_together(folder / "old", ROOT, folder, jobs))
+        except UpgradeFailed as error:
+            raise click.ClickException(str(error)) from None
+
+
+if __name__ == "__main__":
+    main()
