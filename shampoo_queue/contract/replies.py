@@ -1,4 +1,7 @@
-"""Results and errors as JSON, with the types and metadata that the HTTP client needs to restore them."""
+"""Results and errors as JSON, with the types and metadata that the HTTP client needs to restore them.
+
+The server may be another version, so everything is sent by name, and decoding ignores the fields that it does not know.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +11,27 @@ from shampoo_queue.contract import results
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgument, NotDurable, ToolError, Unavailable
 from shampoo_queue.contract.results import Meta, Result, ToolResult
 
+# The results that operations return, by their name on the wire.
+RESULT_TYPES: dict[str, type[Result]] = {
+    "claim": results.JobClaimResult,
+    "completion": results.JobCompleteResult,
+    "creation": results.JobCreateResult,
+    "job": results.JobInfo,
+    "lane": results.LaneInfo,
+    "release": results.JobReleaseResult,
+    "renewal": results.JobRenewResult,
+}
+WIRE_NAMES = {result_type: name for name, result_type in RESULT_TYPES.items()}
+
 
 def encode_reply(value: Any) -> Any:
     """Return the JSON form of what an operation returned or raised."""
     match value:
         case Result():
             fields = value.model_dump(mode="json", exclude_unset=True)
-            return {"model": type(value).__name__, "fields": fields, "meta": tuple(value.meta)}
+            return {"type": WIRE_NAMES[type(value)], "fields": fields, "meta": value.meta._asdict()}
         case ToolResult():
-            return {"fields": value, "meta": tuple(value.meta)}
+            return {"fields": value, "meta": value.meta._asdict()}
         case list() | tuple():
             return {"items": [encode_reply(item) for item in value]}
         case CallError():
@@ -33,23 +48,38 @@ def encode_reply(value: Any) -> Any:
 def decode_reply(document: Any) -> Any:
     """Reverse `encode_reply`. Raises `ValueError` for any other document."""
     match document:
-        case {"model": str(model), "fields": fields, "meta": meta}:
-            return getattr(results, model)(meta=Meta(*meta), **fields)
-        case {"fields": fields, "meta": meta}:
+        case {"type": str(name), "fields": dict(fields), "meta": dict(meta)}:
+            if name not in RESULT_TYPES:
+                raise ValueError("unknown type of result")
+            return RESULT_TYPES[name].model_validate({**fields, "meta": _decode_meta(meta)})
+        case {"fields": dict(fields), "meta": dict(meta)}:
             result = ToolResult(fields)
-            result.meta = Meta(*meta)
+            result.meta = _decode_meta(meta)
             return result
         case {"items": list(items)}:
             return [decode_reply(item) for item in items]
         case {"error": {"code": str(code), "message": str(message)}}:
-            if code not in ERRORS_BY_CODE:  # Callers need to handle only the errors of a direct connection.
-                return InvalidArgument(message) if code in ("bad_request", "too_large") else Unavailable(message)
-            error = NotDurable() if document.get("written") else ERRORS_BY_CODE[code]()
-            error.message, error.args, error.request_id = message, (message,), document.get("request_id")
-            error.outcome_unknown = document.get("outcome_unknown", error.http_status >= 500)
-            if isinstance(error, ToolError) and "result" in document:
-                error.result = decode_reply(document["result"])
-            return error
+            return _decode_error(code, message, document)
         case {"value": value}:
             return value
     raise ValueError("not a reply")
+
+
+def _decode_meta(meta: dict[str, Any]) -> Meta:
+    return Meta(**{name: meta[name] for name in Meta._fields if name in meta})
+
+
+def _decode_error(code: str, message: str, document: dict[str, Any]) -> CallError:
+    # Callers need to handle only the errors of a direct connection.
+    if code in ("bad_request", "too_large"):
+        return InvalidArgument(message)
+    if code not in ERRORS_BY_CODE:
+        return Unavailable(message, outcome_unknown=document.get("outcome_unknown", False))
+    error_type = NotDurable if document.get("written") else ERRORS_BY_CODE[code]
+    error = error_type(request_id=document.get("request_id"))
+    error.message = message
+    error.args = (message,)
+    error.outcome_unknown = document.get("outcome_unknown", error.http_status >= 500)
+    if isinstance(error, ToolError) and "result" in document:
+        error.result = decode_reply(document["result"])
+    return error

@@ -65,7 +65,8 @@ class ToolResult(dict[str, Any]):
 
 
 class _Model(BaseModel):
-    model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True)
+    # A newer server may send more fields.
+    model_config = ConfigDict(frozen=True, extra="ignore", populate_by_name=True)
 
 
 class Result(_Model):
@@ -244,6 +245,7 @@ class AttemptError:
     duration_ms: StrictInt | None = None
 
 
+@with_config(ConfigDict(extra="ignore"))  # part of a result, unlike its base class
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailedAttempt(AttemptError):
     """A stored error.

@@ -12,7 +12,7 @@ from shampoo_queue.contract.arguments import Arguments
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.limits import LIMITS, limit
 from shampoo_queue.contract.results import JobClaimResult, JobCompleteResult
-from shampoo_queue.contract.tools import BY_NAME, Tool
+from shampoo_queue.contract.tools import BY_NAME, TOOLS, Tool
 
 # Our wording for pydantic's error types.
 _RULES = {
@@ -38,8 +38,10 @@ def non_null_schema(tool: Tool, name: str) -> dict[str, Any]:
 
 
 def result_schema(tool: Tool | str) -> dict[str, Any]:
-    """Return the schema of a tool's result."""
-    return _build_schema((BY_NAME[tool] if isinstance(tool, str) else tool).result)
+    """Return the schema of a tool's result. That of an extension allows more fields, which a later version may add."""
+    if isinstance(tool, str):
+        tool = BY_NAME[tool]
+    return _build_schema(tool.result, closed=tool in TOOLS)
 
 
 def describe_limits(name: str, schema: dict[str, Any]) -> str:
@@ -54,8 +56,11 @@ def describe_limits(name: str, schema: dict[str, Any]) -> str:
 
 
 @cache
-def _build_schema(model: type[BaseModel]) -> dict[str, Any]:
+def _build_schema(model: type[BaseModel], closed: bool = False) -> dict[str, Any]:
     schema: dict[str, Any] = _simplify(model.model_json_schema())
+    if closed:
+        for record in (schema, *schema.get("$defs", {}).values()):
+            record["additionalProperties"] = False
     if model is JobClaimResult:
         fields = schema["properties"] | {"claimed": {"const": True}}
         claimed = schema | {"properties": fields, "required": list(fields)}

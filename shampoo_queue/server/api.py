@@ -33,6 +33,7 @@ from shampoo_queue.server.auth import RequestContext, Verifier
 from shampoo_queue.server.http import ERROR_HEADERS, JsonResponse, read_json_body
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.trace import forwarded_context
+from shampoo_queue.version import __version__
 
 _MAX_PREFER_SECONDS = 30
 _OAUTH_METADATA_PATH = "/.well-known/oauth-protected-resource"
@@ -180,7 +181,8 @@ async def run_operation(service: ToolService, request: Request) -> Response:
         identity = {"principal": context.identity.client_id, "profile": context.identity.profile}
         return JsonResponse(encode_reply(identity))
     try:
-        envelope, arguments = _parse_operation(name, await read_json_body(request, context.verify))
+        body = await read_json_body(request, context.verify)
+        envelope, arguments = _parse_operation(name, body, request.headers.get("shampoo-version", "unknown"))
         if envelope.principal not in ("", context.identity.client_id):
             raise Unauthenticated(f"the token belongs to {safe_name(context.identity.client_id)}")
         context.caller = Caller(context.caller.client_id, envelope.holder, ForwardedRequestIds(envelope.request_id))
@@ -210,9 +212,9 @@ async def _dispatch_operation(
     return await service.call(context, operation.tool, arguments, interface="http", operation=operation)
 
 
-def _parse_operation(name: str, body: bytes) -> tuple[_Envelope, dict[str, Any]]:
+def _parse_operation(name: str, body: bytes, client_version: str) -> tuple[_Envelope, dict[str, Any]]:
     if name not in OPERATIONS:
-        raise NotFound("unknown operation; the server may be older than the client")
+        raise NotFound(f"unknown operation {safe_name(name)}; {_compare_versions(client_version)}")
     try:
         envelope = _Envelope.model_validate(parse_object(body))
         for key, value in envelope.arguments.items():
@@ -224,10 +226,20 @@ def _parse_operation(name: str, body: bytes) -> tuple[_Envelope, dict[str, Any]]
         arguments = {key: list(value) if isinstance(value, Iterator) else value for key, value in parsed}
     except ValidationError as error:
         problem = error.errors()[0]
-        raise InvalidArgument(f"{safe_name('.'.join(map(str, problem['loc'])))}: {problem['msg']}") from None
+        location = safe_name(".".join(map(str, problem["loc"])))
+        if problem["type"] in ("extra_forbidden", "unexpected_keyword_argument"):
+            raise InvalidArgument(f"unknown argument {location}; {_compare_versions(client_version)}") from None
+        raise InvalidArgument(f"{location}: {problem['msg']}") from None
     if getattr(parsed, "count", 0) > limit("batch_jobs"):
         raise InvalidArgument(f"count may be at most {limit('batch_jobs')} per request")
     return envelope, {key: arguments[key] for key in envelope.arguments}
+
+
+def _compare_versions(client_version: str) -> str:
+    return (
+        f"the client is version {safe_name(client_version)} and this server is {safe_name(__version__)}: "
+        "upgrade the older of the two"
+    )
 
 
 @cache

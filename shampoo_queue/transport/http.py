@@ -24,6 +24,7 @@ from shampoo_queue.storage.commands import RemoteCall, Sleep, Step
 from shampoo_queue.transport.base import CLEANUP_SECONDS, PerLoop, Transport
 from shampoo_queue.transport.retry import backoff_seconds
 from shampoo_queue.transport.urls import NEEDS_REDIS, is_loopback
+from shampoo_queue.version import __version__
 
 TIMEOUT_SECONDS = 7.0  # longer than a server retries Redis, but leaves time to try another server
 MAX_CONCURRENT_CALLS = 16  # per event loop, so that gathering many calls does not open a socket for each
@@ -51,7 +52,11 @@ class HttpTransport(Transport):
             raise ConfigurationError("an HTTP URL needs a valid token in SHAMPOO_TOKEN; see `shampoo token issue`")
         self.url, options = _parse_url(url)
         self._retry_seconds = retry_seconds
-        self._headers = {"authorization": f"Bearer {token}", "content-type": "application/json"}
+        self._headers = {
+            "authorization": f"Bearer {token}",
+            "content-type": "application/json",
+            "shampoo-version": __version__,
+        }
         try:
             self._timeout = float(options.get("socket_timeout", TIMEOUT_SECONDS))
             verify = ssl.create_default_context(cafile=options["ssl_ca_certs"]) if "ssl_ca_certs" in options else True

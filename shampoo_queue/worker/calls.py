@@ -106,7 +106,7 @@ class QueueCalls:
         if not self._ready:
             self._ready = True
             systemd.notify("READY=1")
-        _results, claims, _cursor, _poll_seconds = reply
+        _results, claims, *_ = reply
         if claims and not self._warmed_up:
             self._warm_up(claims[0])
         self._post(self._machine.exchanged, reply)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -28,15 +29,24 @@ def call(queue: Queue, client_id: str, tool: str, arguments: Any = None, **optio
     return queue.shampoo.execute(call_tool(Caller(client_id), tool, arguments, **options))
 
 
+def closed_schema(tool: contract.Tool | str) -> dict[str, Any]:
+    """Return a result schema that also rejects undocumented fields."""
+    schema = copy.deepcopy(result_schema(tool))
+    for record in (schema, *schema.get("$defs", {}).values()):
+        record["additionalProperties"] = False
+    return schema
+
+
 @pytest.mark.parametrize("tool", EXTENSIONS, ids=lambda tool: tool.name)
 def test_examples_match_the_schemas(tool: contract.Tool) -> None:
     for schema, example in (
         (argument_schema(tool), tool.example),
-        (result_schema(tool), tool.example_result),
+        (closed_schema(tool), tool.example_result),
     ):
         jsonschema.Draft202012Validator.check_schema(schema)
         assert schema["type"] == "object" and schema["additionalProperties"] is False
         jsonschema.validate(dict(example), schema)
+    assert "additionalProperties" not in result_schema(tool)  # a later version may add fields
     assert "title" not in str(argument_schema(tool)) and "default" not in argument_schema(tool)
     contract.validate_arguments(tool, tool.example)
     tool.result.model_validate(tool.example_result)
@@ -53,7 +63,7 @@ def test_results_match_the_schemas(queue: Queue, clock: Clock) -> None:
         queue, claimed["owner"], "job_renew", {"job_id": claimed["job_id"], "lease_seconds": 60}, fence=claimed["fence"]
     )
     results = [(tool, call(queue, "star", tool, arguments)) for tool, arguments in calls] + [("job_renew", renewed)]
-    schemas = {tool.name: result_schema(tool) for tool in EXTENSIONS}
+    schemas = {tool.name: closed_schema(tool) for tool in EXTENSIONS}
     for name, result in results:
         jsonschema.Draft202012Validator(schemas[name]).validate(dict(result))
         contract.BY_NAME[name].result.model_validate(result)
@@ -146,7 +156,7 @@ def test_executor_needs_only_arguments(queue: Queue, clock: Clock) -> None:
     info = agent.call("job_get", job | {"wait_seconds": 0.01})
     assert (info["lane"]["branch"], info["errors"][0]["type"]) == ("fix", "Busy")
     assert info["progress"] == {"fraction": 0.5, "message": "half"}
-    jsonschema.validate(info, result_schema("job_get"))
+    jsonschema.validate(info, closed_schema("job_get"))
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(boss.call, "job_get", job | {"wait_seconds": 30})
         agent.call("job_finish", job | {"outcome": "completed", "fence": info["fence"], "result": {"ok": True}})
@@ -163,7 +173,7 @@ def test_every_write_is_applied_once_per_request_id(queue: Queue, clock: Clock) 
         assert again == first and again.meta.replayed and queue.events() == events
         with pytest.raises(errors.RequestIdReused):
             boss.call(tool, arguments, request_id=tool, holder="other")
-        jsonschema.validate(first, result_schema(tool))
+        jsonschema.validate(first, closed_schema(tool))
         tested.add(tool)
         return first
 
@@ -191,7 +201,7 @@ def test_only_a_live_lease_opens_a_lane_to_a_non_participant(queue: Queue, clock
     job_id = boss.enqueue(kind="last", lane_id=lane_id).job_id
     agent.job_claim(kind="last", lease_seconds=1)
     lane = agent.call("lane_get", {"lane_id": lane_id})
-    jsonschema.validate(lane, result_schema("lane_get"))
+    jsonschema.validate(lane, closed_schema("lane_get"))
     assert (lane["repo"], lane["jobs"]["queued"], lane["jobs"]["claimed"]) == ("r", 100, 1)
     assert clients["all"].job(job_id).lane is None
     assert not any(queue.principal("foreign", "b", conductor=True).lane(lane_id).jobs.values())

@@ -13,7 +13,7 @@ import inspect
 import json
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass, fields
 from functools import wraps
 from typing import Any, TypeVar, cast
 
@@ -124,7 +124,8 @@ class RemoteRequest:
 
     def _build_call(self, operation: str, arguments: Mapping[str, Any], reservation: Reservation) -> RemoteCall:
         caller = {"principal": self._caller.client_id, "holder": self._caller.holder, "trace": self._trace}
-        body = dump_json({**caller, "request_id": reservation.request_id, "arguments": arguments})
+        named = {name: _name_fields(value) for name, value in arguments.items()}
+        body = dump_json({**caller, "request_id": reservation.request_id, "arguments": named})
         waits = "timeout" in arguments or arguments.get("name") == "job_get"
         return RemoteCall(operation, body, arguments.get("timeout", 30.0) if waits else 0.0)
 
@@ -164,7 +165,26 @@ def _simplify(value: Any) -> Any:
         return {"claimed": value.claimed, "job_id": value.job_id, "meta": meta}
     if isinstance(value, Iterable):
         return dict(value) if isinstance(value, Mapping) else list(value)
-    return asdict(value)
+    defaults = {field.name: field.default for field in fields(value)}
+    return _omit_defaults({name: getattr(value, name) for name in defaults}, defaults)
+
+
+def _name_fields(argument: Any) -> Any:
+    """Turn a named tuple, or a list of them, into dicts. JSON would identify their fields by position."""
+    if isinstance(argument, list):
+        return [_name_tuple(item) for item in argument]
+    return _name_tuple(argument)
+
+
+def _name_tuple(value: Any) -> Any:
+    if hasattr(value, "_field_defaults"):
+        return _omit_defaults(value._asdict(), value._field_defaults)
+    return value
+
+
+def _omit_defaults(values: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
+    """Leave out what was not set, so that an older server rejects a new field only when it is used."""
+    return {name: value for name, value in values.items() if name not in defaults or value != defaults[name]}
 
 
 _encode = json.JSONEncoder(default=_simplify, allow_nan=False, separators=(",", ":")).encode

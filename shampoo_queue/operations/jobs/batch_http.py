@@ -82,7 +82,7 @@ class FinishAndClaimRequest(HttpRequest):
         super().__init__(items, remote)
 
     def _store(self, reply: Any) -> None:
-        self.results, self.claims = reply
+        self.results, self.claims, *_ = reply  # a newer server may append items
 
 
 class HttpBatch(Batch[HttpRequest]):

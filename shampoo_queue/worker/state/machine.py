@@ -114,7 +114,7 @@ class Machine:
         """Handle the reply to an `Exchange`."""
         call = self._end_call(now)
         self._retry_at = -inf
-        results, claims, cursor, poll_seconds = reply
+        results, claims, cursor, poll_seconds, *_ = reply  # a newer server may append items
         self.jobs.outbox.settle(call.batch, results)
         if call.command.demand is None:
             return
