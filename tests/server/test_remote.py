@@ -99,7 +99,7 @@ def test_job_lifecycle(client: Any, queue: Queue) -> None:
     assert (info.progress, info.errors[0].type) == (Progress(0.5, "half"), "Oops")
     with pytest.raises(TimeoutError):
         client.wait(job.job_id, timeout=0.01)
-    client.complete(claim, result="[1]")
+    client.complete(claim, result=[1])
     assert client.result(job.job_id) == [1]
     assert not client.claim_wait(timeout=0.05)
     client.cancel(later.job_id)

@@ -141,7 +141,7 @@ def _measure(item: Item) -> int:
 
 def _measure_outcome(item: Item) -> int:
     _position, outcome = item
-    if outcome.result or outcome.error:
+    if outcome.result_json or outcome.error:
         return _measure(item)
     return 0  # The other fields are small, and measuring is costly.
 
