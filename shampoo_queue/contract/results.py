@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, get_args
 
-from pydantic import BaseModel, ConfigDict, Field, InstanceOf, PlainSerializer, StrictInt, with_config
+from pydantic import BaseModel, ConfigDict, Field, InstanceOf, PlainSerializer, StrictInt, field_validator, with_config
 from pydantic.json_schema import SkipJsonSchema
 from typing_extensions import TypedDict  # pydantic rejects typing.TypedDict before Python 3.12
 
@@ -290,6 +290,13 @@ class LaneInfo(LaneRecord, Result):
     """A lane. `jobs` counts its stored jobs by status, if they are within the caller's grants."""
 
     jobs: dict[JobStatus, int]
+
+    @field_validator("jobs", mode="before")
+    @classmethod
+    def _ignore_unknown_statuses(cls, counts: Any) -> Any:
+        if not isinstance(counts, dict):
+            return counts
+        return {status: count for status, count in counts.items() if status in get_args(JobStatus)}
 
 
 class JobInfo(Result):

@@ -16,7 +16,13 @@ from tests.support.queue import Queue
 
 
 def test_arguments_override_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, value in {"URL": "memory://a", "PROFILE": "b", "PRINCIPAL": "c", "PROJECT": "d", "DURABILITY": ""}.items():
+    for name, value in {
+        "URL": "memory://a",
+        "PROFILE": "b",
+        "PRINCIPAL": "c",
+        "PROJECT": "d",
+        "DURABILITY": "",
+    }.items():
         monkeypatch.setenv(f"SHAMPOO_{name}", value)
     with Shampoo.connect() as queue:
         assert (queue.url, queue.profile, queue.client().principal, queue.project) == ("memory://a", "b", "c", "d")
