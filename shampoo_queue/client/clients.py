@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Generic, TypeVar
 
-from shampoo_queue import contract
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
 from shampoo_queue.operations import lanes, schedules, tools
 from shampoo_queue.operations.admin.controls import Controls, ProfileOperations
@@ -126,11 +125,6 @@ class AsyncClient(_ClientMethods[AsyncExecute], Async):
 class _Queries(ProfileOperations):
     """The queries whose public form differs from their operation."""
 
-    def payload(self, job_id: str) -> Operation[str]:
-        """Return a job's payload. Raises `JobNotFound` if the job does not exist."""
-        preview = yield from records.preview_job(self._operator, job_id, payload_bytes=contract.limit("payload"))
-        return preview.payload
-
     def lane(self, lane_id: str) -> Operation[dict[str, str]]:
         """Return a lane. Raises `UnknownLane` if it does not exist."""
         return records.get_lane(self._operator, lane_id)
@@ -181,7 +175,6 @@ class _RegistryMethods(Namespace[Execute]):
 
 class _OpsMethods(Namespace[Execute]):
     job = Method(records.get_job)
-    payload = Method(_Queries.payload, _Queries)
     lane = Method(_Queries.lane, _Queries)
     jobs = Method(records.list_jobs)
     lanes = Method(records.list_lanes)

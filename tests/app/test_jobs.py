@@ -51,7 +51,7 @@ def add(a: int, b: int = 1) -> int:
 def test_payload_and_result_are_plain_json(app: App) -> None:
     job = app.job(add)
     assert job(2, 3) == 5
-    assert json.loads(app.queue.ops.payload(job.enqueue(2, b=3).job_id)) == {"a": 2, "b": 3}
+    assert json.loads(app.queue.ops.job(job.enqueue(2, b=3).job_id, payload=True).payload or "") == {"a": 2, "b": 3}
     job_id = app.client.job_create(kind="add", payload='{"a": 4}').job_id
     assert job.handle(job_id).result() == app.handle(job_id).result() == 5
 

@@ -219,7 +219,7 @@ def _requeue_and_cancel(record: Callable[..., Any], shampoo: Any, clock: Clock) 
     for _ in range(6):
         record(c.job_claim, kind="exhausted", lease_seconds=1)
         clock.advance(1)
-    for method in (ops.retry, ops.retry, ops.job, ops.payload):
+    for method in (ops.retry, ops.retry, ops.job):
         record(method, exhausted.job_id)
     for reason in ("because\x1b[0m\x00", "retry", ""):
         record(ops.cancel, exhausted.job_id, reason)

@@ -42,7 +42,7 @@ def test_create_many(queue: Queue, remote: Any, proxy: Proxy, fault: Kind) -> No
     for _ in range(2):
         invalid, *created = remote.resend(error)
         assert isinstance(invalid, InvalidArgument)
-        assert [queue.shampoo.ops.payload(job.job_id) for job in created] == list("abcdef")
+        assert [queue.shampoo.ops.job(job.job_id, payload=True).payload for job in created] == list("abcdef")
     assert queue.events().count("job.created") == 12
 
 

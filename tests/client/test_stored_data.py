@@ -78,7 +78,7 @@ def test_payloads_result_refs_and_reasons_are_opaque(queue: Queue, client: Clien
         claim = client.job_claim()
         replayed = client.job_claim(request_id=claim.request_id)
         assert (replayed.job_id, replayed.replayed) == (job_id, True)
-        assert claim.payload == replayed.payload == queue.shampoo.ops.payload(job_id) == text
+        assert claim.payload == replayed.payload == queue.shampoo.ops.job(job_id, payload=True).payload == text
         client.complete(claim, result_ref=text)
         assert client.job(job_id).result_ref == text
         queue.shampoo.ops.cancel(cancelled_id, text[:512])

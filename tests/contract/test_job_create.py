@@ -81,14 +81,14 @@ def test_payload_round_trips_verbatim(queue: Queue, clock: Clock) -> None:
         job_id = conductor.job_create(kind="k", project=PROJECT, payload=payload).job_id
         claim = conductor.job_claim()
         assert (claim.job_id, claim.payload) == (job_id, payload)
-        assert queue.shampoo.ops.payload(job_id) == payload
+        assert queue.shampoo.ops.job(job_id, payload=True).payload == payload
 
 
 def test_absent_payload_is_empty(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     for payload in (None, ""):
         job_id = conductor.job_create(kind="k", project=PROJECT, payload=payload).job_id
-        assert queue.shampoo.ops.payload(job_id) == ""
+        assert queue.shampoo.ops.job(job_id, payload=True).payload == ""
         assert conductor.job_claim().payload == ""
 
 

@@ -323,7 +323,7 @@ def test_payload_of_the_wrong_type_is_damaged(scenario: Scenario, queue: Queue) 
     for _ in range(2):  # Before and after a claim quarantines the job.
         scenario.check_job("damaged")
         scenario.check_claim("damaged")
-    assert scenario.ops.payload(scenario.job_id) == ""
+    assert scenario.ops.job(scenario.job_id, payload=True).payload == ""
     queue.command("SET", key, "x")
     scenario.repair()
     scenario.check_claimable()

@@ -66,7 +66,7 @@ def test_payload_is_read_on_request_and_stays_out_of_the_repr(boss: Client) -> N
 
 
 def test_missing_job_or_lane_raises(queue: Queue, boss: Client) -> None:
-    for read in (boss.job, queue.shampoo.ops.job, queue.shampoo.ops.payload):
+    for read in (boss.job, queue.shampoo.ops.job):
         with pytest.raises(JobNotFound):
             read(MISSING_ID)
     with pytest.raises(UnknownLane):

@@ -32,7 +32,7 @@ async def cancel_at_random(shampoo: AsyncShampoo, calls_per_task: int) -> None:
 
     async def single(name: str) -> None:
         job = await client.job_create(kind="single", payload=name, request_id=name)
-        assert await shampoo.ops.payload(job.job_id) == name
+        assert (await shampoo.ops.job(job.job_id, payload=True)).payload == name
 
     async def batch(name: str) -> None:
         payloads = [f"{name}:{number}" for number in range(3)]

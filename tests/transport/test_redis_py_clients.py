@@ -39,7 +39,7 @@ def read_everything(shampoo: Any) -> list[Any]:
     history = shampoo.history()
     job_id = history[-1].entity_id
     client, registry, ops = shampoo.client("c"), shampoo.registry, shampoo.ops
-    jobs = [ops.job(job_id), ops.payload(job_id), ops.status().jobs]
+    jobs = [ops.job(job_id), ops.job(job_id, payload=True).payload, ops.status().jobs]
     return [
         history,
         jobs,

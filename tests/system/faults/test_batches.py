@@ -47,7 +47,9 @@ def test_create_many(kind: Kind, nth: int, queue: Queue, proxy: Proxy, session: 
     created = successes(session.conductor.create_many(JOBS))
     assert fault.triggered.is_set()
     assert queue.events().count("job.created") == COUNT
-    assert [queue.shampoo.ops.payload(job.job_id) for job in created] == [job["payload"] for job in JOBS]
+    assert [queue.shampoo.ops.job(job.job_id, payload=True).payload for job in created] == [
+        job["payload"] for job in JOBS
+    ]
 
 
 @both_modes
@@ -60,7 +62,9 @@ def test_create_many_with_many_calls_in_flight(
     created = successes(session.conductor.create_many(JOBS * 5))
     assert fault.triggered.is_set()
     assert queue.events().count("job.created") == COUNT * 5
-    assert [queue.shampoo.ops.payload(job.job_id) for job in created] == [job["payload"] for job in JOBS * 5]
+    assert [queue.shampoo.ops.job(job.job_id, payload=True).payload for job in created] == [
+        job["payload"] for job in JOBS * 5
+    ]
 
 
 @both_modes

@@ -114,7 +114,7 @@ class Harness:
 
         def predict(actual: Any) -> Any:
             job_ids = [] if isinstance(actual, str) else actual
-            fired = {(client.job(job_id).project, ops.payload(job_id)): job_id for job_id in job_ids}
+            fired = {(client.job(job_id).project, ops.job(job_id, payload=True).payload): job_id for job_id in job_ids}
             return self._predict(client_id, "fire_schedules", {"fired": fired})
 
         return self._check(
