@@ -18,8 +18,10 @@ from tests.support.cli import Cli
 MIB = 1_048_576
 
 
-def payload_of(cli: Cli, job_id: str) -> str | None:
-    return cli.queue.shampoo.ops.job(job_id, payload=True).payload
+def payload_of(cli: Cli, job_id: str) -> str:
+    payload = cli.queue.shampoo.ops.job(job_id, payload=True).payload
+    assert payload is not None
+    return payload
 
 
 def create(cli: Cli, *arguments: str, **options: Any) -> str:
