@@ -159,8 +159,8 @@ def _warn_of_gaps(events: list[Event]) -> None:
     """Log one line for all gaps, because the oldest part of the history can have one before every event."""
     after_gaps = [event for event in events if event.missed]
     if after_gaps:
-        missed = render.pluralize(sum(event.missed for event in after_gaps), "event")
-        first = after_gaps[0].id - after_gaps[0].missed
+        missed = render.pluralize(sum(event["missed"] for event in after_gaps), "event")
+        first = after_gaps[0].id - after_gaps[0]["missed"]
         last = after_gaps[-1].id - 1
         streams.log(f"warning: gap in the history: retention deleted {missed} with IDs from {first} to {last}")
 

@@ -16,7 +16,7 @@ from shampoo_queue.cli.options import caller_options, connect, duration
 from shampoo_queue.cli.output import emit, emit_list
 from shampoo_queue.client import Registry, Shampoo
 from shampoo_queue.contract.errors import CallError, Unauthenticated
-from shampoo_queue.contract.tokens import SCOPES
+from shampoo_queue.contract.tokens import SCOPES, TokenScope
 from shampoo_queue.operations.admin.registry import IssuedToken
 
 
@@ -146,7 +146,7 @@ def token() -> None:
 @click.argument("principal", metavar="PRINCIPAL")
 @click.option("--scope", type=click.Choice(list(SCOPES)), default="tools", show_default=True, help="Access to allow.")
 @_duration_option("--expires", help="Token lifetime, such as 90d. Default: no expiry.")
-def token_issue(principal: str, scope: str, expires: int | None) -> None:
+def token_issue(principal: str, scope: TokenScope, expires: int | None) -> None:
     """Issue a token for a principal.
 
     Prints the token to stdout and its details to stderr, or both as one object with --json.

@@ -11,7 +11,7 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Fie
 
 from shampoo_queue.contract.limits import limit
 from shampoo_queue.contract.results import AttemptError
-from shampoo_queue.contract.states import JobStatus
+from shampoo_queue.contract.states import CompletionOutcome, JobStatus, MergeOutcome, ReviewDecision
 
 # Unicode category Cc (control characters).
 _CONTROLS = r"\x00-\x1f\x7f-\x9f"
@@ -82,7 +82,7 @@ class JobClaimArguments(Arguments):
 class JobCompleteArguments(JobArguments):
     omit_if_empty = ("result_ref",)
 
-    outcome: Literal["completed", "failed"]
+    outcome: CompletionOutcome
     result_ref: ResultRef | None = Field(None, description="opaque reference to the output, stored unchanged")
 
 
@@ -118,12 +118,12 @@ class LaneListArguments(Arguments):
 class LaneMergeArguments(LaneArguments):
     omit_if_empty = ("result_commit",)
 
-    outcome: Literal["merged", "conflicted", "skipped"]
+    outcome: MergeOutcome
     result_commit: Commit | None = Field(None, description="the resulting commit; required for merged")
 
 
 class LaneReviewArguments(LaneArguments):
-    decision: Literal["submit", "approve", "request-changes"]
+    decision: ReviewDecision
 
 
 class LaneSetStateArguments(LaneArguments):

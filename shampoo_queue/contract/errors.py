@@ -20,6 +20,7 @@ from collections.abc import Callable
 from typing import Any, ClassVar
 
 from shampoo_queue.contract.results import FailedAttempt
+from shampoo_queue.contract.states import JobStatus
 
 
 class ShampooError(Exception):
@@ -326,7 +327,7 @@ class JobFailed(ShampooError):
         traceback: That error's traceback or response body, or an empty string.
     """
 
-    def __init__(self, job_id: str, status: str, reason: str, error: FailedAttempt | None = None) -> None:
+    def __init__(self, job_id: str, status: JobStatus, reason: str, error: FailedAttempt | None = None) -> None:
         super().__init__(job_id, status, reason, error)
         self.job_id = job_id
         self.status = status

@@ -11,7 +11,7 @@ from pydantic.json_schema import SkipJsonSchema
 from typing_extensions import TypedDict  # pydantic rejects typing.TypedDict before Python 3.12
 
 from shampoo_queue.contract.limits import limit
-from shampoo_queue.contract.states import JOB_REASONS, JobState, JobStatus
+from shampoo_queue.contract.states import JOB_REASONS, CompletionOutcome, JobState, JobStatus, LaneState, MergeOutcome
 
 
 def format_time(moment: datetime) -> str:
@@ -116,7 +116,7 @@ class JobCompleteResult(Result):
     """A finished job. `idempotent` is set if it already had this outcome."""
 
     job_id: str
-    state: Literal["completed", "failed"]
+    state: CompletionOutcome
     idempotent: bool = False
 
 
@@ -169,7 +169,7 @@ class LaneMergeResult(Result):
     """A lane's new merge state."""
 
     lane_id: str
-    merge_state: Literal["merged", "conflicted", "skipped"]
+    merge_state: MergeOutcome
 
 
 class LaneReviewResult(Result):
@@ -183,7 +183,7 @@ class LaneSetStateResult(Result):
     """A lane's new execution state."""
 
     lane_id: str
-    state: Literal["open", "in_progress", "done", "failed", "cancelled"]
+    state: LaneState
 
 
 # Extension tools

@@ -4,6 +4,9 @@ from typing import Literal, get_args
 
 JobState = Literal["queued", "claimed", "completed", "failed"]
 LaneState = Literal["open", "in_progress", "done", "failed", "cancelled"]
+CompletionOutcome = Literal["completed", "failed"]
+ReviewDecision = Literal["submit", "approve", "request-changes"]
+MergeOutcome = Literal["merged", "conflicted", "skipped"]
 
 JOB_STATES: tuple[JobState, ...] = get_args(JobState)
 LANE_STATES: tuple[LaneState, ...] = get_args(LaneState)

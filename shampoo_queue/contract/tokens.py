@@ -7,11 +7,13 @@ import re
 import secrets
 import zlib
 from dataclasses import dataclass
+from typing import Literal
 
 _BASE62 = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 _TOKEN = re.compile(rb"shp_(?P<id>[0-9A-Za-z]{12})_[0-9A-Za-z]{40}(?P<checksum>[0-9A-Za-z]{6})")
 TOKEN_ID = re.compile(r"[0-9A-Za-z]{12}")
 
+TokenScope = Literal["tools", "tools:read", "ops:read", "ops:write", "metrics"]
 # Each token scope, and the scopes that it includes.
 SCOPES: dict[str, tuple[str, ...]] = {
     "tools": ("tools", "tools:read"),

@@ -17,6 +17,7 @@ from shampoo_queue.contract import (
 )
 from shampoo_queue.contract.errors import UnknownLane
 from shampoo_queue.contract.results import LaneEntry, LaneInfo
+from shampoo_queue.contract.states import LaneState, MergeOutcome, ReviewDecision
 from shampoo_queue.operations.calls.arguments import INVALID_ID, ScriptArgs, encode_id, new_id
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
@@ -156,7 +157,7 @@ def lane_list(
     limit: int | None = None,
     project: str | None = None,
     quorum_id: str | None = None,
-    state: str | None = None,
+    state: LaneState | None = None,
 ) -> Operation[LaneListResult]:
     """List the lanes visible to the caller, newest first.
 
@@ -170,7 +171,7 @@ def lane_list(
 
 
 def lane_set_state(
-    caller: Caller, *, lane_id: str, state: str, request_id: str | None = None
+    caller: Caller, *, lane_id: str, state: LaneState, request_id: str | None = None
 ) -> Operation[LaneSetStateResult]:
     """Change a lane's execution state.
 
@@ -185,7 +186,7 @@ def lane_set_state(
 
 
 def lane_review(
-    caller: Caller, *, lane_id: str, decision: str, request_id: str | None = None
+    caller: Caller, *, lane_id: str, decision: ReviewDecision, request_id: str | None = None
 ) -> Operation[LaneReviewResult]:
     """Submit a lane for review, or decide a pending review.
 
@@ -202,7 +203,12 @@ def lane_review(
 
 
 def lane_merge(
-    caller: Caller, *, lane_id: str, outcome: str, result_commit: str | None = None, request_id: str | None = None
+    caller: Caller,
+    *,
+    lane_id: str,
+    outcome: MergeOutcome,
+    result_commit: str | None = None,
+    request_id: str | None = None,
 ) -> Operation[LaneMergeResult]:
     """Record the outcome of merging a lane. This does not run Git.
 

@@ -8,7 +8,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.worker.job import Job
@@ -33,7 +33,7 @@ class JobResult:
         reason: Why the job failed, or was released or deferred.
     """
 
-    outcome: str
+    outcome: Literal["completed", "failed", "released", "deferred", "stopped"]
     seconds: float
     result_ref: str | None = None
     reason: str = ""

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import admin
+from shampoo_queue.contract.states import CompletionOutcome
 from shampoo_queue.operations.admin.replay import family_of
 from tests.admin.helpers import create_batch, hold_parent, json_lines, prune, read_events
 from tests.support.cli import Cli
@@ -76,7 +77,9 @@ def test_held_parent_is_archived_once(sample: SampleProfile) -> None:
 
 
 @pytest.mark.parametrize(("state", "setting"), [("completed", "keep_jobs"), ("failed", "keep_failed")])
-def test_jobs_deleted_before_their_export_are_one_gap(queue: Queue, tmp_path: Path, state: str, setting: str) -> None:
+def test_jobs_deleted_before_their_export_are_one_gap(
+    queue: Queue, tmp_path: Path, state: CompletionOutcome, setting: str
+) -> None:
     jobs, cli, path = JobFactory(queue), Cli(queue), tmp_path / "archive"
     (exported,) = jobs.finish(outcome=state)
     assert cli.run("export", "finished", "--resume", str(path)).status == 0

@@ -187,10 +187,10 @@ def create_lane(
     """Create a lane, advance it to `state` and `review`, and return its ID."""
     quorum_id = quorum_id or quorum_with(queue)
     lane_id = conductor.lane_create(quorum_id=quorum_id, **fields).lane_id
-    transitions = {"open": (), "cancelled": ("cancelled",), "in_progress": ("in_progress",)}
+    transitions: dict[str, Any] = {"open": (), "cancelled": ("cancelled",), "in_progress": ("in_progress",)}
     for step in transitions.get(state, ("in_progress", state)):
         conductor.lane_set_state(lane_id=lane_id, state=step)
-    verdicts = {"approved": ("submit", "approve"), "changes_requested": ("submit", "request-changes")}
+    verdicts: dict[str, Any] = {"approved": ("submit", "approve"), "changes_requested": ("submit", "request-changes")}
     for decision in verdicts.get(review, ("submit",) if review else ()):
         conductor.lane_review(lane_id=lane_id, decision=decision)
     return lane_id

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
+from shampoo_queue.contract.states import MergeOutcome
 from tests.contract.helpers import MISSING, PROJECT, create_lane, quorum_with, rejected
 from tests.support.queue import Clock, Queue
 
@@ -118,7 +119,7 @@ def test_merge_error_names_the_unmet_gate(queue: Queue) -> None:
     client = queue.principal("c", PROJECT, conductor=True)
     lane_id = create_lane(queue, client, quorum_id=quorum_with(queue), review="pending")
 
-    def hint(outcome: str = "merged") -> str:
+    def hint(outcome: MergeOutcome = "merged") -> str:
         return rejected(queue, "lane_not_mergeable", client.lane_merge, lane_id=lane_id, outcome=outcome).message
 
     assert hint() == "lane not mergeable: the lane's state must be done"

@@ -177,7 +177,7 @@ def test_absent_event_field_is_none(queue: Queue, clock: Clock) -> None:
     assert (event.to, event.from_, event.fence, event.reason) == ("queued", None, None, None)
     assert (event["to"], "from" in event) == ("queued", False)
     with pytest.raises(AttributeError):
-        _ = event.owner
+        _ = event.owner  # type: ignore[attr-defined]
 
 
 def test_event_records_request_id_and_holder(queue: Queue, clock: Clock) -> None:

@@ -116,7 +116,7 @@ def test_id_is_checked_after_arguments_and_before_role(queue: Queue, clock: Cloc
     queue.shampoo.registry.set_conductor("c", False)
     rejected(queue, "request_id_reused", conductor.job_release, job_id=MISSING, request_id="r")
     rejected(queue, "request_id_reused", conductor.lane_set_state, lane_id=MISSING, state="done", request_id="r")
-    rejected(queue, "invalid_argument", conductor.lane_review, lane_id=MISSING, decision="?", request_id="r")
+    rejected(queue, "invalid_argument", conductor.lane_review, lane_id=MISSING, decision="?", request_id="r")  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("tool", [tool for tool in TOOLS if tool.writes], ids=lambda tool: tool.name)

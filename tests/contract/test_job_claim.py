@@ -117,7 +117,7 @@ def test_takeover_reveals_the_previous_owner_only_in_history(queue: Queue, clock
     assert (reclaimed.reason, reclaimed.project) == ("c", PROJECT)
     assert (claimed.from_, claimed.to, claimed.attempts, claimed.fence) == ("claimed", "claimed", 2, taken.meta.fence)
     assert first.fence is not None
-    assert claimed.fence > first.fence
+    assert claimed["fence"] > first.fence
     assert claimed.reason is None
 
 
@@ -308,7 +308,7 @@ def test_claim_is_replayed_only_while_its_lease_is_live(queue: Queue, clock: Clo
 
 
 @pytest.mark.parametrize("end", ["released", "completed", "failed", "cancelled", "released and claimed again"])
-def test_claim_is_not_replayed_after_it_ends(queue: Queue, clock: Clock, end: str) -> None:
+def test_claim_is_not_replayed_after_it_ends(queue: Queue, clock: Clock, end: Any) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id, _ = queue.create(conductor, 2, project=PROJECT)
     conductor.job_claim(request_id="r")

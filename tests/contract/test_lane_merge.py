@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue.contract.states import MergeOutcome
 from tests.contract.helpers import (
     MISSING,
     PROJECT,
@@ -27,7 +28,7 @@ from tests.support.records import read_lane
 
 STATES = ("open", "in_progress", "done", "failed", "cancelled")
 REVIEWS = ("", "pending", "approved", "changes_requested")
-OUTCOMES = ("merged", "conflicted", "skipped")
+OUTCOMES: tuple[MergeOutcome, ...] = ("merged", "conflicted", "skipped")
 
 
 def is_allowed(outcome: str, state: str, review: str, commit: str) -> bool:
@@ -109,7 +110,7 @@ def test_conflicted_and_skipped_can_be_superseded(queue: Queue) -> None:
         ("skipped", "two"),
         ("skipped", None),
     ):
-        conductor.lane_merge(lane_id=lane_id, outcome=name, result_commit=commit)
+        conductor.call("lane_merge", {"lane_id": lane_id, "outcome": name, "result_commit": commit})
         assert (last_event(queue, lane_id)["from"], last_event(queue, lane_id)["to"]) == (state, name)
         state = name
         commits.append(read_lane(queue.shampoo, lane_id).get("result_commit", ""))

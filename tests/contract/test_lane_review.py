@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from shampoo_queue.contract.states import ReviewDecision
 from tests.contract.helpers import (
     MISSING,
     PROJECT,
@@ -29,7 +30,7 @@ LEGAL = {
     ("pending", "approve"): "approved",
     ("pending", "request-changes"): "changes_requested",
 }
-VERDICTS = ("approve", "request-changes")
+VERDICTS: tuple[ReviewDecision, ...] = ("approve", "request-changes")
 
 
 def test_review_cycle(queue: Queue, clock: Clock) -> None:

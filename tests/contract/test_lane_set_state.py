@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from shampoo_queue.contract.states import LaneState
 from tests.contract.helpers import (
     MISSING,
     PROJECT,
@@ -20,7 +21,7 @@ from tests.contract.helpers import (
 from tests.support.queue import Clock, Queue
 from tests.support.records import read_lane
 
-STATES = ("open", "in_progress", "done", "failed", "cancelled")
+STATES: tuple[LaneState, ...] = ("open", "in_progress", "done", "failed", "cancelled")
 LEGAL = {
     ("open", "in_progress"),
     ("open", "cancelled"),

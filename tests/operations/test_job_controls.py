@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract.errors import JobNotFound
+from shampoo_queue.contract.states import CompletionOutcome
 from tests.contract.helpers import PROJECT, exhaust_attempts, last_event, rejected, unknown_ids
 from tests.support.queue import Clock, Queue
 from tests.support.records import read_job
@@ -143,7 +144,7 @@ def test_last_attempt_can_be_cancelled(queue: Queue, clock: Clock, how: str) -> 
 
 
 @pytest.mark.parametrize("outcome", ["completed", "failed"])
-def test_finished_job_cannot_be_cancelled(queue: Queue, outcome: str) -> None:
+def test_finished_job_cannot_be_cancelled(queue: Queue, outcome: CompletionOutcome) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     (job_id,) = queue.create(conductor, project=PROJECT)
     conductor.job_claim()

@@ -290,7 +290,7 @@ def test_lanes_are_filtered_and_paged_newest_first(queue: Queue) -> None:
         assignee = "star" if n % 50 else "all"
         lane_id = conductor.lane_create(quorum_id=quorums[project], assignee_client_id=assignee).lane_id
         if state != "open":
-            conductor.lane_set_state(lane_id=lane_id, state=state)
+            conductor.call("lane_set_state", {"lane_id": lane_id, "state": state})
         lanes[lane_id] = {"project": project, "state": state, "quorum_id": quorums[project], "assignee": assignee}
     cases: list[dict[str, str]] = [
         {},

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal
 
 import pytest
 
@@ -149,7 +149,9 @@ def test_previous_owner_cannot_extend_the_new_lease(
 
 
 @pytest.mark.parametrize("ended", ["completed", "failed", "cancelled"])
-def test_finished_job_cannot_be_renewed(queue: Queue, clock: Clock, worker: Client, ended: str) -> None:
+def test_finished_job_cannot_be_renewed(
+    queue: Queue, clock: Clock, worker: Client, ended: Literal["completed", "failed", "cancelled"]
+) -> None:
     claimed = claim_job(queue, worker)
     if ended == "cancelled":
         queue.shampoo.ops.cancel(claimed.job_id, "enough")

@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from prometheus_client.parser import text_string_to_metric_families
 
+from shampoo_queue.contract.tokens import TokenScope
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 from tests.support.servers import wait_until
@@ -21,7 +22,7 @@ CLAIM = "/v1/tools/job_claim"
 CREATE = "/v1/tools/job_create"
 
 
-def issue_token(queue: Queue, client_id: str, *, scope: str = "tools", conductor: bool = False) -> str:
+def issue_token(queue: Queue, client_id: str, *, scope: TokenScope = "tools", conductor: bool = False) -> str:
     """Register a principal with access to untagged jobs and project ``p``, and return a token for it."""
     queue.principal(client_id, "", "p", conductor=conductor)
     return queue.shampoo.registry.issue_token(client_id, scope=scope).token

@@ -19,6 +19,7 @@ from typing import Any
 from shampoo_queue import Client, EngineError, JobOutcome, Shampoo, ToolError
 from shampoo_queue.contract import AttemptError, JobClaimResult
 from shampoo_queue.contract.errors import CallError, Unavailable
+from shampoo_queue.contract.states import MergeOutcome
 from shampoo_queue.operations.schedules import fire_schedules
 from tests.soak import recorder
 from tests.soak.decoding import TOKEN_OWNER
@@ -238,7 +239,7 @@ def update_lanes(session: Session) -> None:
                 case 1 | 2:
                     client.lane_review(lane_id=lane_id, decision=rng.choice(("submit", "approve", "request-changes")))
                 case 3:
-                    outcome = rng.choice(("merged", "conflicted", "skipped"))
+                    outcome: MergeOutcome = rng.choice(("merged", "conflicted", "skipped"))
                     client.lane_merge(lane_id=lane_id, outcome=outcome, result_commit="abc123")
                 case _:
                     session.queue.client(ASSIGNEE).lane_review(lane_id=lane_id, decision="submit")

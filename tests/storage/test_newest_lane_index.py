@@ -58,7 +58,7 @@ class Model:
             state = self.rng.choice(LANE_STATES)
             lane_id = self.conductor.lane_create(quorum_id=quorum_id).lane_id
             for step in STEPS[state]:
-                self.conductor.lane_set_state(lane_id=lane_id, state=step)
+                self.conductor.call("lane_set_state", {"lane_id": lane_id, "state": step})
             self.lanes.append((lane_id, quorum_id, state))
 
     def expected(self, caller: str, limit: int, **filters: str) -> list[str]:

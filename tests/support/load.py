@@ -162,8 +162,8 @@ def check_ownership(history: list[Event]) -> None:
         job_id = event.entity_id
         if event.event == "job.claimed":
             assert job_id not in holders, event
-            assert event.fence > fences.get(job_id, 0), event
-            holders[job_id], fences[job_id] = event.holder, event.fence
+            assert event["fence"] > fences.get(job_id, 0), event
+            holders[job_id], fences[job_id] = event["holder"], event["fence"]
         elif event.event in ("job.reclaimed", "job.requeued"):
             del holders[job_id]
         elif event.event in ("job.released", "job.deferred", "job.completed"):

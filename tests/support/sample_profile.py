@@ -113,7 +113,7 @@ class SampleProfile:
         self.queue.use_scripts(None)
         self.command("DEL", self.key("test-clock"))
         for name, outcome in (("completed", "completed"), ("failed", "failed"), ("requeued", "failed")):
-            worker.job_complete(job_id=ids[name], outcome=outcome, result_ref="r")
+            worker.call("job_complete", {"job_id": ids[name], "outcome": outcome, "result_ref": "r"})
         self.shampoo.ops.retry(ids["requeued"])
         self.shampoo.ops.cancel(ids["cancelled"], "not needed")
         boss.job_create(kind="build", lane_id=ids["open_lane"])

@@ -11,6 +11,7 @@ from typing import Any
 
 from shampoo_queue.contract import limit, tokens
 from shampoo_queue.contract.errors import CallError, InvalidArgument, PrincipalExists, UnknownToken
+from shampoo_queue.contract.tokens import TokenScope
 from shampoo_queue.operations.admin.controls import ProfileOperations
 from shampoo_queue.operations.calls.arguments import (
     INVALID_ID,
@@ -197,7 +198,7 @@ class RegistryOperations(ProfileOperations):
         return self._read_all(Task)
 
     def issue_token(
-        self, principal: str, *, scope: str = "tools", expires_seconds: int | None = None
+        self, principal: str, *, scope: TokenScope = "tools", expires_seconds: int | None = None
     ) -> Operation[IssuedToken]:
         """Issue an access token. Only its hash is stored, so the token cannot be shown again.
 

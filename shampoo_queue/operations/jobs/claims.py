@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from shampoo_queue.contract import AttemptError, JobClaimResult, JobCompleteResult, JobReleaseResult, JobRenewResult
+from shampoo_queue.contract.states import CompletionOutcome
 from shampoo_queue.operations.calls.arguments import check_progress, encode_value
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
@@ -35,7 +36,7 @@ def job_complete(
     caller: Caller,
     *,
     job_id: str,
-    outcome: str,
+    outcome: CompletionOutcome,
     result_ref: str | None = None,
     request_id: str | None = None,
     fence: int | None = None,

@@ -12,7 +12,7 @@ import re
 import sys
 from collections.abc import Iterable
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument
@@ -50,11 +50,30 @@ class Event(dict[str, Any]):
     one that retention has deleted.
     """
 
-    def __getattr__(self, name: str) -> Any:
-        name = name.removesuffix("_")
-        if name in contract.EVENT_FIELDS or name in ("id", "missed"):
-            return self.get(name)
-        raise AttributeError(name)
+    id: int
+    event: str
+    entity_id: str
+    actor: str
+    at: str
+    project: str | None
+    holder: str | None
+    from_: str | None
+    to: str | None
+    attempts: int | None
+    fence: int | None
+    request_id: str | None
+    reason: str | None
+    delay_ms: int | None
+    group: str | None
+    group_delay_ms: int | None
+    missed: int | None
+
+    if not TYPE_CHECKING:  # A type checker that sees this method accepts any attribute.
+
+        def __getattr__(self, name: str) -> Any:
+            if name not in Event.__annotations__:
+                raise AttributeError(name)
+            return self.get(name.removesuffix("_"))
 
 
 def decode_event(entry: Any) -> dict[str, str]:

@@ -339,7 +339,7 @@ def test_invalid_token_options_are_rejected(queue: Queue) -> None:
     for lifetime in lifetimes:
         rejected(queue, "invalid_argument", registry.issue_token, "w", expires_seconds=lifetime)
     for scope in ("", "TOOLS", "tools ops:read", "*"):
-        rejected(queue, "invalid_argument", registry.issue_token, "w", scope=scope)
+        rejected(queue, "invalid_argument", registry.issue_token, "w", scope=scope)  # type: ignore[arg-type]
     for overlap in overlaps:
         rejected(queue, "invalid_argument", registry.rotate_token, "0" * 12, overlap_seconds=overlap)
     for token_id in token_ids:

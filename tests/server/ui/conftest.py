@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from shampoo_queue.contract.tokens import TokenScope
 from tests.server.ui.helpers import Browser, SignIn
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
@@ -16,7 +17,7 @@ from tests.support.queue import Queue
 def sign_in(queue: Queue, server: RunningServer) -> Iterator[SignIn]:
     """A function that registers a principal and returns its signed-in browser."""
 
-    def create(client_id: str, *grants: str, scope: str = "ops:write", conductor: bool = True) -> Browser:
+    def create(client_id: str, *grants: str, scope: TokenScope = "ops:write", conductor: bool = True) -> Browser:
         queue.principal(client_id, *grants, conductor=conductor)
         browser = stack.enter_context(closing(Browser(server.url)))
         token = queue.shampoo.registry.issue_token(client_id, scope=scope).token

@@ -6,12 +6,13 @@ from collections.abc import Iterator
 
 import pytest
 
+from shampoo_queue.contract.tokens import TokenScope
 from tests.server.ui.helpers import Browser, SignIn
 from tests.support.http_server import RunningServer
 from tests.support.queue import Engine, Queue
 
 
-def issue_token(queue: Queue, scope: str) -> str:
+def issue_token(queue: Queue, scope: TokenScope) -> str:
     queue.principal("ada", "*")
     return queue.shampoo.registry.issue_token("ada", scope=scope).token
 
@@ -26,7 +27,7 @@ def test_anonymous_user_is_redirected_to_sign_in(anonymous: Browser, path: str) 
 
 
 @pytest.mark.parametrize("scope", ["ops:read", "ops:write"])
-def test_ops_token_signs_in_and_out(queue: Queue, anonymous: Browser, scope: str) -> None:
+def test_ops_token_signs_in_and_out(queue: Queue, anonymous: Browser, scope: TokenScope) -> None:
     token = issue_token(queue, scope)
     response = anonymous.post("/ui/sign-in", token=f"  {token}\n")
     assert (response.status_code, response.headers["location"]) == (303, "/ui")
@@ -124,7 +125,7 @@ def test_remote_plain_http_is_rejected(queue: Queue, anonymous: Browser, headers
 
 
 @pytest.mark.parametrize("scope", ["tools", "tools:read", "metrics"])
-def test_other_scopes_cannot_sign_in(queue: Queue, anonymous: Browser, scope: str) -> None:
+def test_other_scopes_cannot_sign_in(queue: Queue, anonymous: Browser, scope: TokenScope) -> None:
     token = issue_token(queue, scope)
     response = anonymous.post("/ui/sign-in", token=token)
     assert response.status_code == 403
