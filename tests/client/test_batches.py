@@ -38,7 +38,7 @@ def test_results_keep_their_order_across_script_calls(
     assert [result.job_id for result in results] == job_ids
     assert summarize(results) == ["completed", "failed", "queued"] * 10
     jobs = map(client.job, job_ids[:3])
-    assert [(job.result_ref, job.reason) for job in jobs] == [("ref", ""), ("ref", "why"), ("", "")]
+    assert [(job.result_ref, job.reason) for job in jobs] == [("ref", None), ("ref", "why"), (None, None)]
     assert [claim.attempts for claim in client.claim_many(30)] == [2] * 10
 
 

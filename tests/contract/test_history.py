@@ -278,6 +278,7 @@ def test_replaying_history_yields_the_current_state(queue: Queue, clock: Clock) 
         (ids["lane"], dict(read_lane(queue.shampoo, ids["lane"])), lane_fields),
     ):
         current[entity_id] = {name: record[name] for name in names}
+    current[ids["untagged"]] |= {"owner": "", "fence": 0}  # as in events, which have no None
     events = queue.shampoo.history(limit=1000)
     assert replay(events) == current
     for cut in range(0, len(events), 3):

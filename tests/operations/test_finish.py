@@ -34,7 +34,7 @@ def test_completion_ignores_a_reason(queue: Queue, clock: Clock) -> None:
     (result,) = conductor.finish_many([JobOutcome(second, "completed", result_ref="r", reason="ignored")])
     assert getattr(result, "state", result) == "completed"
     for claim in (first, second):
-        assert (conductor.job(claim.job_id).reason, conductor.job(claim.job_id).result_ref) == ("", "r")
+        assert (conductor.job(claim.job_id).reason, conductor.job(claim.job_id).result_ref) == (None, "r")
 
 
 @pytest.mark.parametrize(
@@ -87,5 +87,5 @@ def test_release_reason_appears_only_in_history(queue: Queue, clock: Clock) -> N
     (job_id,) = queue.create(conductor, project=PROJECT)
     conductor.release(conductor.job_claim(), reason="drained")
     assert read_job(queue.shampoo, job_id)["reason"] is None
-    assert conductor.job(job_id).reason == ""
+    assert conductor.job(job_id).reason is None
     assert queue.shampoo.history(job_id)[-1].reason == "drained"

@@ -28,8 +28,8 @@ def test_requeue_resets_the_attempts_of_a_failed_job(queue: Queue, clock: Clock)
     conductor.job_complete(job_id=job_id, outcome="failed", result_ref="why")
     queue.shampoo.ops.retry(job_id)
     stored = read_job(queue.shampoo, job_id)
-    assert (stored["state"], stored["owner"], stored["attempts"], stored["fence"]) == ("queued", "", 0, fence)
-    assert stored["result_ref"] == ""
+    assert (stored["state"], stored["owner"], stored["attempts"], stored["fence"]) == ("queued", None, 0, fence)
+    assert stored["result_ref"] is None
     assert last_operator_event(queue, job_id) == {
         "event": "job.requeued",
         "from": "failed",
@@ -121,7 +121,7 @@ def test_cancel_fails_a_claimed_job(queue: Queue, clock: Clock) -> None:
     fence = worker.job_claim().fence
     queue.shampoo.ops.cancel(job_id, "enough")
     stored = read_job(queue.shampoo, job_id)
-    assert (stored["state"], stored["owner"], stored["lease_until"]) == ("failed", "w", "")
+    assert (stored["state"], stored["owner"], stored["lease_until"]) == ("failed", "w", None)
     assert last_operator_event(queue, job_id) == {
         "event": "job.failed",
         "from": "claimed",

@@ -24,9 +24,9 @@ def test_each_outcome_is_recorded(harness: Harness, pool: str) -> None:
     assert (stats.completed, stats.failed, stats.released, stats.lost) == (2, 1, 1, 0)
     jobs = [harness.job(job_id) for job_id in (with_result, without_result, failed)]
     assert [(job.state, job.result_ref, job.reason) for job in jobs] == [
-        ("completed", longest, ""),
-        ("completed", "", ""),
-        ("failed", "", "no such picture"),
+        ("completed", longest, None),
+        ("completed", None, None),
+        ("failed", None, "no such picture"),
     ]
     assert (harness.last_reason(released), harness.delay_seconds(released)) == ("not now", 60)
 
