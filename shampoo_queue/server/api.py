@@ -52,7 +52,8 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
         _serve_document("/v1/tools", lambda: {"tools": [_describe_tool(tool) for tool in ALL_TOOLS]}),
         _serve_document("/v1/openapi.json", partial(openapi.build_document, ALL_TOOLS)),
     ]
-    if verifier := service.auth.verifier:
+    verifier = service.auth.verifier
+    if verifier:
         metadata = {
             "resource": verifier.audience,
             "authorization_servers": [verifier.issuer],
@@ -93,8 +94,8 @@ async def _call_tool(service: ToolService, request: Request) -> Response:
         # With an idempotency key, a retry may already have received this job, so deferring it could give it two owners.
         if result["claimed"] and "request_id" not in options:
             with suppress(CallError):  # at worst the lease expires
-                job, defer = {"job_id": result["job_id"]}, {"outcome": "deferred"}
-                await context.run(RELEASE.run, job, fence=result.meta.fence, extra=defer)
+                job = {"job_id": result["job_id"]}
+                await context.run(RELEASE.run, job, fence=result.meta.fence, extra={"outcome": "deferred"})
         raise ClientDisconnect
     return JsonResponse(result, headers=_build_result_headers(result.meta, wait_seconds))
 
@@ -105,15 +106,18 @@ def _parse_options(headers: Headers) -> dict[str, Any]:
         if len(headers.getlist(name)) > 1:
             raise BadRequest(f"duplicate {name} header")
     options: dict[str, Any] = {}
-    if (key := headers.get("idempotency-key")) is not None:
+    key = headers.get("idempotency-key")
+    if key is not None:
         if len(key) > limit("request_id") or not re.fullmatch("[!-~]+", key):
             raise InvalidArgument(f"Idempotency-Key must be 1 to {limit('request_id')} visible ASCII characters")
         options["request_id"] = key
-    if (fence := headers.get("shampoo-fence")) is not None:
+    fence = headers.get("shampoo-fence")
+    if fence is not None:
         if not re.fullmatch("-?[0-9]{1,18}", fence):
             raise InvalidArgument("Shampoo-Fence must be an integer of at most 18 digits")
         options["fence"] = int(fence)
-    if (holder := headers.get("shampoo-holder")) is not None:
+    holder = headers.get("shampoo-holder")
+    if holder is not None:
         with suppress(UnicodeDecodeError):  # Starlette assumes Latin-1, but most clients send UTF-8
             holder = holder.encode("latin-1").decode()
         if len(holder) > limit("project"):
@@ -125,7 +129,8 @@ def _parse_options(headers: Headers) -> dict[str, Any]:
 def _parse_wait(headers: Headers) -> int | None:
     """Return the seconds of the first valid ``Prefer: wait=N``. RFC 7240 says to ignore anything else."""
     for preference in ",".join(headers.getlist("prefer")).split(","):
-        if match := _WAIT_PREFERENCE.fullmatch(preference.partition(";")[0].strip()):
+        match = _WAIT_PREFERENCE.fullmatch(preference.partition(";")[0].strip())
+        if match:
             return min(int(match["seconds"][:9]), _MAX_PREFER_SECONDS)
     return None
 
@@ -202,7 +207,8 @@ async def _dispatch_operation(
     service: ToolService, context: RequestContext, name: str, arguments: dict[str, Any]
 ) -> Any:
     if name == CALL_TOOL:
-        tool, fields = arguments.pop("name"), arguments.pop("arguments", None)
+        tool = arguments.pop("name")
+        fields = arguments.pop("arguments", None)
         return await service.call(context, tool, fields, interface="http", **arguments)
     if arguments.get("waiter") is not None:  # so that nobody can take another principal's wake-ups
         arguments["waiter"] = call_digest(context.identity.client_id, ascii(arguments["waiter"]))

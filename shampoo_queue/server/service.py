@@ -75,7 +75,8 @@ class ToolService:
         self.long_polls = asyncio.Semaphore(config.max_long_polls)
         self._limiter = FixedWindowRateLimiter(MemoryStorage())
         self._call_limit = None
-        if per_second := config.calls_per_second:  # rounded to whole calls per whole seconds
+        per_second = config.calls_per_second
+        if per_second:  # rounded to whole calls per whole seconds
             window_seconds = max(1, round(1 / per_second))
             self._call_limit = RateLimitItemPerSecond(round(per_second * window_seconds), window_seconds)
 
@@ -121,8 +122,9 @@ class ToolService:
             CallError: In order of precedence: `Unauthenticated`, `Denied` for an insufficient scope, `RateLimited`,
                 then the tool's own errors.
         """
-        started_at, code = now(), "ok"
-        label = operation.name if operation else tool if tool in BY_NAME else "other"
+        started_at = now()
+        code = "ok"
+        label = _metric_label(tool, operation)
         profile = context.identity.profile
         try:
             with (
@@ -154,8 +156,12 @@ class ToolService:
 
     async def _authorize(self, context: RequestContext, name: str, interface: Interface) -> None:
         tool = BY_NAME.get(name)
-        tool_scope = "tools:read" if tool and not tool.writes else "tools"
-        await context.require_scope("ops:write" if interface == "ui" else tool_scope)
+        if interface == "ui":
+            await context.require_scope("ops:write")
+        elif tool and not tool.writes:
+            await context.require_scope("tools:read")
+        else:
+            await context.require_scope("tools")
         if self._call_limit:
             # Verify first, or anyone who knows a token ID could use up its principal's allowance.
             await context.verify()
@@ -164,10 +170,12 @@ class ToolService:
                 raise RateLimited("too many calls by this principal")
 
     async def _run_operation(self, context: RequestContext, operation: AnyOperation, arguments: dict[str, Any]) -> Any:
-        if "timeout" not in arguments:
+        if "timeout" in arguments:
+            result = await self._wait(context, operation, **arguments)
+            if result is None:
+                raise Unavailable("the server is shutting down")
+        else:
             result = await context.run(operation, **arguments)
-        elif (result := await self._wait(context, operation, **arguments)) is None:
-            raise Unavailable("the server is shutting down")
         if not find_all(result, Result):  # only a result shows that a script has accepted the token
             await context.verify_if_reachable()
         return result
@@ -179,9 +187,14 @@ class ToolService:
         job to a caller who has disconnected.
         """
         waiter = new_waiter()
-        while not (claim := await context.run(CLAIM.run, arguments, extra={"waiter": waiter}, **options)):
+        while True:
+            claim = await context.run(CLAIM.run, arguments, extra={"waiter": waiter}, **options)
+            if claim:
+                break
             seconds = min(add_poll_jitter(claim.meta.poll_seconds), deadline - now())
-            woken = await self._wait(context, wait_for_wakeup, seconds, waiter=waiter) if seconds > 0 else False
+            woken = False
+            if seconds > 0:
+                woken = await self._wait(context, wait_for_wakeup, seconds, waiter=waiter)
             if woken is None or (not woken and now() >= deadline):
                 await context.run(unregister_waiter, waiter)
                 break
@@ -204,4 +217,14 @@ class ToolService:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-        return None if tasks[0].cancelled() else tasks[0].result()
+        if tasks[0].cancelled():
+            return None
+        return tasks[0].result()
+
+
+def _metric_label(tool: str, operation: RemoteOperation | None) -> str:
+    if operation:
+        return operation.name
+    if tool in BY_NAME:
+        return tool
+    return "other"  # so that callers cannot create a time series per name

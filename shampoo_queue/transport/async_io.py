@@ -62,16 +62,19 @@ class AsyncTransport(RedisTransport):
         await asyncio.to_thread(self.route.close)
 
     async def _watch(self, step: Watch) -> None:
-        if session := self._sessions.get():
+        session = self._sessions.get()
+        if session:
             await session.listener.watch(step)
 
     def _attempt(self, calls: list[Call]) -> Awaitable[None]:
-        if len(calls) == 1 and calls[0].script and (session := self._sessions.get()):
+        session = self._sessions.get()
+        if session and len(calls) == 1 and calls[0].script:
             return session.send_shared(calls[0])
         return super()._attempt(calls)
 
     async def _exchange(self, pipeline: Pipeline) -> None:
-        if session := self._sessions.get():
+        session = self._sessions.get()
+        if session:
             await session.exchange(pipeline)
         else:
             pipeline.fail(ClientClosedError())
@@ -106,7 +109,8 @@ class _Session:
             pipeline.fail(ClientClosedError())
             return
         task: Any = asyncio.current_task()
-        if cancellations := task.cancelling():
+        cancellations = task.cancelling()
+        if cancellations:
             await asyncio.sleep(0)  # Delivers a pending cancellation, which the check below would miss.
 
         def check_cancelled() -> None:
@@ -134,8 +138,10 @@ class _Session:
             # Closing a connection under a reader makes redis-py raise arbitrary errors.
             pipeline.fail(RedisConnectionError("closed while in use") if self._closed else error)
         finally:
-            if connection:  # Callers cannot cancel a shared task, so it can skip the costly shield.
-                await (release() if task in self._shared_tasks else asyncio.shield(release()))
+            if connection and task in self._shared_tasks:
+                await release()  # Callers cannot cancel a shared task, so it can skip the costly shield.
+            elif connection:
+                await asyncio.shield(release())
         check_cancelled()
 
     async def send_shared(self, call: Call) -> None:
@@ -180,8 +186,10 @@ class _Session:
             pipeline.fail(cancelled)
             while self._backlog:
                 self._backlog.popitem(last=False)[0].resolve(cancelled)
-        elif isinstance(error := task.exception(), Exception):
-            pipeline.fail(error)
+        else:
+            error = task.exception()
+            if isinstance(error, Exception):
+                pipeline.fail(error)
         self._flush()
 
 
@@ -199,10 +207,12 @@ class _Listener:
         """Register, and return after a notification or when it is time to poll."""
         if not self._events:  # A cancelled BLPOP may still consume a notification for the previous ID.
             self._id = step.listener
-        event, events = asyncio.Event(), self._events.setdefault(step.job_id, set())
+        event = asyncio.Event()
+        events = self._events.setdefault(step.job_id, set())
         events.add(event)
         try:
-            if (seconds := await self._run(step.register(self._id))) > 0:
+            seconds = await self._run(step.register(self._id))
+            if seconds > 0:
                 if self._task is None or self._task.done():
                     self._task = asyncio.create_task(self._listen())
                 with suppress(TimeoutError):

@@ -35,7 +35,8 @@ class Transport(ABC):
                 try:
                     reply = await self._perform(step)
                 except ShampooError as error:
-                    resume, reply = operation.throw, error
+                    resume = operation.throw
+                    reply = error
                 step = resume(reply)
         except StopIteration as stop:
             result: T = stop.value
@@ -44,7 +45,10 @@ class Transport(ABC):
             if isinstance(error, asyncio.CancelledError) or not self.asynchronous:
                 with suppress(OperationCancelled, StopIteration, TimeoutError):
                     cleanup = self._clean_up(operation.throw(OperationCancelled()))
-                    await (asyncio.wait_for(cleanup, CLEANUP_SECONDS) if self.asynchronous else cleanup)
+                    if self.asynchronous:
+                        await asyncio.wait_for(cleanup, CLEANUP_SECONDS)
+                    else:
+                        await cleanup
             raise
 
     @abstractmethod
@@ -60,7 +64,10 @@ class Transport(ABC):
         """Send a step once and ignore the outcome."""
 
     async def _sleep(self, seconds: float) -> None:
-        return await asyncio.sleep(seconds) if self.asynchronous else time.sleep(seconds)
+        if self.asynchronous:
+            await asyncio.sleep(seconds)
+        else:
+            time.sleep(seconds)
 
 
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -77,7 +84,8 @@ class PerLoop(Generic[T]):
     """One resource for each event loop in each process. It is closed at the latest when its loop ends."""
 
     def __init__(self, create: Callable[[], T], close: Callable[[T], Awaitable[None]]) -> None:
-        self._create, self._close = create, close
+        self._create = create
+        self._close = close
         self._entries: dict[tuple[int, asyncio.AbstractEventLoop], tuple[T, AsyncGenerator[None, None]]] = {}
 
     def get(self) -> T | None:
@@ -90,7 +98,8 @@ class PerLoop(Generic[T]):
         for pid, loop in list(self._entries):
             if loop.is_closed():
                 self._entries.pop((pid, loop), None)
-        key, resource = (os.getpid(), asyncio.get_running_loop()), self._create()
+        key = (os.getpid(), asyncio.get_running_loop())
+        resource = self._create()
 
         # An event loop has no shutdown hook, but it closes suspended async generators before it ends.
         async def close_with_loop() -> AsyncGenerator[None, None]:
@@ -100,11 +109,13 @@ class PerLoop(Generic[T]):
                 self._entries.pop(key, None)
                 await self._close(resource)
 
-        self._entries[key] = resource, (lifetime := close_with_loop())
+        lifetime = close_with_loop()
+        self._entries[key] = (resource, lifetime)
         await anext(lifetime)
         return resource
 
     async def close(self) -> None:
         """Close the running loop's resource."""
-        if entry := self._entries.get((os.getpid(), asyncio.get_running_loop())):
+        entry = self._entries.get((os.getpid(), asyncio.get_running_loop()))
+        if entry:
             await entry[1].aclose()

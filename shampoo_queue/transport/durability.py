@@ -85,7 +85,8 @@ class DurabilityCheck:
     def evaluate(self, call: Call, replies: list[Any]) -> Any:
         """Return a write's confirmed reply, `NotDurable`, or an error to retry, given the replies to `commands`."""
         error = next((reply for reply in replies if isinstance(reply, Exception)), None)
-        level, problem = self._level, ""
+        level = self._level
+        problem = ""
         if error is None:
             if level.replicas and replies[-1] < level.replicas:
                 problem = f"{replies[-1]} of {level.replicas} replicas have it after {level.seconds:g} seconds"
@@ -148,9 +149,11 @@ def defer_not_durable(operation: Operation[T]) -> Operation[T]:
                 deferred = next((item for item in reply if isinstance(item, NotDurable)), deferred)
                 reply = [item.result if isinstance(item, NotDurable) else item for item in reply]
         except NotDurable as error:
-            deferred, reply = error, error.result
+            deferred = error
+            reply = error.result
         except BaseException as error:
-            resume, reply = operation.throw, error
+            resume = operation.throw
+            reply = error
     if deferred is not None:
         deferred.result = result
         raise deferred

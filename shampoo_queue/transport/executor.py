@@ -60,7 +60,9 @@ class RedisTransport(Transport):
         self.scripting = Scripting(route, profile)
         # A blocking command must return before the socket times out.
         self._max_block_seconds = 0.8 * (route.socket_timeout or float("inf"))
-        self._durability = None if level.name == "memory" else DurabilityCheck(level, profile, self._max_block_seconds)
+        self._durability: DurabilityCheck | None = None
+        if level.name != "memory":
+            self._durability = DurabilityCheck(level, profile, self._max_block_seconds)
         self._detector = RollbackDetector(profile, enabled=not route.in_memory)
         self.rollbacks = self._detector.rollbacks
 
@@ -90,7 +92,9 @@ class RedisTransport(Transport):
     def create_pipeline(self, calls: list[Call]) -> Pipeline:
         """Return one attempt at these calls."""
         request = calls[0].request
-        node = self.route.global_node if isinstance(request, Command) and request.outside else self.route.node
+        node = self.route.node
+        if isinstance(request, Command) and request.outside:
+            node = self.route.global_node
         return Pipeline(calls, node, self._durability, self._detector)
 
     @abstractmethod
@@ -105,7 +109,9 @@ class RedisTransport(Transport):
         return self._exchange(self.create_pipeline(calls))
 
     async def _call_route(self, method: Callable[..., T], *arguments: Any) -> T:
-        return await asyncio.to_thread(method, *arguments) if self.asynchronous else method(*arguments)
+        if self.asynchronous:
+            return await asyncio.to_thread(method, *arguments)
+        return method(*arguments)
 
     async def _handshake(self) -> None:
         commands = [*DESCRIBE_SERVER, ("HMGET", keys.build_key(self.profile, "profile"), "schema")]
@@ -115,10 +121,12 @@ class RedisTransport(Transport):
             pipeline = self.create_pipeline([self._prepare(Command(command), 0) for command in commands])
             pipeline.handshake = True
             await self._exchange(pipeline)
-            if not retries_left or not isinstance(error := pipeline.calls[-1].reply, RedisConnectionError):
+            last_reply = pipeline.calls[-1].reply
+            if not retries_left or not isinstance(last_reply, RedisConnectionError):
                 break
-            await self.recover(error)
-        info, hello, config, schema, *_ = replies = [call.reply for call in pipeline.calls]
+            await self.recover(last_reply)
+        replies = [call.reply for call in pipeline.calls]
+        info, hello, config, schema, *_ = replies
         for reply in replies:
             # Any command may be denied. INFO has no key, so another error from it concerns the whole server.
             tolerated = is_rejection(reply) if reply is info else isinstance(reply, ResponseError)
@@ -141,7 +149,9 @@ class RedisTransport(Transport):
     def _perform(self, step: Step) -> Awaitable[Any]:
         seconds = self.retry_seconds
         if isinstance(step, ScriptCall):
-            return self._send_traced(step) if find_api() else self._send_one(step, seconds)
+            if find_api():
+                return self._send_traced(step)
+            return self._send_one(step, seconds)
         if isinstance(step, list):
             seconds += sum(map(self._block_seconds, step))  # requests behind a BLPOP get no reply until it returns
             return self._send_all(split_calls(self._prepare(request, seconds) for request in step))
@@ -201,14 +211,16 @@ class RedisTransport(Transport):
         if any(call.timed_out for call in calls):
             return False
         # Sent last and alone: on a slow link, a combined upload would time out and lose its second half.
-        if command := self.scripting.cli_install:
+        command = self.scripting.cli_install
+        if command:
             self.scripting.cli_install = None
             await self._attempt([self._prepare(Command(command), 0)])
         return True
 
     async def _back_off(self, failed: list[Call]) -> None:
         """Decide which failed calls to retry, then wait and look for the server again if it was unavailable."""
-        outage, longest_delay = None, 0.0
+        outage = None
+        longest_delay = 0.0
         for call in failed:
             if self.scripting.repair(call):
                 continue
@@ -234,7 +246,9 @@ class RedisTransport(Transport):
         return encode_command(("BLPOP", keys.build_key(self.profile, request.family, request.name), f"{seconds:.3f}"))
 
     def _block_seconds(self, request: RedisRequest) -> float:
-        return min(request.seconds, self._max_block_seconds) if isinstance(request, BlockingPop) else 0.0
+        if isinstance(request, BlockingPop):
+            return min(request.seconds, self._max_block_seconds)
+        return 0.0
 
 
 def split_calls(calls: Iterable[Call]) -> Iterator[list[Call]]:
@@ -253,9 +267,13 @@ def check_server(name: str, info: Mapping[str, str], settings: Mapping[str, str]
 
     ``info`` comes from `decode_server`. ``settings`` is the reply to CONFIG GET, and empty if that was denied.
     """
-    product, version, minimum = "Redis", info.get("redis_version", ""), (7, 0)
+    product = "Redis"
+    version = info.get("redis_version", "")
+    minimum = (7, 0)
     if "valkey_version" in info:
-        product, version, minimum = "Valkey", info["valkey_version"], (8, 0)
+        product = "Valkey"
+        version = info["valkey_version"]
+        minimum = (8, 0)
     if version and tuple(int(part) for part in re.findall(r"\d+", version)[:2]) < minimum:
         raise EngineError(f"{name} is {product} {version}, too old: Redis 7.0 or Valkey 8 is needed")
     warnings = []

@@ -59,7 +59,9 @@ class HttpTransport(Transport):
         }
         try:
             self._timeout = float(options.get("socket_timeout", TIMEOUT_SECONDS))
-            verify = ssl.create_default_context(cafile=options["ssl_ca_certs"]) if "ssl_ca_certs" in options else True
+            verify: ssl.SSLContext | bool = True
+            if "ssl_ca_certs" in options:
+                verify = ssl.create_default_context(cafile=options["ssl_ca_certs"])
         except (ValueError, OSError):
             raise ConfigurationError("ssl_ca_certs must be a readable PEM file, and socket_timeout a number") from None
         use_proxy = self.url.startswith("https:")  # over plain HTTP, a proxy would see the token
@@ -79,7 +81,10 @@ class HttpTransport(Transport):
         # Time spent in a long poll is not part of the outage.
         deadline = min(now(), started_at + step.wait_seconds) + self._retry_seconds
         for failures in count():
-            if retry_after is None or now() + (delay := retry_after + backoff_seconds(failures)) > deadline:
+            if retry_after is None:
+                break
+            delay = retry_after + backoff_seconds(failures)
+            if now() + delay > deadline:
                 break
             await self._sleep(delay)
             if now() <= deadline:  # After a suspension, the request ID may have been forgotten.
@@ -112,7 +117,8 @@ class SyncHttpTransport(HttpTransport):
         self._clients: dict[int, httpx2.Client] = {}
 
     async def close(self) -> None:
-        if client := self._clients.pop(os.getpid(), None):
+        client = self._clients.pop(os.getpid(), None)
+        if client:
             client.close()
 
     async def _send(self, request: httpx2.Request, may_queue: bool) -> httpx2.Response:
@@ -173,9 +179,10 @@ def _read(response: httpx2.Response) -> tuple[Any, float | None]:
         reply = Unavailable(f"unexpected response with status {status}", outcome_unknown=not 300 <= status < 500)
     if status not in _RETRYABLE_STATUSES or not isinstance(reply, Unavailable) or reply.result is not None:
         return reply, None
-    # A 503 concerns one server, and the retry may reach another.
-    retry_after = response.headers.get("retry-after", "") if status == 429 else ""
-    return reply, float(retry_after) if retry_after.isdecimal() else 0.0
+    retry_after = response.headers.get("retry-after", "")
+    if status == 429 and retry_after.isdecimal():
+        return reply, float(retry_after)
+    return reply, 0.0  # A 503 concerns one server, and the retry may reach another.
 
 
 def _classify(error: Exception) -> tuple[Unavailable, float | None]:

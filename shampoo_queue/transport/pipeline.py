@@ -56,7 +56,8 @@ class Pipeline:
 
         ``write`` must skip redis-py's health check, which would consume another command's reply.
         """
-        self._write, self._read = write, read
+        self._write = write
+        self._read = read
         if self._detector.needs_check(connection) and (self.handshake or any(call.writes for call in self.calls)):
             await self._detector.check(connection, self._round_trip)
         loads = self._prepare_first_batch()
@@ -71,8 +72,10 @@ class Pipeline:
                 for call in callers:
                     call.load_denied = True
         while self._awaiting:
-            if self.more and len(self._awaiting) < MAX_IN_FLIGHT and (batch := self._take_batch(self.more)):
-                await write(_join_and_mark_sent(batch))
+            if self.more and len(self._awaiting) < MAX_IN_FLIGHT:
+                batch = self._take_batch(self.more)  # clears `more` if it is empty
+                if batch:
+                    await write(_join_and_mark_sent(batch))
             else:
                 self._accept(self._awaiting[0], await self._read_reply())
                 self._awaiting.popleft()  # only now, so that `fail` still finds the call if its reply is malformed
@@ -107,10 +110,13 @@ class Pipeline:
             if call.cancelled or (call.failures and not call.check_deadline()):
                 self._awaiting.remove(call)
                 call.resolve(call.reply)
-            elif call.load_script and (script := call.script):
+            elif call.load_script and call.script:
                 # Without REPLACE: if another client was first, the server rejects the library before compiling it.
-                command, text = ("FUNCTION", script.library.text) if call.as_function else ("SCRIPT", script.text)
-                loads.setdefault((command, "LOAD", text), []).append(call)
+                if call.as_function:
+                    command = ("FUNCTION", "LOAD", call.script.library.text)
+                else:
+                    command = ("SCRIPT", "LOAD", call.script.text)
+                loads.setdefault(command, []).append(call)
         return loads
 
     def _take_batch(self, batches: Iterator[list[Call]]) -> list[Call]:

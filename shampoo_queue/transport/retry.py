@@ -93,7 +93,8 @@ def backoff_seconds(failures: int) -> float:
 
 def error_code(error: BaseException) -> str:
     """Return the code of a Redis error, which is usually its first word, such as ``OOM``."""
-    if match := _CODES_BY_MESSAGE.match(str(error)):
+    match = _CODES_BY_MESSAGE.match(str(error))
+    if match:
         return str(match.lastgroup)
     return _CODES_BY_CLASS.get(type(error)) or str(error).partition(" ")[0]
 
@@ -105,7 +106,9 @@ def is_rejection(reply: Any) -> bool:
 
 def redis_error_code(error: Exception) -> str:
     """Return the Redis error code behind an `Unavailable`, or an empty string if the server did not reply."""
-    code = error_code(error.__cause__) if error.__cause__ else ""
+    if not error.__cause__:
+        return ""
+    code = error_code(error.__cause__)
     return code if code in _REASONS else ""
 
 
@@ -151,7 +154,8 @@ class Call:
             self.reply = None
             return 0.0
         code = error_code(self.reply)
-        sent, self.sent = self.sent, False
+        sent = self.sent
+        self.sent = False
         if code not in _REASONS:
             if isinstance(self.reply, ResponseError) or not isinstance(self.reply, RedisError | OSError):
                 self._reject()
@@ -176,7 +180,8 @@ class Call:
         return not self.timed_out
 
     def _reject(self) -> None:
-        error, request_id = self.reply, self.request.request_id
+        error = self.reply
+        request_id = self.request.request_id
         location = self.script.locate(str(error)) if self.script else "a command"
         if isinstance(error, ResponseError):
             self.reply = parse_script_error(location, str(error), request_id)

@@ -87,7 +87,8 @@ class RollbackDetector:
         newest_entry, known_entry, info, hello = await round_trip(
             [self.read_newest, ("XRANGE", self._history, entry_id, entry_id), ("INFO", "replication"), ("HELLO",)]
         )
-        if errors := [reply for reply in (newest_entry, known_entry) if isinstance(reply, Exception)]:
+        errors = [reply for reply in (newest_entry, known_entry) if isinstance(reply, Exception)]
+        if errors:
             if "NOPERM" in map(error_code, errors):
                 self._enabled = False
                 log.warning("profile %s: rollback detection is off: this Redis user lacks a permission", self._profile)

@@ -36,13 +36,16 @@ class Scripting:
             raise ConfigurationError(f"SHAMPOO_SCRIPTING must be one of {', '.join(MODES)}")
         self._mode = "functions" if route.in_memory else mode  # fakeredis rejects standalone scripts that have flags
         self._evalsha_until = math.inf if self._mode == "evalsha" else -math.inf
-        self._route, self._profile = route, profile
+        self._route = route
+        self._profile = profile
         # The command that installs the redis-cli commands, while they seem to be missing or outdated.
         self.cli_install: tuple[str, ...] | None = None
         # While a slot migrates key by key, its node rejects scripts that declare a missing key. Declaring one that
         # never exists keeps every script from seeing half a profile.
-        key, missing_key = keys.build_key(profile, "profile"), keys.build_key(profile, "job", "-")
-        self._keys = ("2", key, missing_key) if route.in_cluster else ("1", key)
+        key = keys.build_key(profile, "profile")
+        self._keys: tuple[str, ...] = ("1", key)
+        if route.in_cluster:
+            self._keys = ("2", key, keys.build_key(profile, "job", "-"))
 
     @property
     def uses_functions(self) -> bool:
@@ -53,7 +56,10 @@ class Scripting:
         """Encode a request in the current mode."""
         script = scripts.script(request.script, scripts.folder_overrides.get(self._profile))
         as_function = self.uses_functions
-        data = self._encode(request, ("FCALL", script.function) if as_function else ("EVALSHA", script.sha))
+        if as_function:
+            data = self._encode(request, ("FCALL", script.function))
+        else:
+            data = self._encode(request, ("EVALSHA", script.sha))
         return Call(request, script, data, deadline, outcome_unknown=request.unanswered, as_function=as_function)
 
     def repair(self, call: Call) -> bool:
@@ -62,23 +68,32 @@ class Scripting:
             return False
         code = error_code(call.reply)
         if code in ("NOSCRIPT", "NOFUNCTION") and not call.load_script:
-            call.load_script, call.sent = True, False
+            call.load_script = True
+            call.sent = False
             if call.as_function or call.writes:
                 self._request_cli(call.as_function)
             return True
         if code == "NOSCRIPT" and call.load_denied:
             call.data = self._encode(call.request, ("EVAL", call.script.text))
         elif code in ("NOFCALL", "NOFUNCTION") and self._mode == "auto":
-            if self.uses_functions:
-                reason = "FCALL is unknown or denied" if code == "NOFCALL" else "the library could not be loaded"
-                log.info("using EVALSHA, because %s", reason)
-            # A failed load is worth another try: memory may be freed, or a user with more rights may load the library.
-            self._evalsha_until = math.inf if code == "NOFCALL" else now() + FALLBACK_SECONDS
+            self._fall_back(code)
             call.data = self._encode(call.request, ("EVALSHA", call.script.sha))
         else:
             return False
         call.as_function = call.load_script = call.load_denied = call.sent = False
         return True
+
+    def _fall_back(self, code: str) -> None:
+        if code == "NOFCALL":
+            reason = "FCALL is unknown or denied"
+            until = math.inf
+        else:
+            # A failed load is worth another try: memory may be freed, or a user with more rights may load the library.
+            reason = "the library could not be loaded"
+            until = now() + FALLBACK_SECONDS
+        if self.uses_functions:
+            log.info("using EVALSHA, because %s", reason)
+        self._evalsha_until = until
 
     def _encode(self, request: ScriptCall, command: tuple[str, str]) -> bytes:
         # Profiles share the script cache, so a new one may never see NOSCRIPT. But it always needs a principal.

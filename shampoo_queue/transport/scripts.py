@@ -60,15 +60,18 @@ class Library:
         self.modules = {"limits": {1: f"return {{ schema = {keys.SCHEMA}, {limits} }}"}}
         self.scripts: dict[str, Script] = {}  # the scripts by name, which is the stem of their file
         for path in sorted(source.glob("*/*.lua")):
-            module, text = f"{path.parent.name}.{path.stem}", path.read_text("utf-8")
+            module = f"{path.parent.name}.{path.stem}"
+            text = path.read_text("utf-8")
             lines = enumerate(map(str.strip, text.splitlines()), 1)
             self.modules[module] = {number: line for number, line in lines if line and not line.startswith("--")}
             if path.parent.name not in _MODULE_FOLDERS:
-                if not (header := _FLAGS.search(text)):
+                header = _FLAGS.search(text)
+                if not header:
                     raise LinkError(f"{module} needs a header line '-- Flags: none', 'allow-oom' or 'no-writes'")
                 if path.stem in self.scripts:
                     raise LinkError(f"two scripts are named {path.stem}")
-                self.scripts[path.stem] = Script(path.stem, module, "" if header[1] == "none" else header[1], self)
+                flags = "" if header[1] == "none" else header[1]
+                self.scripts[path.stem] = Script(path.stem, module, flags, self)
         self.resolve(self.modules)
         # A hash of the code. It is part of every name on the server, so that versions can run side by side.
         self.digest = _sha1(self._link_functions(""))[:12]
@@ -87,9 +90,10 @@ class Library:
         resolved: list[str] = []
 
         def visit(name: str, path: tuple[str, ...]) -> None:
-            if name in path or name not in self.modules:
-                problem = "require cycle" if name in path else "missing module"
-                raise LinkError(f"{problem}: {' -> '.join((*path, name))}")
+            if name in path:
+                raise LinkError(f"require cycle: {' -> '.join((*path, name))}")
+            if name not in self.modules:
+                raise LinkError(f"missing module: {' -> '.join((*path, name))}")
             if name not in resolved:
                 for dependency in _REQUIRE.findall("\n".join(self.modules[name].values())):
                     visit(dependency, (*path, name))
@@ -160,12 +164,14 @@ class Script:
 
     def locate(self, message: str) -> str:
         """Map the line number in a Lua error to ``file:line``. Fall back to the script's file."""
-        if match := re.search(r"user_(script|function):(\d+)", message):
+        match = re.search(r"user_(script|function):(\d+)", message)
+        if match:
             text = self.text if match[1] == "script" else self.library.text
             # Find the last module that starts before that line, and count the lines since.
             before = "\n".join(text.split("\n")[: int(match[2]) - 1])
             module, _, rest = before.rpartition("\nsources['")[2].partition("'")
-            if numbers := list(self.library.modules.get(module, ()))[rest.count("\n") :]:
+            numbers = list(self.library.modules.get(module, ()))[rest.count("\n") :]
+            if numbers:
                 return f"{module.replace('.', '/')}.lua:{numbers[0]}"
         return f"{self.module.replace('.', '/')}.lua"
 
@@ -173,13 +179,17 @@ class Script:
 def folder() -> Path:
     """Return the Lua folder: inside the package in a wheel, next to it in a checkout."""
     packaged = Path(__file__).parents[1] / "lua"
-    return packaged if packaged.is_dir() else Path(__file__).parents[2] / "lua"
+    if packaged.is_dir():
+        return packaged
+    return Path(__file__).parents[2] / "lua"
 
 
 @cache
 def library(source: Path | None = None) -> Library:
     """Return the library of the files in ``source``, by default `folder`. It is linked only once."""
-    return Library(source) if source else library(folder())
+    if source is None:
+        return library(folder())
+    return Library(source)
 
 
 def script(name: str, source: Path | None = None) -> Script:

@@ -31,7 +31,8 @@ class SyncTransport(RedisTransport):
         self.route.close()
 
     async def _watch(self, step: Watch) -> None:
-        if (seconds := await self.run(step.register(step.listener))) > 0:
+        seconds = await self.run(step.register(step.listener))
+        if seconds > 0:
             await self._perform(BlockingPop("wake", step.listener, seconds))
 
     async def _exchange(self, pipeline: Pipeline) -> None:
@@ -42,8 +43,10 @@ class SyncTransport(RedisTransport):
             return connection.read_response(disable_decoding=True, disconnect_on_error=False)
 
         if self._pid != os.getpid():  # the inherited sockets belong to the parent
-            self._idle, self._pid = defaultdict(list), os.getpid()
-        pool, idle = self._pools[pipeline.node], self._idle[pipeline.node]
+            self._idle = defaultdict(list)
+            self._pid = os.getpid()
+        pool = self._pools[pipeline.node]
+        idle = self._idle[pipeline.node]
         connection: Any = None
         try:
             connection = _take_idle(idle, pool) or pool.get_connection(*GET_CONNECTION_ARGS)
@@ -61,7 +64,8 @@ class SyncTransport(RedisTransport):
 
 def _take_idle(idle: list[Any], pool: Any) -> Any:
     """Return an idle connection if it is alive and has no unread data. Otherwise leave it to the pool to reconnect."""
-    connection, usable = None, False
+    connection = None
+    usable = False
     try:
         connection = idle.pop()  # atomic, like append
         usable = not connection.can_read()

@@ -52,14 +52,16 @@ def resolve_route(target: Any, profile: str, asynchronous: bool = False) -> Rout
     if isinstance(target, library.Redis):
         return ClientRoute(target)
     if isinstance(target, redis.Redis | redis.asyncio.Redis):
-        raise ConfigurationError(f"pass this redis-py client to {'' if asynchronous else 'Async'}Shampoo.connect")
+        other_class = "Shampoo" if asynchronous else "AsyncShampoo"
+        raise ConfigurationError(f"pass this redis-py client to {other_class}.connect")
     if not isinstance(target, str):
         raise ConfigurationError("connect takes a URL or a redis-py client")
     try:
         return _route_from_url(library, target, profile)
     except (ValueError, TypeError, UnboundLocalError) as error:  # redis-py 6.2 raises the last for a bad protocol
         # redis-py's message may quote part of the password, so pass on only the name of an option.
-        if option := re.search(r"unexpected keyword argument '(\w+)'", str(error)):
+        option = re.search(r"unexpected keyword argument '(\w+)'", str(error))
+        if option:
             reason = f"there is no option {option[1]!r} in {library.__name__} {redis.__version__}"
         else:
             reason = "invalid host, port or option"

@@ -88,7 +88,10 @@ def _parse_host(text: str, default_port: int) -> Address:
 def redacted(url: str) -> str:
     """Return a URL with its credentials masked, and every option value that is not known to be harmless."""
     location, separator, query = re.sub(r"//.*@", "//***@", url, count=1, flags=re.DOTALL).partition("?")
-    return f"{location}?{'&'.join(map(_redact_option, query.split('&')))}" if separator else location
+    if not separator:
+        return location
+    options = "&".join(map(_redact_option, query.split("&")))
+    return f"{location}?{options}"
 
 
 def _redact_option(option: str) -> str:

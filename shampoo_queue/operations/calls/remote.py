@@ -98,7 +98,9 @@ class RemoteRequest:
         return self._reply
 
     def _attempt(self) -> Operation[None]:
-        reservation = self._reservation = self._reservation or self._caller.request_ids.reserve()
+        if self._reservation is None:
+            self._reservation = self._caller.request_ids.reserve()
+        reservation = self._reservation
         call = self._build_call(self._operation, self._arguments, reservation)
         try:
             self._reply = yield call
@@ -112,7 +114,8 @@ class RemoteRequest:
         self.outcome_unknown |= call.unanswered or any(outage.outcome_unknown for outage in outages)
         for outage in outages:
             outage.request_id = self._arguments.get("request_id") or reservation.request_id
-            outage.outcome_unknown, outage.resend = self.outcome_unknown, self.send
+            outage.outcome_unknown = self.outcome_unknown
+            outage.resend = self.send
         self.done = not outages
         if self.done and self.outcome_unknown:
             with suppress(CallError):
@@ -126,8 +129,9 @@ class RemoteRequest:
         caller = {"principal": self._caller.client_id, "holder": self._caller.holder, "trace": self._trace}
         named = {name: _name_fields(value) for name, value in arguments.items()}
         body = dump_json({**caller, "request_id": reservation.request_id, "arguments": named})
-        waits = "timeout" in arguments or arguments.get("name") == "job_get"
-        return RemoteCall(operation, body, arguments.get("timeout", 30.0) if waits else 0.0)
+        if arguments.get("name") == "job_get":  # the only tool that can wait
+            return RemoteCall(operation, body, wait_seconds=30.0)
+        return RemoteCall(operation, body, wait_seconds=arguments.get("timeout", 0.0))
 
 
 @remote(_CLOSE_REQUEST, "job_claim")
@@ -163,8 +167,10 @@ def _simplify(value: Any) -> Any:
     if isinstance(value, JobClaimResult):  # without its payload
         meta = {name: getattr(value.meta, name) for name in ("fence", "lease_seconds", "project", "group")}
         return {"claimed": value.claimed, "job_id": value.job_id, "meta": meta}
+    if isinstance(value, Mapping):
+        return dict(value)
     if isinstance(value, Iterable):
-        return dict(value) if isinstance(value, Mapping) else list(value)
+        return list(value)
     defaults = {field.name: field.default for field in fields(value)}
     return _omit_defaults({name: getattr(value, name) for name in defaults}, defaults)
 
