@@ -1,19 +1,17 @@
 -- The optional arguments of one item in a batch: a JSON object, or '' for none, so that plain jobs pay nothing.
+local JobOptions = require('job_options')
 local Limits = require('limits')
 local MAX_DELAY_MS = Limits.delay * 1000
 local BYTES_PER_CHARACTER = 4
 local MAX_TRACE_BYTES = 1024
-local RANGES = {
-  priority = { -Limits.priority, Limits.priority },
-  delay_ms = { 0, MAX_DELAY_MS },
-  group_delay_ms = { 0, MAX_DELAY_MS },
-  run_at_ms = { 0, 2 ^ 53 },
-  max_attempts = { 1, Limits.attempts },
-  group_limit = { 1, Limits.group_limit },
-}
-local LENGTHS = {
-  lane_id = Limits.link, project = Limits.project, group = Limits.group, reason = Limits.reason,
-  unique_key = Limits.unique_key,
+-- Like JobOptions.RULES, for the arguments that are not job options: what is measured, its minimum and its maximum.
+local OTHER_RULES = {
+  lane_id = { 'bytes', 1, Limits.link * BYTES_PER_CHARACTER },
+  project = { 'bytes', 1, Limits.project * BYTES_PER_CHARACTER },
+  reason = { 'bytes', 1, Limits.reason * BYTES_PER_CHARACTER },
+  error = { 'bytes', 0, Limits.error },
+  result = { 'bytes', 0, Limits.result },
+  group_delay_ms = { 'number', 0, MAX_DELAY_MS },
 }
 local Options = { NONE = {} }
 
@@ -29,10 +27,14 @@ end
 
 local function is_valid(name, value)
   if name == 'trace' then return Options.is_trace(value) end
-  if RANGES[name] then return type(value) == 'number' and Options.in_range(value, unpack(RANGES[name])) end
-  if name == 'after' then return type(value) == 'string' and select(2, value:gsub('%S+', '')) <= Limits.after end
-  if name == 'error' or name == 'result' then return type(value) == 'string' and #value <= Limits[name] end
-  return LENGTHS[name] and type(value) == 'string' and #value > 0 and #value <= LENGTHS[name] * BYTES_PER_CHARACTER
+  local rule = JobOptions.RULES[name] or OTHER_RULES[name]
+  if not rule then return false end
+  local measure, minimum, maximum = unpack(rule)
+  if measure == 'number' then return type(value) == 'number' and Options.in_range(value, minimum, maximum) end
+  if type(value) ~= 'string' then return false end
+  if measure == 'bytes' then return Options.in_range(#value, minimum, maximum) end
+  local _, ids = value:gsub('%S+', '')
+  return Options.in_range(ids, minimum, maximum)
 end
 
 -- Returns the options, with `due_at` set if there is a delay, or nil and an error.

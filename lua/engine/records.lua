@@ -4,6 +4,7 @@
 local Auth = require('lib.auth')
 local Limits = require('limits')
 local NUMBER = require('lib.codec').NUMBER
+local OPTIONAL_FIELDS = { 'blocked_by', 'has_dependents', 'watchers', unpack(require('job_options').STORED) }
 local tonumber, try_call, unpack = tonumber, redis.pcall, unpack
 local Records = {}
 
@@ -15,12 +16,11 @@ function Records.checked(reply)
 end
 
 local function read_optional_fields(job)
-  local priority, max_attempts, group, group_limit, unique_key, after, blocked_by, has_dependents, watchers =
-    unpack(redis.call('HMGET', job.key, 'priority', 'max_attempts', 'group', 'group_limit', 'unique_key', 'after',
-      'blocked_by', 'has_dependents', 'watchers'))
-  job.extended, job.priority, job.max_attempts = true, NUMBER[priority], max_attempts
-  job.group, job.group_limit, job.unique_key = group, NUMBER[group_limit], unique_key
-  job.after, job.blocked_by, job.has_dependents, job.watchers = after, blocked_by, has_dependents, watchers
+  local values = redis.call('HMGET', job.key, unpack(OPTIONAL_FIELDS))
+  for n = 1, #OPTIONAL_FIELDS do job[OPTIONAL_FIELDS[n]] = values[n] end
+  job.extended = true
+  job.priority = NUMBER[job.priority]
+  job.group_limit = NUMBER[job.group_limit]
 end
 
 -- Returns the fields that a state change needs; unset ones are falsy. Returns nil for a missing or unreadable job.

@@ -3,13 +3,13 @@ local Attempts = require('engine.attempts')
 local Auth = require('lib.auth')
 local Failures = require('engine.failures')
 local History = require('lib.history')
+local JobOptions = require('job_options')
 local Limits = require('limits')
 local Records = require('engine.records')
 local Results = require('engine.results')
 local FIELDS = {
-  'kind', 'project', 'lane_id', 'state', 'owner', 'holder', 'attempts', 'max_attempts', 'priority', 'group',
-  'group_limit', 'fence', 'lease_until', 'due_at', 'created_at', 'changed_at', 'result_ref', 'reason', 'last_event',
-  'unique_key', 'after', 'blocked_by', 'cancelled',
+  'kind', 'project', 'lane_id', 'state', 'owner', 'holder', 'attempts', 'fence', 'lease_until', 'due_at', 'created_at',
+  'changed_at', 'result_ref', 'reason', 'last_event', 'blocked_by', 'cancelled', unpack(JobOptions.STORED),
 }
 local NO_PROJECT = '\n' -- not a valid name, so its grant is not already known, like that of a hidden project
 local Views = { FIELDS = FIELDS }

@@ -10,11 +10,15 @@ from shampoo_queue.cli import streams
 from shampoo_queue.cli.base import Group, SharedOption, current
 from shampoo_queue.cli.options import caller_options, connect, inspect
 from shampoo_queue.cli.output import emit, emit_list, is_interactive
+from shampoo_queue.cli.tools import build_option, parse_value
+from shampoo_queue.contract import BY_NAME
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.options import SCHEDULE_OPTIONS
 from shampoo_queue.operations import schedules
 
 _COLUMNS = ("name", "project", "cron", "timezone", "kind", "next_at", "status")
 _PROJECT = SharedOption("--project", metavar="PROJECT", help="Default: SHAMPOO_PROJECT, or 'default'.")
+_ENQUEUE = BY_NAME["job_enqueue"]
 
 
 @click.group(cls=Group)
@@ -28,16 +32,21 @@ def schedule() -> None:
 @click.option("--timezone", default="UTC", metavar="ZONE", help="Such as Europe/Berlin. Default: UTC.")
 @click.option("--kind", metavar="KIND", help="The kind of the jobs. Default: NAME.")
 @click.option("--payload", default="", help="The payload of the jobs.")
-@click.option("--priority", type=int, help="The priority of the jobs.")
-@click.option("--unique-key", metavar="KEY", help="Skip a tick while an unfinished job has this key.")
 def schedule_add(name: str, **options: Any) -> None:
     """Add or replace a schedule.
 
-    Running workers, pumps and servers create its jobs, for as long as the principal may call job_create.
+    Running workers, pumps and servers create its jobs, for as long as the principal may call job_create. With
+    --unique-key, a tick is skipped while an unfinished job has that key.
     """
+    for option in SCHEDULE_OPTIONS:
+        if options[option] is not None:
+            options[option] = parse_value(_ENQUEUE, option, options[option])
     queue = connect()
     changed = queue.client().add_schedule(name, **options)
     emit({"name": name, "project": queue.project, "changed": changed}, committed=True)
+
+
+schedule_add.params += [build_option(_ENQUEUE, name) for name in SCHEDULE_OPTIONS]
 
 
 @schedule.command("list", params=caller_options())

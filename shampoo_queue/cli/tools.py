@@ -88,12 +88,13 @@ class ToolGroup(Group):
         return Command(
             tool.name,
             callback=partial(_call_tool, tool),
-            params=[*(_build_option(tool, name) for name in names), *_call_options()],
+            params=[*(build_option(tool, name) for name in names), *_call_options()],
             help=f"{tool.summary}\n\n{tool.boundaries}\n\n{tool.lifecycle}",
         )
 
 
-def _build_option(tool: contract.Tool, name: str) -> click.Option:
+def build_option(tool: contract.Tool, name: str) -> click.Option:
+    """Return the option for one of a tool's arguments. Its value is text, for `parse_value`."""
     return click.Option(
         [f"--{name.replace('_', '-')}", name],
         metavar=METAVARS.get(non_null_schema(tool, name).get("type", ""), "JSON"),
@@ -161,7 +162,7 @@ def _print_result(result: ToolResult, *, committed: bool) -> None:
 def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str, Any]:
     """Return the tool's arguments, from either `--args` or the individual options."""
     if (text := current().arguments) is None:
-        return {name: _parse_value(tool, name, value) for name, value in options.items()}
+        return {name: parse_value(tool, name, value) for name, value in options.items()}
     if options:
         names = ", ".join(f"--{name.replace('_', '-')}" for name in options)
         raise click.UsageError(f"--args cannot be combined with {names}.")
@@ -174,7 +175,7 @@ def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str
         raise InvalidArgument(f"invalid --args: {problem}") from None
 
 
-def _parse_value(tool: contract.Tool, name: str, text: str) -> Any:
+def parse_value(tool: contract.Tool, name: str, text: str) -> Any:
     """Parse an option's value, which is JSON unless the argument is text or an integer."""
     if text == "-" and name in STDIN_ARGUMENTS:
         text = read_stdin(name, contract.limit(name))

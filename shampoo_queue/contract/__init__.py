@@ -1,11 +1,11 @@
 """The public contract: tools, arguments, results, limits, errors and events. Nothing here touches Redis."""
 
 from shampoo_queue.contract.arguments import Arguments as Arguments
-from shampoo_queue.contract.arguments import JobOptions as JobOptions
 from shampoo_queue.contract.events import EVENT_FIELDS as EVENT_FIELDS
 from shampoo_queue.contract.events import FIELDS_BY_EVENT as FIELDS_BY_EVENT
 from shampoo_queue.contract.limits import LIMITS as LIMITS
 from shampoo_queue.contract.limits import limit as limit
+from shampoo_queue.contract.options import JobOptions as JobOptions
 from shampoo_queue.contract.results import Attempt as Attempt
 from shampoo_queue.contract.results import AttemptError as AttemptError
 from shampoo_queue.contract.results import FailedAttempt as FailedAttempt

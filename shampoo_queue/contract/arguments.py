@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
-from datetime import datetime
-from typing import Annotated, Any, ClassVar, Literal, Protocol, TypedDict
+from typing import Annotated, Any, ClassVar, Literal
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, WithJsonSchema
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, create_model
 
 from shampoo_queue.contract.limits import limit
+from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.contract.results import AttemptError
 from shampoo_queue.contract.states import CompletionOutcome, JobStatus, MergeOutcome, ReviewDecision
+from shampoo_queue.contract.text import CONTROLS, NO_CONTROLS, Text
 
-# Unicode category Cc (control characters).
-_CONTROLS = r"\x00-\x1f\x7f-\x9f"
-_NO_CONTROLS = rf"^[^{_CONTROLS}]*$"
-_NOT_STAR = rf"^([^*{_CONTROLS}]|[^{_CONTROLS}]{{2,}})?$"
+_NOT_STAR = rf"^([^*{CONTROLS}]|[^{CONTROLS}]{{2,}})?$"
 
 
 def _limit_bytes(name: str) -> AfterValidator:
@@ -30,21 +26,12 @@ def _limit_bytes(name: str) -> AfterValidator:
     return AfterValidator(check)
 
 
-def _parse_time(value: object) -> datetime:
-    with suppress(ValueError):
-        if (moment := datetime.fromisoformat(str(value))).tzinfo:
-            return moment
-    raise ValueError("must be an ISO 8601 time with a zone, such as 2030-01-31T09:00:00Z")
-
-
-# pydantic rejects lone surrogates only in a string that has a constraint.
-Text = Annotated[str, Field(min_length=0), WithJsonSchema({"type": "string"})]
-Kind = Annotated[str, Field(min_length=1, max_length=limit("kind"), pattern=_NO_CONTROLS)]
+Kind = Annotated[str, Field(min_length=1, max_length=limit("kind"), pattern=NO_CONTROLS)]
 Link = Annotated[str, Field(min_length=1, max_length=limit("link"))]
-GitLocation = Annotated[str, Field(max_length=limit("git_location"), pattern=_NO_CONTROLS)]
-Commit = Annotated[str, Field(max_length=limit("project"), pattern=_NO_CONTROLS)]
+GitLocation = Annotated[str, Field(max_length=limit("git_location"), pattern=NO_CONTROLS)]
+Commit = Annotated[str, Field(max_length=limit("project"), pattern=NO_CONTROLS)]
 Project = Annotated[str, Field(max_length=limit("project"), pattern=_NOT_STAR)]
-ProjectFilter = Annotated[str, Field(pattern=_NO_CONTROLS)]
+ProjectFilter = Annotated[str, Field(pattern=NO_CONTROLS)]
 Payload = Annotated[str, Field(max_length=limit("payload")), _limit_bytes("payload")]
 ResultRef = Annotated[str, Field(max_length=limit("result_ref")), _limit_bytes("result_ref")]
 LeaseSeconds = Annotated[int, Field(ge=limit("lease_min"), le=limit("lease_max"))]
@@ -132,31 +119,31 @@ class LaneSetStateArguments(LaneArguments):
 
 # Extension tools
 
-Attempts = Annotated[int, Field(ge=1, le=limit("attempts"))]
 ClientIds = Annotated[list[Link], Field(max_length=limit("participants"))]
-Delay = Annotated[float, Field(ge=0, le=limit("delay"))]
-Group = Annotated[str, Field(min_length=1, max_length=limit("group"), pattern=_NO_CONTROLS)]
-GroupLimit = Annotated[int, Field(ge=1, le=limit("group_limit"))]
 JsonContainer = dict[str, Any] | list[Any]
-Priority = Annotated[int, Field(ge=-limit("priority"), le=limit("priority"))]
-Timestamp = Annotated[datetime, BeforeValidator(_parse_time)]
-UniqueKey = Annotated[str, Field(min_length=1, max_length=limit("unique_key"), pattern=_NO_CONTROLS)]
+
+# The outcome of a claim can change these job options.
+Delay: Any = JOB_OPTIONS["delay_seconds"].type.annotation
+Group: Any = JOB_OPTIONS["group"].type.annotation
+GroupLimit: Any = JOB_OPTIONS["group_limit"].type.annotation
+
+_OPTION_FIELDS: dict[str, Any] = {
+    name: (option.type.annotation | None, Field(None, description=option.description))
+    for name, option in JOB_OPTIONS.items()
+}
+
+JobOptionArguments = create_model("JobOptionArguments", __base__=Arguments, **_OPTION_FIELDS)
+
+JobEnqueueArguments = create_model(
+    "JobEnqueueArguments",
+    __base__=JobCreateArguments,
+    payload=(str | JsonContainer | None, Field(None, description="text, or an object or array to store as JSON")),
+    **_OPTION_FIELDS,
+)
 
 
 class ClaimArguments(JobArguments):
     fence: int | None = Field(None, description="the claim's fencing token, which job_get also returns")
-
-
-class JobEnqueueArguments(JobCreateArguments):
-    payload: str | JsonContainer | None = Field(None, description="text, or an object or array to store as JSON")  # type: ignore[assignment]
-    priority: Priority | None = Field(None, description="higher goes first within the project; default 0")
-    delay_seconds: Delay | None = Field(None, description="how long until the job is claimable")
-    run_at: Timestamp | None = Field(None, description="when the job becomes claimable, instead of a delay")
-    max_attempts: Attempts | None = Field(None, description="how often the job can be claimed; default 5")
-    group: Group | None = Field(None, description="a concurrency group within the project")
-    group_limit: GroupLimit | None = Field(None, description="how many jobs of the group may run at once; default 1")
-    unique_key: UniqueKey | None = Field(None, description="no second unfinished job of this kind gets the same key")
-    after: list[Text] | None = Field(None, max_length=limit("after"), description="jobs that must complete first")
 
 
 class JobRenewArguments(ClaimArguments):
@@ -218,39 +205,3 @@ class QuorumArguments(Arguments):
 class QuorumSetParticipantArguments(QuorumArguments):
     principal: Link = Field(description="the principal to add or remove")
     participant: bool | None = Field(None, description="false removes the principal; default true")
-
-
-# The Python API
-
-
-class JobReference(Protocol):
-    """A `JobHandle`, or the result of creating a job."""
-
-    @property
-    def job_id(self) -> str: ...
-
-
-class JobOptions(TypedDict, total=False):
-    """The options that every way of enqueueing a job accepts. `None` counts as omitted.
-
-    Attributes:
-        priority: From -100 to 100, by default 0. Higher goes first within the project, on every attempt.
-        delay_seconds: How long until the job becomes claimable, up to a year.
-        run_at: When the job becomes claimable by the server's clock, instead of a delay. Needs a time zone.
-        max_attempts: How often the job can be claimed, from 1 to 5. Defaults to 5.
-        group: A concurrency group within the project, up to 300 characters. It can span kinds.
-        group_limit: The job is claimed only while its group has fewer live leases than this. Defaults to 1.
-        unique_key: Up to 512 characters. While an unfinished job of the same project and kind has this key, that job
-            is returned with `meta.duplicate` set, and nothing is created.
-        after: The IDs or handles of up to 100 jobs of the same project that must complete first. If one fails or is
-            exhausted, this job fails. A missing or hidden one raises `JobNotFound`.
-    """
-
-    priority: int | None
-    delay_seconds: float | None
-    run_at: datetime | None
-    max_attempts: int | None
-    group: str | None
-    group_limit: int | None
-    unique_key: str | None
-    after: Sequence[str | JobReference] | None

@@ -8,14 +8,16 @@ from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
-from shampoo_queue.contract.arguments import Arguments
+from shampoo_queue.contract.arguments import Arguments, JobOptionArguments
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.limits import LIMITS, limit
+from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.contract.results import JobClaimResult, JobCompleteResult
 from shampoo_queue.contract.tools import BY_NAME, TOOLS, Tool
 
 # Our wording for pydantic's error types.
 _RULES = {
+    "float_type": "must be a number",
     "int_type": "must be a whole number",
     "literal_error": "must be {expected}",
     "string_pattern_mismatch": "must not contain control characters",
@@ -102,6 +104,28 @@ def validate_arguments(tool: Tool, arguments: Any) -> Arguments:
         return tool.arguments.model_validate(arguments)
     except ValidationError as error:
         raise InvalidArgument(_describe_error(tool, error)) from None
+
+
+def validate_job_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Validate `JobOptions` as `job_enqueue` does, and return those that were not omitted.
+
+    Raises:
+        InvalidArgument: An option is unknown or invalid, or they do not fit together.
+    """
+    for name in options:
+        if name not in JOB_OPTIONS:
+            raise InvalidArgument(f"unknown option {safe_name(name)}: choose from {', '.join(sorted(JOB_OPTIONS))}")
+    try:
+        given = JobOptionArguments.model_validate(options).provided()
+    except ValidationError as error:
+        raise InvalidArgument(_describe_error(BY_NAME["job_enqueue"], error)) from None
+    for name in given:
+        option = JOB_OPTIONS[name]
+        if option.excludes in given:
+            raise InvalidArgument(f"pass either {option.excludes} or {name}, not both")
+        if option.requires and option.requires not in given:
+            raise InvalidArgument(f"{name} needs a {option.requires}")
+    return given
 
 
 def safe_name(name: object) -> str:

@@ -18,7 +18,8 @@ from shampoo_queue.contract import (
 from shampoo_queue.contract.errors import UnknownLane
 from shampoo_queue.contract.results import LaneEntry, LaneInfo
 from shampoo_queue.contract.states import LaneState, MergeOutcome, ReviewDecision
-from shampoo_queue.operations.calls.arguments import INVALID_ID, ScriptArgs, encode_id, new_id
+from shampoo_queue.contract.text import INVALID_ID, encode_id
+from shampoo_queue.operations.calls.arguments import ScriptArgs, new_id
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, R, Reply, ToolScript

@@ -16,6 +16,7 @@ from typing_extensions import TypedDict
 
 from shampoo_queue.contract import JobOptions, limit, safe_name
 from shampoo_queue.contract.errors import InvalidArgument, NotDurable, ToolError, Unavailable
+from shampoo_queue.contract.options import SCHEDULE_OPTIONS
 from shampoo_queue.operations.calls.arguments import check_name, encode_job_options, encode_payload, is_unicode, new_id
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
@@ -26,7 +27,6 @@ from shampoo_queue.storage.commands import Operation, Sleep
 
 POLL_SECONDS = 5.0
 CODE_PREFIX = "code:"
-OPTIONS = ("priority", "max_attempts", "group", "group_limit", "delay_seconds", "unique_key")
 STOP_REASONS = {
     "denied": "Its owner is no longer an enabled conductor with a grant for the project.",
     "quota_exceeded": "Its job would exceed a quota.",
@@ -99,8 +99,10 @@ def define(
     payload = encode_payload(payload)
     if not isinstance(payload, str) or not is_unicode(payload) or len(payload.encode()) > limit("schedule_payload"):
         raise InvalidArgument(f"a schedule's payload must be text of at most {limit('schedule_payload'):,} bytes")
-    if unknown := options.keys() - OPTIONS:
-        raise InvalidArgument(f"a schedule cannot have {safe_name(min(unknown))}; its options are {', '.join(OPTIONS)}")
+    for name in options:
+        if name not in SCHEDULE_OPTIONS:
+            supported = ", ".join(SCHEDULE_OPTIONS)
+            raise InvalidArgument(f"a schedule cannot have {safe_name(name)}; its options are {supported}")
     encoded = encode_job_options(options)
     return {
         "kind": check_name("kind", kind, max_length=limit("kind")),

@@ -23,8 +23,9 @@ from shampoo_queue.contract import (
 )
 from shampoo_queue.contract.errors import InvalidArgument, ToolError, UnknownTool
 from shampoo_queue.contract.results import JobEnqueueResult, JobStateResult, QuorumResult
+from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations import lanes
-from shampoo_queue.operations.calls.arguments import ScriptArgs, encode_id, encode_value, new_id
+from shampoo_queue.operations.calls.arguments import ScriptArgs, encode_value, new_id
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import CALL_TOOL, AnyOperation, remote
 from shampoo_queue.operations.calls.request_ids import check_request_id

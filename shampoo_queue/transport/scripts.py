@@ -14,6 +14,7 @@ from functools import cache, cached_property
 from pathlib import Path
 
 from shampoo_queue.contract import LIMITS
+from shampoo_queue.contract.options import JOB_OPTIONS, STORED_OPTIONS
 from shampoo_queue.storage import keys
 
 LIBRARY_NAME = re.compile(r"shampoo_[0-9a-f]{12}")
@@ -58,6 +59,7 @@ class Library:
         limits = ", ".join(f"{name} = {limit.value}" for name, limit in LIMITS.items())
         # The lines of code in each file by line number, under the name that `require` takes.
         self.modules = {"limits": {1: f"return {{ schema = {keys.SCHEMA}, {limits} }}"}}
+        self.modules["job_options"] = {1: _build_options_module()}
         self.scripts: dict[str, Script] = {}  # the scripts by name, which is the stem of their file
         for path in sorted(source.glob("*/*.lua")):
             module = f"{path.parent.name}.{path.stem}"
@@ -202,6 +204,16 @@ def cli_install_command(profile: str, as_function: bool) -> tuple[str, ...]:
     if as_function:
         return "FUNCTION", "LOAD", "REPLACE", library().cli_library
     return "SET", keys.build_key(profile, "cli"), library().cli_script
+
+
+def _build_options_module() -> str:
+    """Return the Lua module `job_options`: the `ScriptRule` of each option, and the names of the stored ones."""
+    rules = []
+    for option in JOB_OPTIONS.values():
+        measure, minimum, maximum = option.type.script_rule
+        rules.append(f"{option.script_name} = {{ '{measure}', {minimum}, {maximum} }}")
+    stored = [f"'{name}'" for name in STORED_OPTIONS]
+    return f"return {{ RULES = {{ {', '.join(rules)} }}, STORED = {{ {', '.join(stored)} }} }}"
 
 
 def _sha1(text: str) -> str:

@@ -51,6 +51,7 @@ def test_invalid_option_is_named_and_writes_nothing(
     messages = [rejected(queue, "invalid_argument", client.enqueue, **job).message for job in jobs]
     assert all(name in message for message in messages)
     assert [str(error) for error in client.create_many(jobs)] == messages
+    assert [rejected(queue, "invalid_argument", client.call, "job_enqueue", job).message for job in jobs] == messages
 
 
 def test_enqueue_has_the_rights_and_request_ids_of_job_create(queue: Queue, client: Client) -> None:

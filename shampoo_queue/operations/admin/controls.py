@@ -11,7 +11,8 @@ from typing import Any, Literal, get_args
 from shampoo_queue import contract
 from shampoo_queue.contract import errors
 from shampoo_queue.contract.results import JobInfo
-from shampoo_queue.operations.calls.arguments import check_fence, check_integer, check_name, encode_id, is_unicode
+from shampoo_queue.contract.text import encode_id
+from shampoo_queue.operations.calls.arguments import check_fence, check_integer, check_name, is_unicode
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.calls.tool_script import gather
 from shampoo_queue.operations.queries.records import list_claims

@@ -11,16 +11,10 @@ from typing import Any
 
 from shampoo_queue.contract import limit, tokens
 from shampoo_queue.contract.errors import CallError, InvalidArgument, PrincipalExists, UnknownToken
+from shampoo_queue.contract.text import INVALID_ID, encode_id
 from shampoo_queue.contract.tokens import TokenScope
 from shampoo_queue.operations.admin.controls import ProfileOperations
-from shampoo_queue.operations.calls.arguments import (
-    INVALID_ID,
-    check_integer,
-    check_name,
-    encode_id,
-    is_integer,
-    new_id,
-)
+from shampoo_queue.operations.calls.arguments import check_integer, check_name, is_integer, new_id
 from shampoo_queue.operations.calls.request_ids import is_final
 from shampoo_queue.operations.queries.records import encode_cursor, run_query
 from shampoo_queue.storage import keys

@@ -6,29 +6,24 @@ import json
 import math
 import os
 import re
-from collections.abc import Collection, Mapping
-from datetime import UTC, datetime, timedelta
+from collections.abc import Mapping
 from typing import Any, TypeGuard
 
 import orjson
 
-from shampoo_queue.contract import AttemptError, JobOptions, Progress, limit
+from shampoo_queue.contract import AttemptError, Progress, limit
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.options import JOB_OPTIONS
+from shampoo_queue.contract.text import CONTROLS
+from shampoo_queue.contract.validation import validate_job_options
 
 ScriptArgs = tuple[str, ...]
-
-# Sent in place of a malformed ID. No record has this ID, so the caller gets the same error as for a missing one.
-INVALID_ID = "-"
-
-JOB_OPTIONS = frozenset(JobOptions.__annotations__)
 
 # For payloads and results. Not orjson, which turns NaN into null and rejects large integers.
 encode_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
-_EPOCH = datetime.fromtimestamp(0, UTC)
 _UUID_VARIANT = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
-_UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
-_CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+_CONTROL_CHARACTER = re.compile(f"[{CONTROLS}]")
 
 
 def new_id() -> str:
@@ -56,47 +51,14 @@ def is_unicode(text: str) -> bool:
     return True
 
 
-def encode_id(value: Any) -> str:
-    """Return a job, lane or quorum ID unchanged, or `INVALID_ID` if it is malformed."""
-    return value if isinstance(value, str) and _UUID.fullmatch(value) else INVALID_ID
-
-
 def encode_job_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Validate `JobOptions`, and return those that are in use, as `options.lua` names them."""
-    if unknown := options.keys() - JOB_OPTIONS:
-        raise InvalidArgument(f"unknown option {min(unknown)!r}: choose from {', '.join(sorted(JOB_OPTIONS))}")
-    given = {name: value for name, value in options.items() if value is not None}
-    encoded: dict[str, Any] = {}
-    if "priority" in given and check_integer("priority", given["priority"], -limit("priority"), limit("priority")):
-        encoded["priority"] = given["priority"]
-    if "run_at" in given:
-        if "delay_seconds" in given:
-            raise InvalidArgument("pass either delay_seconds or run_at, not both")
-        if not isinstance(given["run_at"], datetime) or given["run_at"].utcoffset() is None:
-            raise InvalidArgument("run_at must be a datetime with a time zone, such as datetime.now(UTC)")
-        encoded["run_at_ms"] = max(0, math.ceil((given["run_at"] - _EPOCH) / timedelta(milliseconds=1)))
-    if "delay_seconds" in given and (delay_ms := encode_delay("delay_seconds", given["delay_seconds"])):
-        encoded["delay_ms"] = delay_ms
-    if "max_attempts" in given:
-        encoded["max_attempts"] = check_integer("max_attempts", given["max_attempts"], 1, limit("attempts"))
-    if "group" in given:
-        encoded["group"] = check_name("group", given["group"], max_length=limit("group"))
-        encoded["group_limit"] = check_integer("group_limit", given.get("group_limit", 1), 1, limit("group_limit"))
-    elif "group_limit" in given:
-        raise InvalidArgument("group_limit needs a group")
-    if "after" in given and (parents := _encode_parents(given["after"])):
-        encoded["after"] = parents
-    if "unique_key" in given:
-        encoded["unique_key"] = check_name("unique_key", given["unique_key"], max_length=limit("unique_key"))
+    """Validate `JobOptions`, and return those that differ from their defaults, as scripts take them."""
+    encoded = {}
+    for name, value in validate_job_options(options).items():
+        option = JOB_OPTIONS[name]
+        if value != option.default:
+            encoded[option.script_name] = option.type.encode(value)
     return encoded
-
-
-def _encode_parents(after: Any) -> str:
-    if isinstance(after, Collection) and not isinstance(after, str):
-        job_ids = [getattr(job, "job_id", job) for job in after]
-        if all(isinstance(job_id, str) for job_id in job_ids) and len(set(job_ids)) <= limit("after"):
-            return " ".join(map(encode_id, dict.fromkeys(job_ids)))
-    raise InvalidArgument(f"after must be a list of at most {limit('after')} job IDs")
 
 
 def encode_payload(payload: Any) -> Any:

@@ -8,12 +8,12 @@ from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, JobRenewResult
 from shampoo_queue.contract.errors import ToolError, Unavailable
-from shampoo_queue.operations.calls.arguments import JOB_OPTIONS, encode_payload
+from shampoo_queue.operations.calls.arguments import encode_payload
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import RemoteRequest, dump_json
 from shampoo_queue.operations.calls.tool_script import Fields
 from shampoo_queue.operations.jobs.batch_base import Batch, Item, Request
-from shampoo_queue.operations.jobs.creation import encode_job, simplify_options
+from shampoo_queue.operations.jobs.creation import encode_job, pop_options, simplify_options
 from shampoo_queue.operations.jobs.leases import require_fence
 from shampoo_queue.operations.jobs.outcomes import JobOutcome, simplify_outcome
 from shampoo_queue.storage.commands import Operation
@@ -139,7 +139,7 @@ def _measure(item: Item) -> int:
     return len(dump_json(value))
 
 
-def _measure_outcome(item: Item) -> int:
+def _measure_outcome(item: tuple[int, JobOutcome]) -> int:
     _position, outcome = item
     if outcome.result_json or outcome.error:
         return _measure(item)
@@ -150,10 +150,8 @@ def _simplify_job(job: Any) -> Fields:
     """Validate a job, and return it as JSON values."""
     encode_job(copy(job))
     simplified = {**job, "payload": encode_payload(job.get("payload"))}
-    options = {name: job[name] for name in JOB_OPTIONS.intersection(job)}
-    if options:
-        simplified.update(simplify_options(options))
-    return simplified
+    options = pop_options(simplified)
+    return {**simplified, **simplify_options(options)}
 
 
 def _check_claim(claim: JobClaimResult) -> JobClaimResult:

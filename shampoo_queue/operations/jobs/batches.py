@@ -26,7 +26,7 @@ from shampoo_queue.operations.calls.arguments import check_integer
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, gather
-from shampoo_queue.operations.jobs import batch_base, creation, leases
+from shampoo_queue.operations.jobs import batch_base, leases
 from shampoo_queue.operations.jobs.batch_base import Batch, R
 from shampoo_queue.operations.jobs.batch_http import HttpBatch
 from shampoo_queue.operations.jobs.batch_script import ExchangeRequest, ScriptBatch
@@ -71,9 +71,7 @@ def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[
 
 
 @remote("batch.create.v1", "job_create", forward=False)
-def create_batch(
-    caller: Caller, new_jobs: Sequence[creation.JobFields]
-) -> Operation[list[JobCreateResult | ToolError]]:
+def create_batch(caller: Caller, new_jobs: Sequence[Fields]) -> Operation[list[JobCreateResult | ToolError]]:
     """Create jobs, consuming their dicts, and return one result or error per job, in order."""
     return _new_batch(caller).create(new_jobs)
 

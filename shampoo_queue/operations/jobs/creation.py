@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Annotated, Any, Unpack
+from typing import Any, Unpack
 
 import orjson
-from pydantic import AfterValidator
 
 from shampoo_queue.contract import (
     JobCreateResult,
@@ -14,14 +13,10 @@ from shampoo_queue.contract import (
     Meta,
 )
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.calls.arguments import (
-    JOB_OPTIONS,
-    ScriptArgs,
-    encode_id,
-    encode_job_options,
-    encode_payload,
-    new_id,
-)
+from shampoo_queue.contract.options import JOB_OPTIONS
+from shampoo_queue.contract.text import encode_id
+from shampoo_queue.contract.validation import validate_job_options
+from shampoo_queue.operations.calls.arguments import ScriptArgs, encode_job_options, encode_payload, new_id
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
@@ -31,15 +26,13 @@ from shampoo_queue.trace import export_context
 
 def simplify_options(options: Fields) -> Fields:
     """Validate `JobOptions`, and return them as JSON values."""
-    after, run_at = encode_job_options(options).get("after"), options.get("run_at")
-    return {**options, "after": after and after.split(), "run_at": run_at and run_at.isoformat()}
-
-
-def _restore_run_at(fields: Fields) -> Fields:
-    return {**fields, "run_at": datetime.fromisoformat(str(fields["run_at"]))} if fields.get("run_at") else fields
-
-
-JobFields = Annotated[Fields, AfterValidator(_restore_run_at)]  # reverses `simplify_options` on the server
+    if not options:
+        return {}
+    simplified = validate_job_options(options)
+    for name, value in simplified.items():
+        if isinstance(value, datetime):
+            simplified[name] = value.isoformat()
+    return simplified
 
 
 def decode_created(status: str, meta: Meta) -> JobCreateResult:
@@ -52,10 +45,18 @@ def decode_created(status: str, meta: Meta) -> JobCreateResult:
 def validate_job(job: dict[str, Any]) -> dict[str, Any]:
     """Validate the arguments of `enqueue`, consuming the dict, and return them as `CREATE` encodes them."""
     job["payload"] = encode_payload(job.get("payload"))
-    if JOB_OPTIONS.isdisjoint(job):
+    options = pop_options(job)
+    if not options:
         return CREATE.validate(job)
-    options = encode_job_options({name: job.pop(name) for name in JOB_OPTIONS.intersection(job)})
-    return CREATE.validate(job) | {"options": options}
+    encoded = encode_job_options(options)
+    return CREATE.validate(job) | {"options": encoded}
+
+
+def pop_options(job: dict[str, Any]) -> dict[str, Any]:
+    """Remove the `JobOptions` from the arguments of `enqueue`, and return them."""
+    if JOB_OPTIONS.keys().isdisjoint(job):
+        return {}
+    return {name: job.pop(name) for name in JOB_OPTIONS if name in job}
 
 
 def encode_job(job: Any) -> ScriptArgs:
@@ -141,7 +142,7 @@ def enqueue(
 
 
 @remote("job.create.v1", "job_create", options=simplify_options)
-def create(caller: Caller, arguments: Fields, options: JobFields, request_id: str | None) -> Operation[JobCreateResult]:
+def create(caller: Caller, arguments: Fields, options: Fields, request_id: str | None) -> Operation[JobCreateResult]:
     """Create a job. Without options, the call has the digest of the plain tool call, so the tool can retry it."""
     options = options and encode_job_options(options)
     return CREATE.run(caller, arguments, request_id=request_id, extra=options and {"options": options})

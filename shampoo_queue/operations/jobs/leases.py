@@ -15,12 +15,8 @@ from shampoo_queue.contract import (
     limit,
 )
 from shampoo_queue.contract.errors import CallError, InvalidArgument, NotDurable, parse_script_error
-from shampoo_queue.operations.calls.arguments import (
-    ScriptArgs,
-    check_progress,
-    encode_id,
-    encode_reason,
-)
+from shampoo_queue.contract.text import encode_id
+from shampoo_queue.operations.calls.arguments import ScriptArgs, check_progress, encode_reason
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.request_ids import Reservation

@@ -15,11 +15,11 @@ from shampoo_queue.contract import (
     limit,
 )
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import (
     ScriptArgs,
     encode_delay,
     encode_error,
-    encode_id,
     encode_job_options,
     encode_reason,
     is_unicode,

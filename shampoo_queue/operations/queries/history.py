@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Any
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.events import INTERNAL_FIELDS
-from shampoo_queue.operations.calls.arguments import encode_id, is_unicode
+from shampoo_queue.contract.text import encode_id
+from shampoo_queue.operations.calls.arguments import is_unicode
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.records import Page, Scope, check_filters, clamp, encode_cursor, run_query

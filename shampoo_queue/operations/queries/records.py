@@ -24,7 +24,8 @@ from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument, UnknownLane
 from shampoo_queue.contract.results import JobInfo, LaneEntry, LaneRecord
 from shampoo_queue.contract.states import JobStatus, LaneState
-from shampoo_queue.operations.calls.arguments import encode_id, is_integer, is_unicode
+from shampoo_queue.contract.text import encode_id
+from shampoo_queue.operations.calls.arguments import is_integer, is_unicode
 from shampoo_queue.operations.calls.caller import Caller, CallHeader, Operator
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.queries.job_rows import decode_job

@@ -10,7 +10,8 @@ from typing import Any, NamedTuple, TypedDict
 
 from shampoo_queue.contract.results import JobExplainResult
 from shampoo_queue.contract.states import JOB_REASONS
-from shampoo_queue.operations.calls.arguments import check_name, encode_id
+from shampoo_queue.contract.text import encode_id
+from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.queries.job_rows import decode_job
 from shampoo_queue.operations.queries.records import Scope, check_filters, run_query

@@ -1,0 +1,110 @@
+"""The job options. Their validation, schemas, CLI options and Lua field lists are derived from `JOB_OPTIONS`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import KW_ONLY, dataclass
+from datetime import datetime
+from functools import cached_property
+from typing import Any, Protocol, TypedDict
+
+from shampoo_queue.contract.limits import limit
+from shampoo_queue.contract.option_types import Integer, JobIds, Name, OptionType, Seconds, Time
+
+
+@dataclass(frozen=True)
+class JobOption:
+    """The definition of a job option.
+
+    Attributes:
+        name: Its name in Python, JSON and the CLI.
+        type: Its values.
+        description: Appears in MCP, OpenAPI and `--help`.
+        stored: Whether the job's hash keeps it, under `script_name`.
+        in_schedules: Whether a schedule can have it. Its value must then suit every tick.
+        default: The value that means the same as omitting the option. It is not sent.
+        requires: An option without which this one is rejected.
+        excludes: An option with which this one is rejected.
+    """
+
+    name: str
+    type: OptionType
+    description: str
+    _: KW_ONLY
+    stored: bool = True
+    in_schedules: bool = True
+    default: Any = None
+    requires: str | None = None
+    excludes: str | None = None
+
+    @cached_property
+    def script_name(self) -> str:
+        """Its name in Lua, such as `delay_ms` for `delay_seconds`."""
+        return self.name.removesuffix("_seconds") + self.type.script_suffix
+
+
+_TABLE = (
+    JobOption(
+        "priority",
+        Integer(-limit("priority"), limit("priority")),
+        "higher goes first within the project; default 0",
+        default=0,
+    ),
+    JobOption("delay_seconds", Seconds(limit("delay")), "how long until the job is claimable", stored=False, default=0),
+    JobOption(
+        "run_at",
+        Time(),
+        "when the job becomes claimable, instead of a delay",
+        stored=False,
+        in_schedules=False,
+        excludes="delay_seconds",
+    ),
+    JobOption("max_attempts", Integer(1, limit("attempts")), "how often the job can be claimed; default 5"),
+    JobOption("group", Name(limit("group")), "a concurrency group within the project"),
+    JobOption(
+        "group_limit",
+        Integer(1, limit("group_limit")),
+        "how many jobs of the group may run at once; default 1",
+        default=1,
+        requires="group",
+    ),
+    JobOption("unique_key", Name(limit("unique_key")), "no second unfinished job of this kind gets the same key"),
+    JobOption("after", JobIds(limit("after")), "jobs that must complete first", in_schedules=False, default=[]),
+)
+
+JOB_OPTIONS = {option.name: option for option in _TABLE}
+SCHEDULE_OPTIONS = tuple(option.name for option in _TABLE if option.in_schedules)
+STORED_OPTIONS = tuple(option.script_name for option in _TABLE if option.stored)  # fields of a job's hash
+
+
+class JobReference(Protocol):
+    """A `JobHandle`, or the result of creating a job."""
+
+    @property
+    def job_id(self) -> str: ...
+
+
+class JobOptions(TypedDict, total=False):
+    """The options that every way of enqueueing a job accepts. `None` counts as omitted.
+
+    Attributes:
+        priority: From -100 to 100, by default 0. Higher goes first within the project, on every attempt.
+        delay_seconds: How long until the job becomes claimable, up to a year.
+        run_at: When the job becomes claimable by the server's clock, instead of a delay. Needs a time zone.
+        max_attempts: How often the job can be claimed, from 1 to 5. Defaults to 5.
+        group: A concurrency group within the project, up to 300 characters. It can span kinds.
+        group_limit: The job is claimed only while its group has fewer live leases than this. Defaults to 1.
+        unique_key: Up to 512 characters. While an unfinished job of the same project and kind has this key, that job
+            is returned with `meta.duplicate` set, and nothing is created.
+        after: The IDs or handles of up to 100 jobs of the same project that must complete first. If one fails or is
+            exhausted, this job fails. A missing or hidden one raises `JobNotFound`.
+    """
+
+    priority: int | None
+    delay_seconds: float | None
+    run_at: datetime | None
+    max_attempts: int | None
+    group: str | None
+    group_limit: int | None
+    unique_key: str | None
+    after: Sequence[str | JobReference] | None

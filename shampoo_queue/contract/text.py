@@ -1,0 +1,26 @@
+"""The rules for text and IDs that the tools' arguments and the job options share."""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, Any
+
+from pydantic import Field, WithJsonSchema
+
+CONTROLS = r"\x00-\x1f\x7f-\x9f"  # Unicode category Cc
+NO_CONTROLS = rf"^[^{CONTROLS}]*$"
+
+# pydantic rejects lone surrogates only in a string that has a constraint.
+Text = Annotated[str, Field(min_length=0), WithJsonSchema({"type": "string"})]
+
+# Sent in place of a malformed ID. No record has this ID, so the caller gets the same error as for a missing one.
+INVALID_ID = "-"
+
+_UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
+
+
+def encode_id(value: Any) -> str:
+    """Return a job, lane or quorum ID unchanged, or `INVALID_ID` if it is malformed."""
+    if isinstance(value, str) and _UUID.fullmatch(value):
+        return value
+    return INVALID_ID
