@@ -11,10 +11,12 @@ from shampoo_queue.cli.base import Group, SharedOption, current
 from shampoo_queue.cli.options import caller_options, connect, inspect
 from shampoo_queue.cli.output import emit, emit_list, is_interactive
 from shampoo_queue.cli.tools import build_option, parse_value
+from shampoo_queue.client.connection import Shampoo
 from shampoo_queue.contract import BY_NAME
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.options import SCHEDULE_OPTIONS
 from shampoo_queue.operations import schedules
+from shampoo_queue.operations.queries.records import Scope
 
 _COLUMNS = ("name", "project", "cron", "timezone", "kind", "next_at", "status")
 _PROJECT = SharedOption("--project", metavar="PROJECT", help="Default: SHAMPOO_PROJECT, or 'default'.")
@@ -53,7 +55,7 @@ schedule_add.params += [build_option(_ENQUEUE, name) for name in SCHEDULE_OPTION
 def schedule_list() -> None:
     """List all schedules, or with --as those that a principal can see."""
     queue = inspect()
-    entries = queue.execute(schedules.list_schedules(queue.client().caller if current().principal else queue.operator))
+    entries = queue.execute(schedules.list_schedules(_scope(queue)))
     if not is_interactive():
         emit_list("schedules", entries)
         return
@@ -70,9 +72,15 @@ def schedule_remove(name: str) -> None:
     With --as, the principal needs the rights to add it.
     """
     queue = connect()
-    scope = queue.client().caller if current().principal else queue.operator
-    if not queue.execute(schedules.delete_schedule(scope, name, queue.project)):
+    if not queue.execute(schedules.delete_schedule(_scope(queue), name, queue.project)):
         raise InvalidArgument(f"project {queue.project!r} has no schedule {name!r}: see 'shampoo schedule list'")
     if name.startswith(schedules.CODE_PREFIX):
         streams.log("warning: a worker that still has this schedule in its code will add it again")
     emit({"name": name, "project": queue.project, "changed": True}, committed=True)
+
+
+def _scope(queue: Shampoo) -> Scope:
+    """Return the principal given with --as, or else the operator."""
+    if current().principal:
+        return queue.client().caller
+    return queue.operator

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from functools import cache
 from typing import Any
@@ -14,6 +15,8 @@ from shampoo_queue.contract.limits import LIMITS, limit
 from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.contract.results import JobClaimResult, JobCompleteResult
 from shampoo_queue.contract.tools import BY_NAME, TOOLS, Tool
+
+_UNSAFE_CHARACTER = re.compile(r"[^ -~]|[\"'`\\]")
 
 # Our wording for pydantic's error types.
 _RULES = {
@@ -30,7 +33,9 @@ _RULES = {
 
 def argument_schema(tool: Tool | str) -> dict[str, Any]:
     """Return the schema of a tool's arguments. Optional arguments accept `null`."""
-    return _build_schema((BY_NAME[tool] if isinstance(tool, str) else tool).arguments)
+    if isinstance(tool, str):
+        tool = BY_NAME[tool]
+    return _build_schema(tool.arguments)
 
 
 def non_null_schema(tool: Tool, name: str) -> dict[str, Any]:
@@ -54,7 +59,9 @@ def describe_limits(name: str, schema: dict[str, Any]) -> str:
         return f"{schema['minimum']} to {schema['maximum']:,}"
     if name in LIMITS and "bytes" in LIMITS[name].unit:
         return f"at most {LIMITS[name].value:,} {LIMITS[name].unit}"
-    return f"at most {schema['maxLength']:,} characters" if "maxLength" in schema else ""
+    if "maxLength" in schema:
+        return f"at most {schema['maxLength']:,} characters"
+    return ""
 
 
 @cache
@@ -79,14 +86,16 @@ def _simplify(schema: Any) -> Any:
         return [_simplify(item) for item in schema]
     if not isinstance(schema, dict):
         return schema
-    dropped = {"title", "default"} | ({"description"} if schema.get("type") == "object" else set())
-    return {
-        key: {name: _simplify(part) for name, part in value.items()}
-        if key in ("properties", "$defs")
-        else _simplify(value)
-        for key, value in schema.items()
-        if key not in dropped
-    }
+    dropped = {"title", "default"}
+    if schema.get("type") == "object":
+        dropped.add("description")
+    simplified = {}
+    for key, value in schema.items():
+        if key in ("properties", "$defs"):  # Their keys are names, which may equal a dropped keyword.
+            simplified[key] = {name: _simplify(part) for name, part in value.items()}
+        elif key not in dropped:
+            simplified[key] = _simplify(value)
+    return simplified
 
 
 def validate_arguments(tool: Tool, arguments: Any) -> Arguments:
@@ -130,9 +139,12 @@ def validate_job_options(options: Mapping[str, Any]) -> dict[str, Any]:
 
 def safe_name(name: object) -> str:
     """Quote an untrusted name for an error message: printable ASCII only, truncated to 40 characters."""
-    text = name if isinstance(name, str) else type(name).__name__
-    printable = "".join(c if " " <= c <= "~" and c not in "\"'`\\" else "?" for c in text[:40])
-    return f"'{printable}{'…' if len(text) > 40 else ''}'"
+    if not isinstance(name, str):
+        name = type(name).__name__
+    printable = _UNSAFE_CHARACTER.sub("?", name[:40])
+    if len(name) > 40:
+        printable += "…"
+    return f"'{printable}'"
 
 
 def _describe_error(tool: Tool, error: ValidationError) -> str:
@@ -146,9 +158,10 @@ def _describe_error(tool: Tool, error: ValidationError) -> str:
             return f"{name} must be a list of IDs"
         case problem if problem == "missing" or first["input"] is None:
             return f"{name} is required"
+        case "string_too_short" if name in tool.required:
+            return f"{name} must not be empty"
         case "string_too_short":
-            hint = "" if name in tool.required else "; omit it instead"
-            return f"{name} must not be empty{hint}"
+            return f"{name} must not be empty; omit it instead"
         case "string_too_long" if name in ("payload", "result_ref"):  # These limits are documented in bytes.
             return f"{name} is larger than {limit(name):,} UTF-8 bytes"
         case "string_pattern_mismatch" if first["input"] == "*":

@@ -46,18 +46,19 @@ class _Create(ToolScript[LaneCreateResult]):
 
 class _List(ToolScript[LaneListResult]):
     def encode(self, arguments: Fields) -> ScriptArgs:
-        # Each filter is a name (empty if unused) and a value. An impossible value is replaced by one that no lane has.
-        project, state = arguments.get("project", ""), arguments.get("state", "")
-        return (
-            "",  # as a principal, not an operator
-            "quorum_id" if "quorum_id" in arguments else "",
-            encode_id(arguments.get("quorum_id")),
-            "project" if "project" in arguments else "",
-            project if len(project) <= limit("project") else "*",
-            "state" if "state" in arguments else "",
-            state if state in LANE_STATES else "",
-            str(arguments.get("limit", limit("list_default"))),
-        )
+        # An impossible value is replaced by one that no lane has.
+        project = arguments.get("project", "")
+        if len(project) > limit("project"):
+            project = "*"
+        state = arguments.get("state", "")
+        if state not in LANE_STATES:
+            state = ""
+        values = {"quorum_id": encode_id(arguments.get("quorum_id")), "project": project, "state": state}
+        filters = []
+        for name, value in values.items():
+            filters += [name if name in arguments else "", value]  # An unused filter has no name.
+        scope = ""  # as a principal, not an operator
+        return (scope, *filters, str(arguments.get("limit", limit("list_default"))))
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
         _now, rows = reply
@@ -235,7 +236,8 @@ def get_lane(caller: Caller, lane_id: str) -> Operation[LaneInfo]:
         UnknownLane: The lane is missing, or the caller neither sees it nor holds a live lease on one of its jobs.
     """
     counts = Counter[str](dict.fromkeys(records.STATUSES, 0))
-    lane, cursor = None, b"0"
+    lane = None
+    cursor = b"0"
     while cursor:
         statuses, held, cursor = yield from records.run_query(caller, "lane_jobs", encode_id(lane_id), cursor.decode())
         counts.update(map(decode_text, statuses))

@@ -140,14 +140,18 @@ def add_schedule(
         Denied: The caller may not call `job_create` in the project.
         QuotaExceeded: The project already has 500 schedules.
     """
-    project = (caller.project or "") if project is None else project
-    job = {"kind": name if kind is None else kind, "project": project, "payload": payload, **options}
+    if project is None:
+        project = caller.project or ""
+    if kind is None:
+        kind = name
+    job = {"kind": kind, "project": project, "payload": payload, **options}
     return caller.with_setup(set_schedule(caller, name, {"cron": cron, "timezone": timezone, **job}), [project])
 
 
 def remove_schedule(caller: Caller, name: str, *, project: str | None = None) -> Operation[bool]:
     """Remove a schedule, and return whether it existed. Raises `Denied` as `add_schedule` does."""
-    project = (caller.project or "") if project is None else project
+    if project is None:
+        project = caller.project or ""
     return caller.with_setup(delete_schedule(caller, name, project), [project])
 
 
@@ -197,12 +201,12 @@ def fire_schedules(
     writes = {}
     for key, definition in own.items():
         record = records.get(key)
-        # The last active time counts, so that a tick during a deployment is kept even if the expression changes.
-        since_ms = max(record["declared_at"], record["last_at"]) if record else 0
-        # Confirm our own definition regularly, but leave another one in place while its workers are running.
-        interval_ms = _CONFIRM_MS if record and _matches(record, definition) else limit("schedule_declared")
-        if replace or record is None or now_ms > record["declared_at"] + interval_ms:
+        if replace or record is None or _needs_declaring(record, definition, now_ms):
             assert isinstance(scope, Caller)
+            # The last active time counts, so that a tick during a deployment is kept even if the expression changes.
+            since_ms = 0
+            if record:
+                since_ms = max(record["declared_at"], record["last_at"])
             writes[key] = _store(scope, key[1], definition, since_ms or now_ms)
             yield Sleep(0)
     if writes:
@@ -219,6 +223,14 @@ def fire_schedules(
             result["problems"].append(f"schedule {record['name']!r} is stopped. {STOP_REASONS[record['status']]}")
     yield from _run_each(ticks, result)
     return result
+
+
+def _needs_declaring(record: Record, definition: Record, now_ms: int) -> bool:
+    """Confirm our own definition regularly, but leave another one in place while its workers are running."""
+    age_ms: int = now_ms - record["declared_at"]
+    if _matches(record, definition):
+        return age_ms > _CONFIRM_MS
+    return age_ms > limit("schedule_declared")
 
 
 def _matches(record: Record, definition: Record) -> bool:
@@ -248,13 +260,17 @@ def _run_each(operations: Mapping[tuple[str, str], Operation[Any]], result: Fire
         if isinstance(error, Unavailable) and not isinstance(error, NotDurable):
             raise error
         if isinstance(error, ToolError):
-            hint = "; it needs a conductor with a grant for the project" if error.code == "denied" else ""
-            result["problems"].append(f"schedule {name!r} in project {project!r}: {error.message}{hint}")
+            problem = f"schedule {name!r} in project {project!r}: {error.message}"
+            if error.code == "denied":
+                problem += "; it needs a conductor with a grant for the project"
+            result["problems"].append(problem)
 
 
 def _read(scope: Scope, within_seconds: float = 0) -> Operation[tuple[int, dict[tuple[str, str], Record]]]:
     """Return the server's time, and the records by project and name."""
-    records, cursor, within_ms = {}, b"", str(round(within_seconds * 1000) or "")
+    records = {}
+    cursor = b""
+    within_ms = str(round(within_seconds * 1000) or "")
     while True:
         now_ms, cursor, rows = yield from run_query(scope, "schedule_list", decode_text(cursor), within_ms)
         for record in map(json.loads, map(decode_text, rows)):
@@ -270,5 +286,6 @@ def _describe(record: Record, now_ms: int) -> Schedule:
     except (InvalidArgument, ValueError):
         record |= {"status": "damaged", "options": {}}
     record["reason"] = STOP_REASONS.get(record["status"], "")
-    record |= {field: format_timestamp(record[field]) if record[field] else "" for field in ("next_at", "last_at")}
+    for field in ("next_at", "last_at"):
+        record[field] = format_timestamp(record[field]) if record[field] else ""
     return cast(Schedule, {field: record[field] for field in Schedule.__annotations__})

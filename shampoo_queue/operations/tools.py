@@ -60,7 +60,8 @@ class _Finish(outcomes.FinishScript):
                 raise InvalidArgument(f"{name} cannot be used with the outcome {fields['outcome']}")
         if "result" in fields:
             fields["result_json"] = encode_value("result", fields.pop("result"))
-        if error := fields.get("error"):
+        error = fields.get("error")
+        if error:
             fields.setdefault("reason", f"{error.type}: {error.message}")
         claim = {name: fields.pop(name) for name in ("job_id", "fence") if name in fields}
         item = outcomes.JobOutcome(JobClaimResult(claimed=True, job_id=claim["job_id"]), **fields)
@@ -216,11 +217,11 @@ def call_tool(
     Raises:
         CallError: The tool does not exist or rejected the call.
     """
-    tool = BY_NAME.get(name) if isinstance(name, str) else None
-    if tool is None:
+    if not isinstance(name, str) or name not in BY_NAME:
         # Like every error of the nine tools, this one has a request ID.
         with caller.request_ids.reserve() as reservation:
-            request_id = request_id if isinstance(request_id, str) else reservation.request_id
+            if not isinstance(request_id, str):
+                request_id = reservation.request_id
             raise UnknownTool(f"there is no tool {safe_name(name)}", request_id=request_id)
     if arguments is None:
         arguments = {}
@@ -229,11 +230,13 @@ def call_tool(
         return (yield from convert_result(run, to_tool_result))
     if holder is not None:
         caller = Caller(caller.client_id, holder, caller.request_ids)
+    tool = BY_NAME[name]
     found = yield from QUERIES[name](caller, **validate_arguments(tool, arguments).provided())
-    result = ToolResult(
-        found.model_dump(mode="json", include=set(tool.result.model_fields)) if isinstance(found, Result) else found
-    )
-    result.meta = Meta(None if request_id is None else check_request_id(request_id))
+    if isinstance(found, Result):
+        found = found.model_dump(mode="json", include=set(tool.result.model_fields))
+    result = ToolResult(found)
+    if request_id is not None:
+        result.meta = Meta(check_request_id(request_id))
     return result
 
 

@@ -61,9 +61,18 @@ def encode_job_options(options: Mapping[str, Any]) -> dict[str, Any]:
     return encoded
 
 
+def pack_options(options: Mapping[str, Any] | None) -> str:
+    """Return the script argument for the encoded options of one job or outcome; see `options.lua`."""
+    if not options:
+        return ""
+    return orjson.dumps(options).decode()
+
+
 def encode_payload(payload: Any) -> Any:
     """Encode a dict or list as JSON. Other values are left to the validation of `job_create`."""
-    return encode_value("payload", payload) if isinstance(payload, (dict, list)) else payload
+    if isinstance(payload, (dict, list)):
+        return encode_value("payload", payload)
+    return payload
 
 
 def encode_value(label: str, value: Any) -> str:
@@ -76,8 +85,9 @@ def encode_value(label: str, value: Any) -> str:
 
 def encode_reason(reason: Any) -> str:
     """Truncate a reason and replace invalid characters, so that a bad reason never prevents recording an outcome."""
-    text = "" if reason is None else str(reason)
-    return text[: limit("reason")].encode("utf-8", "replace").decode()
+    if reason is None:
+        return ""
+    return str(reason)[: limit("reason")].encode("utf-8", "replace").decode()
 
 
 def check_progress(fraction: Any, message: Any) -> Progress:
@@ -142,10 +152,13 @@ def encode_error(error: object) -> str:
 
 def _shorten(value: object, max_bytes: int) -> str:
     """Return valid text that takes at most `max_bytes` in JSON. Both ends stay: a traceback ends with its cause."""
-    raw = value if isinstance(value, bytes) else str(value or "").encode("utf-8", "replace")
-    text = shortened = raw.decode("utf-8", "replace")
+    if not isinstance(value, bytes):
+        value = str(value or "").encode("utf-8", "replace")
+    text = shortened = value.decode("utf-8", "replace")
     keep = len(text) // 2
-    while (size := len(orjson.dumps(shortened)) - len('""')) > max_bytes:
+    while True:
+        size = len(orjson.dumps(shortened)) - len('""')
+        if size <= max_bytes:
+            return shortened
         keep = keep * max_bytes // size
         shortened = f"{text[:keep]} [truncated] {text[len(text) - keep :]}"
-    return shortened

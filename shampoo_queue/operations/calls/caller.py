@@ -52,15 +52,20 @@ class Caller:
         self.with_setup = _without_setup
         self.client_id = client_id
         self.request_ids = ids or RequestIds()
-        self._custom_holder = None if holder is None else check_holder(holder)
-        self._holders = {os.getpid(): default_holder() if holder is None else holder}
+        self._custom_holder = holder
+        self._holders = {}  # by process ID
+        if holder is not None:
+            self._holders[os.getpid()] = check_holder(holder)
 
     @property
     def holder(self) -> str:
         """The name of this process. A forked child gets a different name from its parent."""
-        if (pid := os.getpid()) not in self._holders:
-            custom = self._custom_holder
-            self._holders[pid] = default_holder() if custom is None else f"{custom[:_MAX_LENGTH_BEFORE_PID]}+{pid}"
+        pid = os.getpid()
+        if pid not in self._holders:
+            if self._custom_holder is None:
+                self._holders[pid] = default_holder()
+            else:
+                self._holders[pid] = f"{self._custom_holder[:_MAX_LENGTH_BEFORE_PID]}+{pid}"
         return self._holders[pid]
 
     @cached_property

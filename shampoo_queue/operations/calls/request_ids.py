@@ -110,7 +110,8 @@ def check_request_id(request_id: Any) -> str:
 
 def slot_of(request_id: str) -> str:
     """Return the slot or bucket in which the server stores the result for a request ID."""
-    if match := _GENERATED_ID.fullmatch(request_id):
+    match = _GENERATED_ID.fullmatch(request_id)
+    if match:
         return match["slot"]
     bucket = int.from_bytes(hashlib.blake2b(request_id.encode(), digest_size=4).digest()) % _BUCKETS
     return f"ids-{bucket:03x}"

@@ -113,9 +113,11 @@ class ToolScript(Generic[R]):
                 header = CallHeader(caller.identity, holder, request_id, slot, digest)
             call = ScriptCall(self.script, header + self.encode(fields), request_id)
             reply = yield call
-            while next_arguments := self.continuation(fields, reply):
+            next_arguments = self.continuation(fields, reply)
+            while next_arguments:
                 call.arguments = header + next_arguments
                 reply = yield call
+                next_arguments = self.continuation(fields, reply)
         except OperationCancelled:
             if reservation:
                 yield from self.undo(caller, fields, reservation)
@@ -168,10 +170,11 @@ def gather(operations: Iterable[Operation[T]]) -> Operation[list[T | ToolError]]
     results: list[Any] = [None] * len(running)
     replies = results.copy()
     while True:
-        waiting, requests = [], []
+        waiting = []
+        requests = []
         for (index, operation), reply in zip(running, replies, strict=True):
             try:
-                request: Any = operation.throw(reply) if isinstance(reply, ShampooError) else operation.send(reply)
+                request = _advance(operation, reply)
             except StopIteration as stop:
                 results[index] = stop.value
             except ToolError as error:
@@ -181,4 +184,12 @@ def gather(operations: Iterable[Operation[T]]) -> Operation[list[T | ToolError]]
                 requests.append(request)
         if not waiting:
             return results
-        running, replies = waiting, (yield requests)
+        running = waiting
+        replies = yield requests
+
+
+def _advance(operation: Operation[Any], reply: Any) -> Any:
+    """Give an operation its reply, or raise that in it if it is an error. Return its next request."""
+    if isinstance(reply, ShampooError):
+        return operation.throw(reply)
+    return operation.send(reply)

@@ -84,8 +84,9 @@ def renew(caller: Caller, claim: JobClaimResult, *, lease_seconds: int | None = 
         lease_seconds: The duration from now, from 1 to 3,600. Defaults to the claim's original duration.
     """
     fence = require_fence(claim)
-    seconds = claim.meta.lease_seconds if lease_seconds is None else lease_seconds
-    return (yield from leases.RENEW.run(caller, {"job_id": claim.job_id, "lease_seconds": seconds}, fence=fence))
+    if lease_seconds is None:
+        lease_seconds = claim.meta.lease_seconds
+    return (yield from leases.RENEW.run(caller, {"job_id": claim.job_id, "lease_seconds": lease_seconds}, fence=fence))
 
 
 def progress(caller: Caller, claim: JobClaimResult, fraction: float, message: str = "") -> Operation[None]:
@@ -182,14 +183,21 @@ def defer(
 @remote("job.finish.v1", "job_complete", item=simplify_outcome)
 def finish(caller: Caller, item: JobOutcome) -> Operation[JobCompleteResult]:
     """Mark a job as completed or failed, using the claim's fence."""
-    fence, options = require_fence(item.claim), outcome_options(item)
+    fence = require_fence(item.claim)
+    options = outcome_options(item)
     arguments = {"job_id": item.claim.job_id, "outcome": item.outcome, "result_ref": item.result_ref}
-    return outcomes.COMPLETE.run(caller, arguments, fence=fence, extra=options and {"options": options})
+    extra = {}
+    if options:
+        extra["options"] = options
+    return outcomes.COMPLETE.run(caller, arguments, fence=fence, extra=extra)
 
 
 @remote("job.release.v1", "job_release", item=simplify_outcome)
 def return_to_queue(caller: Caller, item: JobOutcome) -> Operation[JobReleaseResult]:
     """Release or defer a job, using the claim's fence."""
-    fence, options = require_fence(item.claim), outcome_options(item)
-    extra = {"outcome": item.outcome, "options": options} if options or item.outcome == "deferred" else None
+    fence = require_fence(item.claim)
+    options = outcome_options(item)
+    extra = {}
+    if options or item.outcome == "deferred":
+        extra = {"outcome": item.outcome, "options": options}
     return outcomes.RELEASE.run(caller, {"job_id": item.claim.job_id}, fence=fence, extra=extra)

@@ -5,8 +5,6 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any, Unpack
 
-import orjson
-
 from shampoo_queue.contract import (
     JobCreateResult,
     JobOptions,
@@ -16,7 +14,13 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.contract.validation import validate_job_options
-from shampoo_queue.operations.calls.arguments import ScriptArgs, encode_job_options, encode_payload, new_id
+from shampoo_queue.operations.calls.arguments import (
+    ScriptArgs,
+    encode_job_options,
+    encode_payload,
+    new_id,
+    pack_options,
+)
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
@@ -71,9 +75,10 @@ class _Create(ToolScript[JobCreateResult]):
         options = arguments.get("options", {})
         if "lane_id" in arguments:
             options = options | {"lane_id": encode_id(arguments["lane_id"])}
-        if trace := export_context():  # Not among the arguments, so a retry from another span has the same digest.
+        trace = export_context()  # not among the arguments, so that a retry from another span has the same digest
+        if trace:
             options = options | {"trace": trace}
-        packed = orjson.dumps(options).decode() if options else ""
+        packed = pack_options(options)
         return (new_id(), arguments.get("project", ""), arguments["kind"], arguments.get("payload", ""), packed)
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobCreateResult:
@@ -112,8 +117,7 @@ def job_create(
     arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
     if delay_seconds is None and not caller.remote:  # The common case skips two calls.
         return caller.with_setup(CREATE.run(caller, arguments, request_id=request_id), [project])
-    options = {} if delay_seconds is None else {"delay_seconds": delay_seconds}
-    return caller.with_setup(create(caller, arguments, options, request_id), [project])
+    return caller.with_setup(create(caller, arguments, {"delay_seconds": delay_seconds}, request_id), [project])
 
 
 def enqueue(
@@ -144,5 +148,9 @@ def enqueue(
 @remote("job.create.v1", "job_create", options=simplify_options)
 def create(caller: Caller, arguments: Fields, options: Fields, request_id: str | None) -> Operation[JobCreateResult]:
     """Create a job. Without options, the call has the digest of the plain tool call, so the tool can retry it."""
-    options = options and encode_job_options(options)
-    return CREATE.run(caller, arguments, request_id=request_id, extra=options and {"options": options})
+    extra = {}
+    if options:
+        encoded = encode_job_options(options)
+        if encoded:
+            extra["options"] = encoded
+    return CREATE.run(caller, arguments, request_id=request_id, extra=extra)

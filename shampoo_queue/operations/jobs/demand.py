@@ -74,8 +74,9 @@ class Demand:
 
     def lease_seconds_of(self, kind: str) -> int:
         """Return the lease duration of a claimed job."""
-        position = self.kinds.index(kind) if kind in self.kinds else 0
-        return self.lease_seconds[position]
+        if kind in self.kinds:
+            return self.lease_seconds[self.kinds.index(kind)]
+        return self.lease_seconds[0]  # the claim was for any kind
 
 
 @lru_cache(maxsize=32)  # a worker sends the same names with every claim

@@ -22,7 +22,7 @@ from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.request_ids import Reservation
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.operations.jobs.demand import Demand
-from shampoo_queue.storage.codec import decode_text, format_timestamp
+from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
 
 log = logging.getLogger("shampoo_queue")
@@ -46,7 +46,7 @@ class ClaimReply(NamedTuple):
 def decode_claims(reply: Reply, request_id: str | None, demand: Demand) -> ClaimReply:
     """Decode the claims in a reply, and log the corrupt jobs that the script quarantined."""
     _effect, _statuses, packed, more_left, cursor, quarantined, poll_ms, *contents = reply
-    for job_id in decode_text(quarantined).split() if quarantined else ():
+    for job_id in quarantined.decode(errors="replace").split():
         log.warning("job %s is corrupt and was quarantined (see `shampoo job show`)", job_id)
     call_meta = decode_meta(reply, request_id)
     entries = packed.decode().split(",") if packed else []
@@ -58,16 +58,24 @@ def decode_claims(reply: Reply, request_id: str | None, demand: Demand) -> Claim
         if (terms, kind, more) != previous:  # Most claims of a batch differ only in their ID and payload.
             previous = terms, kind, more
             fields = _decode_terms(terms, kind.decode("utf-8", "replace"), more, call_meta, demand)
-        fields["job_id"], fields["payload"] = job_id, payload.decode("utf-8", "replace")
+        fields["job_id"] = job_id
+        fields["payload"] = payload.decode("utf-8", "replace")
         claims.append(JobClaimResult.model_validate(fields))  # copies the fields
-    may_have_more = more_left or call_meta.replayed  # A replay reads no queue.
-    return ClaimReply(claims, cursor.decode() if may_have_more else None, poll_ms / 1000 if poll_ms >= 0 else None)
+    next_cursor = None
+    if more_left or call_meta.replayed:  # A replay reads no queue.
+        next_cursor = cursor.decode()
+    poll_seconds = poll_ms / 1000 if poll_ms >= 0 else None
+    return ClaimReply(claims, next_cursor, poll_seconds)
 
 
 def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, demand: Demand) -> dict[str, Any]:
     """Return the fields of a claim other than its ID and payload."""
     fence, attempts, lease_until_ms, project, *options = terms.split(" ")
     max_attempts, expiries, trace, *grouping = options or _DEFAULT_CLAIM_OPTIONS
+    group = group_limit = None
+    if grouping:
+        group_limit = int(grouping[0])
+        group = unquote(grouping[1])
     meta = Meta(
         request_id=call_meta.request_id,
         replayed=call_meta.replayed,
@@ -77,8 +85,8 @@ def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, demand: De
         max_attempts=int(max_attempts),
         more=more,
         project=unquote(project),
-        group=unquote(grouping[1]) if grouping else None,
-        group_limit=int(grouping[0]) if grouping else None,
+        group=group,
+        group_limit=group_limit,
         trace=trace,
         expiries=int(expiries),
     )
@@ -158,8 +166,11 @@ def report_progress(
     arguments: list[str] = []
     for claim, progress in reports:
         fence = str(require_fence(claim))
-        progress = progress and check_progress(progress.fraction, progress.message)
-        arguments += encode_id(claim.job_id), fence, f"{progress.fraction} {progress.message}" if progress else ""
+        report = ""
+        if progress:
+            checked = check_progress(progress.fraction, progress.message)
+            report = f"{checked.fraction} {checked.message}"
+        arguments += [encode_id(claim.job_id), fence, report]
     try:
         _effect, *problems = yield from caller.run_script("job_progress", *arguments)
     except NotDurable as error:  # progress need not survive a failover
@@ -169,7 +180,6 @@ def report_progress(
 
 def require_fence(claim: Any) -> int:
     """Return a claim's fencing token, or raise `InvalidArgument` if the claim is empty."""
-    fence = claim.meta.fence if isinstance(claim, JobClaimResult) else None
-    if fence is None:
+    if not isinstance(claim, JobClaimResult) or claim.meta.fence is None:
         raise InvalidArgument("this claim holds no job")
-    return fence
+    return claim.meta.fence

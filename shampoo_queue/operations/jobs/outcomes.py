@@ -23,6 +23,7 @@ from shampoo_queue.operations.calls.arguments import (
     encode_job_options,
     encode_reason,
     is_unicode,
+    pack_options,
 )
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.operations.jobs.leases import require_fence
@@ -68,13 +69,13 @@ def encode_outcome(item: Any) -> ScriptArgs:
     """Validate a `JobOutcome` and return its script arguments."""
     if not isinstance(item, JobOutcome):
         raise InvalidArgument("outcomes must be JobOutcome objects")
+    fence = str(require_fence(item.claim))
     if item[1:] == _PLAIN_COMPLETION:  # the usual case
-        fence = require_fence(item.claim)
-        return (encode_id(item.claim.job_id), "completed", str(fence), "", "")
-    fence, options = require_fence(item.claim), outcome_options(item)
+        return (encode_id(item.claim.job_id), "completed", fence, "", "")
+    options = outcome_options(item)
     if item.result_ref is not None:
         COMPLETE.validate({"job_id": "", "outcome": "completed", "result_ref": item.result_ref})
-    return _pack_outcome(item.claim.job_id, item.outcome, str(fence), item.result_ref or "", options)
+    return _pack_outcome(item.claim.job_id, item.outcome, fence, item.result_ref or "", options)
 
 
 def simplify_outcome(item: JobOutcome) -> JobOutcome:
@@ -82,8 +83,9 @@ def simplify_outcome(item: JobOutcome) -> JobOutcome:
     encode_outcome(item)
     if item.reason == "" and item.error is None:
         return item
-    error = None if item.error is None else orjson.loads(encode_error(item.error))
-    return item._replace(reason=encode_reason(item.reason), error=error)
+    if item.error is not None:
+        item = item._replace(error=orjson.loads(encode_error(item.error)))
+    return item._replace(reason=encode_reason(item.reason))
 
 
 def decode_outcome(job_id: str, outcome: str, status: str, meta: Meta) -> FinishResult:
@@ -102,7 +104,8 @@ def check_result(text: Any) -> str:
     """Return a job's result, or raise `InvalidArgument` unless it is JSON text within the size limit."""
     if not isinstance(text, str):
         raise InvalidArgument(f"result must be JSON text, not {type(text).__name__}: use json.dumps()")
-    if (size := len(text.encode(errors="replace"))) > limit("result"):
+    size = len(text.encode(errors="replace"))
+    if size > limit("result"):
         raise InvalidArgument(f"result has {size:,} bytes; the limit is {limit('result'):,}, so store it elsewhere")
     try:
         orjson.loads(text)
@@ -123,12 +126,15 @@ def outcome_options(item: JobOutcome) -> Fields:
     if item.group_delay_seconds:
         options["group_delay_ms"] = encode_delay("group_delay_seconds", item.group_delay_seconds)
     if item.outcome == "completed":
-        return options if item.result_json is None else options | {"result": check_result(item.result_json)}
+        if item.result_json is not None:
+            options["result"] = check_result(item.result_json)
+        return options
     if item.outcome in ("released", "deferred"):
         options |= encode_job_options({name: getattr(item, name) for name in ("delay_seconds", "group", "group_limit")})
     elif item.outcome != "failed":
         raise InvalidArgument("outcome must be 'completed', 'failed', 'released', 'deferred' or 'stopped'")
-    if item.reason and (reason := encode_reason(item.reason)):
+    reason = encode_reason(item.reason or "")
+    if reason:
         options["reason"] = reason
     if item.error is not None:
         options["error"] = encode_error(item.error)
@@ -141,11 +147,13 @@ def _stop_options(meta: Meta) -> Fields:
         return {}
     if not (is_unicode(meta.project) and is_unicode(meta.group)):
         raise InvalidArgument("the claim's project and group must be text")
-    return {"project": meta.project, "group": meta.group} if meta.project else {"group": meta.group}
+    if not meta.project:
+        return {"group": meta.group}
+    return {"project": meta.project, "group": meta.group}
 
 
 def _pack_outcome(job_id: str, outcome: str, fence: str, result_ref: str, options: Fields | None) -> ScriptArgs:
-    return (encode_id(job_id), outcome, fence, result_ref, orjson.dumps(options).decode() if options else "")
+    return (encode_id(job_id), outcome, fence, result_ref, pack_options(options))
 
 
 class FinishScript(ToolScript[Any]):

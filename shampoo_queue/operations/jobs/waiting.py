@@ -62,29 +62,40 @@ def claim_wait(
     if time.monotonic() >= deadline:
         return (yield from claim_or_register(caller, demand))
     waiter = new_waiter()
-    while not (claim := (yield from claim_or_register(caller, demand, waiter))):
+    while True:
+        claim = yield from claim_or_register(caller, demand, waiter)
+        if claim:
+            return claim
         # Count from the reply, not the request, so that the next poll is never too early for a delayed job.
         poll_at = min(deadline, time.monotonic() + add_poll_jitter(claim.meta.poll_seconds))
-        woken = False
         try:
-            while not woken and (remaining := poll_at - time.monotonic()) > 0:
-                woken = yield from wait_for_wakeup(caller, waiter, remaining)
+            woken = yield from _wait_until(caller, waiter, poll_at)
         except OperationCancelled:
             yield from unregister_waiter(caller, waiter)
             raise
         if not woken and time.monotonic() >= deadline:
             yield from unregister_waiter(caller, waiter)
-            break
-    return claim
+            return claim
+
+
+def _wait_until(caller: Caller, waiter: str, deadline: float) -> Operation[bool]:
+    """Return whether the waiter is woken before a monotonic deadline."""
+    while True:
+        remaining = deadline - time.monotonic()
+        if remaining <= 0:
+            return False
+        if (yield from wait_for_wakeup(caller, waiter, remaining)):
+            return True
 
 
 def _parse_kinds(kind: object) -> tuple[str, ...]:
     if kind is None:
         return (ANY_KIND,)
-    names = [kind] if isinstance(kind, str) else kind
-    if not (isinstance(names, Sequence) and names and all(isinstance(name, str) for name in names)):
+    if isinstance(kind, str):
+        kind = [kind]
+    if not (isinstance(kind, Sequence) and kind and all(isinstance(name, str) for name in kind)):
         raise InvalidArgument("kind must be a string, a non-empty list of strings, or None for any kind")
-    kinds = tuple(dict.fromkeys(names))
+    kinds = tuple(dict.fromkeys(kind))
     check_kinds(kinds)
     return kinds
 
@@ -133,7 +144,8 @@ def wait(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operat
 @remote("job.watch.v1", "job_get")
 def watch_job(caller: Caller, job_id: str, timeout: float) -> Operation[JobInfo]:
     """Return a job once it has ended, or as it is after `timeout` seconds."""
-    deadline, waiter = _deadline_after(timeout), new_waiter()
+    deadline = _deadline_after(timeout)
+    waiter = new_waiter()
 
     def register(listener: str) -> Operation[float]:
         try:
@@ -143,9 +155,11 @@ def watch_job(caller: Caller, job_id: str, timeout: float) -> Operation[JobInfo]
             return 0.0
         return min(add_poll_jitter(delay_ms / 1000), deadline - time.monotonic())
 
-    while not (job := (yield from records.get_job(caller, job_id))).ended and time.monotonic() < deadline:
+    while True:
+        job = yield from records.get_job(caller, job_id)
+        if job.ended or time.monotonic() >= deadline:
+            return job
         yield Watch(job.job_id, waiter, register)
-    return job
 
 
 def _describe(job: JobInfo) -> str:
@@ -166,7 +180,9 @@ def result(caller: Caller, job_id: str, *, timeout: float | None = None) -> Oper
     """
     job = yield from wait(caller, job_id, timeout=timeout)
     if job.status == "completed":
-        return json.loads(job.result) if job.result else job.result_ref or None  # orjson would round large integers
+        if job.result:
+            return json.loads(job.result)  # orjson would round large integers
+        return job.result_ref or None
     reason = job.reason or job.result_ref or _DEFAULT_REASONS.get(job.status, "no reason was given")
     raise JobFailed(job.job_id, job.status, reason, job.errors[-1] if job.errors else None)
 
