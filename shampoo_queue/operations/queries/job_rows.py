@@ -11,6 +11,7 @@ from typing import Any
 import orjson
 
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.options import STORED_OPTIONS
 from shampoo_queue.contract.results import Attempt, FailedAttempt, JobInfo, Progress, Timestamp
 from shampoo_queue.contract.states import JOB_STATES, JobState, JobStatus
 from shampoo_queue.operations.calls.arguments import check_progress
@@ -36,9 +37,11 @@ _DECODERS_BY_TYPE: dict[object, Callable[[str], object]] = {
     JobStatus: str,
     JobState | None: lambda text: text if text in JOB_STATES else None,
 }
-# The fields with defaults are not in a row.
+# The fields with defaults are not in a row, except for options, whose default stands in for an older server.
 _DECODERS = {
-    name: _DECODERS_BY_TYPE[field.annotation] for name, field in JobInfo.model_fields.items() if field.is_required()
+    name: _DECODERS_BY_TYPE[field.annotation]
+    for name, field in JobInfo.model_fields.items()
+    if field.is_required() or name in STORED_OPTIONS
 }
 
 
