@@ -29,7 +29,7 @@ def check_out(repository: Path, ref: str, target: Path) -> None:
 @click.command()
 @click.argument("ref")
 @click.option("--repository", type=click.Path(exists=True, path_type=Path), default=ROOT, help="Where REF is.")
-@click.option("--jobs", type=click.IntRange(1, 200), default=100, help="Jobs per producer and kind, roughly.")
+@click.option("--jobs", type=click.IntRange(1, 200), default=40, help="Jobs per producer and kind, roughly.")
 def main(ref: str, repository: Path, jobs: int) -> None:
     """Run producers, workers and servers of the commit REF and of the working tree on one queue."""
     with tempfile.TemporaryDirectory() as name:
