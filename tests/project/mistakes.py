@@ -28,11 +28,13 @@ def misspelled_options(client: Client, app: App, worker: Worker) -> None:
     def add(a: int) -> int:
         return a
 
+    app.run(brust=True)  # type: ignore[call-arg]
     app.job(retries=3)  # type: ignore[call-overload]
     add.options(delay=5)  # type: ignore[call-arg]
     client.enqueue(kind="k", prority=1)  # type: ignore[call-arg]
     client.add_schedule("k", "* * * * *", time_zone="UTC")  # type: ignore[call-arg]
     worker.handles("k", timeout=5)  # type: ignore[call-arg]
+    worker.schedule("k", "* * * * *", time_zone="UTC")  # type: ignore[call-arg]
     Worker(threads=4)  # type: ignore[call-arg]
 
 

@@ -17,7 +17,6 @@ from tests.soak.model import ACCEPTED, UNKNOWN, Claim, Options
 ACTIONS = {"released": "release", "deferred": "defer", "stopped": "stop"}
 DELETED = "job.deleted"  # only `recorder` writes this event
 TOKEN_OWNER = "http"  # the only principal that has a token
-STATE, ATTEMPTS, CHANGED_AT = 5, 8, 17  # positions in a job's row
 
 
 class Record(NamedTuple):
@@ -188,8 +187,9 @@ def _decode_get(record: Record, events: Events) -> Iterator[Item]:
     if not record.succeeded:
         yield Item(job_id, "read", record.result)
         return
-    _, row, progress, _, _, errors, result = record.reply
-    yield Item(job_id, "read", (row[STATE].decode(), int(row[ATTEMPTS] or 0), int(row[CHANGED_AT])))
+    _, row, (progress, _, errors, result), _, _ = record.reply
+    job = dict(zip(row[::2], row[1::2], strict=True))
+    yield Item(job_id, "read", (job[b"state"].decode(), int(job.get(b"attempts", 0)), int(job[b"changed_at"])))
     yield Item(job_id, "read_output", (result.decode(), len(errors), progress.decode().partition(" ")[2]))
 
 

@@ -23,7 +23,7 @@ from tests.support.retention import Pruner
 
 CLAIMS = 2  # position in a finish_and_claim reply
 FENCE, ATTEMPTS, LEASE_UNTIL = 1, 2, 3  # positions in one claim
-PROGRESS, ERRORS, RESULT = 2, 5, 6  # positions in a job_get reply
+PROGRESS, ERRORS, RESULT = 0, 2, 3  # positions in the details of a job_get reply
 
 
 @dataclass
@@ -71,7 +71,8 @@ class Recording:
         row[:] = [new if value == old else value for value in row]
 
     def edit_output(self, position: int, value: Any, nth: int) -> None:
-        self.records[self.find_record("job_get", nth)].reply[position] = value
+        _, _, details, *_ = self.records[self.find_record("job_get", nth)].reply
+        details[position] = value
 
     def swap_events(self, first_name: str, second_name: str) -> None:
         first, second = self.find_event(first_name), self.find_event(second_name)

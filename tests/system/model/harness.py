@@ -157,7 +157,9 @@ class Harness:
         for job_id, job in model.jobs.items():
             expected = {name: getattr(job, name) for name in JOB_FIELDS + OPTION_FIELDS}
             expected |= _format_times(vars(job) | {"due_at": job.due_at}, "lease_until", "due_at")
-            self._compare_fields(shampoo.ops.job(job_id, payload=True).model_dump(mode="json"), expected)
+            info = shampoo.ops.job(job_id, payload=True)
+            self._compare_fields(info.model_dump(mode="json"), expected)
+            self.assert_equal([(each.attempt, each.owner) for each in info.attempt_log], job.attempt_log[-25:])
         for lane_id, lane in model.lanes.items():
             expected = lane | _format_times(lane, "created_at", "changed_at")
             self._compare_fields(shampoo.ops.lane(lane_id), expected)
@@ -308,7 +310,7 @@ def _call_method(client: Client, operation: str, fields: Fields, fence: int | No
         case "job_get":
             job = client.job(**arguments)
             return {
-                **{name: getattr(job, name) for name in ("status", "reason", "result")},
+                **{name: getattr(job, name) or "" for name in ("status", "reason", "result")},
                 "errors": [(error.attempt, error.message) for error in job.errors],
                 "progress": job.progress and job.progress.fraction,
             }

@@ -84,6 +84,7 @@ class Jobs(ClaimOrder):
         previous = job.state
         job.state, job.owner, job.holder = "claimed", self.client_id, self.options["holder"]
         job.attempts += 1
+        job.attempt_log.append((job.attempts, job.owner))
         job.fence = max(job.fence + 1, self.now)
         job.timer = job.lease_until = self.now + fields.get("lease_seconds", 300) * 1000
         job.progress = None
@@ -121,6 +122,7 @@ class Jobs(ClaimOrder):
     def job_defer(self, fields: Fields) -> Fields:
         job = self._get_leased_job(fields)
         job.attempts -= 1
+        job.attempt_log.pop()
         if "group" in fields and (fields["group"], fields.get("group_limit", 1)) != (job.group, job.group_limit):
             self.rated_claims = [claim for claim in self.rated_claims if claim[:2] != (job, job.fence)]
         self._enqueue(job, fields)

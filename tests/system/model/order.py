@@ -32,6 +32,7 @@ class Job:
     owner: str = ""
     holder: str = ""
     attempts: int = 0
+    attempt_log: list[tuple[int, str]] = field(default_factory=list)  # each attempt's number and owner
     fence: int = 0
     lease_until: int = 0
     result_ref: str = ""
