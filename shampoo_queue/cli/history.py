@@ -116,7 +116,9 @@ def _iter_pages(
     """Yield up to `limit` events in pages. With `follow`, poll for new ones until stdout is closed."""
 
     def read(query: Callable[[], T]) -> T:
-        return retry_during_outage(query) if follow else query()
+        if follow:
+            return retry_during_outage(query)
+        return query()
 
     remaining = limit or sys.maxsize
     while True:
@@ -125,10 +127,14 @@ def _iter_pages(
             after = events[-1]["id"]
             remaining -= len(events)
             yield _Page(events, events[-1]["id"])
-        elif after and (newest := read(partial(_newest_event, queue))) < int(after):
-            streams.log(f"warning: the history ends before event {after}, so Redis may have lost writes; continuing")
-            yield _Page([], newest, rollback_from=int(after))
-            after = newest
+        elif after:
+            newest = read(partial(_newest_event, queue))
+            if newest < int(after):
+                streams.log(
+                    f"warning: the history ends before event {after}, so Redis may have lost writes; continuing"
+                )
+                yield _Page([], newest, rollback_from=int(after))
+                after = newest
         if not remaining:
             return
         if len(events) < PAGE_SIZE and (not follow or streams.wait_for_hangup(POLL_SECONDS)):

@@ -252,14 +252,17 @@ def _print_listing(
     if stream and limit:
         raise click.UsageError("--all cannot be combined with --limit.")
     entries: list[Mapping[str, Any]] = []
-    while wanted := PAGE_SIZE if stream else (limit or DEFAULT_LIMIT) - len(entries):
-        page = fetch(limit=min(wanted, PAGE_SIZE), cursor=cursor, **filters)
+    limit = limit or DEFAULT_LIMIT
+    while len(entries) < limit:  # A stream collects no entries, so it continues to the end.
+        page_size = PAGE_SIZE if stream else min(limit - len(entries), PAGE_SIZE)
+        page = fetch(limit=page_size, cursor=cursor, **filters)
         for entry in map(to_json, page.entries):
             if stream:
                 streams.write_json(entry)
             else:
                 entries.append(entry)
-        if not (cursor := page.cursor):
+        cursor = page.cursor
+        if not cursor:
             break
     if not stream:
         emit({f"{noun}s": entries, "count": len(entries), "cursor": cursor}, _describe_listing(noun, entries, page.now))
@@ -268,15 +271,19 @@ def _print_listing(
 
 
 def _describe_listing(noun: str, entries: Sequence[Mapping[str, Any]], now: str) -> Iterator[RenderableType]:
-    columns = COLUMNS[noun][: 4 if render.terminal_width() < WIDE_TERMINAL else None]
-    if has_errors := any(entry.get("last_error") for entry in entries):
+    columns: tuple[str, ...] = COLUMNS[noun]
+    if render.terminal_width() < WIDE_TERMINAL:
+        columns = columns[:4]
+    has_errors = any(entry.get("last_error") for entry in entries)
+    if has_errors:
         columns = columns[:3] + columns[6:]  # the reason needs the room of project, attempts and owner
     rows = []
     for entry in entries:
         row = {name: "" if entry[name] is None else entry[name] for name in columns}
         row |= {name: format_relative(entry[name], now) for name in columns if name.endswith("_at")}
         if has_errors:
-            row["status"] = "cancelled" if entry["cancelled"] else entry["status"]
+            if entry["cancelled"]:
+                row["status"] = "cancelled"
             row["reason"] = (entry["last_error"] or "")[:ERROR_PREVIEW_LENGTH]
         rows.append({name.removesuffix("_at").removesuffix("_state"): value for name, value in row.items()})
     if rows:
@@ -325,13 +332,16 @@ def explain(job_id: str | None, principal: str | None, kind: str | None, holder:
 
 
 def _describe_verdict(result: JobExplanation | ClaimExplanation) -> Iterator[RenderableType]:
-    yield (
-        Text("claimable", "bold green") if result.claimable else Text(f"not claimable: {result.reason}", "bold yellow")
-    )
+    if result.claimable:
+        yield Text("claimable", "bold green")
+    else:
+        yield Text(f"not claimable: {result.reason}", "bold yellow")
     yield result.message
     if result.until:
-        caveat = " at the latest, unless renewed" if result.reason in ("group_full", "kind_full") else ""
-        yield f"until {result.until}, {format_relative(result.until, result.now)}{caveat}"
+        until = f"until {result.until}, {format_relative(result.until, result.now)}"
+        if result.reason in ("group_full", "kind_full"):
+            until += " at the latest, unless renewed"
+        yield until
 
 
 def _describe_job(job: JobExplanation) -> RenderableType:
@@ -359,7 +369,10 @@ def _describe_claim(claim: ClaimExplanation) -> Iterator[RenderableType]:
     later = "delayed or claimed"
     totals = {"due": claim.due, later: claim.later, "exhausted": claim.exhausted, "damaged": claim.damaged}
     counts = [f"{count:,} {label}" for label, count in totals.items()]
-    yield f"jobs in its projects: {', '.join(counts)}{' (partial counts)' if claim.partial else ''}"
+    summary = f"jobs in its projects: {', '.join(counts)}"
+    if claim.partial:
+        summary += " (partial counts)"
+    yield summary
     rows = [
         {**pair, "project": format_project(pair["project"]), "until": format_relative(pair["until"], claim.now)}
         for pair in claim.pairs

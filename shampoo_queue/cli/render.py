@@ -66,8 +66,7 @@ def layout(result: Mapping[str, Any]) -> list[RenderableType]:
     if "count" not in result:
         return [fields(result)]
     name, entries = next((name, value) for name, value in result.items() if isinstance(value, list))
-    singular = name.removesuffix("ies") + "y" if name.endswith("ies") else name.removesuffix("s")
-    footer = f"{len(entries):,} {singular if len(entries) == 1 else name}"
+    footer = _count_entries(name, len(entries))
     if not entries:
         return [footer]
     entries = [{key: "-" if value is None else value for key, value in entry.items()} for entry in entries]
@@ -76,6 +75,14 @@ def layout(result: Mapping[str, Any]) -> list[RenderableType]:
         return [rows, footer]
     blocks = [fields({key: value for key, value in entry.items() if value != ""}) for entry in entries]
     return [*(Group(block, "") for block in blocks), footer]
+
+
+def _count_entries(plural: str, count: int) -> str:
+    if count != 1:
+        return f"{count:,} {plural}"
+    if plural.endswith("ies"):
+        return f"1 {plural.removesuffix('ies')}y"
+    return f"1 {plural.removesuffix('s')}"
 
 
 def fields(values: Mapping[str, Any]) -> Table:
@@ -100,7 +107,8 @@ def table(
         result.add_column(header, justify="right" if header in numeric else "left", no_wrap=header not in flexible)
     for row in rows[: limit or None]:
         result.add_row(*map(cell, row.values()))
-    if omitted := len(rows) - result.row_count:
+    omitted = len(rows) - result.row_count
+    if omitted:
         result.caption = f"and {omitted:,} more"
     return result
 
@@ -120,7 +128,9 @@ def cell(value: Any) -> Text:
 
 def bar(fraction: float, width: int, style: str) -> Text:
     """Draw `fraction` of a bar that is `width` blocks long. Any non-zero value gets at least one block."""
-    blocks = max(1, round(fraction * width)) if fraction else 0
+    if not fraction:
+        return Text()
+    blocks = max(1, round(fraction * width))
     return Text(("█" if streams.supports_unicode() else "#") * blocks, style=style)
 
 
@@ -147,7 +157,9 @@ def progress_bar() -> Iterator[Callable[[str, int, int], None]]:
 
 def pluralize(count: int, noun: str) -> str:
     """Format a count, such as "1 job" or "1,200 jobs"."""
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+    if count == 1:
+        return f"1 {noun}"
+    return f"{count:,} {noun}s"
 
 
 def format_project(project: str) -> str:
@@ -157,14 +169,18 @@ def format_project(project: str) -> str:
 
 def format_caller(principal: str, holder: str | None) -> str:
     """Format a principal and its holder, such as "worker (host/12)"."""
-    return streams.escape(f"{principal} ({holder})" if holder else principal)
+    if holder:
+        return streams.escape(f"{principal} ({holder})")
+    return streams.escape(principal)
 
 
 def format_bytes(size: float) -> str:
     """Format a size, such as "1.5 MiB"."""
     for unit in ("B", "KiB", "MiB", "GiB"):
+        if size < 100 and unit != "B":
+            return f"{size:.1f} {unit}"
         if size < 1024:
-            return f"{size:,.0f} {unit}" if unit == "B" or size >= 100 else f"{size:.1f} {unit}"
+            return f"{size:,.0f} {unit}"
         size /= 1024
     return f"{size:,.1f} TiB"
 
@@ -173,7 +189,8 @@ def format_duration(seconds: float) -> str:
     """Format a duration in its two largest units, such as "2 h 5 min"."""
     if seconds < 10:
         return f"{seconds:.1f} s"
-    remaining, parts = int(seconds), []
+    remaining = int(seconds)
+    parts = []
     for unit, unit_seconds in (("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1)):
         count, remaining = divmod(remaining, unit_seconds)
         if count:
@@ -186,4 +203,6 @@ def format_relative(timestamp: str, now: str) -> str:
     if not timestamp:
         return "-"
     seconds = (datetime.fromisoformat(timestamp) - datetime.fromisoformat(now)).total_seconds()
-    return f"in {format_duration(seconds)}" if seconds > 0 else f"{format_duration(abs(seconds))} ago"
+    if seconds > 0:
+        return f"in {format_duration(seconds)}"
+    return f"{format_duration(abs(seconds))} ago"

@@ -130,7 +130,7 @@ def _overview(snapshot: Status, max_rows: int) -> Iterator[RenderableType]:
 def _server_lines(snapshot: Status) -> Iterator[Text]:
     versions = f"schema {snapshot.schema or '?'}, scripts {snapshot.scripts}"
     yield Text.assemble((snapshot.profile, "bold"), f"  {snapshot.now[11:19]} UTC  {versions}")
-    engine, memory, persistence = snapshot.engine, snapshot.memory, snapshot.persistence
+    engine = snapshot.engine
     if engine["name"] is None:  # INFO is not available
         return
     role = {"master": "primary", "slave": "replica"}.get(snapshot.replication["role"], "unknown role")
@@ -139,27 +139,51 @@ def _server_lines(snapshot: Status) -> Iterator[Text]:
         (f"{engine['name']} {engine['version']}", "green"),
         f" {engine['mode']}, {role} with {replicas}, up {format_duration(engine['uptime_seconds'] or 0)}",
     )
-    yield Text.assemble(
-        f"AOF {persistence['appendfsync'] or 'on'}" if persistence["aof"] else ("no AOF", "yellow"),
-        ", no snapshots" if persistence["save"] == "" else f", snapshots {persistence['save'] or '?'}",
-    )
-    yield Text.assemble(
-        f"memory {format_bytes(memory['used_bytes'] or 0)}",
-        f" of {format_bytes(memory['max_bytes'])}, " if memory["max_bytes"] else ", no limit, ",
-        (str(memory["eviction"]), "" if memory["eviction"] == "noeviction" else "red"),
-        f", {format_bytes(memory['bytes_per_job'])} per job record" if memory["bytes_per_job"] else "",
-    )
+    yield _persistence_line(snapshot.persistence)
+    yield _memory_line(snapshot.memory)
+
+
+def _persistence_line(persistence: Mapping[str, Any]) -> Text:
+    line = Text()
+    if persistence["aof"]:
+        line.append(f"AOF {persistence['appendfsync'] or 'on'}")
+    else:
+        line.append("no AOF", "yellow")
+    if persistence["save"] == "":
+        line.append(", no snapshots")
+    else:
+        line.append(f", snapshots {persistence['save'] or '?'}")
+    return line
+
+
+def _memory_line(memory: Mapping[str, Any]) -> Text:
+    line = Text(f"memory {format_bytes(memory['used_bytes'] or 0)}")
+    if memory["max_bytes"]:
+        line.append(f" of {format_bytes(memory['max_bytes'])}, ")
+    else:
+        line.append(", no limit, ")
+    if memory["eviction"] == "noeviction":
+        line.append("noeviction")
+    else:
+        line.append(str(memory["eviction"]), "red")
+    if memory["bytes_per_job"]:
+        line.append(f", {format_bytes(memory['bytes_per_job'])} per job record")
+    return line
 
 
 def _control_lines(controls: Mapping[str, Any]) -> Iterator[Text]:
     if controls["paused"] is not None:
-        reason = "" if controls["paused"] in ("", "1") else f": {streams.escape(controls['paused'])}"
-        yield Text(f"PAUSED, all writes are rejected{reason}", style="bold red")
+        message = "PAUSED, all writes are rejected"
+        if controls["paused"] not in ("", "1"):
+            message += f": {streams.escape(controls['paused'])}"
+        yield Text(message, style="bold red")
     drained = {f"drained {target}": names for target, names in controls["drained"].items()}
     for label, names in {"paused kinds": controls["paused_kinds"], **drained}.items():
         if names:
-            more = f" and {len(names) - MAX_ROWS} more" if len(names) > MAX_ROWS else ""
-            yield Text(f"{label}: {', '.join(map(format_project, names[:MAX_ROWS]))}{more}", style="yellow")
+            line = f"{label}: {', '.join(map(format_project, names[:MAX_ROWS]))}"
+            if len(names) > MAX_ROWS:
+                line += f" and {len(names) - MAX_ROWS} more"
+            yield Text(line, style="yellow")
 
 
 def _count_lines(snapshot: Status) -> Iterator[RenderableType]:
@@ -199,7 +223,8 @@ def _kinds_table(snapshot: Status, max_rows: int) -> Table:
     statuses = [name for name in UNFINISHED_STATUSES if name != "blocked" or snapshot.jobs[name]]
     rows = []
     for kind in kinds:
-        bar, counts = Text(overflow="crop"), {}
+        bar = Text(overflow="crop")
+        counts = {}
         for name in statuses:
             bar.append(render.bar(kind[name] / largest, bar_width, STATE_COLORS[name]))
             counts[name] = Text(f"{kind[name]:,}", STATE_COLORS[name]) if kind[name] else Text("-", "dim")
@@ -212,7 +237,7 @@ def _projects_table(snapshot: Status, max_rows: int) -> Table:
     largest = max(project["jobs"] for project in snapshot.projects) or 1
     rows = [
         {
-            "project": ("drained: " if project["drained"] else "") + format_project(project["project"]),
+            "project": _label_project(project),
             "": render.bar(project["jobs"] / largest, BAR_WIDTH, "cyan"),
             "jobs": f"{project['jobs']:,}",
             "payloads": format_bytes(project["bytes"]),
@@ -222,13 +247,26 @@ def _projects_table(snapshot: Status, max_rows: int) -> Table:
     return render.table(rows, numeric={"jobs", "payloads"}, flexible={"project", ""}, limit=max_rows)
 
 
+def _label_project(project: Mapping[str, Any]) -> str:
+    name = format_project(project["project"])
+    if project["drained"]:
+        return f"drained: {name}"
+    return name
+
+
+def _format_load(running: int, concurrency: int | None) -> str:
+    if concurrency:
+        return f"{running:,}/{concurrency:,}"
+    return f"{running:,}"
+
+
 def _workers_table(listing: Workers, max_rows: int) -> RenderableType:
     if not listing.workers:
         return "no workers"
     rows = [
         {
             "worker": render.format_caller(worker["principal"], worker["holder"]),
-            "running": f"{worker['running']:,}" + (f"/{worker['concurrency']:,}" if worker["concurrency"] else ""),
+            "running": _format_load(worker["running"], worker["concurrency"]),
             "expired": f"{worker['expired']:,}",
             "last seen": render.format_relative(worker["last_seen"], listing.now),
             "kinds": ", ".join(worker["kinds"]),
@@ -238,4 +276,6 @@ def _workers_table(listing: Workers, max_rows: int) -> RenderableType:
     table = render.table(
         rows, numeric={"running", "expired", "last seen"}, flexible={"worker", "kinds"}, limit=max_rows
     )
-    return Group(table, "partial list: there may be more workers") if listing.more else table
+    if listing.more:
+        return Group(table, "partial list: there may be more workers")
+    return table

@@ -122,7 +122,8 @@ def list_events(
     ``event`` matches the start of the event name, such as ``job.``. ``limit`` is clamped to 1..1,000.
     """
     filters = json.dumps(check_filters(event=event, project=project, actor=actor))
-    limit, cursor = clamp("limit", limit, _MAX_PAGE_SIZE), encode_cursor(cursor)
+    limit = clamp("limit", limit, _MAX_PAGE_SIZE)
+    cursor = encode_cursor(cursor)
     return _read_events(scope, "event_list", cursor, limit, "back", filters, seconds=records.PAGE_SECONDS)
 
 
@@ -152,8 +153,10 @@ def _read_events(
         now, position, more, entries = yield from run_query(scope, script, cursor, str(limit - len(events)), *arguments)
         events += map(read_event, entries)
         cursor = decode_text(position)
-        if not more or len(events) == limit or clock.now() >= deadline:
-            return Page(tuple(events), cursor if more else "", decode_timestamp(now))
+        if not more:
+            return Page(tuple(events), "", decode_timestamp(now))
+        if len(events) == limit or clock.now() >= deadline:
+            return Page(tuple(events), cursor, decode_timestamp(now))
 
 
 def events_after(
@@ -168,7 +171,8 @@ def events_after(
         raise InvalidArgument("after must be an event ID")
     if entity_id is not None and not (isinstance(entity_id, str) and entity_id and is_unicode(entity_id)):
         raise InvalidArgument("entity_id must be a non-empty string")
-    limit, start = clamp("limit", limit, _MAX_PAGE_SIZE), str(after or "")
+    limit = clamp("limit", limit, _MAX_PAGE_SIZE)
+    start = str(after or "")
     if entity_id is None:
         page = yield from _read_events(operator, "event_list", encode_cursor(start), limit, "", "{}")
         mark_gaps(page.entries, int(after or 0))
@@ -181,7 +185,8 @@ def events_after(
 def mark_gaps(events: Iterable[dict[str, Any]], previous_id: int) -> None:
     """Set ``missed`` wherever the IDs jump. The newest event is never deleted, so an event follows every gap."""
     for event in events:
-        if missed := event["id"] - previous_id - 1:
+        missed = event["id"] - previous_id - 1
+        if missed:
             event["missed"] = missed
         previous_id = event["id"]
 
@@ -193,12 +198,19 @@ def event_before(operator: Operator, since: str) -> Operation[str]:
     (UTC by default), or ``0`` for the start of the history.
     """
     try:
-        if duration := _DURATION.fullmatch(since):
-            mode, seconds = "ago", float(duration["amount"]) * _UNIT_SECONDS[duration["unit"]]
-        else:
-            parsed = datetime.fromisoformat("1970-01-01" if since == "0" else since)
-            mode, seconds = "at", parsed.replace(tzinfo=parsed.tzinfo or UTC).timestamp()
+        mode, seconds = _parse_since(since)
     except (TypeError, ValueError, OverflowError):
         message = "since must be a duration such as 90s, 2h or 7d, or a timestamp such as 2027-01-31T09:00Z"
         raise InvalidArgument(message) from None
     return str((yield from run_query(operator, "event_before", mode, str(max(0, round(seconds * 1000))))))
+
+
+def _parse_since(since: str) -> tuple[str, float]:
+    """Return ``ago`` and a duration in seconds, or ``at`` and a Unix time."""
+    if since == "0":
+        return "at", 0
+    duration = _DURATION.fullmatch(since)
+    if duration:
+        return "ago", float(duration["amount"]) * _UNIT_SECONDS[duration["unit"]]
+    moment = datetime.fromisoformat(since)
+    return "at", moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()

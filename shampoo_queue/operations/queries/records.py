@@ -44,7 +44,8 @@ PAGE_SECONDS = 1.0
 """How long a filtered listing searches before it returns a short page."""
 
 _MAX_PAGE_SIZE = 100
-_ASCENDING, _DESCENDING = 1, -1
+_ASCENDING = 1
+_DESCENDING = -1
 # The statuses that have an index, and the direction in which each is listed.
 _INDEX_ORDER = {"delayed": _ASCENDING} | dict.fromkeys(
     ("blocked", "claimed", "expired", "exhausted", "failed", "damaged"), _DESCENDING
@@ -104,10 +105,11 @@ def get_job(scope: Scope, job_id: str, *, payload: bool = False) -> Operation[Jo
     Raises:
         JobNotFound: The job is missing or outside the caller's grants.
     """
-    preview = yield from preview_job(scope, job_id, payload_bytes=contract.limit("payload") if payload else 0)
-    job = preview.job
     if payload:
-        job = job.model_copy(update={"payload": preview.payload})
+        preview = yield from preview_job(scope, job_id, payload_bytes=contract.limit("payload"))
+        job = preview.job.model_copy(update={"payload": preview.payload})
+    else:
+        job = (yield from preview_job(scope, job_id)).job
     (job,) = yield from _add_lanes(scope, [job])
     return job
 
@@ -293,7 +295,10 @@ def list_lanes(
     where = check_filters(quorum_id=quorum_id, project=project, state=state, assignee=assignee)
     filters: list[str] = []
     for name in ("quorum_id", "project", "state"):
-        filters += (name, where[name]) if name in where else ("", "")
+        if name in where:
+            filters += (name, where[name])
+        else:
+            filters += ("", "")
 
     def read(cursor: str, _count: int) -> Operation[_Batch[dict[str, str]]]:
         now, rows = yield from run_query(operator, "lane_list", *filters, str(_MAX_PAGE_SIZE), cursor)
@@ -334,12 +339,14 @@ def encode_cursor(cursor: object, *, with_job_id: bool = False) -> str:
     """Validate a cursor, encoding the first page as an empty string."""
     if cursor is None or cursor == "":
         return ""
-    pattern = r"[0-9]{1,18}(:[!-~]{1,128})?" if with_job_id else r"[0-9]{1,18}"
-    if not isinstance(cursor, str) or not re.fullmatch(pattern, cursor):
-        raise InvalidArgument(
-            f"invalid cursor {contract.safe_name(cursor)}: pass the cursor returned with the previous page"
-        )
-    return cursor if with_job_id else str(int(cursor))
+    if isinstance(cursor, str):
+        if with_job_id and re.fullmatch(r"[0-9]{1,18}(:[!-~]{1,128})?", cursor):
+            return cursor
+        if re.fullmatch(r"[0-9]{1,18}", cursor):
+            return str(int(cursor))
+    raise InvalidArgument(
+        f"invalid cursor {contract.safe_name(cursor)}: pass the cursor returned with the previous page"
+    )
 
 
 def clamp(name: str, value: object, maximum: int, *, minimum: int = 1) -> int:

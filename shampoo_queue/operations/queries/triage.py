@@ -11,7 +11,6 @@ import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
-from itertools import islice
 
 from shampoo_queue import clock
 from shampoo_queue.contract.errors import InvalidArgument
@@ -76,9 +75,9 @@ class Selection:
 
     def batches(self) -> Iterator[dict[str, int]]:
         """Split the jobs for ``retry_many`` or ``cancel_many``, oldest first, so that retries keep their order."""
-        remaining = reversed(self.events.items())
-        while batch := dict(islice(remaining, 100)):
-            yield batch
+        oldest_first = list(reversed(self.events.items()))
+        for start in range(0, len(oldest_first), 100):
+            yield dict(oldest_first[start : start + 100])
 
 
 def identify_cause(job: JobInfo) -> str:
@@ -99,7 +98,9 @@ def group_failures(
     groups: dict[str, FailureGroup] = {}
     partial = False
     for status in FAILURE_STATUSES:
-        cursor, count, deadline = None, 0, clock.now() + (_GROUP_SECONDS if limit else math.inf)
+        cursor = None
+        count = 0
+        deadline = clock.now() + (_GROUP_SECONDS if limit else math.inf)
         while cursor != "" and count != limit and clock.now() < deadline:
             page = yield from list_jobs(
                 scope,
@@ -110,7 +111,8 @@ def group_failures(
                 cursor=cursor,
                 brief=True,
             )
-            cursor, count = page.cursor, count + len(page.entries)
+            cursor = page.cursor
+            count += len(page.entries)
             report(f"{status} jobs read", count, 0)
             for job in page.entries:
                 cause = identify_cause(job)
@@ -136,8 +138,11 @@ class JobFilter:
 
     def matches_error(self, job: JobInfo) -> bool:
         """Apply ``cause`` and ``error``. Only its cause selects a cancelled job, so none is retried by accident."""
-        has_cause = identify_cause(job) == self.cause if self.cause else not job.cancelled
-        return has_cause and (self.error or "").lower() in (job.last_error or "").lower()
+        if self.cause and identify_cause(job) != self.cause:
+            return False
+        if job.cancelled and not self.cause:
+            return False
+        return (self.error or "").lower() in (job.last_error or "").lower()
 
 
 def select_jobs(

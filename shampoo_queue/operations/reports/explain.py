@@ -194,15 +194,22 @@ def explain_claim(
     rows.sort(key=lambda row: row[0].ready_at_ms or math.inf)
     queues = [queue for queue, _, _ in rows]
     pairs = [pair for pair in starmap(_explain_pair, rows) if pair["due"] or pair["later"]]
-    if reply.rejection or reply.job_id:
-        reason, until = decode_text(reply.rejection) or "claimable", ""
+    until = ""
+    if reply.rejection:
+        reason = decode_text(reply.rejection)
+    elif reply.job_id:
+        reason = "claimable"
+    elif pairs:
+        reason, until = _main_reason(pairs)
     else:
-        reason, until = _main_reason(pairs) if pairs else (_explain_no_work(reply, queues, kind), "")
+        reason = _explain_no_work(reply, queues, kind)
     if reason == "nothing_queued":
         schedules = [each for each in (yield from list_schedules(Caller(principal))) if kind in (None, each["kind"])]
         until = min((each["next_at"] for each in schedules if each["status"] == "active"), default="")
-        if schedules:
-            reason = "scheduled" if until else "schedule_stopped"
+        if until:
+            reason = "scheduled"
+        elif schedules:
+            reason = "schedule_stopped"
     return ClaimExplanation(
         principal=principal,
         kind=kind,
@@ -223,13 +230,22 @@ def explain_claim(
 
 
 def _explain_pair(queue: QueueCounts, reason: str, until: str) -> PairExplanation:
-    due, later = queue.queued + queue.expired, queue.delayed + queue.claimed
+    due = queue.queued + queue.expired
+    later = queue.delayed + queue.claimed
     if not due:
-        reason = "none_due" if queue.delayed and queue.claimed else "all_delayed" if queue.delayed else "all_leased"
+        reason = _explain_none_due(queue)
         until = decode_timestamp(queue.ready_at_ms or "")
     elif reason and reason not in CLAIM_REASONS:  # The job's own state contradicts the index.
         reason = "unindexed"
     return PairExplanation(project=queue.project, kind=queue.kind, due=due, later=later, reason=reason, until=until)
+
+
+def _explain_none_due(queue: QueueCounts) -> str:
+    if not queue.delayed:
+        return "all_leased"
+    if not queue.claimed:
+        return "all_delayed"
+    return "none_due"
 
 
 def _main_reason(pairs: Sequence[PairExplanation]) -> tuple[str, str]:
@@ -238,7 +254,9 @@ def _main_reason(pairs: Sequence[PairExplanation]) -> tuple[str, str]:
         if pair["due"]:
             return pair["reason"] or "unindexed", pair["until"]
     reasons = {pair["reason"] for pair in pairs}
-    return reasons.pop() if len(reasons) == 1 else "none_due", pairs[0]["until"]
+    if len(reasons) == 1:
+        return pairs[0]["reason"], pairs[0]["until"]
+    return "none_due", pairs[0]["until"]
 
 
 def _explain_no_work(reply: _ClaimReply, queues: Sequence[QueueCounts], kind: str | None) -> str:
@@ -250,4 +268,6 @@ def _explain_no_work(reply: _ClaimReply, queues: Sequence[QueueCounts], kind: st
         return "damaged"
     if kind is None and any(queue.project_jobs > 0 for queue in queues):
         return "unindexed"
-    return "other_projects" if reply.work_elsewhere else "nothing_queued"
+    if reply.work_elsewhere:
+        return "other_projects"
+    return "nothing_queued"

@@ -115,14 +115,14 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatus
     by_project: dict[str, list[QueueCounts]] = defaultdict(list)
     controls: dict[str, dict[str, Any]] = {}
     cursor = b""
-    for _ in itertools.count() if thorough else range(MAX_QUEUE_PAGES):
+    for pages_read in itertools.count(1):
         now, cursor, damaged, rows = yield from run_query(scope, "queue_status", decode_text(cursor))
         for row, limit, paused, _, rate in rows:
             queue = QueueCounts.parse(row)
             by_kind[queue.kind].append(queue)
             by_project[queue.project].append(queue)
             controls[queue.kind] = {"limit": limit or None, "rate": decode_text(rate) or None, "paused": bool(paused)}
-        if not cursor:
+        if not cursor or (pages_read == MAX_QUEUE_PAGES and not thorough):
             break
     kinds = [_sum_counts(queues, int(now), kind=kind, **controls[kind]) for kind, queues in sorted(by_kind.items())]
     projects = [
@@ -157,11 +157,11 @@ def has_due_jobs(scope: Scope, kinds: Sequence[str], projects: Sequence[str] | N
 def _sum_counts(queues: Sequence[QueueCounts], now_ms: int, **fields: object) -> Any:
     """Return the `Counts` of some queues, with extra fields."""
     oldest_ms = min((queue.ready_at_ms for queue in queues if 0 < queue.ready_at_ms <= now_ms), default=None)
-    return fields | {
-        **{status: sum(map(attrgetter(status), queues)) for status in UNFINISHED_STATUSES + FINISHED_STATES},
-        "oldest_since": format_timestamp(oldest_ms) if oldest_ms else "",
-        "oldest_seconds": (now_ms - oldest_ms) / 1000 if oldest_ms else 0.0,
-    }
+    counts = {status: sum(map(attrgetter(status), queues)) for status in UNFINISHED_STATUSES + FINISHED_STATES}
+    if oldest_ms is None:
+        return {**fields, **counts, "oldest_since": "", "oldest_seconds": 0.0}
+    waited_seconds = (now_ms - oldest_ms) / 1000
+    return {**fields, **counts, "oldest_since": format_timestamp(oldest_ms), "oldest_seconds": waited_seconds}
 
 
 def count_unfinished(counts: Mapping[str, Any]) -> int:
