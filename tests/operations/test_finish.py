@@ -54,7 +54,7 @@ def test_reason_is_sanitized_instead_of_rejected(queue: Queue, clock: Clock, rea
     queue.create(conductor, project=PROJECT)
     claim = conductor.job_claim()
     conductor.fail(claim, reason=reason)
-    assert conductor.job(claim.job_id).reason == kept
+    assert conductor.job(claim.job_id).reason == (kept or None)
     assert (queue.shampoo.history(claim.job_id)[-1].reason or "") == kept
 
 
