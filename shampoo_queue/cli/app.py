@@ -186,8 +186,10 @@ def _describe_failure(error: BaseException, invocation: Invocation, logged_error
         case Unavailable(__notes__=notes):  # a failure to connect, with the address and the cause
             return ExitStatus.UNAVAILABLE, f"unavailable: {_join_lines(notes[0])}"
         case CallError():
-            status = ExitStatus.UNAVAILABLE if error.code == "unavailable" else ExitStatus.FAILED
-            return status, ": ".join([error.code, error.message, *logged_errors])
+            line = ": ".join([error.code, error.message, *logged_errors])
+            if error.code == "unavailable":
+                return ExitStatus.UNAVAILABLE, line
+            return ExitStatus.FAILED, line
         case EngineError():
             return ExitStatus.UNAVAILABLE, f"unavailable: {_join_lines(str(error))}"
         case ConfigurationError():
@@ -204,8 +206,10 @@ def _describe_bug(error: BaseException) -> str:
     """Return the type and location of an unexpected exception. Its message may contain a secret, so omit it."""
     frames = reversed(traceback.extract_tb(error.__traceback__)[-3:])
     locations = [f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames]
-    reason = f" ({error.strerror})" if isinstance(error, OSError) and error.strerror else ""
-    return f"{type(error).__name__}{reason} at {', '.join(locations)}"
+    description = type(error).__name__
+    if isinstance(error, OSError) and error.strerror:
+        description += f" ({error.strerror})"
+    return f"{description} at {', '.join(locations)}"
 
 
 class _LibraryLogHandler(logging.Handler):

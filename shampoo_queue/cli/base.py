@@ -65,7 +65,9 @@ class Invocation:
         """Return the server URL. `--url` overrides the URL file, which overrides SHAMPOO_URL."""
         from shampoo_queue.client.environment import read_url
 
-        return read_url(self.url_file) if self.url is None else self.url
+        if self.url is not None:
+            return self.url
+        return read_url(self.url_file)
 
 
 def current() -> Invocation:

@@ -69,11 +69,15 @@ def demo(workers: int) -> ExitStatus:
     _print("")
     for description, violations in checks.items():
         if violations:
-            more = f" and {len(violations) - 1:,} more" if len(violations) > 1 else ""
-            _print(f"FAILED  {description}: see {violations[0]}{more}", "bold red")
+            line = f"FAILED  {description}: see {violations[0]}"
+            if len(violations) > 1:
+                line += f" and {len(violations) - 1:,} more"
+            _print(line, "bold red")
         else:
             _print(f"ok      {description}", "green")
-    return ExitStatus.FAILED if any(checks.values()) else ExitStatus.OK
+    if any(checks.values()):
+        return ExitStatus.FAILED
+    return ExitStatus.OK
 
 
 def _print(line: str, style: str = "") -> None:
@@ -129,7 +133,8 @@ def _open_lane(queue: Shampoo, workers: list[str]) -> str:
 
 def _create_jobs(queue: Shampoo, lane_id: str, payloads: list[str]) -> dict[str, str]:
     """Create a job for each payload, and return the payloads by job id."""
-    started_at, created = time.monotonic(), {}
+    started_at = time.monotonic()
+    created = {}
     jobs = [{"kind": KIND, "lane_id": lane_id, "payload": payload} for payload in payloads]
     for payload, result in zip(payloads, queue.client("conductor").create_many(jobs), strict=True):
         if isinstance(result, ToolError):
@@ -154,11 +159,13 @@ def _crash_worker(queue: Shampoo, url: str, name: str) -> list[Record]:
 def _wait_for_jobs(queue: Shampoo, children: list[Child], total: int) -> bool:
     """Follow the history until every job has finished. Return False if the workers die or stall."""
     started_at = last_event_at = time.monotonic()
-    finished, cursor = 0, None
+    finished = 0
+    cursor = None
     with progress() as report:
         while finished < total:
             for event in iter_events(queue, after=cursor):
-                cursor, last_event_at = event.id, time.monotonic()
+                cursor = event.id
+                last_event_at = time.monotonic()
                 finished += event.event in FINAL_EVENTS
                 if event.event == "job.reclaimed":
                     _print(f"  lease expired: {event.actor} took over job {event.entity_id} from {event.reason}")
@@ -206,6 +213,8 @@ def check_results(
     completions = Counter(event.entity_id for event in events if event.event in FINAL_EVENTS)
     takeovers = {(event.entity_id, event.reason) for event in events if event.event == "job.reclaimed"}
     stranded = [job["job_id"] for job in orphaned if (job["job_id"], job["owner"]) not in takeovers]
+    if not orphaned:
+        stranded = ["the history (no worker was killed)"]
 
     def differs(entity_id: str, reference: Mapping[str, Record]) -> bool:
         return entity_id not in reference or not reference[entity_id].items() <= stored.get(entity_id, {}).items()
@@ -216,6 +225,6 @@ def check_results(
         f"replaying {len(events):,} events reproduces the stored state": [
             entity_id for entity_id in {**stored, **replayed} if differs(entity_id, replayed)
         ],
-        "the killed worker's jobs were taken over": stranded if orphaned else ["the history (no worker was killed)"],
+        "the killed worker's jobs were taken over": stranded,
         "no job is still claimed": [job for job, record in stored.items() if record.get("state") == "claimed"],
     }

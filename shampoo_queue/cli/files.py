@@ -52,7 +52,9 @@ def print_lines(lines: Lines) -> None:
     if sys.stdout.isatty():
         for line in lines:
             streams.write_json(line)
-    elif content := _encode_lines(lines):
+        return
+    content = _encode_lines(lines)
+    if content:
         streams.write_text(content.decode())
 
 
@@ -74,13 +76,15 @@ def open_lines(path: str, *, exist_ok: bool, sync: bool) -> Iterator[tuple[Calla
             os.fsync(file.fileno())
 
     open_private = partial(os.open, mode=0o600)  # it will contain payloads
-    with file_errors(path), open(path, "a+b" if exist_ok else "xb", opener=open_private) as file:
+    mode = "a+b" if exist_ok else "xb"
+    with file_errors(path), open(path, mode, opener=open_private) as file:
         _lock(path, file)
         last_line, partial_line = _read_tail(file)
         with suppress(ValueError):
             if _CURSOR.match(partial_line) and orjson.loads(partial_line):  # only the newline is missing
                 file.write(b"\n")
-                last_line, partial_line = partial_line, b""
+                last_line = partial_line
+                partial_line = b""
         cursor = _CURSOR.match(last_line)
         if (last_line and not cursor) or not _LINE_PREFIX.startswith(partial_line[: len(_LINE_PREFIX)]):
             raise InvalidArgument(f"{path} is not an export; it was left unchanged")

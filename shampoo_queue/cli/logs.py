@@ -20,7 +20,8 @@ _STANDARD_FIELDS = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
 def log_options() -> list[click.Parameter]:
     """Build the options for `log_to_stderr`."""
-    levels, formats = click.Choice(("debug", "info", "warning", "error")), click.Choice(("text", "json"))
+    levels = click.Choice(("debug", "info", "warning", "error"))
+    formats = click.Choice(("text", "json"))
     return [
         click.Option(["--log-level"], type=levels, help="Minimum level to log; info logs every job or request."),
         click.Option(["--log-format"], type=formats, default="text", help="Format of the log on stderr."),
@@ -37,7 +38,9 @@ class LogHandler(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            traceback = logging.Formatter().formatException(record.exc_info) if record.exc_info else ""
+            traceback = ""
+            if record.exc_info:
+                traceback = logging.Formatter().formatException(record.exc_info)
             if self._as_json:
                 _write_json(record, traceback)
             else:
@@ -82,7 +85,9 @@ def _write_json(record: logging.LogRecord, traceback: str) -> None:
 def log_by_default(level: str, log_format: str) -> None:
     """Show the application's own messages from ``level`` up, unless it has configured the root logger."""
     if all(isinstance(handler, LogHandler) for handler in logging.root.handlers):
-        handler = logging.lastResort if isinstance(logging.lastResort, LogHandler) else LogHandler(log_format == "json")
+        handler = logging.lastResort
+        if not isinstance(handler, LogHandler):
+            handler = LogHandler(log_format == "json")
         if not logging.root.handlers:
             handler.addFilter(_has_no_other_handler)
             logging.root.addHandler(handler)
@@ -98,7 +103,9 @@ def _has_no_other_handler(record: logging.LogRecord) -> bool:
 
 
 def _redact(value: object) -> object:
-    return value if isinstance(value, int | float | None) else _redact_text(str(value))
+    if isinstance(value, int | float | None):
+        return value
+    return _redact_text(str(value))
 
 
 def _redact_text(text: str) -> str:
@@ -111,7 +118,9 @@ def log_to_stderr(level: str | None, log_format: str) -> LogHandler:
     That handler gets only the records that reach no other, so none appears twice, whenever and however the application
     configures logging.
     """
-    logger, handler = logging.getLogger("shampoo_queue"), LogHandler(log_format == "json")
-    logger.handlers, logging.lastResort = [], handler
+    handler = LogHandler(log_format == "json")
+    logging.lastResort = handler
+    logger = logging.getLogger("shampoo_queue")
+    logger.handlers = []
     logger.setLevel(level.upper() if level else logging.NOTSET)
     return handler

@@ -36,8 +36,12 @@ class _DeferringShampoo(Shampoo):
 
 def connect(factory: type[Shampoo] = _DeferringShampoo) -> Shampoo:
     """Connect to the selected profile until the command ends."""
-    url = current().url if current().url_file is None else current().resolve_url()
-    return click.get_current_context().with_resource(factory(url, current().environment))
+    invocation = current()
+    url = invocation.url
+    if invocation.url_file is not None:
+        url = invocation.resolve_url()
+    queue = factory(url, invocation.environment)
+    return click.get_current_context().with_resource(queue)
 
 
 def inspect() -> Shampoo:
@@ -62,7 +66,8 @@ def caller_options(default_holder: str = "HOST/PID") -> list[click.Parameter]:
 
 def duration(text: str) -> float:
     """Convert an option's value, such as "90d" or "1.5m", to seconds."""
-    if not (match := re.fullmatch(r"([0-9]{0,12}\.?[0-9]{1,12})([smhd]?)", text)):
+    match = re.fullmatch(r"([0-9]{0,12}\.?[0-9]{1,12})([smhd]?)", text)
+    if not match:
         raise InvalidArgument(f"expected a duration such as 90d, 12h, 30m or 45s, not {safe_name(text)}")
     return float(match[1]) * UNIT_SECONDS[match[2]]
 
@@ -98,10 +103,11 @@ def read_stdin(name: str, max_bytes: int, encoding: str = "utf-8") -> str:
 def raise_open_file_limit(wanted: int = 65_536) -> None:
     """Allow more connections than the usual soft limit of 1,024 files, as far as the hard limit permits."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    target = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
-    if soft != resource.RLIM_INFINITY and soft < target:
+    if hard != resource.RLIM_INFINITY:
+        wanted = min(hard, wanted)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
         with suppress(ValueError, OSError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def require_extra(extra: str, *modules: str) -> None:

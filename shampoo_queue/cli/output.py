@@ -52,7 +52,9 @@ def emit(
         if is_interactive():
             from shampoo_queue.cli import render
 
-            render.show(*(render.layout(result) if view is None else view))
+            if view is None:
+                view = render.layout(result)
+            render.show(*view)
         else:
             streams.write_json(result)
     except streams.OutputError as error:
@@ -82,7 +84,10 @@ def progress() -> Iterator[ProgressCallback]:
         nonlocal logged_at
         if time.monotonic() - logged_at >= PROGRESS_INTERVAL_SECONDS:
             logged_at = time.monotonic()
-            streams.log(f"{label}: {completed:,}" + (f" of {max(completed, total):,}" if total else ""))
+            line = f"{label}: {completed:,}"
+            if total:
+                line += f" of {max(completed, total):,}"
+            streams.log(line)
 
     yield log_progress
 

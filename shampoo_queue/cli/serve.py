@@ -93,7 +93,8 @@ def serve(limit_concurrency: int, grace_seconds: float, log_level: str | None, l
     logging.getLogger("uvicorn.error").setLevel(logging.ERROR)  # its warnings are only about malformed requests
     log_to_stderr(log_level or "info", log_format)
     with bind(config) as listener:
-        service, url = ToolService(current().resolve_url(), config), format_url(config, listener)
+        service = ToolService(current().resolve_url(), config)
+        url = format_url(config, listener)
         server = Server(service, on_ready=lambda: _announce(url, log_format), on_abort=exit_now)
         gc.freeze()  # keeps full collections short by excluding everything imported so far
         server.run([listener])
@@ -111,8 +112,10 @@ def _create_verifier(issuer: str | None, audience: str | None, keys: str | None,
 
 
 def _announce(url: str, log_format: str) -> None:
-    write = log.info if log_format == "json" else streams.log
-    write(f"serving {url}")
+    if log_format == "json":
+        log.info("serving %s", url)
+    else:
+        streams.log(f"serving {url}")
     if current().json:
         streams.write_json({"url": url, "pid": os.getpid()})
 
@@ -132,7 +135,8 @@ def mcp(with_extensions: bool) -> None:
     token = os.environ.pop("SHAMPOO_TOKEN", "").strip() or None
     if token is not None and invocation.principal is not None:
         raise ConfigurationError("--as cannot be combined with SHAMPOO_TOKEN")
-    url, environment = invocation.resolve_url(), invocation.environment
+    url = invocation.resolve_url()
+    environment = invocation.environment
     if token is None and url.startswith(REMOTE_SCHEMES):
         raise ConfigurationError("an HTTP URL requires a token in SHAMPOO_TOKEN")
     client_id = environment.principal

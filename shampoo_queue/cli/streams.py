@@ -32,8 +32,9 @@ class OutputError(Exception):
 
 def reserve_descriptors() -> None:
     """Reopen closed standard descriptors, so that a socket or lock file cannot take their numbers."""
-    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:  # takes the lowest free number
-        pass
+    descriptor = os.open(os.devnull, os.O_RDWR)  # takes the lowest free number
+    while descriptor <= 2:
+        descriptor = os.open(os.devnull, os.O_RDWR)
     os.close(descriptor)
     if sys.stdout is None:  # becomes a pipe without a reader, so that writing raises OutputClosed
         read_end, write_end = os.pipe()
@@ -78,11 +79,14 @@ def write_text(text: str) -> None:
         OutputClosed: The reader closed the pipe.
         OutputError: The write failed for another reason.
     """
+    encoding = sys.stdout.encoding if sys.stdout.isatty() else "utf-8"
     try:
-        _write(sys.stdout.buffer, text.encode(sys.stdout.encoding if sys.stdout.isatty() else "utf-8", "replace"))
+        _write(sys.stdout.buffer, text.encode(encoding, "replace"))
     except OSError as error:
         _discard(sys.stdout)
-        raise OutputClosed if isinstance(error, BrokenPipeError) else OutputError(error.strerror) from None
+        if isinstance(error, BrokenPipeError):
+            raise OutputClosed from None
+        raise OutputError(error.strerror) from None
 
 
 def log(*lines: str) -> None:
@@ -94,11 +98,17 @@ def redact_urls(text: str) -> str:
     """Replace the credentials and secret options of every URL with asterisks."""
     if "@" not in text and "?" not in text and "&" not in text:  # most log lines
         return text
+    text = _URL_CREDENTIALS.sub("://***@", text)
+    return _URL_OPTION.sub(_redact_option, text)
+
+
+def _redact_option(match: re.Match[str]) -> str:
     from shampoo_queue.transport.urls import PUBLIC_OPTIONS  # here, because `shampoo --help` must not load redis-py
 
-    text = _URL_CREDENTIALS.sub("://***@", text)
-    public = {*PUBLIC_OPTIONS, "allow_http"}
-    return _URL_OPTION.sub(lambda match: match[0] if match[2] in public else f"{match[1]}{match[2]}=***", text)
+    separator, name, _value = match.groups()
+    if name in PUBLIC_OPTIONS or name == "allow_http":
+        return match[0]
+    return f"{separator}{name}=***"
 
 
 def write_stderr(text: str) -> None:

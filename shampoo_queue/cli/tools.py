@@ -42,9 +42,10 @@ def tools(name: str | None, text: bool) -> None:
             arguments = [f"{each}: {_describe_argument(tool, each)}" for each in (*tool.required, *tool.optional)]
             summaries = {"arguments": arguments, "result": ", ".join(tool.result_keys)}  # in place of the schemas
             render.show(render.fields(_describe_as_json(tool) | summaries), "")
+    elif name is None:
+        streams.write_json({"tools": [_describe_as_json(tool) for tool in selected]})
     else:
-        descriptions = [_describe_as_json(tool) for tool in selected]
-        streams.write_json({"tools": descriptions} if name is None else descriptions[0])
+        streams.write_json(_describe_as_json(selected[0]))
 
 
 def _find_tool(name: str) -> contract.Tool:
@@ -70,8 +71,10 @@ def _describe_as_json(tool: contract.Tool) -> dict[str, Any]:
 
 
 def _describe_argument(tool: contract.Tool, name: str) -> str:
-    limits, field = describe_limits(name, non_null_schema(tool, name)), tool.arguments.model_fields[name]
-    return "; ".join(filter(None, ["required" if name in tool.required else "optional", limits, field.description]))
+    presence = "required" if name in tool.required else "optional"
+    limits = describe_limits(name, non_null_schema(tool, name))
+    description = tool.arguments.model_fields[name].description
+    return "; ".join(filter(None, [presence, limits, description]))
 
 
 class ToolGroup(Group):
@@ -95,10 +98,13 @@ class ToolGroup(Group):
 
 def build_option(tool: contract.Tool, name: str) -> click.Option:
     """Return the option for one of a tool's arguments. Its value is text, for `parse_value`."""
+    description = _describe_argument(tool, name)
+    if name in STDIN_ARGUMENTS:
+        description += " ('-' reads stdin)"
     return click.Option(
         [f"--{name.replace('_', '-')}", name],
         metavar=METAVARS.get(non_null_schema(tool, name).get("type", ""), "JSON"),
-        help=_describe_argument(tool, name) + (" ('-' reads stdin)" if name in STDIN_ARGUMENTS else ""),
+        help=description,
     )
 
 
@@ -127,12 +133,16 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     if tool.name in (*JOB_CREATORS, "quorum_open") and invocation.environment.principal is None:
         invocation.project = options.get("project")  # so that a local principal is granted it
     environment = invocation.environment
-    fence: Any = None if invocation.fence is None else parse_int(invocation.fence)
+    fence: Any = None
+    if invocation.fence is not None:
+        fence = parse_int(invocation.fence)
     # No process id in the default holder: a retry comes from another process.
     holder = environment.holder or f"{socket.gethostname()[:100]}/cli"
     queue = connect()
-    # A named principal gets the tools' errors without setup hints.
-    client = queue.client() if environment.principal is None else queue.client(environment.principal)
+    if environment.principal is None:
+        client = queue.client()
+    else:  # a named principal gets the tools' errors without setup hints
+        client = queue.client(environment.principal)
     if tool.name in JOB_CREATORS and arguments.get("project") is None and arguments.get("lane_id") is None:
         arguments["project"] = client.project
     try:
@@ -161,7 +171,8 @@ def _print_result(result: ToolResult, *, committed: bool) -> None:
 
 def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str, Any]:
     """Return the tool's arguments, from either `--args` or the individual options."""
-    if (text := current().arguments) is None:
+    text = current().arguments
+    if text is None:
         return {name: parse_value(tool, name, value) for name, value in options.items()}
     if options:
         names = ", ".join(f"--{name.replace('_', '-')}" for name in options)
@@ -171,7 +182,9 @@ def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str
     try:
         return load_object(text, parse_int)
     except InvalidJson as error:
-        problem = error if error.key is None else f"duplicate key {contract.safe_name(error.key)}"
+        problem = str(error)
+        if error.key is not None:
+            problem = f"duplicate key {contract.safe_name(error.key)}"
         raise InvalidArgument(f"invalid --args: {problem}") from None
 
 
@@ -180,8 +193,10 @@ def parse_value(tool: contract.Tool, name: str, text: str) -> Any:
     if text == "-" and name in STDIN_ARGUMENTS:
         text = read_stdin(name, contract.limit(name))
     json_type = non_null_schema(tool, name).get("type")
-    if json_type in ("string", "integer"):
-        return text if json_type == "string" else parse_int(text)
+    if json_type == "string":
+        return text
+    if json_type == "integer":
+        return parse_int(text)
     try:
         return json.loads(text)
     except (ValueError, RecursionError):

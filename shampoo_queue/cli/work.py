@@ -49,9 +49,11 @@ def work(
     signal, it cancels or kills the handlers and defers their jobs. Threads cannot be killed, so the process exits
     without waiting for them.
     """
-    limits = {
-        name: value for name in ("lease_seconds", "time_limit", "attempts") if (value := options.pop(name)) is not None
-    }
+    limits = {}
+    for name in ("lease_seconds", "time_limit", "attempts"):
+        value = options.pop(name)
+        if value is not None:
+            limits[name] = value
     if (target is None) == (command is None) or (target is None and not kinds):
         raise click.UsageError("give either MODULE:APP, or --kind KIND and --exec COMMAND")
     if limits and command is None:
