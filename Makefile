@@ -9,30 +9,43 @@ NEWEST_PYTHON ?= python3.14
 NEWEST_VENV ?= build/venv-newest
 LOWEST_PYTHON ?= python3.11
 LOWEST_VENV ?= build/venv-lowest
+LOWEST_PYTEST = bin/python -m pytest -n auto --dist worksteal
+CORE_TESTS = $(addprefix tests/,admin app cli client contract operations storage transport worker)
+# These modules cannot be collected without the extras.
+IMPORT_EXTRAS = tests/transport/test_http.py tests/worker/test_server_loss.py
+QUICK = not integration and not slow
 TESTS ?= tests
 MINUTES ?= 10
 SEEDS ?= 2000
 FUZZ_SECONDS ?= 60
 
 .PHONY: help demo test test-newest test-lowest test-integration test-all prerequisites interop coverage mutants soak \
-  simulate fuzz test-upgrade check generate docs bench wheel clean
+  simulate fuzz test-upgrade check generate docs bench wheel clean test-lowest-core test-lowest-extras test-lowest-mcp
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-18s%s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-20s%s\n", $$1, $$2 }' Makefile
 
 demo: $(VENV)/.runtime ## run a small fleet on the embedded server
 	$(BIN)/shampoo demo
 
 test: $(VENV)/.test ## run the tests that need only Python; TESTS=path selects some, COVERAGE=1 records coverage
-	$(PYTEST) -m "not integration and not slow" $(TESTS)
+	$(PYTEST) -m "$(QUICK)" $(TESTS)
 
 test-newest: ## run `make test` on Python 3.14; NEWEST_PYTHON=path selects the interpreter
 	$(MAKE) PYTHON=$(NEWEST_PYTHON) VENV=$(NEWEST_VENV) test
 
-test-lowest: ## run `make test` on Python 3.11 with the lowest declared version of each dependency
-	$(MAKE) PYTHON=$(LOWEST_PYTHON) VENV=$(LOWEST_VENV) $(LOWEST_VENV)/.lowest
-	$(LOWEST_VENV)/bin/python -m scripts.lowest_versions --check
-	$(MAKE) VENV=$(LOWEST_VENV) test
+test-lowest: test-lowest-core test-lowest-extras test-lowest-mcp ## test the lowest declared versions on Python 3.11
+
+test-lowest-core: $(LOWEST_VENV)/core/.installed ## the core without extras, beside Celery and RQ
+	$(LOWEST_VENV)/core/$(LOWEST_PYTEST) -m "$(QUICK) and not extras" $(CORE_TESTS) \
+	  $(addprefix --ignore ,$(IMPORT_EXTRAS))
+
+test-lowest-extras: $(LOWEST_VENV)/extras/.installed ## the extras other than MCP, also beside FastAPI
+	$(LOWEST_VENV)/extras/$(LOWEST_PYTEST) -m "$(QUICK) and extras and not mcp" --ignore tests/server/mcp \
+	  $(CORE_TESTS) tests/server tests/pump tests/project/examples/test_frameworks.py
+
+test-lowest-mcp: $(LOWEST_VENV)/mcp/.installed ## the MCP extra, whose SDK needs a later pydantic
+	$(LOWEST_VENV)/mcp/$(LOWEST_PYTEST) -m "$(QUICK) and mcp" tests/server
 
 test-integration: interop $(VENV)/.dev $(VENV)/.docs ## run the integration tests: Redis, Cluster, Sentinel, faults, browser
 	$(PYTEST) -m "integration and not slow" $(TESTS)
@@ -104,9 +117,9 @@ $(VENV)/.test $(VENV)/.dev $(VENV)/.docs: $(VENV)/.%: pyproject.toml | $(BIN)/py
 	$(PIP) install -e '.[$*]'
 	@echo > $@
 
-# This also stamps the test extra, so that `make test` installs nothing over the pinned versions.
-$(VENV)/.lowest: pyproject.toml | $(BIN)/python
-	$(BIN)/python -m scripts.lowest_versions > $(VENV)/constraints.txt
-	$(PIP) install -c $(VENV)/constraints.txt -e '.[test]'
-	@echo > $(VENV)/.test
+# Built from nothing, so that no package is left over from other pins.
+$(LOWEST_VENV)/%/.installed: pyproject.toml scripts/lowest_versions.py
+	$(LOWEST_PYTHON) -m venv --clear $(@D)
+	$(@D)/bin/python -m scripts.lowest_versions $* > $(@D)/requirements.txt
+	$(@D)/bin/python -m pip -q --disable-pip-version-check install -r $(@D)/requirements.txt -e .
 	@echo > $@

@@ -1,4 +1,4 @@
-"""Print pip constraints that pin everything `make test` installs to its lower bound in pyproject.toml."""
+"""Print the pip requirements of one environment of `make test-lowest`, pinned to the lower bounds in pyproject.toml."""
 
 from __future__ import annotations
 
@@ -6,42 +6,62 @@ import argparse
 import re
 import sys
 import tomllib
-from importlib import metadata
 from pathlib import Path
+from typing import NamedTuple
 
 PYPROJECT = Path(__file__).parent.parent / "pyproject.toml"
-TOOLING_EXTRAS = {"dev", "docs"}
 # This runs in an empty environment, where the `packaging` library is not available.
-LOWER_BOUND = re.compile(r"(?P<name>[\w.-]+)(\[.*\])?[>=]=(?P<version>[\w.]+)")
+LOWER_BOUND = re.compile(r"(?P<name>[\w.-]+)(\[.*\])?>=(?P<version>[\w.]+)")
+# Applications that move from another queue have both installed for a while.
+OTHER_QUEUES = ["celery[redis]==5.5.*", "rq"]
 
 
-def read_lower_bounds() -> list[tuple[str, str]]:
-    """Return the name and lowest version of each requirement, or exit if one has no lower bound."""
+class Environment(NamedTuple):
+    """What one environment contains, besides the core and the test tools."""
+
+    extras: list[str]
+    neighbors: list[str]  # other packages that must install beside ours
+    unpinned: list[str]  # our requirements for which another package needs more than the lower bound
+
+
+ENVIRONMENTS = {
+    "core": Environment([], OTHER_QUEUES, ["tzdata"]),
+    "extras": Environment(
+        ["memory", "serve", "http", "metrics", "fast", "jwt", "pump"],
+        [*OTHER_QUEUES, "fastapi==0.115.0"],
+        ["tzdata", "typing-extensions"],
+    ),
+    "mcp": Environment(["mcp", "serve", "jwt"], [], ["pydantic", "starlette", "typing-extensions"]),
+}
+
+
+def list_requirements(environment: Environment) -> list[str]:
+    """Return the lines of a requirements file, or exit if a requirement has no lower bound."""
     project = tomllib.loads(PYPROJECT.read_text())["project"]
-    requirements = list(project["dependencies"])
-    for extra, members in project["optional-dependencies"].items():
-        if extra not in TOOLING_EXTRAS:
-            requirements += members
+    optional = project["optional-dependencies"]
+    declared = list(project["dependencies"])
+    for extra in environment.extras:
+        declared += optional[extra]
+    # FastAPI would bring Starlette into the core's environment.
+    declared += [tool for tool in optional["test"] if not tool.startswith((project["name"], "fastapi"))]
 
-    bounds = set()
-    for requirement in requirements:
-        if match := LOWER_BOUND.match(requirement):
-            bounds.add((match["name"], match["version"]))
-        elif not requirement.startswith(project["name"]):
+    lines = list(environment.neighbors)
+    for requirement in dict.fromkeys(declared):
+        bound = LOWER_BOUND.match(requirement)
+        if not bound:
             sys.exit(f"{requirement} has no lower bound; write it as name>=version")
-    return sorted(bounds)
+        lines.append(requirement)
+        if bound["name"] not in environment.unpinned:
+            lines.append(f"{bound['name']}=={bound['version']}")
+    return lines
 
 
 def main() -> None:
-    """Print the constraints, or compare them with the installed versions."""
+    """Print the requirements."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--check", action="store_true", help="fail unless exactly these versions are installed")
-    check = parser.parse_args().check
-    for name, version in read_lower_bounds():
-        if not check:
-            print(f"{name}=={version}")
-        elif not re.fullmatch(rf"{re.escape(version)}(\.0)*", installed := metadata.version(name)):
-            sys.exit(f"{name} {installed} is installed instead of {version}; remove {sys.prefix} and try again")
+    parser.add_argument("environment", choices=ENVIRONMENTS)
+    environment = ENVIRONMENTS[parser.parse_args().environment]
+    print("\n".join(list_requirements(environment)))
 
 
 if __name__ == "__main__":

@@ -66,6 +66,7 @@ def test_every_writing_script_rejects_another_schema(queue: Queue) -> None:
                 queue.shampoo.execute(Caller("c").run_script(name))
 
 
+@pytest.mark.extras
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("over_http", [False, True])
 def test_connected_client_stops_writing(queue: Queue, mode: str, over_http: bool) -> None:

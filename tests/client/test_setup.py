@@ -15,6 +15,7 @@ from tests.support.cli import Cli
 from tests.support.queue import Queue
 
 
+@pytest.mark.extras
 def test_arguments_override_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {
         "URL": "memory://a",

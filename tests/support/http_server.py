@@ -9,12 +9,10 @@ import threading
 from collections.abc import Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import IO, Any, Self
+from typing import IO, TYPE_CHECKING, Any, Self
 
-from starlette.types import ASGIApp, Receive, Scope, Send
-
-from shampoo_queue.server.run import Server, bind, create_app
-from shampoo_queue.server.service import ServerConfig, ToolService
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp, Receive, Scope, Send
 
 TIMEOUT_SECONDS = 60.0
 
@@ -48,6 +46,10 @@ class RunningServer:
     """
 
     def __init__(self, redis_url: str, *, default_token: str | None = None, **options: Any) -> None:
+        # Imported here, so that the core's tests can be collected without the extras.
+        from shampoo_queue.server.run import Server, bind, create_app
+        from shampoo_queue.server.service import ServerConfig, ToolService
+
         options.setdefault("grace_seconds", TIMEOUT_SECONDS)
         config = ServerConfig(port=0, **options)
         self.service = ToolService(redis_url, config)

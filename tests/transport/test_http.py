@@ -14,6 +14,8 @@ from shampoo_queue import Shampoo
 from shampoo_queue.contract.errors import ShampooError, Unavailable
 from tests.server.helpers import write_certificate
 
+pytestmark = pytest.mark.extras
+
 OK = b"HTTP/1.1 200 OK\r\nConnection: close\r\n"
 
 

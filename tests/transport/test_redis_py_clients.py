@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import urlsplit
 
-import fakeredis
 import pytest
 import redis
 import redis.asyncio
@@ -78,7 +77,10 @@ def test_cluster_and_sentinel_clients(queue: Queue, mode: ClientMode) -> None:
     close_client(client, mode)
 
 
+@pytest.mark.extras
 def test_fakeredis_client(mode: ClientMode) -> None:
+    import fakeredis
+
     client = fakeredis.FakeRedis() if mode.name == "sync" else fakeredis.FakeAsyncRedis()
     run_one_job(mode.connect(client))
     close_client(client, mode)

@@ -18,7 +18,7 @@ import pytest
 
 from shampoo_queue import Shampoo, signals
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.worker import Stats, health
+from shampoo_queue.worker import Stats
 from tests.support.cli import PROGRAM, Cli, signal_until_exit
 from tests.support.proxy import Proxy
 from tests.support.servers import wait_until
@@ -198,6 +198,7 @@ def test_pid_1_forwards_signals_and_the_exit_status(harness: Harness, gate: Gate
 # Supervised processes
 
 
+@pytest.mark.extras
 def test_crashed_process_is_restarted_until_the_burst_ends(harness: Harness, gate: Gate) -> None:
     jobs = harness.create_many(2, "wait", gate.path, kind="thread")
     with service(harness, "--processes", "1", "--concurrency", "1", "--burst", "--health-port", "0") as process:
@@ -224,6 +225,7 @@ def test_process_that_cannot_reach_redis_is_restarted(harness: Harness, gate: Ga
         assert await_line(process, "exited with 3; restarting")
 
 
+@pytest.mark.extras
 def test_configuration_error_is_not_retried(harness: Harness) -> None:
     cli = Cli(harness.queue)
     assert cli.run("work", "missing", "--as", "w", "--processes", "2").status == 2
@@ -256,7 +258,10 @@ def test_supervisor_forwards_a_forced_stop(harness: Harness, gate: Gate) -> None
 # Health port
 
 
+@pytest.mark.extras
 def test_only_readiness_depends_on_redis(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    from shampoo_queue.worker import health
+
     monkeypatch.setattr(health, "PROBE_SECONDS", 0.01)
     monkeypatch.setattr(health, "STALE_SECONDS", 0.2)
     processes = [Stats("working", completed=3)]

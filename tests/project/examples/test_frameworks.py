@@ -14,6 +14,8 @@ from examples import fastapi_app
 from scripts.generate import ROOT
 from shampoo_queue import Shampoo
 
+pytestmark = pytest.mark.extras
+
 # Django's settings are global, so it runs in its own process.
 SIGN_UPS = """
 from django.core.management import call_command
