@@ -1,7 +1,6 @@
 """Encode the outcome of a claim, and decode the script's reply. `claims` and `batches` share this."""
 
-from __future__ import annotations
-
+# Annotations are not postponed here: pydantic 2.9 cannot resolve those of a NamedTuple from another module.
 from typing import Any, Literal, NamedTuple
 
 import orjson

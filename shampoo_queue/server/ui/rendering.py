@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from jinja2 import Environment, FileSystemLoader, StrictUndefined, Template
+from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.staticfiles import StaticFiles
@@ -117,7 +118,10 @@ def _render_live_blocks(request: Request, template: Template, values: dict[str, 
 
 async def serve_static(request: Request) -> Response:
     """Serve a static file with the dashboard's security headers. Browsers may cache it but must revalidate."""
-    response = await _STATIC_FILES.get_response(request.path_params["name"], request.scope)
+    name = request.path_params["name"]
+    if "\0" in name:  # older releases of Starlette raise ValueError
+        raise HTTPException(404)
+    response = await _STATIC_FILES.get_response(name, request.scope)
     response.headers.update(HEADERS | {"cache-control": "no-cache"})
     return response
 
