@@ -28,7 +28,8 @@ ENVIRONMENTS = {
     "core": Environment([], OTHER_QUEUES, ["tzdata"]),
     "extras": Environment(
         ["memory", "serve", "http", "metrics", "fast", "jwt", "pump"],
-        [*OTHER_QUEUES, "fastapi==0.115.0"],
+        # The test client of this FastAPI needs httpx, and uses a name that later releases of anyio deprecate.
+        [*OTHER_QUEUES, "fastapi==0.115.0", "httpx", "anyio==4.10.*"],
         ["tzdata", "typing-extensions"],
     ),
     "mcp": Environment(["mcp", "serve", "jwt"], [], ["pydantic", "starlette", "typing-extensions"]),

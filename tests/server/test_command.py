@@ -58,6 +58,7 @@ def test_serves_https_logs_requests_and_stops_on_sigterm(queue: Queue, conductor
     assert "Traceback" not in log and conductor.split("_")[2] not in log
 
 
+@pytest.mark.mcp
 def test_second_signal_aborts_the_drain(queue: Queue, worker: str) -> None:
     with (
         serve(queue, "--grace-seconds", "300", "--log-level", "warning") as (process, url),
