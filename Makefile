@@ -45,7 +45,7 @@ test-lowest-extras: $(LOWEST_VENV)/extras/.installed ## the extras other than MC
 	  $(CORE_TESTS) tests/server tests/pump tests/project/examples/test_frameworks.py
 
 test-lowest-mcp: $(LOWEST_VENV)/mcp/.installed ## the MCP extra, whose SDK needs a later pydantic
-	$(LOWEST_VENV)/mcp/$(LOWEST_PYTEST) -m "$(QUICK) and mcp" tests/server
+	$(LOWEST_VENV)/mcp/$(LOWEST_PYTEST) -m "$(QUICK) and mcp" tests/admin tests/server
 
 test-integration: interop $(VENV)/.dev $(VENV)/.docs ## run the integration tests: Redis, Cluster, Sentinel, faults, browser
 	$(PYTEST) -m "integration and not slow" $(TESTS)

@@ -23,6 +23,8 @@ MISMATCH = f"now has schema {SCHEMA + 1}, but this process needs schema {SCHEMA}
 
 
 @pytest.mark.parametrize("schema", [SCHEMA - 1, SCHEMA + 1])
+@pytest.mark.extras
+@pytest.mark.mcp
 def test_any_other_schema_is_rejected(queue: Queue, schema: int) -> None:
     queue.principal("c", "p")
     token = queue.shampoo.registry.issue_token("c").token
