@@ -78,7 +78,8 @@ function Commands.failures(ctx, input)
       run(ctx, require('queries.job_list_by_status'), 'operator', '-1', from or '', MAX_FAILURES, filters, page or '')
     show(ctx, status, #rows .. ' shown')
     for _, row in ipairs(rows) do
-      local job = Views.job(ctx, row[2][2])
+      local _, job_id = unpack(row[2])
+      local job = Views.job(ctx, job_id)
       show(ctx, job.id .. ' ' .. (job.kind or ''), Views.last_error(ctx, job) or 'no reason recorded')
     end
     local cursor = older ~= '' and older .. '/' .. (page or '') or next_page ~= '' and '/' .. next_page
@@ -104,9 +105,9 @@ function Commands.job(ctx, input)
 end
 
 function Commands.explain(ctx, input)
-  local _, row, reason, ends_at, others, ready_at, ahead, _, _, _, _, group_delay_end =
+  local _, _, reason, ends_at, others, ready_at, ahead, _, _, _, _, group_delay_end =
     run(ctx, require('queries.job_explain'), 'operator', input.id)
-  show(ctx, 'status', row[2])
+  show(ctx, 'status', Views.job(ctx, input.id).status)
   show(ctx, 'reason', table.concat({ reason, unpack(others) }, ', '))
   show(ctx, 'ends', ends_at ~= '' and Text.relative_time(ctx, ends_at))
   if group_delay_end ~= '' then
