@@ -19,7 +19,7 @@ from shampoo_queue.operations.jobs.claims import renew
 from shampoo_queue.operations.jobs.creation import decode_created, encode_job
 from shampoo_queue.operations.jobs.demand import Demand
 from shampoo_queue.operations.jobs.leases import decode_claims
-from shampoo_queue.operations.jobs.outcomes import NO_CLAIM, FinishResult, JobOutcome, decode_outcome, encode_outcome
+from shampoo_queue.operations.jobs.outcomes import NO_CLAIM, FinishResult, JobOutcome, decode_outcomes, encode_outcome
 from shampoo_queue.storage.commands import Operation, ScriptCall, Stream
 
 # With this weight, a batch that fits the limit on payloads also fits the limit on options.
@@ -41,8 +41,8 @@ class ScriptRequest(Request, ABC):
         return ()
 
     @abstractmethod
-    def decode_item(self, encoded: ScriptArgs, status: str, meta: Meta) -> Any:
-        """Return the result of an item that the script accepted."""
+    def build_results(self, statuses: list[str], meta: Meta) -> list[Any]:
+        """Return a result per item. Those of rejected items are then replaced by their errors."""
 
     def prepare_call(self) -> ScriptCall:
         """Return the script call. It keeps its request ID for as long as an earlier attempt may have been applied."""
@@ -81,17 +81,16 @@ class ScriptRequest(Request, ABC):
     def _decode(self, reply: Reply) -> None:
         if not self.items:
             return
-        _effect, statuses = reply[:2]
+        statuses = reply[1].decode().split(",")
         meta = decode_meta(reply, self._call.request_id)
-        for (_position, encoded), status in zip(self.items, statuses.decode().split(","), strict=True):
+        self.results = self.build_results(statuses, meta)
+        for index, status in enumerate(statuses):
             if status[0] == "!":
-                self.results.append(parse_script_error(self.script, status[1:], meta.request_id))
+                self.results[index] = parse_script_error(self.script, status[1:], meta.request_id)
             elif self.error:
                 not_durable = copy(self.error)
-                not_durable.result = self.decode_item(encoded, status, meta)
-                self.results.append(not_durable)
-            else:
-                self.results.append(self.decode_item(encoded, status, meta))
+                not_durable.result = self.results[index]
+                self.results[index] = not_durable
 
 
 class CreateRequest(ScriptRequest):
@@ -99,8 +98,8 @@ class CreateRequest(ScriptRequest):
 
     script = "job_create"
 
-    def decode_item(self, _encoded: ScriptArgs, status: str, meta: Meta) -> JobCreateResult:
-        return decode_created(status, meta)
+    def build_results(self, statuses: list[str], meta: Meta) -> list[JobCreateResult]:
+        return decode_created(statuses, meta)
 
 
 class FinishAndClaimRequest(ScriptRequest):
@@ -131,8 +130,9 @@ class FinishAndClaimRequest(ScriptRequest):
             return NO_CLAIM
         return self._demand.encode(self._waiter, self._start_cursor)
 
-    def decode_item(self, encoded: ScriptArgs, status: str, meta: Meta) -> FinishResult | None:
-        return decode_outcome(encoded[0], encoded[1], status, meta)
+    def build_results(self, statuses: list[str], meta: Meta) -> list[FinishResult]:
+        outcomes = [encoded[:2] for _position, encoded in self.items]
+        return decode_outcomes(outcomes, statuses, meta)
 
     def _decode(self, reply: Reply) -> None:
         super()._decode(reply)
@@ -143,8 +143,8 @@ class FinishAndClaimRequest(ScriptRequest):
 class ExchangeRequest(FinishAndClaimRequest):
     """A worker's call. It needs only the errors of its outcomes, so no results are built."""
 
-    def decode_item(self, _encoded: ScriptArgs, _status: str, _meta: Meta) -> None:
-        return None
+    def build_results(self, statuses: list[str], _meta: Meta) -> list[Any]:
+        return [None] * len(statuses)
 
 
 class ScriptBatch(Batch[ScriptRequest]):

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import datetime
 from typing import Any, Unpack
+
+from pydantic import TypeAdapter
 
 from shampoo_queue.contract import (
     JobCreateResult,
@@ -27,6 +30,8 @@ from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.storage.commands import Operation
 from shampoo_queue.trace import export_context
 
+_RESULTS = TypeAdapter(list[JobCreateResult])  # One call for a whole batch takes half the time of one per job.
+
 
 def simplify_options(options: Fields) -> Fields:
     """Validate `JobOptions`, and return them as JSON values."""
@@ -39,11 +44,15 @@ def simplify_options(options: Fields) -> Fields:
     return simplified
 
 
-def decode_created(status: str, meta: Meta) -> JobCreateResult:
-    """Return the result of an accepted job. `status` is its ID, after `=` if the job already existed."""
-    if status[0] == "=":
-        return JobCreateResult(meta=meta._replace(duplicate=True), job_id=status[1:], state="queued")
-    return JobCreateResult(meta=meta, job_id=status, state="queued")
+def decode_created(statuses: Iterable[str], meta: Meta) -> list[JobCreateResult]:
+    """Return the results of accepted jobs. A status is the job's ID, after `=` if the job already existed."""
+    results = []
+    for status in statuses:
+        if status[0] == "=":
+            results.append({"meta": meta._replace(duplicate=True), "job_id": status[1:], "state": "queued"})
+        else:
+            results.append({"meta": meta, "job_id": status, "state": "queued"})
+    return _RESULTS.validate_python(results)
 
 
 def validate_job(job: dict[str, Any]) -> dict[str, Any]:
@@ -83,7 +92,8 @@ class _Create(ToolScript[JobCreateResult]):
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobCreateResult:
         _effect, status = reply
-        return decode_created(status.decode(), decode_meta(reply, request_id))
+        (result,) = decode_created([status.decode()], decode_meta(reply, request_id))
+        return result
 
 
 CREATE = _Create("job_create", JobCreateResult)

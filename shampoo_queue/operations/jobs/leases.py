@@ -7,6 +7,8 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
+from pydantic import TypeAdapter
+
 from shampoo_queue.contract import (
     JobClaimResult,
     JobRenewResult,
@@ -27,6 +29,8 @@ from shampoo_queue.storage.commands import Operation
 
 log = logging.getLogger("shampoo_queue")
 _DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "")  # max_attempts, expiries and trace
+
+_CLAIMS = TypeAdapter(list[JobClaimResult])
 
 
 class ClaimReply(NamedTuple):
@@ -50,7 +54,7 @@ def decode_claims(reply: Reply, request_id: str | None, demand: Demand) -> Claim
         log.warning("job %s is corrupt and was quarantined (see `shampoo job show`)", job_id)
     call_meta = decode_meta(reply, request_id)
     entries = packed.decode().split(",") if packed else []
-    claims = []
+    claim_fields = []
     previous = None
     for entry, kind, payload in zip(entries, contents[::2], contents[1::2], strict=True):
         job_id, _, terms = entry.partition(" ")
@@ -58,9 +62,8 @@ def decode_claims(reply: Reply, request_id: str | None, demand: Demand) -> Claim
         if (terms, kind, more) != previous:  # Most claims of a batch differ only in their ID and payload.
             previous = terms, kind, more
             fields = _decode_terms(terms, kind.decode("utf-8", "replace"), more, call_meta, demand)
-        fields["job_id"] = job_id
-        fields["payload"] = payload.decode("utf-8", "replace")
-        claims.append(JobClaimResult.model_validate(fields))  # copies the fields
+        claim_fields.append({**fields, "job_id": job_id, "payload": payload.decode("utf-8", "replace")})
+    claims = _CLAIMS.validate_python(claim_fields)
     next_cursor = None
     if more_left or call_meta.replayed:  # A replay reads no queue.
         next_cursor = cursor.decode()

@@ -1,9 +1,11 @@
 """Encode the outcome of a claim, and decode the script's reply. `claims` and `batches` share this."""
 
 # Annotations are not postponed here: pydantic 2.9 cannot resolve those of a NamedTuple from another module.
-from typing import Any, Literal, NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import Annotated, Any, Literal, NamedTuple
 
 import orjson
+from pydantic import Field, TypeAdapter
 
 from shampoo_queue.contract import (
     AttemptError,
@@ -30,6 +32,15 @@ from shampoo_queue.operations.jobs.leases import require_fence
 NO_CLAIM = ("0",)  # Takes the place of a `Demand` in a call that only records outcomes.
 
 FinishResult = JobCompleteResult | JobReleaseResult
+_RESULTS = TypeAdapter(list[Annotated[FinishResult, Field(discriminator="state")]])
+
+_STATE_AFTER = {
+    "completed": "completed",
+    "failed": "failed",
+    "stopped": "failed",
+    "released": "queued",
+    "deferred": "queued",
+}
 
 
 class JobOutcome(NamedTuple):
@@ -87,16 +98,15 @@ def simplify_outcome(item: JobOutcome) -> JobOutcome:
     return item._replace(reason=encode_reason(item.reason))
 
 
-def decode_outcome(job_id: str, outcome: str, status: str, meta: Meta) -> FinishResult:
-    """Return the result of an outcome that the script accepted."""
-    if outcome == "stopped":
-        return JobCompleteResult(meta=meta, job_id=job_id, state="failed")
-    if outcome not in ("completed", "failed"):
-        return JobReleaseResult(meta=meta, job_id=job_id, state="queued")
-    fields: dict[str, Any] = {"meta": meta, "job_id": job_id, "state": outcome}
-    if status == "idempotent":
-        fields.update(meta=meta._replace(replayed=True), idempotent=True)
-    return JobCompleteResult.model_validate(fields)
+def decode_outcomes(outcomes: Iterable[Sequence[str]], statuses: Iterable[str], meta: Meta) -> list[FinishResult]:
+    """Return the results of outcomes that the script accepted. Each is a pair of a job ID and the outcome's name."""
+    results = []
+    for (job_id, outcome), status in zip(outcomes, statuses, strict=True):
+        fields: dict[str, Any] = {"meta": meta, "job_id": job_id, "state": _STATE_AFTER[outcome]}
+        if status == "idempotent" and outcome in ("completed", "failed"):
+            fields.update(meta=meta._replace(replayed=True), idempotent=True)
+        results.append(fields)
+    return _RESULTS.validate_python(results)
 
 
 def check_result(text: Any) -> str:
@@ -166,8 +176,9 @@ class FinishScript(ToolScript[Any]):
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> FinishResult:
         _effect, status = reply
-        outcome = arguments.get("outcome", "released")
-        return decode_outcome(arguments["job_id"], outcome, status.decode(), decode_meta(reply, request_id))
+        outcome = (arguments["job_id"], arguments.get("outcome", "released"))
+        (result,) = decode_outcomes([outcome], [status.decode()], decode_meta(reply, request_id))
+        return result
 
 
 class _Complete(FinishScript):
