@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue.contract.options import STORED_OPTIONS
 from tests.contract.helpers import (
     MISSING,
     PROJECT,
@@ -44,6 +45,7 @@ def test_new_job_is_queued_and_claimable(queue: Queue, clock: Clock) -> None:
     assert result == {"job_id": job_id, "state": "queued"}
     assert re.fullmatch(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}", job_id)
     assert read_job(queue.shampoo, job_id) == {
+        **dict.fromkeys(STORED_OPTIONS),  # unset, except for those below
         "job_id": job_id,
         "kind": "delivery",
         "project": PROJECT,
@@ -58,7 +60,7 @@ def test_new_job_is_queued_and_claimable(queue: Queue, clock: Clock) -> None:
         "cancelled": False,
         "errors": [],
         "attempt_log": [],
-        **dict.fromkeys(("group", "group_limit", "unique_key", "fence", "last_error")),
+        **dict.fromkeys(("fence", "last_error")),
         **dict.fromkeys(("result", "progress", "lane", "payload")),
         **dict.fromkeys(("lane_id", "owner", "holder", "lease_until", "due_at", "result_ref", "reason")),
         "created_at": "2027-01-15T08:00:00.000Z",
