@@ -158,6 +158,7 @@ class App:
         """Switch to an empty in-memory queue for a `with` block. Needs the `memory` extra.
 
         Jobs run when you call `drain` on the block's value, or ask for a result. Delays take no time.
+        The startup hooks run before the first job, and the shutdown hooks at the end of the block.
         """
         return self.connection.use_memory(self.worker)
 

@@ -7,7 +7,7 @@ import inspect
 import json
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from copy import copy
 from dataclasses import dataclass, field
 from functools import update_wrapper
@@ -73,13 +73,16 @@ class LazyConnection:
     @contextmanager
     def use_memory(self, worker: Worker) -> Iterator[InlineWorker]:
         """Implement `App.testing`. Of all settings, only the project applies."""
-        name, environment = uuid.uuid4().hex, Environment(project=Environment.read(**self.settings).project)
+        name = uuid.uuid4().hex
+        environment = Environment(project=Environment.read(**self.settings).project)
         saved = self._opened, self.inline, self.url
-        self._opened, self.url = {}, f"memory://{name}"
+        self._opened = {}
+        self.url = f"memory://{name}"
         try:
             self.open(AsyncShampoo, environment)
-            self.inline = worker.inline(self.open(Shampoo, environment)[0])
-            yield self.inline
+            queue, _ = self.open(Shampoo, environment)
+            with closing(worker.inline(queue)) as self.inline:
+                yield self.inline
         finally:
             self.close()
             self._opened, self.inline, self.url = saved

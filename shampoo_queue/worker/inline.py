@@ -3,50 +3,82 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
+import logging
+import threading
 import time
-from collections.abc import Callable, Coroutine, Mapping
-from concurrent.futures import ThreadPoolExecutor
-from contextvars import copy_context
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from contextvars import Context, ContextVar, copy_context
+from datetime import datetime
+from functools import partial
 from math import inf
 from typing import Any
 
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract import JobClaimResult, JobInfo, limit
+from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.contract.results import Progress
 from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.operations.jobs.waiting import claim_or_register
+from shampoo_queue.operations.schedules import fire_schedules
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.transport import scripts
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.invoke import invoke, invoke_async
-from shampoo_queue.worker.job import Job, WorkerLink
+from shampoo_queue.worker.job import Job, Lost, WorkerLink
+from shampoo_queue.worker.link import find_running_loop, require_no_loop
+from shampoo_queue.worker.pools.tasks import event_loop
+from shampoo_queue.worker.reports import call_hook
 from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.telemetry import log_failure
 
 MAX_SKIPS = 1000
+MAX_SKIP_WHILE_RUNNING_MS = limit("lease_max") * 1000 // 2
 
-RunCoroutine = Callable[[Coroutine[Any, Any, Any]], Any]
+RunCoroutine = Callable[[Coroutine[Any, Any, HandlerResult]], HandlerResult]
+
+_running_job_id: ContextVar[str] = ContextVar("running_job_id", default="")
 
 
 class InlineWorker:
-    """Runs jobs with their middleware, job hooks and retries, but without time limits or startup hooks."""
+    """Runs jobs as a worker does, but one at a time and in this process.
+
+    The startup hooks run before the first drain, and the shutdown hooks in `close`.
+    """
 
     def __init__(
-        self, queue: Shampoo, handlers: Mapping[str, Handler], hooks: Hooks, projects: tuple[str, ...] | None
+        self,
+        queue: Shampoo,
+        handlers: Mapping[str, Handler],
+        hooks: Hooks,
+        projects: tuple[str, ...] | None,
+        schedules: Iterable[dict[str, Any]],
     ) -> None:
         self._queue = queue
         self._client = queue.client()
         self._handlers = handlers
         self._hooks = hooks
         self._projects = projects
+        self._schedules = schedules
+        self._loops = _Loops(hooks)
         self._skipped_ms = 0
+        self._changed = threading.Condition()  # several threads or tasks may wait for results at once
+        self._running: dict[str, JobClaimResult] = {}
+        self._waiting: set[str] = set()  # the running jobs that wait for the result of another
 
     def drain(self, seconds: float = inf, *, until: str | None = None) -> list[JobInfo]:
-        """Run jobs, including those that they enqueue. Plain functions run in the calling thread.
+        """Run jobs, including those that they enqueue.
+
+        Plain functions run in the calling thread, unless that has a running event loop. Async ones share one loop.
 
         Args:
             seconds: How far the queue's clock advances. By default, as far as delays and retries require.
+                Schedules fire only if it is given, because they never end.
             until: Stop once the job with this ID has ended.
 
         Returns:
@@ -54,30 +86,82 @@ class InlineWorker:
 
         Raises:
             RuntimeError: Jobs keep scheduling more jobs.
+            WorkerFailed: A startup hook raised.
         """
-        with ThreadPoolExecutor(1) as thread:  # the calling thread may already have an event loop
-            return self._drain(seconds, until, lambda call: thread.submit(asyncio.run, call).result())
+        blocked_loop = find_running_loop()
+        drain = partial(self._drain, seconds, until, partial(self._loops.run, blocked=blocked_loop))
+        if blocked_loop is None:
+            return drain()
+        with ThreadPoolExecutor(1) as thread:  # a plain function may call asyncio.run
+            return thread.submit(copy_context().run, drain).result()
 
     async def adrain(self, seconds: float = inf, *, until: str | None = None) -> list[JobInfo]:
-        """Like `drain`, with async functions on the current event loop and plain ones in a thread."""
-        loop = asyncio.get_running_loop()
-        return await asyncio.to_thread(
-            self._drain, seconds, until, lambda call: asyncio.run_coroutine_threadsafe(call, loop).result()
-        )
+        """Like `drain`, with plain functions in a thread.
+
+        Async functions run on the current event loop, unless async hooks or earlier jobs have used another.
+        """
+        run_coroutine = partial(self._loops.run, offered=asyncio.get_running_loop())
+        return await asyncio.to_thread(self._drain, seconds, until, run_coroutine)
+
+    def close(self) -> None:
+        """Run the shutdown hooks, and close the event loop. The end of an `App.testing` block does this."""
+        self._loops.close()
 
     def _drain(self, seconds: float, until: str | None, run_coroutine: RunCoroutine) -> list[JobInfo]:
-        job_ids, skips, max_skipped_ms = [], 0, self._skipped_ms + seconds * 1000
-        while not (until and self._client.job(until).ended):
-            if claim := self._claim():
-                job_ids.append(claim.job_id)
-                copy_context().run(self._run, claim, run_coroutine)
-            elif not self._skip_ahead(max_skipped_ms):
-                break
-            elif (skips := skips + 1) > MAX_SKIPS:
-                raise RuntimeError(
-                    f"jobs are still pending after {MAX_SKIPS} delays: limit the time with drain(seconds)"
-                )
+        self._loops.start()
+        job_ids = []
+        end_ms = self._skipped_ms + seconds * 1000
+        with self._waiting_in_job():
+            while True:
+                tick_ms = self._fire_schedules() if seconds < inf else inf
+                for claim in self._claim_each(min(tick_ms, end_ms), until):
+                    job_ids.append(claim.job_id)
+                    Context().run(self._run, claim, run_coroutine)
+                if tick_ms >= end_ms or self._has_ended(until):
+                    break
         return [self._client.job(job_id) for job_id in dict.fromkeys(job_ids)]
+
+    @contextmanager
+    def _waiting_in_job(self) -> Iterator[None]:
+        """If a job has started this drain, keep every drain from waiting for that job."""
+        with self._changed:
+            self._waiting.add(_running_job_id.get())
+            self._changed.notify_all()
+        try:
+            yield
+        finally:
+            self._waiting.discard(_running_job_id.get())
+
+    def _has_ended(self, job_id: str | None) -> bool:
+        return job_id is not None and self._client.job(job_id).ended
+
+    def _fire_schedules(self) -> float:
+        """Create the jobs that are due, and return how far the clock must be ahead for the next tick."""
+        declared = [{"project": self._queue.project} | schedule for schedule in self._schedules]
+        self._client.execute(fire_schedules(self._client.caller, declared), [each["project"] for each in declared])
+        active = [schedule for schedule in self._client.schedules() if schedule["status"] == "active"]
+        next_at = min((datetime.fromisoformat(schedule["next_at"]).timestamp() for schedule in active), default=inf)
+        return (next_at - time.time()) * 1000
+
+    def _claim_each(self, max_skipped_ms: float, until: str | None) -> Iterator[JobClaimResult]:
+        """Yield each job that becomes claimable. The caller runs it."""
+        skips = 0
+        while skips <= MAX_SKIPS:
+            with self._changed:
+                if self._has_ended(until):
+                    return
+                claim = self._claim()
+                if claim:
+                    self._running[claim.job_id] = claim
+                elif self._running.keys() - self._waiting:
+                    self._changed.wait()
+                elif self._skip_ahead(max_skipped_ms):
+                    skips += 1
+                else:
+                    return
+            if claim:
+                yield claim
+        raise RuntimeError(f"jobs are still pending after {MAX_SKIPS} delays: limit the time with drain(seconds)")
 
     def _claim(self) -> JobClaimResult:
         kinds = tuple(self._handlers)
@@ -88,7 +172,13 @@ class InlineWorker:
         """Advance the queue's clock to its next timer, and return whether another claim is worth trying."""
         next_due = float(self._command("HGET", build_key(self._queue.profile, "profile"), "next_due") or inf)
         needed_ms = next_due - time.time() * 1000
-        if self._skipped_ms < (target_ms := min(needed_ms, max_skipped_ms)) < inf:
+        if self._running:  # their leases must outlast the skip
+            for claim in self._running.values():
+                with suppress(ToolError):
+                    self._client.renew(claim)
+            needed_ms = min(needed_ms, self._skipped_ms + MAX_SKIP_WHILE_RUNNING_MS)
+        target_ms = min(needed_ms, max_skipped_ms)
+        if self._skipped_ms < target_ms < inf:
             self._skipped_ms = int(target_ms) + 1
             self._command("FUNCTION", "LOAD", "REPLACE", scripts.library().with_clock_ahead(self._skipped_ms))
         return needed_ms <= self._skipped_ms
@@ -97,32 +187,150 @@ class InlineWorker:
         return self._queue.execute(run_step(Command(arguments)))
 
     def _run(self, claim: JobClaimResult, run_coroutine: RunCoroutine) -> None:
-        handler, middleware, started_at = self._handlers[claim.kind], self._hooks.middleware, time.monotonic()
-        job = Job.from_claim(claim, _InlineLink(self._client, claim))
-        for on_claim in self._hooks.on_claim:
-            on_claim(job)
+        _running_job_id.set(claim.job_id)
+        handler = self._handlers[claim.kind]
+        link = _InlineLink(self._client, claim, handler)
+        job = Job.from_claim(claim, link)
         try:
+            for hook in self._hooks.on_claim:
+                call_hook(hook, job)
             if handler.runs_in == "async":
-                value = run_coroutine(invoke_async(handler.function, middleware, job, inline=True))
+                result = run_coroutine(self._call_async(handler, job))
             else:
-                value = invoke(handler.function, middleware, job, inline=True)
-            result = HandlerResult.from_value(value)
-        except Exception as error:
-            result = HandlerResult.from_error(error)
-        outcome = result.to_outcome(claim, handler)
+                result = self._call(handler, job)
+            if link.is_overdue():
+                reason = f"time limit of {handler.time_limit:g} s exceeded"
+                result = HandlerResult.failure("retry", "TimeLimitExceeded", reason)
+            self._finish(claim, job, result, link)
+        finally:
+            with self._changed:
+                if self._running.get(claim.job_id) is claim:  # another drain may have started the next attempt
+                    del self._running[claim.job_id]
+                self._changed.notify_all()
+
+    def _call(self, handler: Handler, job: Job) -> HandlerResult:
+        try:
+            return HandlerResult.from_value(invoke(handler.function, self._hooks.middleware, job, inline=True))
+        except (Exception, SystemExit, asyncio.CancelledError) as error:  # others, such as Ctrl-C, end the test
+            return HandlerResult.from_error(error)
+
+    async def _call_async(self, handler: Handler, job: Job) -> HandlerResult:
+        try:
+            async with asyncio.timeout(handler.time_limit):
+                value = await invoke_async(handler.function, self._hooks.middleware, job, inline=True)
+            return HandlerResult.from_value(value)
+        except (Exception, SystemExit, asyncio.CancelledError) as error:
+            return HandlerResult.from_error(error)
+
+    def _finish(self, claim: JobClaimResult, job: Job, result: HandlerResult, link: _InlineLink) -> None:
+        if link.find_problem():
+            self._client.finish_many([JobOutcome(claim, "stopped")])
+            for on_lost in self._hooks.on_lost:
+                call_hook(on_lost, job)
+            return
+        outcome = result.to_outcome(claim, self._handlers[claim.kind])
+        if result.cause:
+            log_failure(claim, result, logging.ERROR if outcome.outcome == "failed" else logging.WARNING)
         self._client.finish_many([outcome])
+        report = JobResult(outcome.outcome, link.elapsed_seconds(), outcome.result_ref, outcome.reason)
         for on_done in self._hooks.on_done:
-            on_done(job, JobResult(outcome.outcome, time.monotonic() - started_at, outcome.result_ref, outcome.reason))
+            call_hook(on_done, job, report)
+
+
+class _Loops:
+    """Keeps async jobs on one event loop, which also has the startup and shutdown hooks unless the test lends it."""
+
+    def __init__(self, hooks: Hooks) -> None:
+        self._hooks = hooks
+        self._own: Future[asyncio.AbstractEventLoop] = Future()
+        self._chosen: asyncio.AbstractEventLoop | None = None
+        self._thread = threading.Thread(target=self._serve, name="shampoo-inline", daemon=True)
+        self._lock = threading.Lock()
+
+    def start(self) -> None:
+        """Run the startup hooks, once. Raises `WorkerFailed`."""
+        with self._lock:
+            if self._thread.ident is None:
+                self._thread.start()
+        self._own.result()
+
+    def close(self) -> None:
+        """Run the shutdown hooks, if the startup hooks have run."""
+        if self._thread.is_alive() and not self._own.exception():
+            loop = self._own.result()
+            loop.call_soon_threadsafe(loop.stop)
+            self._thread.join()
+
+    def run(
+        self,
+        call: Coroutine[Any, Any, HandlerResult],
+        *,
+        offered: asyncio.AbstractEventLoop | None = None,
+        blocked: asyncio.AbstractEventLoop | None = None,
+    ) -> HandlerResult:
+        """Wait for a coroutine. The caller of the drain may have ``offered`` its loop, or be blocking it."""
+        if self._chosen is None and not self._has_async_hooks():
+            self._chosen = offered
+        if self._chosen is None or self._chosen is blocked or not self._chosen.is_running():
+            self._chosen = self._own.result()
+        if self._chosen is blocked:  # an async job waits without await, so only another worker could help it
+            return asyncio.run(call)
+        return asyncio.run_coroutine_threadsafe(call, self._chosen).result()
+
+    def _has_async_hooks(self) -> bool:
+        return any(map(inspect.iscoroutinefunction, [*self._hooks.on_startup, *self._hooks.on_shutdown]))
+
+    def _serve(self) -> None:
+        try:
+            with event_loop() as loop, self._hooks.lifespan(loop):
+                loop.call_soon(self._own.set_result, loop)
+                loop.run_forever()
+        except BaseException as error:
+            if self._own.done():
+                raise
+            self._own.set_exception(error)
 
 
 class _InlineLink(WorkerLink):
-    def __init__(self, client: Client, claim: JobClaimResult) -> None:
+    def __init__(self, client: Client, claim: JobClaimResult, handler: Handler) -> None:
         self._claim = claim
         self._client = client
+        self._handler = handler
+        self._started_at = time.monotonic()
 
     @property
     def client(self) -> Client:
+        if self._handler.runs_in == "process":
+            return super().client
         return self._client
+
+    def elapsed_seconds(self) -> float:
+        return time.monotonic() - self._started_at
+
+    def is_overdue(self) -> bool:
+        return self._handler.time_limit is not None and self.elapsed_seconds() >= self._handler.time_limit
+
+    def find_problem(self) -> str:
+        """Return why the queue no longer accepts this claim, or an empty string."""
+        try:
+            self._client.renew(self._claim)
+        except ToolError as error:
+            return error.message
+        return ""
+
+    def is_lost(self) -> bool:
+        return self.is_overdue() or bool(self.find_problem())
 
     def report(self, progress: Progress) -> None:
         self._client.progress(self._claim, progress.fraction, progress.message)
+
+    def check(self) -> None:
+        require_no_loop()
+        self._raise_if_lost()
+
+    async def acheck(self) -> None:
+        self._raise_if_lost()
+
+    def _raise_if_lost(self) -> None:
+        if self.is_lost():
+            raise Lost("this attempt has ended")

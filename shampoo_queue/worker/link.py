@@ -25,6 +25,20 @@ def begin(lease: Lease) -> Job:
     return job
 
 
+def find_running_loop() -> asyncio.AbstractEventLoop | None:
+    """Return this thread's running event loop, if it has one."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+def require_no_loop() -> None:
+    """Raise `RuntimeError` if `Job.check` is called on an event loop."""
+    if find_running_loop():
+        raise RuntimeError("job.check() would block the event loop: await job.acheck() instead")
+
+
 class LeaseLink(WorkerLink):
     """Calls ``on_lost`` if the handler is the first to find that its job is gone."""
 
@@ -46,12 +60,8 @@ class LeaseLink(WorkerLink):
         self._lease.progress = progress
 
     def check(self) -> None:
-        try:
-            asyncio.get_running_loop()
-        except RuntimeError:
-            self._renew_now()
-        else:
-            raise RuntimeError("job.check() would block the event loop: await job.acheck() instead")
+        require_no_loop()
+        self._renew_now()
 
     async def acheck(self) -> None:
         await asyncio.to_thread(self._renew_now)

@@ -70,7 +70,7 @@ class Reporter:
                 lease.span = start_span(tracing, claim)
             lease.middleware = [partial(use_span, lease.span, claim.meta.trace), *lease.middleware]
         for hook in self._hooks.on_claim:
-            self._hook_thread.submit(_call_hook, hook, lease.job)
+            self._hook_thread.submit(call_hook, hook, lease.job)
 
     def submit(self, report: Report) -> None:
         """Carry out a report."""
@@ -92,7 +92,7 @@ class Reporter:
             self.later(record_job_end, lease, outcome.outcome, level)
         for hook in self._hooks.on_done:
             result = JobResult(outcome.outcome, lease.elapsed_seconds(now()), outcome.result_ref, outcome.reason)
-            self._hook_thread.submit(_call_hook, hook, lease.job, result)
+            self._hook_thread.submit(call_hook, hook, lease.job, result)
         lease.job = None  # breaks a reference cycle, so the payload is freed without garbage collection
 
     def _report_lost(self, lease: Lease, reason: str) -> None:
@@ -101,11 +101,12 @@ class Reporter:
         else:
             self.later(record_job_end, lease, "lost", logging.WARNING, reason)
         for hook in self._hooks.on_lost:
-            self._hook_thread.submit(_call_hook, hook, lease.job)
+            self._hook_thread.submit(call_hook, hook, lease.job)
         lease.job = None
 
 
-def _call_hook(hook: Callable[..., Any], *arguments: object) -> None:
+def call_hook(hook: Callable[..., Any], *arguments: object) -> None:
+    """Call a job hook in a new context, and log its exception."""
     try:
         Context().run(hook, *arguments)
     except BaseException:

@@ -172,7 +172,7 @@ class Worker:
         """Return a runner for tests. Raises `ConfigurationError` unless the queue is in memory."""
         if not shampoo.in_memory:
             raise ConfigurationError("an inline worker changes the server's clock, so it needs memory://")
-        return InlineWorker(shampoo, self._handlers, self._hooks, self._defaults.projects)
+        return InlineWorker(shampoo, self._handlers, self._hooks, self._defaults.projects, self._defaults.schedules)
 
     def run(
         self,

@@ -1,13 +1,15 @@
 """`App.testing`."""
 
 import asyncio
+import sys
 import threading
 from collections.abc import Iterator
+from contextvars import ContextVar
 
 import pytest
 
 from shampoo_queue import App, JobFailed, current_job
-from shampoo_queue.worker import Job
+from shampoo_queue.worker import Job, Lost, WorkerFailed
 from shampoo_queue.worker.inline import InlineWorker
 
 
@@ -85,3 +87,119 @@ def test_progress_is_visible_through_a_handle(app: App, inline: InlineWorker) ->
         return progress.fraction if progress else 0
 
     assert halfway.enqueue().result() == 0.5
+
+
+def test_hooks_and_async_jobs_share_one_loop_for_the_whole_block(app: App) -> None:
+    loops = []
+
+    async def record() -> None:
+        loops.append(asyncio.get_running_loop())
+
+    job = app.job(app.worker.on_startup(app.worker.on_shutdown(record)))
+    with app.testing():
+        job.enqueue().result()
+        asyncio.run(job.enqueue().aresult())
+        job.enqueue().result()
+        assert len(loops) == 4
+    assert loops == [loops[0]] * 5
+    assert loops[0].is_closed()
+
+
+def test_failed_startup_hook_runs_no_job(app: App, inline: InlineWorker) -> None:
+    app.worker.on_startup(lambda: 1 / 0)
+    handle = app.job(kind="k")(lambda: None).enqueue()
+    with pytest.raises(WorkerFailed, match="ZeroDivisionError"):
+        inline.drain()
+    assert handle.info().attempts == 0
+
+
+def test_jobs_see_neither_the_loop_nor_the_context_of_the_test(app: App, inline: InlineWorker) -> None:
+    user = ContextVar("user", default="nobody")
+
+    @app.job
+    async def in_task() -> str:
+        return user.get()
+
+    @app.job
+    def in_thread() -> str:
+        return asyncio.run(asyncio.sleep(0, user.get()))
+
+    async def check() -> list[str]:
+        user.set("ada")
+        return [await in_task.enqueue().aresult(), in_thread.enqueue().result(), in_task.enqueue().result()]
+
+    assert asyncio.run(check()) == ["nobody"] * 3
+
+
+def test_results_can_be_awaited_together(app: App, inline: InlineWorker) -> None:
+    @app.job
+    async def attempts() -> int:
+        await asyncio.sleep(0.01)  # lets the other drain find nothing to claim
+        return current_job().attempts
+
+    async def check() -> list[int]:
+        first = attempts.enqueue()
+        second = attempts.options(after=[first]).enqueue()
+        return list(await asyncio.gather(first.aresult(), second.aresult()))
+
+    assert asyncio.run(check()) == [1, 1]
+
+
+def test_job_keeps_its_lease_while_it_waits_for_a_delayed_job(app: App, inline: InlineWorker) -> None:
+    @app.job(delay_seconds=7200)
+    async def child() -> int:
+        return 1
+
+    @app.job
+    async def parent() -> int:
+        return await child.enqueue().aresult() + child.enqueue().result()
+
+    handle = parent.enqueue()
+    assert (handle.result(), handle.info().attempts) == (2, 1)
+
+
+def test_time_limits_apply(app: App, inline: InlineWorker) -> None:
+    @app.job(time_limit=0.01, max_attempts=1)
+    async def hang() -> None:
+        await asyncio.Event().wait()
+
+    @app.job(time_limit=0.01, max_attempts=1)
+    def spin() -> None:
+        while not current_job().lost:
+            pass
+
+    for handle in (hang.enqueue(), spin.enqueue()):
+        with pytest.raises(JobFailed, match=r"time limit of 0\.01 s exceeded"):
+            handle.result()
+
+
+def test_cancelled_job_is_lost(app: App, inline: InlineWorker) -> None:
+    events = []
+
+    @app.job
+    def cancel_itself() -> None:
+        app.handle(current_job().job_id).cancel()
+        try:
+            current_job().check()
+        except Lost:
+            events.append("stopped")
+
+    app.worker.on_lost(lambda job: events.append("lost"))
+    app.worker.on_done(lambda job, result: events.append("done"))
+    cancel_itself.enqueue()
+    inline.drain()
+    assert events == ["stopped", "lost"]
+
+
+def test_errors_are_logged_instead_of_raised(app: App, inline: InlineWorker, caplog: pytest.LogCaptureFixture) -> None:
+    app.worker.on_claim(lambda job: 1 / 0)
+    app.job(kind="k", max_attempts=1)(lambda: sys.exit(3)).enqueue()
+    assert [job.status for job in inline.drain()] == ["failed"]
+    assert "ZeroDivisionError" in caplog.text
+    assert "SystemExit: 3" in caplog.text
+
+
+def test_schedules_fire_when_the_time_is_given(app: App, inline: InlineWorker) -> None:
+    app.job(kind="k", cron="0 * * * *")(lambda: None)
+    assert inline.drain() == []
+    assert [job.status for job in inline.drain(3 * 3600)] == ["completed"] * 3
