@@ -17,10 +17,11 @@ QUICK = not integration and not slow
 TESTS ?= tests
 MINUTES ?= 10
 SEEDS ?= 2000
+EXAMPLES ?= 20000
 FUZZ_SECONDS ?= 60
 
 .PHONY: help demo test test-newest test-lowest test-integration test-all prerequisites interop coverage mutants soak \
-  simulate fuzz test-upgrade check generate docs bench wheel clean test-lowest-core test-lowest-extras test-lowest-mcp
+  simulate fuzz test-values test-upgrade check generate docs bench wheel clean test-lowest-core test-lowest-extras test-lowest-mcp
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-20s%s\n", $$1, $$2 }' Makefile
@@ -72,6 +73,9 @@ mutants: $(VENV)/.test ## check that the tests catch deliberate bugs; MUTANTS=pa
 
 soak: $(VENV)/.test ## run a fleet under faults for MINUTES and check every result
 	$(BIN)/python -m tests.soak --minutes $(MINUTES)
+
+test-values: $(VENV)/.test ## send EXAMPLES generated arguments and results, and check that they arrive unchanged
+	VALUE_EXAMPLES=$(EXAMPLES) $(BIN)/pytest --timeout=0 tests/app/test_value_properties.py
 
 simulate: $(VENV)/.test ## run SEEDS simulated fleets and check that work gets done
 	$(BIN)/python -m tests.system.simulation --seeds $(SEEDS)

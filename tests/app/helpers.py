@@ -22,7 +22,7 @@ def describe(value: Any) -> Any:
     content: Any
     if isinstance(value, BaseModel):
         fields = {name: getattr(value, name) for name in type(value).model_fields}
-        content = (describe(fields), describe(value.model_extra), value.model_fields_set)
+        content = (describe(fields), describe(value.model_extra), set(value.model_fields_set))
     elif dataclasses.is_dataclass(value):
         content = [describe(getattr(value, field.name)) for field in dataclasses.fields(value)]
     elif isinstance(value, dict):
