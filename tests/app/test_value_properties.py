@@ -68,7 +68,7 @@ SCALARS = [
 
 
 def build_model(shape: Shape) -> Shape:
-    model = create_model(
+    model: Any = create_model(
         "Model",
         value=(shape.annotation, Field(alias="Value")),
         patch=(shape.annotation | None, None),
@@ -130,7 +130,7 @@ def matches(sent: Any, received: Any) -> bool:
     """Compare two results of `describe`, in which an int may have become a float."""
     if not isinstance(sent, tuple | list | dict) or type(sent) is not type(received):
         return bool(sent == received)
-    if isinstance(sent, dict):
+    if isinstance(sent, dict) and isinstance(received, dict):
         return sent.keys() == received.keys() and all(matches(sent[key], received[key]) for key in sent)
     if sent[:1] == (int,) and received[:1] == (float,):
         return int(sent[1]) == float(received[1])
@@ -148,8 +148,9 @@ def test_value_arrives_unchanged_or_is_refused(shape: Shape, data: st.DataObject
         payload = sender.encode_arguments((value,), {})
     except InvalidArgument as error:
         event("argument refused")
+        message = error.message
         assert not shape.ordinary
-        assert "(): value" in error.message or " of value" in error.message
+        assert "(): value" in message or " of value" in message
     else:
         assert matches(sent, describe(receiver.decode_arguments(payload)["value"]))
     try:
