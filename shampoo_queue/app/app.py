@@ -117,7 +117,8 @@ class App:
         if function is None:
             return partial(self.job, **settings)
         known = JobSettings.__optional_keys__
-        if unknown := settings.keys() - known:
+        unknown = settings.keys() - known
+        if unknown:
             raise InvalidArgument(f"unknown option {min(unknown)!r}: choose from {', '.join(sorted(known))}")
         kind = settings.pop("kind", None)
         cron = settings.pop("cron", None)

@@ -55,7 +55,8 @@ class LazyConnection:
 
     def open(self, factory: type[Queue], environment: Environment | None = None) -> tuple[Queue, Any]:
         """Return the queue of this class and its default client."""
-        if opened := self._opened.get(factory):
+        opened = self._opened.get(factory)
+        if opened:
             return opened
         queue = factory(self.url, environment or Environment.read(**self.settings))
         # Threads may race here, and the first one wins. A lock could be inherited by a fork while it is held.
@@ -118,15 +119,15 @@ class JobHandle(Generic[R]):
             JobFailed: The job failed, ran out of attempts or was cancelled.
             TimeoutError: It did not end within `timeout` seconds. The job itself is unaffected.
         """
-        if inline := self._connection.inline:
-            inline.drain(until=self.job_id)
+        if self._connection.inline:
+            self._connection.inline.drain(until=self.job_id)
             timeout = 0
         return self._decode(json.dumps(self._connection.client.result(self.job_id, timeout=timeout)))
 
     async def aresult(self, timeout: float | None = None) -> R:
         """Like `result`, for asyncio."""
-        if inline := self._connection.inline:
-            await inline.adrain(until=self.job_id)
+        if self._connection.inline:
+            await self._connection.inline.adrain(until=self.job_id)
             timeout = 0
         return self._decode(json.dumps(await self._connection.async_client.result(self.job_id, timeout=timeout)))
 
@@ -182,9 +183,12 @@ class JobFunction(Generic[P, T, R]):
 
     def options(self, **options: Unpack[EnqueueOptions]) -> Self:
         """Return a copy that enqueues with these options. Raises `InvalidArgument` if one is unknown or invalid."""
+        merged = dict(self._options)
+        if options.keys() & {"delay_seconds", "run_at"}:  # either replaces both
+            merged.update(delay_seconds=None, run_at=None)
+        merged.update(options)
         job = copy(self)
-        replaced = {"delay_seconds": None, "run_at": None} if options.keys() & {"delay_seconds", "run_at"} else {}
-        job._options = merged = {**self._options, **replaced, **options}  # noqa: SLF001
+        job._options = merged  # noqa: SLF001
         encode_job_options({name: merged[name] for name in merged.keys() - {"project", "lane_id"}})
         return job
 
@@ -223,9 +227,11 @@ class JobFunction(Generic[P, T, R]):
         return {"kind": self.kind, "payload": self._codec.encode_arguments(args, kwargs), **self._options}
 
     def _build_call(self, call: object) -> dict[str, Any]:
-        if not isinstance(call, tuple | Mapping):
-            raise InvalidArgument("each call must be a tuple of arguments, such as (value,), or a mapping")
-        return self.build_job(call, {}) if isinstance(call, tuple) else self.build_job((), call)
+        if isinstance(call, tuple):
+            return self.build_job(call, {})
+        if isinstance(call, Mapping):
+            return self.build_job((), call)
+        raise InvalidArgument("each call must be a tuple of arguments, such as (value,), or a mapping")
 
     def _to_handles(self, results: list[JobCreateResult | ToolError]) -> list[JobHandle[R]]:
         handles: list[Any] = [item if isinstance(item, ToolError) else self.handle(item.job_id) for item in results]
