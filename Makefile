@@ -93,7 +93,7 @@ check: $(VENV)/.dev ## check formatting, lint, types, import layers and generate
 	@command -v luacheck >/dev/null || { echo "luacheck is missing (Debian: apt-get install lua-check)" >&2; exit 1; }
 	luacheck -q lua
 
-generate: $(VENV)/.dev ## regenerate the ACL files
+generate: $(VENV)/.dev ## regenerate the ACL files and the snapshot of the stable API
 	$(BIN)/python -m scripts.generate
 
 docs: $(VENV)/.docs ## build the documentation site into build/site

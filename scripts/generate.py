@@ -1,4 +1,4 @@
-"""Write the generated Redis ACL files."""
+"""Write the generated files: the Redis ACLs and the snapshot of the stable API."""
 
 from __future__ import annotations
 
@@ -7,13 +7,20 @@ import sys
 from pathlib import Path
 
 from deploy.redis import acl
+from scripts import api_snapshot
 
 ROOT = Path(__file__).parent.parent
+API_SNAPSHOT = ROOT / "tests" / "project" / "stable-api.txt"
 
 
 def render_acl_files() -> dict[Path, str]:
     """Return the contents of each Redis ACL file."""
     return {ROOT / "deploy" / "redis" / name: text for name, text in acl.rules().items()}
+
+
+def render_files() -> dict[Path, str]:
+    """Return the contents of each generated file."""
+    return render_acl_files() | {API_SNAPSHOT: api_snapshot.render()}
 
 
 def update(files: dict[Path, str], check: bool) -> list[Path]:
@@ -34,7 +41,7 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--check", action="store_true", help="write nothing, and fail if a file is out of date")
     options = parser.parse_args(arguments)
-    stale = update(render_acl_files(), options.check)
+    stale = update(render_files(), options.check)
     return 1 if stale and options.check else 0
 
 

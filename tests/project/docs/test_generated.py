@@ -15,7 +15,7 @@ def test_check_reports_a_stale_file_without_rewriting_it(tmp_path: Path, monkeyp
     path = tmp_path / "users.acl"
     path.write_text("stale")
     monkeypatch.setattr(generate, "ROOT", tmp_path)
-    monkeypatch.setattr(generate, "render_acl_files", lambda: {path: "current"})
+    monkeypatch.setattr(generate, "render_files", lambda: {path: "current"})
 
     assert (generate.main(["--check"]), path.read_text()) == (1, "stale")
     assert (generate.main([]), path.read_text()) == (0, "current")

@@ -1,0 +1,19 @@
+"""The stable Python API changes only on purpose."""
+
+from __future__ import annotations
+
+import re
+
+from scripts import api_snapshot, generate
+
+
+def test_signatures_match_the_snapshot() -> None:
+    expected = generate.API_SNAPSHOT.read_text("utf-8").splitlines()
+    assert api_snapshot.render().splitlines() == expected, "if the change is deliberate, run `make generate`"
+
+
+def test_reference_lists_the_stable_modules() -> None:
+    page = (generate.ROOT / "docs" / "reference" / "python-api.md").read_text("utf-8")
+    assert sorted(re.findall(r"^\| `(shampoo_queue[\w.]*)` \|", page, re.MULTILINE)) == sorted(
+        api_snapshot.STABLE_MODULES
+    )
