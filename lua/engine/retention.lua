@@ -4,7 +4,7 @@
 -- can delete more than any of those can add. lib.script runs the steps after the call's own writes.
 --
 -- The profile's hash has, besides the settings and the totals of engine.finished:
---   <state>_pruned    the last event of the newest job deleted; it tells `shampoo verify` which jobs may be absent
+--   <state>_pruned    the last event of the newest job deleted; it tells `shampoo doctor` which jobs may be absent
 --   pruned            how many steps have deleted jobs; a change outdates a recount by `shampoo doctor`
 --   hold_until        until when `shampoo doctor` suspends deletion
 --   retention_error   why the latest step failed, until one succeeds
