@@ -8,6 +8,8 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from pydantic_core import to_jsonable_python
+
 from shampoo_queue import Event, JobOutcome, ShampooError, ToolResult
 from shampoo_queue.contract import Result
 from tests.support.queue import Clock, Queue
@@ -29,7 +31,7 @@ class Normalizer:
         self._tokens: dict[str, str] = {}
 
     def normalize(self, value: Any) -> Any:
-        text = json.dumps(value, ensure_ascii=False).replace(self._profile, "profile")
+        text = json.dumps(value, ensure_ascii=False, default=to_jsonable_python).replace(self._profile, "profile")
         for token in _TOKEN.finditer(text):
             self._tokens.setdefault(token[1], f"token-{len(self._tokens)}")
         text = _TOKEN.sub(r"\1 in full", text)
