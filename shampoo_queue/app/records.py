@@ -18,7 +18,8 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Literal, NewType, cast, get_origin, get_type_hints
 
-from pydantic import AliasChoices, BaseModel, ConfigDict, RootModel, TypeAdapter
+from pydantic import AliasChoices, BaseModel, ConfigDict, Field, RootModel, TypeAdapter
+from pydantic.dataclasses import is_pydantic_dataclass
 from pydantic.fields import FieldInfo
 
 UNSET = "__unset__"
@@ -38,9 +39,16 @@ def build_adapter(hint: Any) -> TypeAdapter[Any]:
 
 def has_records(schema: object) -> bool:
     """Return whether a core schema contains a model or a dataclass."""
+    return any(node.get("type") in ("model", "dataclass") for node in _walk_schema(schema))
+
+
+def _walk_schema(schema: object) -> Iterator[dict[str, Any]]:
     if isinstance(schema, dict):
-        return schema.get("type") in ("model", "dataclass") or any(map(has_records, schema.values()))
-    return isinstance(schema, list | tuple) and any(map(has_records, schema))
+        yield schema
+        schema = list(schema.values())
+    if isinstance(schema, list | tuple):
+        for child in schema:
+            yield from _walk_schema(child)
 
 
 def has_notes(text: str) -> bool:
@@ -134,7 +142,23 @@ def _read_fields(record: Any) -> dict[str, Any]:
 def _get_field_infos(record: Any) -> Mapping[str, FieldInfo]:
     if isinstance(record, BaseModel):
         return type(record).model_fields
-    return getattr(record, "__pydantic_fields__", {})
+    return _read_dataclass_aliases(cast(Any, type(record)))
+
+
+@lru_cache(maxsize=256)
+def _read_dataclass_aliases(cls: type) -> dict[str, FieldInfo]:
+    """Return the aliases of a pydantic dataclass's fields. It has no `model_fields`, but its core schema has them."""
+    if not is_pydantic_dataclass(cls):
+        return {}
+    own = next(node for node in _walk_schema(TypeAdapter(cls).core_schema) if node.get("cls") is cls)
+    arguments = next(node for node in _walk_schema(own) if node.get("type") == "dataclass-args")
+    infos = {}
+    for field in arguments["fields"]:
+        alias = field.get("validation_alias")
+        if isinstance(alias, list):  # one path, or a choice of paths, of which only a single key is usable
+            alias = next((path[0] for path in alias if isinstance(path, list) and len(path) == 1), None)
+        infos[field["name"]] = Field(validation_alias=alias, serialization_alias=field.get("serialization_alias"))
+    return infos
 
 
 def _output_key(record: Any, name: str) -> str:

@@ -163,6 +163,17 @@ class Envelope:
     first_event: Event = Field(alias="firstEvent")
 
 
+@pydantic.dataclasses.dataclass(config=ConfigDict(alias_generator=to_camel))
+class Parcel:
+    last_event: Event
+    inner: "Parcel | None" = None
+
+
+@pydantic.dataclasses.dataclass
+class Label:
+    event: Event = Field(validation_alias=AliasChoices("a", "b"), serialization_alias="c")
+
+
 class Point(NamedTuple):
     x: int
     event: Event | None = None
@@ -212,6 +223,8 @@ ARRIVING: list[tuple[Any, Any]] = [
     (Document, changed(Document(Path("a.pdf")), lambda document: setattr(document, "suffix", ".txt"))),
     (Ticket, Ticket(Event())),
     (Envelope, Envelope(firstEvent=Event())),
+    (Parcel, TypeAdapter(Parcel).validate_python({"lastEvent": {}, "inner": {"lastEvent": {}}})),
+    (Label, TypeAdapter(Label).validate_python({"b": {}})),
     (Point, Point(1, Event())),
     (Row, {"second": Update(), "first": Event()}),
 ]
