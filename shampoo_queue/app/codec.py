@@ -59,6 +59,13 @@ class _Format:
                 return self._verify(records.add_notes(value, text, omit), check)
         return self._verify(records.add_notes(value, text, last_rule), check)
 
+    def encode_exact(self, value: object, check: Callable[[Any], None]) -> str:
+        """Like `encode`, for a value that JSON cannot change. Only a key that looks like a note needs the check."""
+        text = self.dump(value)
+        if self._has_records and records.has_notes(text):
+            return self._verify(text, check)
+        return text
+
     def _verify(self, text: str, check: Callable[[Any], None]) -> str:
         check(self.decode(text))
         return text
@@ -131,7 +138,7 @@ class Codec:
 
         try:
             if all(formats.is_exact_argument[name](value) for name, value in arguments.items()):
-                return formats.arguments.dump(arguments)
+                return formats.arguments.encode_exact(arguments, check)
             return formats.arguments.encode(arguments, check)
         except Exception as error:  # validators and serializers are the application's code
             problem = _describe(error, self._find_culprits(arguments), redact=False)

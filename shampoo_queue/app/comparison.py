@@ -13,13 +13,15 @@ from typing import Any, Union, get_args, get_origin
 
 from pydantic import BaseModel
 
+from shampoo_queue.app.records import COMPUTED, UNSET
+
 MAX_EXACT_INT_BITS = 1024  # far below the length at which the JSON parser gives up
 
 Predicate = Callable[[Any], bool]
 
 
 class ChangedValue(ValueError):
-    """A value would not arrive as it was sent. The message has no values or keys, because it may be logged."""
+    """A value would not arrive as it was sent. The message has none of its data, because it may be logged."""
 
     def __init__(self, path: str, problem: str, remedy: str) -> None:
         super().__init__(f"{path}: {problem}: {remedy}")
@@ -105,6 +107,8 @@ def _check_members(sent: Any, received: Iterable[Any], path: str) -> None:
     for member in sent:
         if member in unmatched:
             check_same(member, unmatched.pop(member), path)
+        elif member in (UNSET, COMPUTED):
+            raise ChangedValue(path, f"{member} is reserved if the signature has a model or dataclass", "rename it")
         else:
             missing.append(member)
     if missing and unmatched:

@@ -316,6 +316,17 @@ def test_notes_cannot_assign_other_attributes(app: App, note: object) -> None:
     assert job.handle(app.client.job_create(kind="echo", payload=payload).job_id).result() == Document(Path("a.pdf"))
 
 
+@pytest.mark.parametrize("key", ["__unset__", "__computed__"])
+def test_reserved_key_is_refused_if_the_signature_has_a_model(app: App, key: str) -> None:
+    @app.job
+    def count(totals: dict[str, int], update: Update | None = None) -> dict[str, int]:
+        return totals
+
+    with pytest.raises(InvalidArgument, match=f"totals.*{key} is reserved"):
+        count.enqueue({key: 1})
+    assert count.enqueue({f'"{key}': 1}).result() == {f'"{key}': 1}
+
+
 def test_simple_signature_is_not_read_back(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     @app.job
     def simple(a: int, b: str | None, c: list[float], d: dict[str, bool]) -> None:
