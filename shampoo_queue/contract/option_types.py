@@ -48,6 +48,10 @@ class OptionType(ABC):
         """Return a validated value as the number or text that scripts get."""
         return value
 
+    def decode(self, encoded: Any) -> Any:
+        """Reverse `encode`, for the options that a schedule lists."""
+        return encoded
+
 
 @dataclass(frozen=True)
 class Integer(OptionType):
@@ -98,6 +102,9 @@ class Seconds(OptionType):
 
     def encode(self, value: float) -> int:
         return math.ceil(value * 1000)
+
+    def decode(self, encoded: int) -> float:
+        return encoded / 1000
 
 
 class Time(OptionType):

@@ -16,7 +16,7 @@ from typing_extensions import TypedDict
 
 from shampoo_queue.contract import JobOptions, limit, safe_name
 from shampoo_queue.contract.errors import InvalidArgument, NotDurable, ToolError, Unavailable
-from shampoo_queue.contract.options import SCHEDULE_OPTIONS
+from shampoo_queue.contract.options import JOB_OPTIONS, SCHEDULE_OPTIONS
 from shampoo_queue.operations.calls.arguments import check_name, encode_job_options, encode_payload, is_unicode, new_id
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
@@ -46,6 +46,7 @@ class Schedule(TypedDict):
     """A schedule.
 
     Attributes:
+        options: The job options, as `add_schedule` takes them.
         owner: The principal whose rights create the jobs.
         status: ``active``, or a key of `STOP_REASONS`, which ``reason`` then explains.
         next_at: The next tick, in ISO 8601. It is in the past if it was missed.
@@ -282,10 +283,19 @@ def _read(scope: Scope, within_seconds: float = 0) -> Operation[tuple[int, dict[
 def _describe(record: Record, now_ms: int) -> Schedule:
     try:
         next_tick(record["cron"], record["timezone"], now_ms)
-        record["options"] = json.loads(record["options"] or "{}")
-    except (InvalidArgument, ValueError):
+        record["options"] = _decode_options(record["options"])
+    except (InvalidArgument, ValueError, TypeError):
         record |= {"status": "damaged", "options": {}}
     record["reason"] = STOP_REASONS.get(record["status"], "")
     for field in ("next_at", "last_at"):
         record[field] = format_timestamp(record[field]) if record[field] else ""
     return cast(Schedule, {field: record[field] for field in Schedule.__annotations__})
+
+
+def _decode_options(text: str) -> dict[str, Any]:
+    stored = json.loads(text or "{}")
+    options = {}
+    for option in JOB_OPTIONS.values():
+        if option.script_name in stored:
+            options[option.name] = option.type.decode(stored[option.script_name])
+    return options
