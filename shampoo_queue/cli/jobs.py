@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
 from typing import Any
@@ -19,7 +20,7 @@ from shampoo_queue.cli.base import Command, Group
 from shampoo_queue.cli.options import connect, inspect
 from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.cli.render import format_project, format_relative
-from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.errors import InvalidArgument, ShampooError
 from shampoo_queue.operations.admin.controls import BulkResult, check_reason
 from shampoo_queue.operations.queries import triage
 from shampoo_queue.operations.queries.records import STATUSES, Page, get_lane
@@ -147,7 +148,8 @@ def job_run_now(job_id: str) -> None:
 def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
     """Queue failed or exhausted jobs again, with all their attempts.
 
-    Takes JOB_ID or filters. Cancelled jobs are retried only by JOB_ID or --cause.
+    Takes JOB_ID or filters. Cancelled jobs are retried only by JOB_ID or --cause. A job that never ran keeps its
+    delay, which run-now ends.
     """
     where = _parse_filter(job_id, filters)
     queue = connect()
@@ -155,7 +157,10 @@ def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
         _apply_in_bulk("retried", queue.ops.retry_many, _confirm(queue, "retry", where, yes))
     else:
         queue.ops.retry(job_id)
-        emit({"job_id": job_id, "state": "queued"}, committed=True)
+        result = {"job_id": job_id, "state": "queued"}
+        with suppress(ShampooError):  # the retry is committed, even if the job cannot be read now
+            result["status"] = queue.ops.job(job_id).status
+        emit(result, committed=True)
 
 
 @job.command("cancel", params=[*_FILTERS, *_BULK])

@@ -147,8 +147,14 @@ def test_cancel_and_requeue_one_job(cli: Cli) -> None:
     assert cli.done("job", "cancel", job_id, "--reason", "no\nlonger") == {"job_id": job_id, "state": "failed"}
     assert cli.done("job", "show", job_id)["reason"] == "no\nlonger"
     assert cli.run("job", "cancel", job_id, "--reason", "again").error == "1 job_already_terminal"
-    assert cli.done("job", "retry", job_id) == {"job_id": job_id, "state": "queued"}
+    assert cli.done("job", "retry", job_id) == {"job_id": job_id, "state": "queued", "status": "queued"}
     assert cli.queue.events(job_id) == ["job.created", "job.failed", "job.requeued"]
+
+
+def test_retry_shows_that_a_job_is_still_delayed(cli: Cli) -> None:
+    job_id = cli.queue.principal("c", "p", conductor=True).enqueue(kind="k", project="p", delay_seconds=600).job_id
+    cli.done("job", "cancel", job_id)
+    assert cli.done("job", "retry", job_id)["status"] == "delayed"
 
 
 def test_requeue_exhausted(populated: Cli) -> None:
