@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime, time
 from decimal import Decimal
 from types import NoneType, UnionType
@@ -80,9 +80,13 @@ def _check_conversion(sent: object, received: object, path: str) -> None:
         remedy = "in a model, also set ser_json_inf_nan='strings'"
         raise ChangedValue(path, "NaN and infinity need a float annotation", remedy)
     sent_name = type(sent).__name__
+    if isinstance(received, Iterator):
+        raise ChangedValue(path, f"{sent_name} would arrive as an iterator", "annotate it as a list, and pass one")
     received_name = type(received).__name__
     remedy = f"pass {received_name}, or use an annotation that reads this JSON as {sent_name}"
-    if isinstance(sent, BaseModel) or dataclasses.is_dataclass(sent):
+    if received_name.startswith(f"{sent_name}["):  # a generic model, created without its parameters
+        remedy = f"create it as {received_name}(...)"
+    elif isinstance(sent, BaseModel) or dataclasses.is_dataclass(sent):
         remedy = f"name {sent_name} in the annotation, and give each class in a union its own Literal field"
     raise ChangedValue(path, f"{sent_name} would arrive as {received_name}", remedy)
 

@@ -212,11 +212,11 @@ class JobFunction(Generic[P, T, R]):
             InvalidArgument: A call does not match the signature. Nothing is created.
             ToolError: The queue rejected a job. `error.result` has a handle or an error for each call.
         """
-        return self._to_handles(self._connection.client.create_many(map(self._build_call, calls)))
+        return self._to_handles(self._connection.client.create_many(self._build_calls(calls)))
 
     async def aenqueue_many(self, calls: Calls) -> list[JobHandle[R]]:
         """Like `enqueue_many`, for asyncio."""
-        return self._to_handles(await self._connection.async_client.create_many(map(self._build_call, calls)))
+        return self._to_handles(await self._connection.async_client.create_many(self._build_calls(calls)))
 
     def handle(self, job_id: str | UUID) -> JobHandle[R]:
         """Return the handle for one of this function's jobs."""
@@ -225,6 +225,15 @@ class JobFunction(Generic[P, T, R]):
     def build_job(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Validate a call, and return it as the arguments of `Client.enqueue`."""
         return {"kind": self.kind, "payload": self._codec.encode_arguments(args, kwargs), **self._options}
+
+    def _build_calls(self, calls: Calls) -> list[dict[str, Any]]:
+        jobs = []
+        for index, call in enumerate(calls):
+            try:
+                jobs.append(self._build_call(call))
+            except InvalidArgument as error:
+                raise InvalidArgument(f"calls[{index}]: {error.message.partition(': ')[2]}") from None
+        return jobs
 
     def _build_call(self, call: object) -> dict[str, Any]:
         if isinstance(call, tuple):

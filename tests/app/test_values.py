@@ -1,6 +1,7 @@
 """An argument or result arrives as it was sent, or is refused."""
 
 import json
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
@@ -240,6 +241,8 @@ REFUSED: list[tuple[Any, Any, str]] = [
     (None, (1, 2), "tuple would arrive as list"),
     (Any, [{1}], r"\[0\]: set would arrive as list"),
     (Any, Charge(cents=1), "Charge would arrive as dict"),
+    (Box[int], Box(item=1), r"Box would arrive as Box\[int\]: create it as Box\[int\]"),
+    (Iterable[int], [1], "list would arrive as an iterator: annotate it as a list"),
     (Any, object(), "cannot be sent as JSON"),
     (int, True, "bool would arrive as int"),
     (list[int], ["1"], "str would arrive as int"),
@@ -287,7 +290,7 @@ def test_int_may_arrive_as_a_declared_float(app: App) -> None:
 
 
 def test_refused_call_creates_none_of_a_large_batch(app: App) -> None:
-    with pytest.raises(InvalidArgument, match="bool"):
+    with pytest.raises(InvalidArgument, match=r"argument: calls\[2000\]: echo\(\): value: bool"):
         app.job(echo_of(int)).enqueue_many([(1,)] * 2000 + [(True,)])
     assert not app.client.job_claim()
 
