@@ -118,7 +118,7 @@ class Codec:
             returns = hints.get("return", Any)
             result = _Format(returns)
         except (NameError, PydanticUserError) as error:
-            problem = str(error).partition(". ")[0]
+            problem = str(error).partition("\n")[0].partition(". ")[0].removesuffix(".")
             advice = "annotate it with types that pydantic can convert to JSON, available at module level at run time"
             raise ConfigurationError(f"job {self._name}: {problem}: {advice}") from None
         is_exact = {name: build_exact_test(hints.get(name, Any)) for name in fields}

@@ -119,7 +119,8 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         try:
             identity = yield RemoteCall(IDENTIFY)
         except (Unavailable, InvalidArgument) as error:
-            description = f"cannot reach a shampoo server at {self.url}: {error.message.partition(': ')[2]}"
+            # The server may be up, and reporting that its Redis is down.
+            description = f"cannot reach the queue through {self.url}: {error.message.partition(': ')[2]}"
             if isinstance(error, InvalidArgument):
                 raise EngineError(description) from None
             error.add_note(description)

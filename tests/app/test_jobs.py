@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from math import inf
-from typing import Any
+from typing import Annotated, Any
 from uuid import UUID, uuid4
 
 import pytest
@@ -130,6 +130,7 @@ def test_unsupported_functions_are_rejected_when_decorated(app: App) -> None:
         (lambda self: None, "is a method"),
         (lambda value=Field(1): None, "Annotated"),  # noqa: B008
         (echo_of(threading.Thread), "Thread"),
+        (echo_of(Annotated[Order, Field(discriminator="shape")]), "'shape': annotate it"),
     ]:
         with pytest.raises(ConfigurationError, match=message):
             app.job(function)  # type: ignore[call-overload]

@@ -374,5 +374,5 @@ def test_url_must_be_valid_and_protect_the_token(server: RunningServer) -> None:
         assert "secret" not in str(caught.value)
     for url in ("https://queue.example", "http://[::1]:1/base/", "http://queue.example?allow_http=true"):
         AsyncShampoo.connect(url, token="token")
-    with pytest.raises(errors.Unavailable, match="cannot reach a shampoo server"):
+    with pytest.raises(errors.Unavailable, match=r"cannot reach the queue through .*/elsewhere"):
         Shampoo.connect(f"{server.url}/elsewhere", token="token", retry_seconds=0)
