@@ -2,7 +2,7 @@
 -- Flags:     none
 -- Arguments: job ID; a fence that must still be the job's ('0' if it was never claimed), or ''; event as in job_cancel
 -- Reply:     effect
--- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_REQUEUEABLE, JOB_CHANGED, UNIQUE_KEY_IN_USE, QUOTA_EXCEEDED
+-- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_RETRYABLE, JOB_CHANGED, UNIQUE_KEY_IN_USE, QUOTA_EXCEEDED
 -- Cost:      O(log N), and one step of engine.cascade
 -- Retry:     returns the first result
 local Auth = require('lib.auth')
@@ -22,7 +22,7 @@ return Script.scoped(Index.buffered(function(ctx, job_id, fence, event)
   if not job then return nil, 'JOB_NOT_FOUND' end
   if not (ctx.operator_action or Auth.granted(ctx, job.project)) then return nil, 'DENIED grant' end
   if fence ~= '' and fence ~= (job.fence or '0') then return nil, 'LEASE_EXPIRED' end
-  if job.state ~= 'failed' and not Records.is_exhausted(ctx, job) then return nil, 'JOB_NOT_REQUEUEABLE' end
+  if job.state ~= 'failed' and not Records.is_exhausted(ctx, job) then return nil, 'JOB_NOT_RETRYABLE' end
   if event and event ~= '0' and event ~= job.last_event then return nil, 'JOB_CHANGED' end
   if job.unique_key and Unique.holder(ctx, job.project, job.kind, job.unique_key) then
     return nil, 'UNIQUE_KEY_IN_USE'

@@ -14,7 +14,7 @@ local USAGE = {
 local MAX_LENGTHS = { id = Limits.link, kind = Limits.kind, reason = Limits.reason, name = Limits.project }
 local HINTS = {
   JOB_NOT_FOUND = 'this profile has no job with that ID', JOB_ALREADY_TERMINAL = 'the job has already finished',
-  JOB_NOT_REQUEUEABLE = 'the job is neither failed nor exhausted', PAUSED = 'run resume_profile first',
+  JOB_NOT_RETRYABLE = 'the job is neither failed nor exhausted', PAUSED = 'run resume_profile first',
   UNIQUE_KEY_IN_USE = 'another job holds its unique key', LIMIT_REACHED = 'too many kinds are limited or paused',
   QUOTA_EXCEEDED = 'the project has no room for the job; wait, or raise max_jobs or max_bytes',
 }

@@ -258,8 +258,8 @@ class UnknownTask(OperatorError, code="unknown_task", message="unknown task", ht
     """No task has this id, or it was closed and cannot be added again."""
 
 
-class JobNotRequeueable(OperatorError, code="job_not_requeueable", message="job is neither exhausted nor failed"):
-    """Only an exhausted or a failed job can be requeued."""
+class JobNotRetryable(OperatorError, code="job_not_retryable", message="job is neither exhausted nor failed"):
+    """Only an exhausted or a failed job can be retried."""
 
 
 class JobNotDelayed(OperatorError, code="job_not_delayed", message="job is not delayed"):
@@ -271,7 +271,7 @@ class JobChanged(OperatorError, code="job_changed", message="job has changed sin
 
 
 class UniqueKeyInUse(OperatorError, code="unique_key_in_use", message="another unfinished job has the same unique key"):
-    """A job cannot be requeued until the job that now has its unique key has ended."""
+    """A job cannot be retried until the job that now has its unique key has ended."""
 
 
 class LimitReached(OperatorError, code="limit_reached", message="limit reached"):

@@ -251,7 +251,7 @@ class FailedAttempt(AttemptError):
     """A stored error.
 
     Attributes:
-        attempt: The attempt's number, which starts from 1 again after a requeue.
+        attempt: The attempt's number, which starts from 1 again after an operator's retry.
         at: When the error was stored, by the server's clock.
     """
 
@@ -365,7 +365,7 @@ class JobInfo(Result):
 
     @property
     def ended(self) -> bool:
-        """Whether the job can no longer be claimed, unless an operator requeues or repairs it."""
+        """Whether the job can no longer be claimed, unless an operator retries or repairs it."""
         return self.status in ("completed", "failed", "exhausted", "damaged")
 
 

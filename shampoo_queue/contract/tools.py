@@ -320,7 +320,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         result=results.JobStateResult,
         boundaries=_EXPLICIT_GRANT,
         lifecycle="The job becomes queued, with all its attempts. If it never ran, it keeps its original due time.",
-        errors=("job_not_found", "job_not_requeueable", "unique_key_in_use", "quota_exceeded"),
+        errors=("job_not_found", "job_not_retryable", "unique_key_in_use", "quota_exceeded"),
         events=("job.requeued",),
         example={"job_id": _UUID},
     ),

@@ -139,7 +139,7 @@ def retry(caller: Caller, job_id: str) -> Operation[None]:
     """Queue a failed, cancelled or exhausted job again, with all its attempts. Rights are as for `cancel`.
 
     Raises:
-        JobNotRequeueable: The job is neither failed nor exhausted.
+        JobNotRetryable: The job is neither failed nor exhausted.
         QuotaExceeded: The job has failed, and its project has no room for another unfinished job.
         UniqueKeyInUse: Another unfinished job now has its unique key.
     """

@@ -38,7 +38,7 @@ def test_sequential_calls_share_one_idempotency_record(queue: Queue, client: Cli
         client.release(claim)
         with pytest.raises(errors.JobNotClaimed):
             client.release(claim)
-        with pytest.raises(errors.JobNotRequeueable):
+        with pytest.raises(errors.JobNotRetryable):
             queue.shampoo.ops.retry(claim.job_id)
         queue.shampoo.ops.cancel(claim.job_id, "unwanted")
     assert sum(":replay:" in key for key in queue.contents()) == 2  # The client's and the operator's.

@@ -65,7 +65,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
         "unknown_task": lambda: registry.add_task("ended"),
         "unknown_token": lambda: registry.revoke_token("0" * 12),
         "token_not_live": lambda: registry.rotate_token(revoked),
-        "job_not_requeueable": lambda: ops.retry(waiting),
+        "job_not_retryable": lambda: ops.retry(waiting),
         "job_not_delayed": lambda: ops.run_now(replaced),
         "job_changed": lambda: ops.retry(replaced, event=1),
         "unique_key_in_use": lambda: ops.retry(replaced),

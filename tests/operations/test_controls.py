@@ -17,7 +17,7 @@ def test_each_job_succeeds_or_is_rejected_independently(queue: Queue) -> None:
     assert result.succeeded == tuple(job_ids)
     assert result.rejected == ((MISSING_ID, "job_not_found"), ("bad", "job_not_found"), (first, "job_already_terminal"))
     assert ops.retry_many([first]).succeeded == (first,)
-    assert ops.retry_many([first]).rejected == ((first, "job_not_requeueable"),)
+    assert ops.retry_many([first]).rejected == ((first, "job_not_retryable"),)
     assert ops.retry_many([]).succeeded == ()
     assert queue.events(first) == ["job.created", "job.failed", "job.requeued"]
 

@@ -123,7 +123,7 @@ def test_retry_must_have_the_same_delay(queue: Queue, clock: Clock) -> None:
 def test_delayed_job_cannot_be_requeued(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id = conductor.job_create(kind="k", project=PROJECT, delay_seconds=60).job_id
-    rejected(queue, "job_not_requeueable", queue.shampoo.ops.retry, job_id)
+    rejected(queue, "job_not_retryable", queue.shampoo.ops.retry, job_id)
 
 
 def test_released_job_is_claimable_after_its_delay(queue: Queue, clock: Clock) -> None:

@@ -83,7 +83,7 @@ def test_only_exhausted_or_failed_jobs_can_be_requeued(queue: Queue, clock: Cloc
         conductor.job_claim(kind=kind)
     conductor.job_complete(job_id=completed, outcome="completed")
     for job_id in (queued, running, expired, completed, live):
-        rejected(queue, "job_not_requeueable", queue.shampoo.ops.retry, job_id)
+        rejected(queue, "job_not_retryable", queue.shampoo.ops.retry, job_id)
     clock.advance(10)
     queue.shampoo.ops.retry(live)
     assert read_job(queue.shampoo, live)["state"] == "queued"

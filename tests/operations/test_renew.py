@@ -203,7 +203,7 @@ def test_last_attempt_can_be_renewed(queue: Queue, clock: Clock, conductor: Clie
     clock.advance(9)
     worker.renew(last)
     clock.advance(9.999)
-    rejected(queue, "job_not_requeueable", queue.shampoo.ops.retry, job_id)
+    rejected(queue, "job_not_retryable", queue.shampoo.ops.retry, job_id)
     assert queue.shampoo.ops.expire() == 0
     clock.advance(0.001)
     assert queue.shampoo.ops.expire() == 1

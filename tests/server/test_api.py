@@ -6,7 +6,7 @@ import pytest
 
 from shampoo_queue import Shampoo
 from shampoo_queue.contract import ALL_TOOLS
-from shampoo_queue.contract.errors import JobNotRequeueable
+from shampoo_queue.contract.errors import JobNotRetryable
 from tests.server.helpers import (
     CLAIM,
     issue_token,
@@ -229,7 +229,7 @@ def test_typed_extension_methods_work_with_a_token(server: RunningServer, conduc
         job_id = client.enqueue(kind="k", lane_id=lane_id).job_id
         client.cancel(job_id)
         client.retry(job_id)
-        with pytest.raises(JobNotRequeueable):
+        with pytest.raises(JobNotRetryable):
             client.retry(job_id)
         assert client.lane(lane_id).jobs["queued"] == 1 and client.job(job_id).lane
         assert client.quorum_set_participant(quorum_id, "boss").changed and client.quorum_close(quorum_id).changed

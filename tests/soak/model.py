@@ -137,7 +137,7 @@ def _is_exhausted(job: Job, call: Call, now: int) -> bool:
 
 def _requeue(job: Job, call: Call, now: int) -> tuple[Any, Job]:
     if job.state != "failed" and not _is_exhausted(job, call, now):
-        return "job_not_requeueable", job
+        return "job_not_retryable", job
     if call.result == "unique_key_in_use":  # this depends on other jobs
         return call.result, job
     return _enqueue(job, call, now, 0)
@@ -185,7 +185,7 @@ def _use_claim(job: Job, call: Call, now: int) -> tuple[Any, Job]:
 
 def _is_live(job: Job, call: Call, now: int) -> bool:
     # After a renewal with a lost reply, only the result shows whether the lease was still live.
-    looks_live = call.result == "job_not_requeueable" if call.action == "requeue" else call.result != "lease_expired"
+    looks_live = call.result == "job_not_retryable" if call.action == "requeue" else call.result != "lease_expired"
     return now < job.lease_until or (job.lease_uncertain and looks_live)
 
 

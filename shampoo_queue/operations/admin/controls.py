@@ -79,7 +79,7 @@ class Controls(ProfileOperations):
 
         Raises:
             JobNotFound: The job does not exist.
-            JobNotRequeueable: The job is neither exhausted nor failed.
+            JobNotRetryable: The job is neither exhausted nor failed.
             UniqueKeyInUse: Another unfinished job now has its unique key.
             QuotaExceeded: The job has failed, and its project has no room for another unfinished job.
             LeaseExpired: The job was claimed again after ``fence``.

@@ -187,7 +187,7 @@ def test_result_ref_is_limited_in_bytes(queue: Queue, ada: Browser) -> None:
 def test_rejections_are_flashed(queue: Queue, ada: Browser, sign_in: SignIn) -> None:
     job_id = queue.create(queue.principal("boss", "p", conductor=True), project="p")[0]
     assert ada.submit(f"/ui/jobs/{job_id}/release") == f"Rejected: {ERRORS_BY_CODE['job_not_claimed'].base_message}."
-    assert ada.submit(f"/ui/jobs/{job_id}/retry") == f"Rejected: {ERRORS_BY_CODE['job_not_requeueable'].base_message}."
+    assert ada.submit(f"/ui/jobs/{job_id}/retry") == f"Rejected: {ERRORS_BY_CODE['job_not_retryable'].base_message}."
     claimed_id = queue.principal("worker", "p").job_claim().job_id
     bob = sign_in("bob", "p", conductor=False)
     assert (

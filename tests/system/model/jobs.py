@@ -220,7 +220,7 @@ class Jobs(ClaimOrder):
 
     def retry(self, job_id: str) -> None:
         job = self._get_job(job_id)
-        require(job.state == "failed" or job.is_exhausted(), "job_not_requeueable")
+        require(job.state == "failed" or job.is_exhausted(), "job_not_retryable")
         if self._find_key_holder(job):
             self.coverage["requeue finds its key taken"] += 1
             raise Rejected("unique_key_in_use")

@@ -38,7 +38,7 @@ class Workload:
                 harness.operate("limit_kind", rng.choice(KINDS), rng.choice((1, 3, None, None)))
             case 5 if jobs:
                 job = rng.choice(jobs)
-                if harness.operate("retry", job.job_id) == "job_not_requeueable":
+                if harness.operate("retry", job.job_id) == "job_not_retryable":
                     harness.operate("cancel", job.job_id, "obsolete")
             case 6 if claimed:
                 job = rng.choice(claimed)
