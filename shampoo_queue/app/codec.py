@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -30,7 +31,7 @@ class _Format:
 
     def __init__(self, hint: Any) -> None:
         self._adapter = records.build_adapter(hint)
-        self._has_records = records.has_records(self._adapter.core_schema)
+        self.has_records = records.has_records(self._adapter.core_schema)
 
     def dump(self, value: object, *, exclude_unset: bool = False) -> str:
         """Return a value's JSON, unchecked."""
@@ -41,13 +42,13 @@ class _Format:
 
     def decode(self, text: str) -> Any:
         """Return the value in some JSON. Raises `ValidationError`."""
-        if self._has_records:
+        if self.has_records:
             return records.read_with_notes(self._adapter, text)
         return self._adapter.validate_json(text)
 
     def encode(self, value: object, check: Callable[[Any], None]) -> str:
         """Return JSON for a value, after passing what the receiver will read to `check`."""
-        if not self._has_records:
+        if not self.has_records:
             return self._verify(self.dump(value), check)
         try:
             text = self.dump(value)
@@ -62,7 +63,7 @@ class _Format:
     def encode_exact(self, value: object, check: Callable[[Any], None]) -> str:
         """Like `encode`, for a value that JSON cannot change. Only a key that looks like a note needs the check."""
         text = self.dump(value)
-        if self._has_records and records.has_notes(text):
+        if self.has_records and records.has_notes(text):
             return self._verify(text, check)
         return text
 
@@ -160,8 +161,9 @@ class Codec:
             UnknownArgument: The payload may be meant for a newer version of the function.
             Fail: It is invalid in another way, so a retry would not help.
         """
+        text = payload or "{}"
         try:
-            return cast("dict[str, Any]", self._formats.arguments.decode(payload or "{}"))
+            arguments: dict[str, Any] = self._formats.arguments.decode(text)
         except ValidationError as error:
             for item in error.errors():
                 if item["type"] in _UNKNOWN_NAME_ERRORS and item["loc"]:
@@ -169,6 +171,14 @@ class Codec:
                     unknown = f"the argument {name}" if len(item["loc"]) == 1 else f"a field in the argument {name}"
                     raise UnknownArgument(f"this worker's {self._name}() does not know {unknown}") from None
             raise Fail(f"invalid payload for {self._name}: {_describe(error, '')}") from None
+        if self._formats.arguments.has_records:
+            self._check_no_field_dropped(arguments, json.loads(text))
+        return arguments
+
+    def _check_no_field_dropped(self, arguments: dict[str, Any], sent: dict[str, Any]) -> None:
+        for name, value in arguments.items():
+            if records.has_dropped_field(value, sent.get(name)):
+                raise UnknownArgument(f"this worker's {self._name}() does not know a field in the argument {name!r}")
 
     def encode_result(self, value: object) -> Result | None:
         """Return the result to store, if any. Raises `Fail`, because a retry would repeat the job's side effects."""

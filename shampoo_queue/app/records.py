@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Literal, NewType, cast, get_origin, get_type_hints
 
-from pydantic import AliasChoices, BaseModel, ConfigDict, Field, RootModel, TypeAdapter
+from pydantic import AliasChoices, AliasPath, BaseModel, ConfigDict, Field, RootModel, TypeAdapter
 from pydantic.dataclasses import is_pydantic_dataclass
 from pydantic.fields import FieldInfo
 
@@ -103,6 +103,40 @@ def read_with_notes(adapter: TypeAdapter[Any], text: str) -> Any:
     return value
 
 
+def has_dropped_field(value: object, data: object) -> bool:
+    """Return whether a model in a value silently dropped a field that the sender of `data` had set.
+
+    A model that configures `extra` has made its own choice.
+    """
+    for record, fields in _find_records(value, data, _input_key):
+        if not isinstance(record, BaseModel) or "extra" in record.model_config:
+            continue
+        unknown = fields.keys() - _list_input_keys(type(record))
+        unset = fields.get(UNSET)
+        if isinstance(unset, list):
+            unknown -= {UNSET, *map(str, unset)}
+        # The model's own serializer may write other keys, which its validator then reads.
+        if unknown and unknown - record.model_dump(by_alias=True, warnings=False).keys():
+            return True
+    return False
+
+
+@lru_cache(maxsize=256)
+def _list_input_keys(model: type[BaseModel]) -> set[object]:
+    keys: set[object] = set()
+    for name, field in model.model_fields.items():
+        keys.add(name)
+        for alias in _list_aliases(field):
+            keys.add(alias.path[0] if isinstance(alias, AliasPath) else alias)
+    return keys
+
+
+def _list_aliases(field: FieldInfo) -> list[Any]:
+    if isinstance(field.validation_alias, AliasChoices):
+        return field.validation_alias.choices
+    return [field.validation_alias]
+
+
 def _dump(data: object) -> str:
     return json.dumps(data, ensure_ascii=False, separators=(",", ":"))
 
@@ -172,10 +206,7 @@ def _input_key(record: Any, name: str) -> str:
     field = _get_field_infos(record).get(name)
     if field is None or getattr(record, "model_config", {}).get("validate_by_alias") is False:
         return name
-    aliases: list[Any] = [field.validation_alias]
-    if isinstance(field.validation_alias, AliasChoices):
-        aliases = field.validation_alias.choices
-    return next((alias for alias in aliases if isinstance(alias, str)), name)
+    return next((alias for alias in _list_aliases(field) if isinstance(alias, str)), name)
 
 
 def _use_input_keys(record: Any, fields: dict[str, Any]) -> None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
+from pydantic import BaseModel, ConfigDict
 
 from shampoo_queue import App, ConfigurationError
 from tests.app.helpers import echo_of
@@ -18,6 +19,14 @@ NewApp = Callable[..., App]
 @dataclass
 class Address:
     city: str
+
+
+class Place(BaseModel):
+    city: str
+
+
+class TolerantPlace(Place):
+    model_config = ConfigDict(extra="ignore")
 
 
 def old_greet(name: str) -> str:
@@ -84,12 +93,25 @@ def test_wait_is_limited_and_starts_when_a_worker_first_sees_the_job(
 
 
 @pytest.mark.usefixtures("inline")
-def test_unknown_field_of_a_dataclass_also_waits(app: App) -> None:
-    job = app.job(echo_of(Address))
+@pytest.mark.parametrize("record", [Address, Place])
+def test_unknown_field_also_waits(app: App, record: type) -> None:
+    job = app.job(echo_of(record))
     job_id = app.client.job_create(kind="echo", payload=json.dumps({"value": {"city": "Ulm", "zip": "1"}})).job_id
     app.run(burst=True)
     assert job.handle(job_id).info().state == "queued"
     assert "a field in the argument 'value'" in job.handle(job_id).info().errors[0].message
+
+
+@pytest.mark.usefixtures("inline")
+@pytest.mark.parametrize(("record", "notes"), [(TolerantPlace, {}), (Place, {"__unset__": ["zip"]})])
+def test_unknown_field_is_dropped_if_the_model_says_so_or_nobody_set_it(
+    app: App, record: type, notes: dict[str, list[str]]
+) -> None:
+    job = app.job(echo_of(record))
+    payload = json.dumps({"value": {"city": "Ulm", "zip": "1", **notes}})
+    job_id = app.client.job_create(kind="echo", payload=payload).job_id
+    app.run(burst=True)
+    assert job.handle(job_id).result(0) == record(city="Ulm")
 
 
 @pytest.mark.parametrize("seconds", [-1, float("nan"), "1"])

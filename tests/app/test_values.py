@@ -302,6 +302,7 @@ def test_error_names_only_the_argument_without_json(app: App) -> None:
 
 def test_unset_field_keeps_the_senders_default(app: App) -> None:
     class Newer(BaseModel):
+        name: str
         retries: int = 5
 
     job = app.job(echo_of(Update))
@@ -309,7 +310,7 @@ def test_unset_field_keeps_the_senders_default(app: App) -> None:
     assert json.loads(payload) == {"value": {"name": "Ada", "retries": 3, "__unset__": ["retries"]}}
     newer = app.job(kind="newer")(echo_of(Newer))
     received = newer.handle(app.client.job_create(kind="newer", payload=payload).job_id).result()
-    assert (received.retries, received.model_fields_set) == (3, set())
+    assert (received.retries, received.model_fields_set) == (3, {"name"})
 
 
 @pytest.mark.parametrize("note", [{"path": "/etc"}, ["path"], 7])
