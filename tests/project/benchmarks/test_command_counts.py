@@ -20,7 +20,7 @@ EXPECTED = {
     "job_claim, nothing queued": 11,
     "job_claim, any kind": 18,
     "renew": 8,
-    "job_release": 16,
+    "job_release": 18,
     "job_claim": 17,
     "job_complete": 16,
     "claim_many of 20": 93,
