@@ -11,7 +11,7 @@ import redis.asyncio
 from redis.backoff import NoBackoff
 from redis.cache import CacheConfig
 
-from shampoo_queue import ConfigurationError, EngineError, Shampoo
+from shampoo_queue import ConfigurationError, Shampoo
 from shampoo_queue.contract.errors import JobNotFound, Unavailable
 from tests.support.client_modes import ClientMode
 from tests.support.proxy import Kind, Proxy
@@ -89,7 +89,7 @@ def test_fakeredis_client(mode: ClientMode) -> None:
 @pytest.mark.parametrize("engine", ["redis7"], indirect=True)
 def test_client_that_the_server_cannot_support_fails_on_connect(engine: Engine) -> None:
     client = redis.Redis.from_url(engine.url, protocol=3, cache_config=CacheConfig())
-    with client, pytest.raises(EngineError, match="client-side caching"):
+    with client, pytest.raises(Unavailable, match="client-side caching"):
         Shampoo.connect(client)
 
 
