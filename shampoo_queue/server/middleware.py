@@ -72,6 +72,7 @@ class Middleware:
         state.address = request.client.host if request.client else ""
         state.token_id = ""
         state.status = 0
+        state.root_path = self._config.root_path
         if self._config.behind_proxy:
             state.address = _parse_address(_get_last_hop(request.headers, "x-forwarded-for")) or state.address
             scope["scheme"] = "https"

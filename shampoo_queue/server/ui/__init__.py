@@ -19,7 +19,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
     view = login.protect_view
     action = login.protect_action
     return [
-        Route("/", lambda _request: redirect("/ui")),
+        Route("/", lambda request: redirect(request, "/ui")),
         Route("/tools", show_catalogue),
         Route("/ui", view(views.show_overview)),
         Route("/ui/failures", view(views.show_failures)),

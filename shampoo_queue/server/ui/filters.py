@@ -160,6 +160,4 @@ FILTERS: dict[str, Callable[..., object]] = {
     "age": format_age,
     "humanize": lambda name: name.replace("_", " "),
     "tone": get_event_tone,
-    "job_url": build_job_url,
-    "lane_url": build_lane_url,
 }

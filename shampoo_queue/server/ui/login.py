@@ -61,7 +61,7 @@ class Login:
         except CallError as error:
             return render(request, "sign_in.html", error)
         await self._end_session(request)
-        response = redirect("/ui")
+        response = redirect(request, "/ui")
         _set_cookie(request, response, cookie, _SESSION_SECONDS)
         return response
 
@@ -166,7 +166,7 @@ def _require_private_connection(request: Request) -> None:
 def _redirect_to_sign_in(request: Request) -> Response:
     if "part" in request.query_params:  # live.js reloads the page on a 401
         return Response(status_code=401, headers=HEADERS)
-    response = redirect(SIGN_IN_PATH)
+    response = redirect(request, SIGN_IN_PATH)
     if _get_cookie(request):  # a link from another site arrives without the cookie, and must not clear it
         _set_cookie(request, response, "", 0)
     return response

@@ -6,6 +6,7 @@ import hashlib
 import hmac
 import re
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,7 @@ from starlette.staticfiles import StaticFiles
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS
-from shampoo_queue.server.ui.filters import FILTERS
+from shampoo_queue.server.ui.filters import FILTERS, build_job_url, build_lane_url
 
 HEADERS = DEFAULT_HEADERS | {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
@@ -40,16 +41,6 @@ _FLASH_MESSAGES = {
     "already_revoked": "The token was already revoked.",
 }
 _TIMER_TEXT = re.compile(r"(<time [^>]*data-counts[^>]*>)[^<]*")
-_TEMPLATES = Environment(
-    loader=FileSystemLoader(Path(__file__).with_name("templates")),
-    autoescape=True,
-    undefined=StrictUndefined,
-    trim_blocks=True,
-    lstrip_blocks=True,
-    auto_reload=False,
-)
-_TEMPLATES.filters.update(FILTERS)
-_TEMPLATES.globals |= {"macros": _TEMPLATES.get_template("_macros.html").module}
 _STATIC_FILES = StaticFiles(directory=Path(__file__).with_name("static"))
 
 
@@ -75,7 +66,7 @@ class Page:
 
     def redirect_with_flash(self, path: str, code: str) -> Response:
         """Redirect to a page that reports an action or error code. The code is signed, so a link cannot fake it."""
-        return redirect(f"{path}?flash={code}.{self._sign(path, code)}")
+        return redirect(self.request, f"{path}?flash={code}.{self._sign(path, code)}")
 
     def _read_flash(self) -> dict[str, str] | None:
         code, _, signature = (self.get("flash") or "").partition(".")
@@ -91,9 +82,28 @@ class Page:
         return hmac.new(self.csrf.encode(), f"{path} {code}".encode(), hashlib.sha256).hexdigest()[:20]
 
 
+@cache
+def _load_templates(root_path: str) -> Environment:
+    """Return the templates. Each link starts with ``{{ root }}`` or comes from a ``*_url`` filter."""
+    templates = Environment(
+        loader=FileSystemLoader(Path(__file__).with_name("templates")),
+        autoescape=True,
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        auto_reload=False,
+    )
+    templates.filters.update(FILTERS)
+    templates.filters["job_url"] = lambda job_id: root_path + build_job_url(job_id)
+    templates.filters["lane_url"] = lambda lane_id: root_path + build_lane_url(lane_id)
+    templates.globals["root"] = root_path
+    templates.globals["macros"] = templates.get_template("_macros.html").module
+    return templates
+
+
 def render(request: Request, name: str, error: CallError | None = None, **values: Any) -> Response:
     """Render a page with the status of ``error`` or, for ``?part=live``, only the blocks that live.js refreshes."""
-    template = _TEMPLATES.get_template(name)
+    template = _load_templates(request.state.root_path).get_template(name)
     status = error.http_status if error else 200
     values = {"user": None, "csrf": "", "flash": None, "now": "", "path": request.url.path, "error": error} | values
     if request.query_params.get("part") == "live" and not error:
@@ -126,6 +136,6 @@ async def serve_static(request: Request) -> Response:
     return response
 
 
-def redirect(url: str) -> Response:
-    """Return a 303 redirect."""
-    return RedirectResponse(url, 303, HEADERS)
+def redirect(request: Request, path: str) -> Response:
+    """Return a 303 redirect to one of this server's routes."""
+    return RedirectResponse(request.state.root_path + path, 303, HEADERS)

@@ -115,7 +115,7 @@ async def show_jobs(page: Page) -> Response:
     """Show one page of jobs, most recently created first, or go to the job that ``id`` names."""
     job_id = page.request.query_params.get("id", "").strip()
     if job_id:
-        return redirect(build_job_url(job_id.lower()))
+        return redirect(page.request, build_job_url(job_id.lower()))
     filters = page.read_filters(*_JOB_FILTERS)
     query = records.list_jobs(
         page.user.caller, brief=True, limit=_PAGE_SIZE, cursor=page.get("cursor"), **_to_arguments(filters)
@@ -235,7 +235,7 @@ async def show_principals(page: Page) -> Response:
 async def show_not_found(page: Page, rest: str) -> Response:
     """Show the 404 page. A path with a trailing slash redirects instead."""
     if not rest or rest.endswith("/"):
-        return redirect(f"/ui/{rest}".rstrip("/"))
+        return redirect(page.request, f"/ui/{rest}".rstrip("/"))
     await page.user.verify()
     raise NotFound("there is no such page")
 
