@@ -13,7 +13,6 @@ from functools import lru_cache
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.server.logs import redact_tokens
 
 _STANDARD_FIELDS = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
@@ -50,7 +49,7 @@ class LogHandler(logging.Handler):
 
     def _write_text(self, record: logging.LogRecord, traceback: str) -> None:
         text = f"{_format_second(int(record.created))} {record.levelname} {record.getMessage()}\n{traceback}"
-        first, *rest = _redact_text(text).split("\n")
+        first, *rest = streams.redact(text).split("\n")
         self.write(first, *[f"  {line}" for line in rest if line])
 
     def replace_console_handlers(self) -> None:
@@ -105,11 +104,7 @@ def _has_no_other_handler(record: logging.LogRecord) -> bool:
 def _redact(value: object) -> object:
     if isinstance(value, int | float | None):
         return value
-    return _redact_text(str(value))
-
-
-def _redact_text(text: str) -> str:
-    return redact_tokens(streams.redact_urls(text))
+    return streams.redact(str(value))
 
 
 def log_to_stderr(level: str | None, log_format: str) -> LogHandler:

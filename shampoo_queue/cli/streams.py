@@ -13,10 +13,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import IO, Any
 
+from shampoo_queue.masking import mask_credentials
+
 # Control characters, line separators, bidirectional overrides and lone surrogates.
 _UNSAFE = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
-_URL_CREDENTIALS = re.compile(r"://[^'\"\n]*@")
-_URL_OPTION = re.compile(r"([?&])([^=&\s]+)=([^&\s'\"]*?)(?=:?(?:[&\s'\"]|$))")
 
 # Called before each write, so that a progress bar can erase itself first.
 before_write: list[Callable[[], None]] = []
@@ -90,25 +90,19 @@ def write_text(text: str) -> None:
 
 
 def log(*lines: str) -> None:
-    """Write lines to stderr, escaping control characters and redacting secrets in URLs."""
-    write_stderr(redact_urls("".join(escape(line) + "\n" for line in lines)))
+    """Write lines to stderr, escaping control characters and masking credentials."""
+    write_stderr("".join(escape(redact(line)) + "\n" for line in lines))
 
 
-def redact_urls(text: str) -> str:
-    """Replace the credentials and secret options of every URL with asterisks."""
-    if "@" not in text and "?" not in text and "&" not in text:  # most log lines
-        return text
-    text = _URL_CREDENTIALS.sub("://***@", text)
-    return _URL_OPTION.sub(_redact_option, text)
+def redact(text: str) -> str:
+    """Mask credentials, but keep the harmless options of connection URLs, which messages refer to."""
+    return mask_credentials(text, is_public=_is_public_option)
 
 
-def _redact_option(match: re.Match[str]) -> str:
+def _is_public_option(name: str) -> bool:
     from shampoo_queue.transport.urls import PUBLIC_OPTIONS  # here, because `shampoo --help` must not load redis-py
 
-    separator, name, _value = match.groups()
-    if name in PUBLIC_OPTIONS or name == "allow_http":
-        return match[0]
-    return f"{separator}{name}=***"
+    return name in PUBLIC_OPTIONS or name == "allow_http"
 
 
 def write_stderr(text: str) -> None:

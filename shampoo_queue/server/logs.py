@@ -3,20 +3,12 @@
 from __future__ import annotations
 
 import logging
-import re
 import secrets
 import traceback
 
 from shampoo_queue.contract.errors import Internal
 
 log = logging.getLogger("shampoo_queue.server")
-
-_TOKEN = re.compile(r"(shp_[0-9A-Za-z]{12}_)[0-9A-Za-z]+|shp_[0-9A-Za-z_]*")
-
-
-def redact_tokens(text: str) -> str:
-    """Replace the secret part of every access token with asterisks."""
-    return _TOKEN.sub(lambda match: f"{match[1] or 'shp_'}***", text)
 
 
 def report_internal_error(error: Exception, error_id: str = "") -> Internal:

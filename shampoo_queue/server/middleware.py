@@ -17,9 +17,10 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import BadRequest, CallError, Denied, MethodNotAllowed, NotFound, Unavailable
+from shampoo_queue.masking import mask_credentials
 from shampoo_queue.server.api import build_challenge
 from shampoo_queue.server.http import ErrorResponse
-from shampoo_queue.server.logs import redact_tokens, report_internal_error
+from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.server.openapi import REQUEST_HEADERS, RESPONSE_HEADERS
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.trace import continue_trace
@@ -100,7 +101,7 @@ class Middleware:
                 level = logging.DEBUG
             access_log.log(
                 level,
-                "%s %s %s %d %.1fms id=%s token=%s",
+                "%s %s %s %d %.1fms id=%s token_id=%s",
                 state.address or "-",
                 _sanitize(request.method),
                 _sanitize(scope["path"]),
@@ -215,4 +216,4 @@ def _parse_address(text: str) -> str | None:
 
 
 def _sanitize(text: str) -> str:
-    return re.sub("[^ -~]", "?", redact_tokens(text))[:200]
+    return re.sub("[^ -~]", "?", mask_credentials(text))[:200]

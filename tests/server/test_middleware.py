@@ -126,7 +126,7 @@ def test_tokens_reach_neither_responses_nor_the_log(
     wait_until(lambda: "forged" in caplog.text, "the last request is logged")
     for secret in (token.split("_")[2], worker.split("_")[2], "access_token", "\nforged"):
         assert secret not in caplog.text + repr(responses)
-    assert f"token={worker.split('_')[1]}" in caplog.text
+    assert f"token_id={worker.split('_')[1]}" in caplog.text
 
 
 def test_traceparent_continues_the_callers_trace(

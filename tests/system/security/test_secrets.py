@@ -93,7 +93,7 @@ def test_running_servers_reveal_no_secrets(queue: Queue, capfd: pytest.CaptureFi
     mcp = Cli(queue).process(
         "mcp", input=encode_mcp_call(MCP_2026, "job_claim") + b"\n", env={"SHAMPOO_TOKEN": tokens[0]}
     )
-    assert f"token={tokens[0].split('_')[1]}" in log and b"claimed" in mcp.out
+    assert f"token_id={tokens[0].split('_')[1]}" in log and b"claimed" in mcp.out
     assert_no_secrets([responses, log, mcp, queue.shampoo, queue.snapshot()], *tokens)
 
 

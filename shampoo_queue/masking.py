@@ -1,0 +1,110 @@
+"""Mask credentials in untrusted text, for logs, previews and search.
+
+A job chooses this text, so every pattern must take linear time: a match either fails before the next place where it
+could start, or succeeds and consumes all that it has read.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+MASK = "***"
+
+_TOKEN = re.compile(r"(shp_[0-9A-Za-z]{12}_)[0-9A-Za-z*]+|shp_[0-9A-Za-z_*]+")
+
+_SCHEME_END = re.compile(r"(://|:\\{1,4}/\\{1,4}/)")  # JSON may escape the slashes
+_AUTHORITY = re.compile(r'[^\s"/?#]*')
+_BEFORE_QUERY = re.compile(r'[^\s"?#]*')
+_REST_OF_URL = re.compile(r'[^\s"]*')
+_REST_OF_STRING = re.compile(r'[^"\n]*')
+_USER_AND_COLON = re.compile(r"[^:\[]*+:(?!(?:[0-9]{1,5}|port)(?:[,:;.)\]}>'`\\]|$)|$)", re.IGNORECASE)
+_PARAMETER = re.compile(r'(?P<separator>[?&#])(?P<name>[^=?&#\s"]++)=(?P<value>[^&\s"]++)')
+_PUNCTUATION = "\\':,)]}>"
+
+# How the names of secret headers and fields end. A field's name also occurs in prose, such as "invalid token: ...".
+_HEADER = r"authorization|cookie|api[-_]?key|(?<!idempotency)-(?:key|token|secret|password|auth|signature)"
+_FIELD = rf"{_HEADER}|token|secret|password|passwd|(?:access|secret|private)_?key"
+_HINTS = re.compile("auth|cookie|key|token|secret|passw|signature|bearer")
+_QUOTED_VALUE = re.compile(
+    rf"""
+    (?P<name>
+        (?: (?:{_FIELD}) (?:\\*+["'])? \s*+ (?:=>|[:=])
+          | (?:{_HEADER}) \\*+["'] \s*+ , (?: \s*+ \\*+["']value\\*+["'] \s*+ : )?   # a pair, or a name and a value
+        ) \s*+ (?P<list> \[ \s*+ )? b? (?P<quote> \\*+["'] )
+    )
+    .*? (?P<end> (?<!\\) (?P=quote) (?(list) \s*+ \] ) | \Z )
+    """,
+    re.IGNORECASE | re.VERBOSE | re.DOTALL,
+)
+_BARE_VALUE = re.compile(
+    rf"""
+    (?P<header> (?:{_HEADER}) : [ \t]*+ ) (?! \[? b? \\*+["'] ) (?: =\\*+"[^"\r\n]*+"? | [^"\r\n=]++ | = )+
+    | (?P<field> (?:{_FIELD}) = ) (?! \[? b? \\*+["'] | \*\*\* | > ) (?: (?:basic|bearer) \ )? [^\s"&]++
+    | (?P<number> (?:{_FIELD}) \\*+["'] \s*+ : \s*+ ) [0-9]++
+    | (?P<scheme> \b bearer \ ) [\w.~+/=-]{{16,}}+
+    """,
+    re.IGNORECASE | re.VERBOSE,
+)
+
+
+def mask_credentials(text: str, *, truncated: bool = False, is_public: Callable[[str], bool] | None = None) -> str:
+    """Replace credentials with ``***``, in linear time.
+
+    This covers the user, password and query values of URLs, access tokens, and the values of headers and fields with
+    names such as ``Authorization``, ``Cookie``, ``X-Api-Key`` or ``password``. The text may be plain, JSON, JSON within
+    JSON or a Python ``repr``, and may end in the middle of a value. A secret in a URL's path is not recognized.
+
+    Args:
+        truncated: The text is the start of a longer one. What looks like a host at its very end is then masked too,
+            because it may be a user name or password.
+        is_public: Returns whether the query parameter with this name may keep its value.
+    """
+    if "shp_" in text:
+        text = _TOKEN.sub(lambda match: f"{match[1] or 'shp_'}{MASK}", text)
+    has_secret_names = _HINTS.search(text.lower())  # much faster than the patterns, and most text has none
+    if has_secret_names:
+        text = _QUOTED_VALUE.sub(rf"\g<name>{MASK}\g<end>", text)
+    if "/" in text:
+        parts = _SCHEME_END.split(text)
+        for index in range(2, len(parts), 2):
+            parts[index] = _mask_userinfo(parts[index], truncated=truncated and index == len(parts) - 1)
+        text = "".join(parts)
+    if "?" in text or "&" in text or "#" in text:
+        text = _PARAMETER.sub(lambda match: _mask_parameter(match, is_public), text)
+    if has_secret_names:
+        text = _BARE_VALUE.sub(rf"\g<header>\g<field>\g<number>\g<scheme>{MASK}", text)
+    return text
+
+
+def _mask_userinfo(text: str, *, truncated: bool) -> str:
+    """Mask the credentials at the start of the text between one ``://`` and the next."""
+    authority = _prefix(_AUTHORITY, text)
+    if truncated and authority and authority == text:
+        return MASK
+    has_password = _USER_AND_COLON.match(authority)
+    # People forget to percent-encode passwords, so the @ may come after a slash, a question mark or a space.
+    candidates = [authority]
+    if ":" in authority:
+        candidates.append(_prefix(_BEFORE_QUERY, text))
+    if has_password:
+        candidates += [_prefix(_REST_OF_URL, text), _prefix(_REST_OF_STRING, text)]
+    for candidate in candidates:
+        if "@" in candidate:
+            return MASK + text[candidate.rindex("@") :]
+    if has_password:  # cut off before the @
+        return MASK + text[len(_prefix(_REST_OF_URL, text).rstrip(_PUNCTUATION)) :]
+    return text
+
+
+def _prefix(pattern: re.Pattern[str], text: str) -> str:
+    match = pattern.match(text)
+    return match[0] if match else ""
+
+
+def _mask_parameter(match: re.Match[str], is_public: Callable[[str], bool] | None) -> str:
+    if is_public and is_public(match["name"]):
+        return match[0]
+    value = match["value"]
+    punctuation = value[len(value.rstrip(_PUNCTUATION)) :]
+    return f"{match['separator']}{match['name']}={MASK}{punctuation}"

@@ -1,0 +1,73 @@
+"""Credentials are masked wherever a job's text can hold them, in linear time."""
+
+import json
+
+import pytest
+
+from shampoo_queue.masking import mask_credentials
+
+MASKED = {
+    "https://ann:hunter2@example.com/a": "https://***@example.com/a",
+    "https://hunter2@example.com/@ann": "https://***@example.com/@ann",
+    "https://ann:hunter2@it's@example.com, bob@example.com": "https://***@example.com, bob@example.com",
+    "redis://:hunter2/a?b c@host/0": "redis://***@host/0",
+    "redis://ann:12/hunter2@host/0": "redis://***@host/0",
+    r'"https:\/\/ann:hunter2@example.com\/a"': r'"https:\/\/***@example.com\/a"',
+    "failed for https://ann:hunter2": "failed for https://***",
+    "GET '/a?sig=hunter2&b=hunter2': 403": "GET '/a?sig=***&b=***': 403",
+    "https://example.com/#code=hunter2 failed": "https://example.com/#code=*** failed",
+    "Authorization: Basic hunter2==\nAccept: */*": "Authorization: ***\nAccept: */*",
+    'Cookie: a="hunter2"; b=hunter2\r\nAccept: */*': "Cookie: ***\r\nAccept: */*",
+    'curl -H "X-Auth-Token: hunter2" -v': 'curl -H "X-Auth-Token: ***" -v',
+    r'{"x-api-key": "a\"hunter2", "b": "c"}': '{"x-api-key": "***", "b": "c"}',
+    '{"Set-Cookie": ["a=hunter2", "b=hunter2"], "b": "c"}': '{"Set-Cookie": ["***"], "b": "c"}',
+    '{"name": "Authorization", "value": "hunter2"}': '{"name": "Authorization", "value": "***"}',
+    "[(b'authorization', b'hunter2'), (b'a', b'b')]": "[(b'authorization', b'***'), (b'a', b'b')]",
+    "login(password='a hunter2', user='ann')": "login(password='***', user='ann')",
+    '{"accessToken": "hunter2", "password": 1234}': '{"accessToken": "***", "password": ***}',
+    "API_KEY=hunter2 ./run": "API_KEY=*** ./run",
+    "rejected Bearer hunter2hunter2hunter2.": "rejected Bearer ***",
+    "shp_0123456789ab_hunter2 expired": "shp_0123456789ab_*** expired",
+}
+
+
+@pytest.mark.parametrize(("text", "masked"), MASKED.items())
+def test_credentials_are_masked(text: str, masked: str) -> None:
+    assert mask_credentials(text) == masked
+    assert mask_credentials(masked) == masked
+    assert "hunter2" not in mask_credentials(json.dumps({"body": text}))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "https://example.com/@ann was sent to bob@example.com",
+        "cannot reach redis://10.0.0.1:6379: ask ops@example.com",
+        "redis+sentinel://a:26379,b:26379",
+        "http://[::1]:8080",
+        "write it as https://host:port",
+        "invalid token: it has expired. Why? a=b",
+        '{"max_tokens": 100, "key": "a", "author": "ann", "Idempotency-Key": "b"}',
+    ],
+)
+def test_other_text_is_unchanged(text: str) -> None:
+    assert mask_credentials(text) == text
+
+
+def test_no_prefix_of_a_payload_shows_part_of_a_credential() -> None:
+    inner = json.dumps({"Cookie": 'Z"Z'})
+    text = json.dumps({"uri": "https://ZZ:99Z@Z@host/a?b=ZZ", "headers": {"Authorization": "Z Z"}, "body": inner})
+    for length in range(len(text) + 1):
+        assert not {"Z", "9"} & set(mask_credentials(text[:length], truncated=True))
+
+
+@pytest.mark.parametrize(
+    "unit", ["?", "?a", "&a=", ":", "://a:b ", "@", " ", "\\", '"', "=\\", "token", "cookie:", "token':['", "bearer "]
+)
+def test_masking_takes_linear_time(unit: str) -> None:
+    """Quadratic time would exceed the test's timeout."""
+    starts = ["", "://", "?a=", "Cookie: ", "token", '"token": ["', '"token": ']
+    for start in starts:
+        assert (
+            mask_credentials(f"https://ann:hunter2@host/ {start}{unit * (100_000 // len(unit))}").count("hunter") == 0
+        )
