@@ -15,7 +15,7 @@ local Records = require('engine.records')
 local Script = require('lib.script')
 local Transitions = require('engine.transitions')
 local Views = require('engine.views')
-local WAITING = { queued = true, delayed = true, blocked = true, expired = true }
+local WAITING = { queued = true, delayed = true, retrying = true, blocked = true, expired = true }
 
 -- The event belongs to the profile, because the job does not change: it keeps its state and its place in the group.
 local function resume_group(ctx, job, resume)
@@ -30,13 +30,14 @@ return Script.operator(Index.buffered(function(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
   local status = Views.job(ctx, job_id).status
   local is_group_delayed = WAITING[status] and Blockers.group_delay_end(ctx, job)
-  local is_delayed = status == 'delayed' or is_group_delayed
+  local has_timer = status == 'delayed' or status == 'retrying'
+  local is_delayed = has_timer or is_group_delayed
   local is_held = not is_delayed and WAITING[status] and job.group and Groups.has_stopping(ctx, job.project, job.group)
   if not (is_delayed or is_held) then return nil, 'JOB_NOT_DELAYED' end
 
   if is_group_delayed then resume_group(ctx, job, Groups.end_delay) end
   if is_held then resume_group(ctx, job, Groups.drop_stopping) end
-  if status == 'delayed' then Transitions.expedite(ctx, job) end
+  if has_timer then Transitions.expedite(ctx, job) end
   -- A blocked job has no timer yet. Queueing it again would hide a parent's failure that has yet to reach it.
   if status == 'blocked' then redis.call('HDEL', job.key, 'due_at') end
   Idempotency.store(ctx, '')

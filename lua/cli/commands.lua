@@ -18,7 +18,9 @@ local HINTS = {
   UNIQUE_KEY_IN_USE = 'another job holds its unique key', LIMIT_REACHED = 'too many kinds are limited or paused',
   QUOTA_EXCEEDED = 'the project has no room for the job; wait, or raise max_jobs or max_bytes',
 }
-local STATUSES = { 'queued', 'delayed', 'blocked', 'claimed', 'expired', 'exhausted', 'completed', 'failed' }
+local STATUSES = {
+  'queued', 'delayed', 'retrying', 'blocked', 'claimed', 'expired', 'exhausted', 'completed', 'failed',
+}
 local MAX_FAILURES, PAYLOAD_BYTES = 20, 1000
 local Commands = {}
 

@@ -10,8 +10,9 @@ local call = redis.call
 local MAX_SAMPLED = 100
 local STATUS_REASONS = {
   completed = 'terminal', failed = 'terminal', damaged = 'damaged', exhausted = 'exhausted', claimed = 'leased',
-  delayed = 'delayed', blocked = 'blocked',
+  delayed = 'delayed', retrying = 'retrying', blocked = 'blocked',
 }
+local ENDS_WHEN_READY = { leased = true, delayed = true, retrying = true }
 local Blockers = {}
 
 -- Given leases that exceed a limit by `excess`, returns the one whose end frees a slot.
@@ -67,9 +68,9 @@ local function has(ctx, key, member) return call('ZSCORE', ctx.prefix .. key, me
 
 -- Whether a claim would find a due job, either by promoting its timer or in the ready queue.
 local function is_indexed(ctx, queue, job)
-  if has(ctx, (job.state == 'claimed' and 'leases:' or 'delayed:') .. queue.name, job.id) then
-    return has(ctx, 'timers', queue.name)
-  end
+  local index = job.retrying and 'retrying:' or 'delayed:'
+  if job.state == 'claimed' then index = 'leases:' end
+  if has(ctx, index .. queue.name, job.id) then return has(ctx, 'timers', queue.name) end
   if job.group then return call('ZSCORE', Groups.queue_key(ctx, queue, job.group), job.id) end
   return has(ctx, 'ready:' .. queue.name, job.id) and has(ctx, 'kinds:' .. job.project, job.kind)
     and has(ctx, 'rotation:' .. job.kind, job.project) and has(ctx, 'rotation:', job.project)
@@ -86,7 +87,7 @@ end
 -- Checks the job itself and its group, but no operator controls.
 function Blockers.job(ctx, job)
   local reason = STATUS_REASONS[job.status]
-  if reason then return reason, (reason == 'leased' or reason == 'delayed') and tonumber(job.ready_at) end
+  if reason then return reason, ENDS_WHEN_READY[reason] and tonumber(job.ready_at) end
   if call('TYPE', ctx.prefix .. 'payload:' .. job.id).ok ~= 'string' then return 'damaged' end
   local queue = Queues.get(ctx, job.project, job.kind)
   if not is_indexed(ctx, queue, job) then return 'unindexed' end

@@ -57,13 +57,15 @@ function Stats.count(ctx, queue)
   for n = 1, #counters do counters[n] = tonumber(counters[n]) or 0 end
   local completed, grouped, markers = unpack(counters)
   local due_delays, delayed, first_delay = count_timers(ctx, 'delayed', queue)
+  local due_retries, retrying, first_retry = count_timers(ctx, 'retrying', queue)
   local due_leases, leases, first_lease = count_timers(ctx, 'leases', queue)
   local due_last_leases, last_leases = count_timers(ctx, 'last_leases', queue)
-  local due, expired = size('ready') - markers + grouped + due_delays + due_leases, size('expired') + due_leases
-  local ready_at = math.min(first_delay, first_lease, due > 0 and oldest_ready(ctx, queue) or math.huge)
+  local due = size('ready') - markers + grouped + due_delays + due_retries + due_leases
+  local expired = size('expired') + due_leases
+  local ready_at = math.min(first_delay, first_retry, first_lease, due > 0 and oldest_ready(ctx, queue) or math.huge)
   local project_jobs, project_bytes = Counters.backlog(ctx, queue.project)
   return {
-    queue.project, kind, math.max(0, due - expired), delayed, size('blocked'), leases + last_leases, expired,
+    queue.project, kind, math.max(0, due - expired), delayed, retrying, size('blocked'), leases + last_leases, expired,
     size('exhausted') + due_last_leases, completed, size('failed'), ready_at < math.huge and ready_at or 0,
     project_jobs, project_bytes,
   }, due, grouped

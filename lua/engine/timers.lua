@@ -1,4 +1,4 @@
--- Promotion of delayed jobs and expired leases. It runs before every enqueue and claim, so no daemon is needed.
+-- Promotion of due jobs and expired leases. It runs before every enqueue and claim, so no daemon is needed.
 --
 -- `timers` scores each queue by a lower bound of its earliest timer, and the profile's `next_due` is a lower bound of
 -- those, so the check normally costs no command. Promotion renames the job's `due_at` or `lease_until` to `ready_at`,
@@ -14,7 +14,8 @@ local Records = require('engine.records')
 local Throttle = require('engine.throttle')
 local call, int = redis.call, Codec.int
 local MAX_PROMOTED = 100
-local TIMER_INDEXES = { 'leases', 'last_leases', 'delayed' }
+local TIMER_INDEXES = { 'leases', 'last_leases', 'delayed', 'retrying' }
+local IS_LEASE = { leases = true, last_leases = true }
 local Timers = {}
 
 -- Returns up to MAX_PROMOTED due timers, earliest first, and the queues that were checked.
@@ -41,21 +42,21 @@ end
 -- Handles a timer whose job is unreadable or in another state. Such a job must not keep blocking its group.
 local function discard(ctx, timer, job)
   local project = timer.queue.project
-  local group = timer.index ~= 'delayed' and call('HGET', Groups.slots_key(ctx, project), timer.job_id)
+  local group = IS_LEASE[timer.index] and call('HGET', Groups.slots_key(ctx, project), timer.job_id)
   if group then Groups.free_slots(ctx, project, group, { timer.job_id }) end
   if not job then Index.quarantine(ctx, timer.job_id) end
 end
 
 local function promote(ctx, timer)
   local queue, job = timer.queue, Records.read(ctx, timer.job_id)
-  local key, is_lease = Queues.key(ctx, timer.index, queue), timer.index ~= 'delayed'
+  local key, is_lease = Queues.key(ctx, timer.index, queue), IS_LEASE[timer.index]
   call('ZREM', key, timer.job_id)
   -- The job's hash is the authority: a wrong index entry must never end a live lease.
   if not job or job.state ~= (is_lease and 'claimed' or 'queued') then return discard(ctx, timer, job) end
   if Records.has_live_lease(ctx, job) then return call('ZADD', key, job.lease_until, job.id) end
 
   call('HSET', job.key, 'ready_at', int(timer.at))
-  call('HDEL', job.key, 'due_at', 'lease_until')
+  call('HDEL', job.key, 'due_at', 'retrying', 'lease_until')
   job.lease_until = int(timer.at)
   if is_lease then Index.remove(ctx, queue, job) end
   if timer.index == 'leases' then call('ZADD', Queues.key(ctx, 'expired', queue), job.lease_until, job.id) end

@@ -25,21 +25,22 @@ local function derive_status(ctx, job)
   if not Records.has_attempts_left(job.attempts, job.max_attempts) then return 'exhausted' end
   if job.state == 'claimed' then return 'expired' end
   if job.blocked_by then return 'blocked' end
-  return (tonumber(job.due_at) or 0) > ctx.now and 'delayed' or 'queued'
+  if (tonumber(job.due_at) or 0) <= ctx.now then return 'queued' end
+  return job.retrying and 'retrying' or 'delayed'
 end
 
 -- Returns a job, or nil if it is missing or outside the caller's grants; both cases run the same commands. Besides
 -- FIELDS, which are false if unset, it has `status` and `ready_at`, the time from which it is or was claimable.
 function Views.job(ctx, job_id)
-  local values = redis.pcall('HMGET', ctx.prefix .. 'job:' .. job_id, 'ready_at', unpack(FIELDS))
-  local job = { id = job_id, ready_at = values[1] }
-  for n, field in ipairs(FIELDS) do job[field] = values[n + 1] end
+  local values = redis.pcall('HMGET', ctx.prefix .. 'job:' .. job_id, 'ready_at', 'retrying', unpack(FIELDS))
+  local job = { id = job_id, ready_at = values[1], retrying = values[2] }
+  for n, field in ipairs(FIELDS) do job[field] = values[n + 2] end
   if not (Auth.covers(ctx, job.project or NO_PROJECT) and job.state) then return nil end
   job.status = derive_status(ctx, job)
   job.changed_at, job.max_attempts = job.changed_at or job.created_at, job.max_attempts or tostring(Limits.attempts)
   job.ready_at = job.lease_until or job.due_at or job.ready_at or job.changed_at
   job.lease_until = job.state == 'claimed' and job.ready_at
-  job.due_at = (job.status == 'delayed' or job.status == 'blocked') and job.due_at
+  job.due_at = (job.status == 'delayed' or job.status == 'retrying' or job.status == 'blocked') and job.due_at
   return job
 end
 

@@ -51,7 +51,7 @@ end
 -- Returns job IDs and group markers that are in the ready queue, or will be after the next promotion.
 local function find_candidates(ctx, search, queue, grouped)
   local entries = {}
-  for _, index in ipairs({ 'ready', 'leases', 'delayed' }) do
+  for _, index in ipairs({ 'ready', 'leases', 'delayed', 'retrying' }) do
     local max_score = index == 'ready' and '+inf' or ctx.now_text
     for _, entry in first_members(Queues.key(ctx, index, queue), max_score, search.budget) do
       entries[#entries + 1] = entry

@@ -14,6 +14,7 @@ local call = redis.call
 local MAX_READ = 250
 local INDEXES = {
   delayed = { delayed = 'future' },
+  retrying = { retrying = 'future' },
   blocked = { blocked = 'all' },
   claimed = { leases = 'future', last_leases = 'future' },
   expired = { leases = 'due', expired = 'all' },

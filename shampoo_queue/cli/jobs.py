@@ -68,9 +68,9 @@ def job() -> None:
 def job_list(**options: Any) -> None:
     """List jobs, most recently created first.
 
-    With --status, claimed and expired jobs are ordered by the end of their lease, delayed jobs by due time, and
-    blocked, failed, exhausted and damaged jobs by when they became so. In those orders, a job that changes during the
-    listing may be skipped or appear twice.
+    With --status, claimed and expired jobs are ordered by the end of their lease, delayed and retrying jobs by due
+    time, and blocked, failed, exhausted and damaged jobs by when they became so. In those orders, a job that changes
+    during the listing may be skipped or appear twice.
     """
     _print_listing("job", inspect().ops.jobs, _to_json, **options)
 
@@ -371,7 +371,7 @@ def _describe_job(job: JobExplanation) -> RenderableType:
 def _describe_claim(claim: ClaimExplanation) -> Iterator[RenderableType]:
     kind = "any kind" if claim.kind is None else f"kind {claim.kind}"
     yield streams.escape(f"{claim.principal} claiming {kind}")
-    later = "delayed or claimed"
+    later = "delayed, retrying or claimed"
     totals = {"due": claim.due, later: claim.later, "exhausted": claim.exhausted, "damaged": claim.damaged}
     counts = [f"{count:,} {label}" for label, count in totals.items()]
     summary = f"jobs in its projects: {', '.join(counts)}"

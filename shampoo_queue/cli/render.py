@@ -29,7 +29,7 @@ STATE_COLORS = {
     **dict.fromkeys(("completed", "done", "approved", "merged"), "green"),
     **dict.fromkeys(("failed", "exhausted", "damaged", "cancelled", "conflicted", "changes_requested"), "red"),
     **dict.fromkeys(("delayed", "blocked"), "blue"),
-    "expired": "magenta",
+    **dict.fromkeys(("retrying", "expired"), "magenta"),
 }
 
 

@@ -219,8 +219,8 @@ def _kinds_table(snapshot: Status, max_rows: int) -> Table:
     kinds: Sequence[Mapping[str, Any]] = snapshot.kinds
     largest = max(map(count_unfinished, kinds)) or 1
     bar_width = min(BAR_WIDTH, render.terminal_width() // 10)
-    # Most profiles use no dependencies, and a narrow terminal needs the space.
-    statuses = [name for name in UNFINISHED_STATUSES if name != "blocked" or snapshot.jobs[name]]
+    # These two are usually zero, and a narrow terminal needs the space.
+    statuses = [name for name in UNFINISHED_STATUSES if name not in ("retrying", "blocked") or snapshot.jobs[name]]
     rows = []
     for kind in kinds:
         bar = Text(overflow="crop")

@@ -263,7 +263,7 @@ class JobNotRetryable(OperatorError, code="job_not_retryable", message="job is n
 
 
 class JobNotDelayed(OperatorError, code="job_not_delayed", message="job is not delayed"):
-    """Only a delayed job, or a waiting job of a delayed group, can be run early."""
+    """Only a delayed or retrying job, or a waiting job of a delayed group, can be run early."""
 
 
 class JobChanged(OperatorError, code="job_changed", message="job has changed since it was selected"):

@@ -305,7 +305,7 @@ class JobInfo(Result):
     Attributes:
         project: Empty for an untagged job.
         state: The stored state. None only if the job is damaged.
-        status: The `state`, or more precisely `delayed`, `blocked`, `expired`, `exhausted` or `damaged`.
+        status: The `state`, or more precisely `delayed`, `retrying`, `blocked`, `expired`, `exhausted` or `damaged`.
         cancelled: The job has the status `failed` because it was cancelled.
         after: The jobs that it depends on.
         blocked_by: Those of them that have yet to complete.
@@ -313,7 +313,7 @@ class JobInfo(Result):
         owner: The principal that holds the job, or held it when it finished.
         holder: That principal's process.
         fence: The fencing token of its latest claim.
-        due_at: When a delayed or blocked job is due.
+        due_at: When a delayed, retrying or blocked job is due.
         changed_at: When its state last changed, so for a finished job when it finished.
         last_event: The ID of its latest event.
         reason: Why the job failed.
@@ -395,6 +395,7 @@ class Counts(TypedDict):
 
     queued: int
     delayed: int
+    retrying: int
     blocked: int
     claimed: int
     expired: int

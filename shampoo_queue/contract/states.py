@@ -14,13 +14,16 @@ FINISHED_STATES = ("completed", "failed")
 LANE_TRANSITIONS = {"open": ("in_progress", "cancelled"), "in_progress": ("done", "failed", "cancelled")}
 
 # A job's status is derived from its stored state, its attempts and the current time.
-JobStatus = Literal["queued", "delayed", "blocked", "claimed", "expired", "exhausted", "completed", "failed", "damaged"]
+JobStatus = Literal[
+    "queued", "delayed", "retrying", "blocked", "claimed", "expired", "exhausted", "completed", "failed", "damaged"
+]
 
 # Why a job can or cannot be claimed.
 JOB_REASONS = {
     "claimable": "The job can be claimed now.",
     "leased": "The job is claimed. It can be claimed again if the lease expires.",
     "delayed": "The job is not due yet. An operator can run it now.",
+    "retrying": "An attempt failed, and the next one is not due yet. An operator can run it now.",
     "blocked": "The job is waiting for other jobs to complete.",
     "exhausted": "The job has no attempts left. An operator can retry it.",
     "terminal": "The job has already finished.",

@@ -338,7 +338,7 @@ EXTENSIONS: tuple[Tool, ...] = (
     Tool(
         name="job_list",
         access="Read · Basic",
-        summary="List jobs, newest first; delayed jobs by due time.",
+        summary="List jobs, newest first; delayed and retrying jobs by due time.",
         arguments=arguments.JobListArguments,
         result=results.JobListResult,
         boundaries="Only jobs within the caller's grants. A short page is not necessarily the last: pass the returned "

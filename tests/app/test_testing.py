@@ -21,7 +21,7 @@ def test_delays_and_retries_take_no_time(app: App, inline: InlineWorker) -> None
 
     handle = flaky.options(delay_seconds=3600).enqueue()
     assert inline.drain(3000) == []
-    assert [(job.status, job.attempts) for job in inline.drain(600)] == [("delayed", 1)]
+    assert [(job.status, job.attempts) for job in inline.drain(600)] == [("retrying", 1)]
     assert [(job.status, job.attempts) for job in inline.drain()] == [("completed", 3)]
     assert handle.result() == threading.get_ident()
 

@@ -309,7 +309,7 @@ def test_explain_describes_a_full_group(cli: Cli) -> None:
     client.job_claim()
     text = plain(on_terminal(cli, "explain", jobs[1].job_id))
     assert "at the latest, unless renewed" in text and "claimable by" not in text
-    assert "1 delayed or claimed" in plain(on_terminal(cli, "explain", "--claim", "c"))
+    assert "1 delayed, retrying or claimed" in plain(on_terminal(cli, "explain", "--claim", "c"))
 
 
 def test_verify_labels_its_summary(cli: Cli) -> None:

@@ -51,7 +51,9 @@ def test_top_on_a_terminal(populated: Cli) -> None:
     colored = on_terminal(populated, "top", "--count", "1", columns=120)
     output = plain(colored)
     assert colored != output
-    assert re.search(r"^12 queued +0 delayed +0 blocked +1 claimed +0 expired +1 exhausted", output, re.MULTILINE)
+    assert re.search(
+        r"^12 queued +0 delayed +0 retrying +0 blocked +1 claimed +0 expired +1 exhausted", output, re.MULTILINE
+    )
     assert re.search(r"^paused kinds: l *$", output, re.MULTILINE)
     assert re.search(r"^k +█+ +12 ", output, re.MULTILINE)
     assert re.search(r"^l .* paused *$", output, re.MULTILINE)

@@ -91,10 +91,11 @@ def test_leased_until_the_lease_expires(scenario: Scenario) -> None:
     scenario.check_claimable()
 
 
-def test_delayed_until_the_earliest_job_is_due(scenario: Scenario) -> None:
-    scenario.worker.release(scenario.worker.job_claim(), delay_seconds=5)
+@pytest.mark.parametrize(("outcome", "reason"), [("defer", "delayed"), ("release", "retrying")])
+def test_delayed_until_the_earliest_job_is_due(scenario: Scenario, outcome: str, reason: str) -> None:
+    getattr(scenario.worker, outcome)(scenario.worker.job_claim(), delay_seconds=5)
     scenario.create("other", delay_seconds=20)
-    scenario.check_job("delayed", wait=5)
+    scenario.check_job(reason, wait=5)
     scenario.check_claim("all_delayed", wait=5)
     scenario.clock.advance(5)
     scenario.check_claimable()

@@ -51,7 +51,7 @@ def test_promotion_changes_no_query_result(queue: Queue, clock: Clock) -> None:
         return list(map(queue.shampoo.execute, operations))
 
     before = read_everything()
-    assert queue.shampoo.ops.expire() == 24
+    assert queue.shampoo.ops.expire() == 30
     assert read_everything() == before
 
 
@@ -103,7 +103,7 @@ def test_job_filters_match_the_stored_jobs(queue: Queue, clock: Clock) -> None:
             assert ids(jobs) == expected, filters
         else:
             order = [(job.lease_until or job.due_at or job.changed_at, job.job_id) for job in jobs]
-            assert order == sorted(order, reverse=filters["status"] != "delayed"), filters
+            assert order == sorted(order, reverse=filters["status"] not in ("delayed", "retrying")), filters
         assert all(job.status == stored[job.job_id]["status"] for job in jobs)
 
 

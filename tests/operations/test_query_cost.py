@@ -82,8 +82,8 @@ def test_wide_queue(unaudited: Queue, projects: int) -> None:
     check(count_jobs(WILDCARD, thorough=True), calls=pages, commands=4_000)
     check(list_workers(unaudited.shampoo.operator), calls=3 * pages + 1, commands=1_000)
     check(explain_job(unaudited.shampoo.operator, claim.job_id), commands=20)
-    check(explain_claim(unaudited.shampoo.operator, "star"), calls=pages, commands=3_600)
-    check(explain_claim(unaudited.shampoo.operator, "star", "k1"), calls=pages, commands=3_600)
+    check(explain_claim(unaudited.shampoo.operator, "star"), calls=pages, commands=3_850)
+    check(explain_claim(unaudited.shampoo.operator, "star", "k1"), calls=pages, commands=3_850)
 
     status, jobs = ops.status(), projects * 30
     assert not status.partial
@@ -97,7 +97,7 @@ def test_counts_and_status_listings_do_not_read_the_history(queue: Queue, clock:
     queue.command("RENAME", queue.key("history"), queue.key("history") + "-hidden")
     for scope in (WILDCARD, PROJECT_A):
         total = queue.shampoo.execute(count_jobs(scope)).total
-        for status in ("failed", "exhausted", "claimed", "expired", "delayed"):
+        for status in ("failed", "exhausted", "claimed", "expired", "delayed", "retrying"):
             assert len(queue.shampoo.execute(list_jobs(scope, status=status)).entries) == total[status] > 0
     queue.command("RENAME", queue.key("history") + "-hidden", queue.key("history"))
 

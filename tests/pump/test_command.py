@@ -83,7 +83,7 @@ def test_retry_schedule_and_per_host_are_applied(queue: Queue, sink: Sink, produ
     options = ["--allow-network", "127.0.0.0/8", "--per-host", "7", "--retry-schedule", "0, 0s,1.5h"]
     assert Cli(queue).run("pump", "--as", "w", "--burst", *options).status == 0
     (job,) = queue.shampoo.ops.jobs().entries
-    assert (job.status, job.attempts, job.group_limit) == ("delayed", 3, 7)
+    assert (job.status, job.attempts, job.group_limit) == ("retrying", 3, 7)
 
 
 def test_defaults_block_loopback_and_warn_about_missing_secrets(

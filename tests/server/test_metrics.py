@@ -40,7 +40,7 @@ def test_job_counts_and_redis_statistics(server: RunningServer, queue: Queue, cl
         boss.job_claim(lease_seconds=lease_seconds)
     clock.advance(10)
     text = scrape(server, queue)
-    expected = {"exhausted": 1, "delayed": 2, "expired": 3, "claimed": 4, "queued": 5, "blocked": 0}
+    expected = {"exhausted": 1, "delayed": 0, "retrying": 2, "expired": 3, "claimed": 4, "queued": 5, "blocked": 0}
     assert read_metric(text, "shampoo_jobs", "status") == expected
     assert read_metric(text, "shampoo_finished_jobs", "status") == {"completed": 1, "failed": 0}
     assert read_metric(text, "shampoo_oldest_queued_seconds", "kind") == {"k": 10}

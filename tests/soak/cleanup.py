@@ -48,7 +48,7 @@ def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
             counts = queue.ops.status(thorough=False).jobs
             if counts["exhausted"]:
                 queue.ops.cancel_many([job.job_id for job in _list_jobs(queue, "exhausted")], "no attempts left")
-            elif any(counts[status] for status in ("queued", "delayed", "claimed", "expired")):
+            elif any(counts[status] for status in ("queued", "delayed", "retrying", "claimed", "expired")):
                 _end_isolation_delays(queue, last_events)
                 time.sleep(0.1)
             elif counts["blocked"]:
@@ -61,7 +61,7 @@ def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
 
 def _end_isolation_delays(queue: Shampoo, last_events: _LastEvents) -> None:
     """Bring back the jobs that a worker deferred to run them alone, and was stopped before it could."""
-    for job in list(_list_jobs(queue, "delayed")):
+    for job in [*_list_jobs(queue, "delayed"), *_list_jobs(queue, "retrying")]:
         if last_events.find(job.job_id).reason == isolation.REASON:
             with suppress(JobNotDelayed):
                 queue.ops.run_now(job.job_id)

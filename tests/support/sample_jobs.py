@@ -6,7 +6,7 @@ from tests.support.queue import Clock, Queue
 
 PROJECTS = ("a", "b", "")
 KINDS = ("k", "l")
-UNFINISHED = ("queued", "delayed", "blocked", "claimed", "expired", "exhausted")
+UNFINISHED = ("queued", "delayed", "retrying", "blocked", "claimed", "expired", "exhausted")
 COUNTED = (*UNFINISHED, "completed", "failed")
 
 
@@ -47,6 +47,8 @@ def create_sample_jobs(queue: Queue, clock: Clock) -> None:
             for client, lease in ((worker, 50), (worker, 50), (worker, 3_600), (clients["all"], 3_600)):
                 queue.create(conductor, kind=kind, project=project)
                 assert client.job_claim(kind=kind, lease_seconds=lease)
+            queue.create(conductor, kind=kind, project=project)
+            worker.release(worker.job_claim(kind=kind), delay_seconds=900)
             parents = queue.create(conductor, 2, kind=kind, project=project)
     conductor.enqueue(kind="k", project=PROJECTS[-1], after=parents)
     conductor.create_many(
@@ -75,7 +77,9 @@ def expected_status(job: dict[str, str], now_ms: int) -> str:
         return "expired"
     if "blocked_by" in job:
         return "blocked"
-    return "delayed" if int(job.get("due_at") or 0) > now_ms else "queued"
+    if int(job.get("due_at") or 0) <= now_ms:
+        return "queued"
+    return "retrying" if "retrying" in job else "delayed"
 
 
 def expected_counts(queue: Queue, now_ms: int, projects: tuple[str, ...] = PROJECTS) -> dict[str, dict[str, int]]:

@@ -118,6 +118,8 @@ class SampleProfile:
         self.shampoo.ops.cancel(ids["cancelled"], "not needed")
         boss.job_create(kind="build", lane_id=ids["open_lane"])
         boss.enqueue(kind="build", project="p", delay_seconds=3600, unique_key="nightly")
+        ids["retrying"] = boss.job_create(kind="retrying", project="p").job_id
+        worker.release(worker.job_claim(kind="retrying"), delay_seconds=3600)
         boss.job_create(kind="odd:kind", project="q:r", payload="x")
         boss.job_create(kind="build", project="")
 

@@ -47,7 +47,7 @@ _MAX_PAGE_SIZE = 100
 _ASCENDING = 1
 _DESCENDING = -1
 # The statuses that have an index, and the direction in which each is listed.
-_INDEX_ORDER = {"delayed": _ASCENDING} | dict.fromkeys(
+_INDEX_ORDER = {"delayed": _ASCENDING, "retrying": _ASCENDING} | dict.fromkeys(
     ("blocked", "claimed", "expired", "exhausted", "failed", "damaged"), _DESCENDING
 )
 
@@ -159,11 +159,12 @@ def list_jobs(
     """Return one page of jobs, most recently created first.
 
     Without ``lane_id``, some statuses have their own index and order: claimed and expired jobs by the end of their
-    lease, and blocked, failed, exhausted and damaged jobs by when they became so, all latest first; delayed jobs next
-    due first.
+    lease, and blocked, failed, exhausted and damaged jobs by when they became so, all latest first; delayed and
+    retrying jobs next due first.
 
     Args:
-        status: `queued`, `delayed`, `blocked`, `claimed`, `expired`, `exhausted`, `completed`, `failed` or `damaged`.
+        status: `queued`, `delayed`, `retrying`, `blocked`, `claimed`, `expired`, `exhausted`, `completed`, `failed` or
+            `damaged`.
         project: Only jobs of this project; `""` selects untagged jobs.
         owner: Only jobs that this principal owns or finished.
         limit: The page size, clamped to 1..100.

@@ -90,7 +90,7 @@ class ClaimExplanation:
         reason: A key of `CLAIM_REASONS`.
         until: When the reason stops applying, if waiting is enough.
         job_id: A job the principal could claim, if there is one.
-        later: Jobs that are delayed or under a live lease.
+        later: Jobs that are delayed, retrying or under a live lease.
         pairs: The first 50 combinations of project and kind that have jobs.
         partial: The search ended at a claimable job, so the counts may be too low.
     """
@@ -231,7 +231,7 @@ def explain_claim(
 
 def _explain_pair(queue: QueueCounts, reason: str, until: str) -> PairExplanation:
     due = queue.queued + queue.expired
-    later = queue.delayed + queue.claimed
+    later = queue.delayed + queue.retrying + queue.claimed
     if not due:
         reason = _explain_none_due(queue)
         until = decode_timestamp(queue.ready_at_ms or "")
@@ -241,7 +241,7 @@ def _explain_pair(queue: QueueCounts, reason: str, until: str) -> PairExplanatio
 
 
 def _explain_none_due(queue: QueueCounts) -> str:
-    if not queue.delayed:
+    if not (queue.delayed or queue.retrying):
         return "all_leased"
     if not queue.claimed:
         return "all_delayed"

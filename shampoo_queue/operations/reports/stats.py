@@ -30,7 +30,7 @@ from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.version import __version__
 
-UNFINISHED_STATUSES = ("queued", "delayed", "blocked", "claimed", "expired", "exhausted")
+UNFINISHED_STATUSES = ("queued", "delayed", "retrying", "blocked", "claimed", "expired", "exhausted")
 
 MAX_QUEUE_PAGES = 20
 """Queries read 250 combinations of project and kind per call, and stop after this many calls unless thorough."""
@@ -89,6 +89,7 @@ class QueueCounts(NamedTuple):
     kind: str
     queued: int
     delayed: int
+    retrying: int
     blocked: int
     claimed: int
     expired: int

@@ -25,7 +25,7 @@ _LANE_ACTIONS = {
     "review": ("lane_review", ["decision"]),
     "merge": ("lane_merge", ["outcome", "result_commit"]),
 }
-_WAITING_STATUSES = ("queued", "delayed", "blocked", "expired")
+_WAITING_STATUSES = ("queued", "delayed", "retrying", "blocked", "expired")
 _REVIEW_DECISIONS = {"": ("submit",), "changes_requested": ("submit",), "pending": ("approve", "request-changes")}
 
 
@@ -119,7 +119,7 @@ def list_job_actions(user: RequestContext, role: Role, job: JobInfo, *, group_de
     allowed = {
         "release": claimed and (role.conductor or owns),
         "fail": claimed and (role.conductor or (owns and job.status == "claimed")),
-        "run-now": role.conductor and (job.status == "delayed" or waits_for_group),
+        "run-now": role.conductor and (job.status in ("delayed", "retrying") or waits_for_group),
         **{action: role.conductor and job.status in statuses for action, statuses in ACTION_STATUSES.items()},
     }
     return {action for action in allowed if allowed[action] and user.has_scope("ops:write")}

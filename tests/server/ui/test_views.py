@@ -140,7 +140,7 @@ def test_overview_shows_counts(queue: Queue, sign_in: SignIn) -> None:
     worker.complete(worker.job_claim())
     text = ParsedPage(ada.get("/ui").text).text
     content = re.sub(r"\s+", " ", text)
-    for expected in ("Queued 4", "Claimed 1", "Delayed 1", "Exhausted 0", "Expired 0", "created 7", "completed 1"):
+    for expected in ("Queued 4", "Claimed 1", "Retrying 1", "Exhausted 0", "Expired 0", "created 7", "completed 1"):
         assert expected in content
     assert "worker h/7" in content
     assert "7 jobs were created, 1 completed, 0 failed" in content, "the chart has a text alternative"

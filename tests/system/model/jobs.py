@@ -166,6 +166,7 @@ class Jobs(ClaimOrder):
         require(self.fence in (None, job.fence), "lease_expired")
         require(job.owner == self.client_id or self.principal.conductor, "job_not_claimed")
         self._enqueue(job, fields)
+        job.was_released = True
         self._store_error(job, fields)
         self._record_job_event(job, "job.released", "claimed", reason=fields.get("reason", ""))
         return {"job_id": job.job_id, "state": "queued"}
@@ -181,6 +182,7 @@ class Jobs(ClaimOrder):
             job.group, job.group_limit = fields["group"], fields.get("group_limit", 1)
         job.timer = fields.get("run_at", self.now + fields.get("delay", 0))
         job.queued_by = len(self.events)
+        job.was_released = False
         if job.blocked_by:  # its time is only compared with the clock once its parents have completed
             job.timer = job.timer if fields.keys() & {"delay", "run_at"} else 0
         elif job.timer <= self.now or job.attempts >= job.max_attempts:

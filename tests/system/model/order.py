@@ -42,6 +42,7 @@ class Job:
     reason: str = ""
     timer: int = 0  # when its delay or lease ends; 0 once that has happened, whatever the clock does later
     first_run_at: int = 0  # the timer that it had when it failed, if it was never claimed
+    was_released: bool = False  # whether a release was what last queued it
     ready_tick: int = 0
     ready_order: int = 0  # among the jobs of one batch
     regrouped: bool = False
@@ -68,7 +69,11 @@ class Job:
             return "exhausted"
         if self.state == "claimed":
             return "expired"
-        return "blocked" if self.blocked_by else "delayed" if self.timer else "queued"
+        if self.blocked_by:
+            return "blocked"
+        if not self.timer:
+            return "queued"
+        return "retrying" if self.was_released else "delayed"
 
     def is_terminal(self) -> bool:
         return self.state in ("completed", "failed")
