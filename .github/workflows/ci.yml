@@ -29,7 +29,7 @@ jobs:
       options: --init
     steps:
       - uses: actions/checkout@v4
-      - run: apt-get update && apt-get install -y --no-install-recommends redis-server lua-check chromium prometheus npm
+      - run: apt-get update && apt-get install -y --no-install-recommends redis-server lua-check chromium nginx-light prometheus npm
       - run: make check
       - run: make docs
       - run: make test-integration

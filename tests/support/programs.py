@@ -15,12 +15,12 @@ INTEGRATION = {
     "git": "git",
     "openssl": "openssl",
     "chromium": "chromium",
+    "nginx": "nginx-light",
     "npm": "npm",
     "promtool": "prometheus",
 }
 ALL = INTEGRATION | {
     "prometheus": "prometheus",
-    "nginx": "nginx-light",
     "kubectl": "kubernetes-client",
     "systemd-analyze": "systemd",
     "strace": "strace",

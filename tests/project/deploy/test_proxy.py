@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -12,18 +11,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.project.deploy.helpers import DEPLOY, spawn
+from tests.project.deploy.helpers import DEPLOY
 from tests.server.helpers import issue_token, write_certificate
 from tests.support.http_server import RunningServer
-from tests.support.programs import require
+from tests.support.nginx import run_nginx
 from tests.support.queue import Queue
-from tests.support.servers import HOST, free_port, wait_until
+from tests.support.servers import HOST, free_port
 
 pytestmark = pytest.mark.slow
 
 
 @contextmanager
-def run_nginx(directory: Path, certificate: Path, first: RunningServer, second: RunningServer) -> Iterator[int]:
+def run_compose_proxy(directory: Path, certificate: Path, first: RunningServer, second: RunningServer) -> Iterator[int]:
     """Run nginx with local paths and addresses, and yield its port."""
     port = free_port()
     text = (DEPLOY / "compose" / "nginx.conf").read_text("utf-8")
@@ -38,10 +37,7 @@ def run_nginx(directory: Path, certificate: Path, first: RunningServer, second: 
     }.items():
         assert old in text
         text = text.replace(old, new)
-    config = directory / "nginx.conf"
-    # Started as root, nginx would switch to a user that cannot read the directory.
-    config.write_text(("user root;\n" if os.geteuid() == 0 else "") + text, "utf-8")
-    with spawn(require("nginx"), "-e", "stderr", "-p", directory, "-c", config, "-g", "daemon off;"):
+    with run_nginx(directory, text, port):
         yield port
 
 
@@ -58,9 +54,9 @@ def test_proxy_passes_large_payloads_and_survives_losing_a_server(queue: Queue, 
     with (
         RunningServer(queue.engine.url, behind_proxy=True) as first,
         RunningServer(queue.engine.url, behind_proxy=True) as second,
-        run_nginx(tmp_path, certificate, first, second) as port,
+        run_compose_proxy(tmp_path, certificate, first, second) as port,
     ):
-        wait_until(lambda: create_job() == 200, "nginx starts")
+        assert create_job() == 200
         assert create_job("\x01" * 2**20) == 200  # six bytes per character in JSON
         assert create_job("x" * 9_000_000) == 413
         first.stop()
