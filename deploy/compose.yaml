@@ -21,7 +21,8 @@ x-shampoo: &shampoo
 
 x-serve: &serve
   <<: *shampoo
-  command: [serve, --host, 0.0.0.0, --behind-proxy, --grace-seconds, "20",
+  command: [serve, --host, 0.0.0.0, --grace-seconds, "20",
+            --trusted-proxy, 172.16.0.0/12, --trusted-proxy, 192.168.0.0/16,  # Docker's default networks
             --allow-host, queue.example.org, --allow-host, serve-1, --allow-host, serve-2]
   # Longer than --grace-seconds.
   stop_grace_period: 40s

@@ -32,7 +32,8 @@ spec:
       containers:
         - name: serve
           image: shampoo_queue
-          args: [serve, --host, 0.0.0.0, --behind-proxy, --grace-seconds, "20", --allow-host, queue.example.org]
+          # Set --trusted-proxy to the network of the ingress controller's pods.
+          args: [serve, --host, 0.0.0.0, --trusted-proxy, 10.0.0.0/8, --grace-seconds, "20", --allow-host, queue.example.org]
           ports:
             - {name: http, containerPort: 8080}
           env:

@@ -37,6 +37,14 @@ Exit status:
 @click.option("--tls-cert", metavar="FILE", help="Serve HTTPS with this certificate chain (PEM).")
 @click.option("--tls-key", metavar="FILE", help="Private key for --tls-cert (PEM).")
 @click.option("--behind-proxy", is_flag=True, help="Trust a proxy to terminate TLS and set X-Forwarded-For.")
+@click.option(
+    "--trusted-proxy",
+    "trusted_proxies",
+    metavar="ADDRESS",
+    multiple=True,
+    help="Address or network of the proxy, if not loopback. Implies --behind-proxy. Repeatable.",
+)
+@click.option("--root-path", metavar="PATH", default="", help="Prefix under which a proxy publishes the server.")
 @click.option("--allow-host", "hosts", metavar="NAME", multiple=True, help="Also accept this Host header. Repeatable.")
 @click.option("--allow-origin", "origins", metavar="ORIGIN", multiple=True, help="Allow this CORS origin. Repeatable.")
 @click.option("--with-extensions", "extensions", is_flag=True, help="Offer the extension tools over MCP too.")
@@ -74,8 +82,12 @@ def serve(limit_concurrency: int, grace_seconds: float, log_level: str | None, l
     The URL is printed to stderr, and with --json also to stdout. On SIGTERM or Ctrl-C, the server rejects new requests
     and gives open ones --grace-seconds to finish. A second signal exits immediately.
     """
-    if options["open_metrics"] and options["behind_proxy"]:
-        raise ConfigurationError("--open-metrics cannot be combined with --behind-proxy: every client could look local")
+    options["behind_proxy"] |= bool(options["trusted_proxies"])
+    options["root_path"] = options["root_path"].rstrip("/")
+    if options["open_metrics"] and (options["behind_proxy"] or options["root_path"]):
+        raise ConfigurationError(
+            "--open-metrics cannot be combined with --behind-proxy or --root-path: every client could look local"
+        )
     require_extra("serve", "cachetools", "jinja2", "limits", "prometheus_client", "starlette", "uvicorn")
     from shampoo_queue.server.run import Server, bind, format_url
     from shampoo_queue.server.service import ServerConfig, ToolService

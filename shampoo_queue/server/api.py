@@ -50,7 +50,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
         Route("/v1/tools/{tool}", partial(_call_tool, service), methods=["POST"]),
         Route("/v1/client/{operation}", partial(run_operation, service), methods=["POST"]),
         _serve_document("/v1/tools", lambda: {"tools": [_describe_tool(tool) for tool in ALL_TOOLS]}),
-        _serve_document("/v1/openapi.json", partial(openapi.build_document, ALL_TOOLS)),
+        _serve_document("/v1/openapi.json", partial(openapi.build_document, ALL_TOOLS, service.config.root_path)),
     ]
     verifier = service.auth.verifier
     if verifier:
@@ -65,11 +65,11 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
     return routes
 
 
-def build_challenge(verifier: Verifier | None) -> str:
+def build_challenge(verifier: Verifier | None, root_path: str) -> str:
     """Return the WWW-Authenticate value, pointing to the OAuth metadata if there is any (RFC 9728, section 5.1)."""
     url = urlsplit(verifier.audience if verifier else "")
     if url.scheme in ("http", "https") and url.netloc.isascii():
-        return f'Bearer resource_metadata="{url.scheme}://{url.netloc}{_OAUTH_METADATA_PATH}"'
+        return f'Bearer resource_metadata="{url.scheme}://{url.netloc}{root_path}{_OAUTH_METADATA_PATH}"'
     return "Bearer"
 
 

@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 import logging
+import re
 import secrets
 import traceback
 
 from shampoo_queue.contract.errors import Internal
+from shampoo_queue.masking import mask_credentials
 
 log = logging.getLogger("shampoo_queue.server")
+
+
+def sanitize(text: str) -> str:
+    """Return text from a request as one short line without credentials."""
+    return re.sub("[^ -~]", "?", mask_credentials(text))[:200]
 
 
 def report_internal_error(error: Exception, error_id: str = "") -> Internal:

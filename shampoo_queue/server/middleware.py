@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import logging
 import re
 import secrets
@@ -16,12 +15,12 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import BadRequest, CallError, Denied, MethodNotAllowed, NotFound, Unavailable
-from shampoo_queue.masking import mask_credentials
+from shampoo_queue.contract.errors import BadRequest, CallError, MethodNotAllowed, NotFound, Unavailable
 from shampoo_queue.server.api import build_challenge
 from shampoo_queue.server.http import ErrorResponse
-from shampoo_queue.server.logs import report_internal_error
+from shampoo_queue.server.logs import report_internal_error, sanitize
 from shampoo_queue.server.openapi import REQUEST_HEADERS, RESPONSE_HEADERS
+from shampoo_queue.server.proxy import Forwarding, SitePolicy
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.trace import continue_trace
 
@@ -30,10 +29,8 @@ access_log = logging.getLogger("shampoo_queue.server.access")
 MAX_HEADER_BYTES = 32 * 1024
 _MAX_HEADER_COUNT = 100
 _CLIENT_CLOSED_REQUEST = 499  # nginx's convention
-_LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "[::1]")
 _PROBE_PATHS = ("/livez", "/readyz")
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._:/+=@~-]{1,128}")
-_HOST_AND_PORT = re.compile(r"(?P<host>\[[0-9a-fA-F:.]+\]|[^:\[\]/@\s]+)(:[0-9]{1,5})?")
 
 
 class Middleware:
@@ -44,14 +41,14 @@ class Middleware:
         self._service = service
         config = service.config
         self._config = config
-        self._hosts = {host.lower().strip("[]") for host in (*_LOOPBACK_HOSTS, config.host, *config.hosts)}
-        self._origins = [origin.lower().rstrip("/") for origin in config.origins]
+        self._forwarding = Forwarding(config)
+        self._sites = SitePolicy(config)
         self._waiting = 0  # open requests that are waiting for their body or in a long poll
         self._respond: ASGIApp = self._convert_errors
-        if self._origins:
+        if self._sites.origins:
             self._respond = CORSMiddleware(
                 self._respond,
-                allow_origins=self._origins,
+                allow_origins=self._sites.origins,
                 allow_methods=("GET", "POST"),
                 allow_headers=["Authorization", *REQUEST_HEADERS],
                 expose_headers=list(RESPONSE_HEADERS),
@@ -70,15 +67,9 @@ class Middleware:
         state.request_id = request.headers.get("x-request-id", "")
         if not _REQUEST_ID.fullmatch(state.request_id) or "shp_" in state.request_id:  # not safe to log
             state.request_id = secrets.token_hex(8)  # a counter would reveal traffic
-        state.address = request.client.host if request.client else ""
         state.token_id = ""
         state.status = 0
-        state.root_path = self._config.root_path
-        if self._config.behind_proxy:
-            state.address = _parse_address(_get_last_hop(request.headers, "x-forwarded-for")) or state.address
-            scope["scheme"] = "https"
-            if _get_last_hop(request.headers, "x-forwarded-proto") == "http":
-                scope["scheme"] = "http"
+        self._forwarding.apply(request)
 
         async def send_with_id(message: Message) -> None:
             if message["type"] == "http.response.start":
@@ -103,8 +94,8 @@ class Middleware:
                 level,
                 "%s %s %s %d %.1fms id=%s token_id=%s",
                 state.address or "-",
-                _sanitize(request.method),
-                _sanitize(scope["path"]),
+                sanitize(request.method),
+                sanitize(scope["path"]),
                 state.status,
                 (now() - started_at) * 1000,
                 state.request_id,
@@ -137,7 +128,7 @@ class Middleware:
         except Exception as error:
             response = ErrorResponse(report_internal_error(error, state.request_id))
         if response.status_code == 401:
-            response.headers["www-authenticate"] = build_challenge(self._config.verifier)
+            response.headers["www-authenticate"] = build_challenge(self._config.verifier, self._config.root_path)
         if not state.status:  # otherwise the response has started, and uvicorn closes the connection
             await response(scope, receive, send)
 
@@ -149,10 +140,7 @@ class Middleware:
             return await ErrorResponse(BadRequest(problem), connection="close")(scope, receive, send)
         if scope["path"] in _PROBE_PATHS:
             return await self._app(scope, receive, send)
-        if not self._allows_host(scope, headers):
-            raise BadRequest("host not allowed; an operator can add it with --allow-host")
-        if not self._allows_origin(headers):
-            raise Denied("origin not allowed; an operator can add it with --allow-origin")
+        self._sites.check(scope, headers)
         if self._service.draining.is_set():
             raise Unavailable("the server is shutting down")
         if self._service.open_requests - self._waiting >= self._config.concurrency:
@@ -171,25 +159,6 @@ class Middleware:
         finally:
             self._service.open_requests -= 1
 
-    def _allows_host(self, scope: Scope, headers: Headers) -> bool:
-        """Guard against DNS rebinding. Starlette's TrustedHostMiddleware has neither exemptions nor JSON errors."""
-        if scope["path"] == "/metrics" and not self._config.open_metrics:
-            return True  # Prometheus scrapes unpredictable addresses, and the endpoint requires a token
-        match = _HOST_AND_PORT.fullmatch(headers.get("host", "").lower())
-        if match is None:
-            return False
-        local_address, _ = scope.get("server") or (None, None)
-        return "*" in self._hosts or match["host"].strip("[]") in (*self._hosts, local_address)
-
-    def _allows_origin(self, headers: Headers) -> bool:
-        origin = headers.get("origin", "").lower()
-        if origin == "null" and headers.get("sec-fetch-site") == "same-origin":
-            return True  # the dashboard's no-referrer policy makes browsers hide its origin
-        if not origin or origin in self._origins:
-            return True
-        _, _, host = origin.partition("://")
-        return host == headers.get("host", "").lower()
-
 
 def _find_header_problem(headers: Headers) -> str | None:
     size = sum(len(name) + len(value) for name, value in headers.raw)
@@ -198,22 +167,3 @@ def _find_header_problem(headers: Headers) -> str | None:
     if "transfer-encoding" in headers and "content-length" in headers:  # a request smuggling vector
         return "send either Content-Length or Transfer-Encoding, not both"
     return None
-
-
-def _get_last_hop(headers: Headers, name: str) -> str:
-    """Return the entry added by our own proxy. The client controls all earlier ones."""
-    return ",".join(headers.getlist(name)).rpartition(",")[2].strip().lower()
-
-
-def _parse_address(text: str) -> str | None:
-    match = _HOST_AND_PORT.fullmatch(text)
-    if match:
-        text = match["host"].strip("[]")
-    try:
-        return str(ipaddress.ip_address(text))
-    except ValueError:
-        return None
-
-
-def _sanitize(text: str) -> str:
-    return re.sub("[^ -~]", "?", mask_credentials(text))[:200]

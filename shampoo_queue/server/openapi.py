@@ -59,7 +59,7 @@ RESPONSE_HEADERS: dict[str, Json] = {
 }
 
 
-def build_document(tools: Iterable[Tool]) -> Json:
+def build_document(tools: Iterable[Tool], root_path: str = "") -> Json:
     """Return the OpenAPI document for a server that offers these tools."""
     paths = {f"/v1/tools/{tool.name}": {"post": _describe_tool(tool)} for tool in tools} | _describe_server_paths()
     bearer_help = "A token from `shampoo token issue`. It determines the principal and profile."
@@ -74,7 +74,7 @@ def build_document(tools: Iterable[Tool]) -> Json:
             'Errors have the form `{"error": {"code": ..., "message": ...}}`; match on `code`.',
             "license": {"name": "MIT", "identifier": "MIT"},
         },
-        "servers": [{"url": "/"}],
+        "servers": [{"url": root_path or "/"}],
         "security": [{"token": []}],
         "paths": json.loads(json.dumps(paths), object_hook=partial(_hoist_definitions, schemas)),
         "components": {

@@ -48,6 +48,7 @@ class ServerConfig:
     tls_cert: str | None = None
     tls_key: str | None = None
     behind_proxy: bool = False
+    trusted_proxies: Sequence[str] = ()  # addresses or networks, with `behind_proxy`; loopback if empty
     root_path: str = ""  # such as "/queue", without a trailing slash
     hosts: Sequence[str] = ()  # in addition to loopback and `host`; "*" allows any
     origins: Sequence[str] = ()

@@ -29,7 +29,6 @@ _SESSION_SECONDS = 12 * 60 * 60
 _MAX_FORM_BYTES = 64 * 1024
 _MAX_SESSION_FORM_BYTES = 1024 * 1024  # a bulk action lists its jobs
 _MAX_FORM_FIELDS = 20
-_PROXY_HEADERS = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto")
 
 Endpoint = Callable[[Request], Awaitable[Response]]
 Form = Mapping[str, str]
@@ -158,9 +157,12 @@ def _is_cross_site(request: Request) -> bool:
 
 def _require_private_connection(request: Request) -> None:
     # A loopback Host proves nothing if a proxy may have written it.
-    proxied = any(name in request.headers for name in _PROXY_HEADERS)
-    if not request.url.is_secure and (proxied or not is_loopback(request.url.hostname or "")):
-        raise Denied("sign in over https; plain HTTP is only allowed on localhost")
+    is_local = is_loopback(request.url.hostname or "") and not request.state.maybe_remote
+    if not (request.url.is_secure or is_local):
+        raise Denied(
+            "sign in over https; plain HTTP is only allowed on localhost. "
+            "If a proxy terminates TLS, start the server with --behind-proxy"
+        )
 
 
 def _redirect_to_sign_in(request: Request) -> Response:
@@ -173,9 +175,11 @@ def _redirect_to_sign_in(request: Request) -> Response:
 
 
 def _get_cookie_name(request: Request) -> str:
-    if request.url.is_secure:
-        return "__Host-shampoo"
-    return "shampoo"
+    if not request.url.is_secure:
+        return "shampoo"
+    if request.state.root_path:  # a __Host- cookie would also go to the host's other applications
+        return "__Secure-shampoo"
+    return "__Host-shampoo"
 
 
 def _get_cookie(request: Request) -> str | None:
@@ -184,4 +188,5 @@ def _get_cookie(request: Request) -> str | None:
 
 def _set_cookie(request: Request, response: Response, value: str, max_age: int) -> None:
     name = _get_cookie_name(request)
-    response.set_cookie(name, value, max_age, secure=request.url.is_secure, httponly=True, samesite="strict")
+    path = request.state.root_path or "/"
+    response.set_cookie(name, value, max_age, path=path, secure=request.url.is_secure, httponly=True, samesite="strict")

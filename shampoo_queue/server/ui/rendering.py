@@ -121,7 +121,8 @@ def _render_live_blocks(request: Request, template: Template, values: dict[str, 
     # Timers tick in the browser, so their text does not count as a change.
     digest = hashlib.sha256(_TIMER_TEXT.sub(r"\1", html).encode()).hexdigest()
     headers = HEADERS | {"etag": f'"{digest[:32]}"'}
-    if request.headers.get("if-none-match") == headers["etag"]:
+    # A proxy that compresses the response makes its ETag weak.
+    if request.headers.get("if-none-match", "").removeprefix("W/") == headers["etag"]:
         return Response(status_code=304, headers=headers)
     return HTMLResponse(html, headers=headers)
 
