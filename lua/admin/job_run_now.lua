@@ -1,9 +1,10 @@
 -- Ends the delays of a waiting job and of its group. If there is neither, frees the slots that cancelled jobs hold in
 -- its group. A token must be a conductor's.
 -- Flags:     allow-oom
--- Arguments: job ID
+-- Arguments: job ID; optionally the event that must still be the job's last ('0' for any). With an event, a job
+--            that has become due by itself is left as it is, and no slot is freed.
 -- Reply:     effect
--- Errors:    DENIED, JOB_NOT_FOUND, JOB_NOT_DELAYED
+-- Errors:    DENIED, JOB_NOT_FOUND, JOB_CHANGED, JOB_NOT_DELAYED
 -- Cost:      O(log N), and one step of unblocking the group's kinds
 -- Retry:     returns the first result
 local Blockers = require('engine.blockers')
@@ -23,15 +24,18 @@ local function resume_group(ctx, job, resume)
   resume(ctx, job.project, job.group)
 end
 
-return Script.operator(Index.buffered(function(ctx, job_id)
+return Script.operator(Index.buffered(function(ctx, job_id, event)
   if not ctx.conductor then return nil, 'DENIED role' end
   if ctx.replay then return { 'replayed' } end
   local job = Records.read_visible(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
+  local is_guarded = event and event ~= '0'
+  if is_guarded and event ~= job.last_event then return nil, 'JOB_CHANGED' end
   local status = Views.job(ctx, job_id).status
   local is_group_delayed = WAITING[status] and Blockers.group_delay_end(ctx, job)
   local has_timer = status == 'delayed' or status == 'retrying'
   local is_delayed = has_timer or is_group_delayed
+  if is_guarded and status == 'queued' and not is_delayed then return { 'unchanged' } end
   local is_held = not is_delayed and WAITING[status] and job.group and Groups.has_stopping(ctx, job.project, job.group)
   if not (is_delayed or is_held) then return nil, 'JOB_NOT_DELAYED' end
 

@@ -8,19 +8,21 @@ local Text = require('cli.text')
 local Views = require('engine.views')
 local USAGE = {
   'status [FROM cursor]', 'failures [kind] [FROM cursor]', 'job id', 'explain id', 'retry id [BY name]',
-  'cancel id [reason] [BY name]', 'pause kind [BY name]', 'resume kind [BY name]', 'pause_profile [reason] [BY name]',
-  'resume_profile [BY name]',
+  'run_now id [BY name]', 'cancel id [reason] [BY name]', 'pause kind [BY name]', 'resume kind [BY name]',
+  'pause_profile [reason] [BY name]', 'resume_profile [BY name]',
 }
 local MAX_LENGTHS = { id = Limits.link, kind = Limits.kind, reason = Limits.reason, name = Limits.project }
 local HINTS = {
   JOB_NOT_FOUND = 'this profile has no job with that ID', JOB_ALREADY_TERMINAL = 'the job has already finished',
   JOB_NOT_RETRYABLE = 'the job is neither failed nor exhausted', PAUSED = 'run resume_profile first',
   UNIQUE_KEY_IN_USE = 'another job holds its unique key', LIMIT_REACHED = 'too many kinds are limited or paused',
+  JOB_NOT_DELAYED = 'the job is neither delayed nor retrying, and its group is not delayed',
   QUOTA_EXCEEDED = 'the project has no room for the job; wait, or raise max_jobs or max_bytes',
 }
 local STATUSES = {
   'queued', 'delayed', 'retrying', 'blocked', 'claimed', 'expired', 'exhausted', 'completed', 'failed',
 }
+local FAILURE_ORDER = { retrying = '1', exhausted = '-1', failed = '-1' } -- next due first, or else newest first
 local MAX_FAILURES, PAYLOAD_BYTES = 20, 1000
 local Commands = {}
 
@@ -73,11 +75,11 @@ end
 -- A cursor is `<status>/<cursor of jobs>/<cursor of queues>`.
 function Commands.failures(ctx, input)
   local only, from, page = (input.cursor or ''):match('^(%l+)/(.-)/(.*)')
-  if input.cursor and only ~= 'exhausted' and only ~= 'failed' then fail('ERR FROM needs a cursor from a reply') end
-  for _, status in ipairs(only and { only } or { 'exhausted', 'failed' }) do
+  if input.cursor and not FAILURE_ORDER[only] then fail('ERR FROM needs a cursor from a reply') end
+  for _, status in ipairs(only and { only } or { 'retrying', 'exhausted', 'failed' }) do
     local filters = cjson.encode({ status = status, kind = input.kind, cancelled = false })
-    local _, older, rows, next_page =
-      run(ctx, require('queries.job_list_by_status'), 'operator', '-1', from or '', MAX_FAILURES, filters, page or '')
+    local script, order = require('queries.job_list_by_status'), FAILURE_ORDER[status]
+    local _, older, rows, next_page = run(ctx, script, 'operator', order, from or '', MAX_FAILURES, filters, page or '')
     show(ctx, status, #rows .. ' shown')
     for _, row in ipairs(rows) do
       local _, job_id = unpack(row[2])
@@ -122,6 +124,8 @@ end
 function Commands.retry(ctx, input)
   change(ctx, input.id, 'requeued', require('admin.job_requeue'), 'operator', input.id, '')
 end
+
+function Commands.run_now(ctx, input) change(ctx, input.id, 'due now', require('admin.job_run_now'), input.id) end
 
 function Commands.cancel(ctx, input)
   change(ctx, input.id, 'cancelled', require('admin.job_cancel'), 'operator', input.id, input.reason or 'cancelled')

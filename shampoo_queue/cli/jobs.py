@@ -21,6 +21,7 @@ from shampoo_queue.cli.options import connect, inspect
 from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.cli.render import format_project, format_relative
 from shampoo_queue.contract.errors import InvalidArgument, ShampooError
+from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.admin.controls import BulkResult, check_reason
 from shampoo_queue.operations.queries import triage
 from shampoo_queue.operations.queries.records import STATUSES, Page, get_lane
@@ -94,28 +95,31 @@ def job_show(job_id: str, payload: bool) -> None:
 
 
 @click.command(cls=Command, params=[_KIND, _PROJECT])
-@click.option("--all", "everything", is_flag=True, help=f"Read all, not only the latest {triage.MAX_GROUPED:,}.")
-def failures(kind: str | None, project: str | None, everything: bool) -> None:
-    """Group failed and exhausted jobs by kind and error.
+@click.option("--status", help=f"Filter by status: {', '.join(triage.FAILURE_STATUSES)}.")
+@click.option("--all", "everything", is_flag=True, help=f"Read all, not only {triage.MAX_GROUPED:,} of each status.")
+def failures(status: JobStatus | None, kind: str | None, project: str | None, everything: bool) -> None:
+    """Group retrying, exhausted and failed jobs by kind and error.
 
-    Errors that differ only in IDs or numbers are one cause. Read a traceback with 'shampoo job show JOB_ID', and
-    retry a group with 'shampoo job retry --cause CAUSE'.
+    Errors that differ only in IDs or numbers are one cause. Read a traceback with 'shampoo job show JOB_ID'. Start
+    a group's retrying jobs with 'shampoo job run-now --cause CAUSE', and the others with 'shampoo job retry --cause
+    CAUSE'.
     """
     queue = inspect()
     with progress() as report:
         limit = None if everything else triage.MAX_GROUPED
         result = queue.execute(
-            triage.group_failures(queue.operator, kind=kind, project=project, limit=limit, report=report)
+            triage.group_failures(queue.operator, status=status, kind=kind, project=project, limit=limit, report=report)
         )
     rows = []
     for group in result.groups:
         latest = _to_json(group.jobs[0])
         example = {name: latest[name] for name in ("kind", "last_error", "cancelled", "job_id", "changed_at")}
-        rows.append({"cause": group.cause, "jobs": group.count, "exhausted": group.exhausted, **example})
+        counts = {"jobs": group.count, "retrying": group.retrying, "exhausted": group.exhausted}
+        rows.append({"cause": group.cause, **counts, **example})
     view = _failures_view(rows) if rows and render.terminal_width() >= WIDE_TERMINAL else None
     emit({"causes": rows, "count": len(rows), "partial": result.partial}, view)
     if result.partial:
-        streams.log(f"only the latest {sum(row['jobs'] for row in rows):,} were counted; use --all or --kind")
+        streams.log(f"only {sum(row['jobs'] for row in rows):,} were counted; use --all or --kind")
 
 
 def _failures_view(causes: Sequence[Mapping[str, Any]]) -> Iterator[RenderableType]:
@@ -126,22 +130,28 @@ def _failures_view(causes: Sequence[Mapping[str, Any]]) -> Iterator[RenderableTy
         error.truncate(ERROR_PREVIEW_LENGTH, overflow="ellipsis")
         if cause["cancelled"]:
             error.append(" (cancelled)", "dim")
-        if cause["exhausted"]:
-            error.append(f" ({cause['exhausted']:,} exhausted)", "dim")
+        for status in ("retrying", "exhausted"):
+            if cause[status]:
+                error.append(f" ({cause[status]:,} {status})", "dim")
         rows.append({name: cause[name] for name in ("cause", "jobs", "kind", "job_id")} | {"last_error": error})
     yield render.table(rows, numeric=["jobs"], flexible=["kind", "last_error"])
     yield render.pluralize(len(rows), "cause")
 
 
-@job.command("run-now")
-@click.argument("job_id")
-def job_run_now(job_id: str) -> None:
-    """End the delays of a waiting job and of its group.
+@job.command("run-now", params=[*_FILTERS, *_BULK])
+def job_run_now(job_id: str | None, yes: bool, **filters: str | None) -> None:
+    """End the delays of waiting jobs and of their groups.
 
-    Pauses and limits still apply.
+    Takes JOB_ID or filters. Filters select retrying jobs, and delayed ones only with --status delayed. Pauses and
+    limits still apply.
     """
-    connect().ops.run_now(job_id)
-    emit({"job_id": job_id, "state": "queued"}, committed=True)
+    where = _parse_filter(job_id, filters)
+    queue = connect()
+    if job_id is None:
+        _apply_in_bulk("expedited", queue.ops.run_now_many, _confirm(queue, "run-now", where, yes))
+    else:
+        queue.ops.run_now(job_id)
+        emit({"job_id": job_id, "state": "queued"}, committed=True)
 
 
 @job.command("retry", params=[*_FILTERS, *_BULK])
@@ -149,7 +159,7 @@ def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
     """Queue failed or exhausted jobs again, with all their attempts.
 
     Takes JOB_ID or filters. Cancelled jobs are retried only by JOB_ID or --cause. A job that never ran keeps its
-    delay, which run-now ends.
+    delay, which run-now ends. Use run-now for retrying jobs too.
     """
     where = _parse_filter(job_id, filters)
     queue = connect()
@@ -194,11 +204,13 @@ def _confirm(queue: Shampoo, action: str, where: triage.JobFilter, yes: bool) ->
     """Select the jobs and ask to confirm their number. Jobs that match only later are not included."""
     with progress() as report:
         selection = queue.execute(triage.select_jobs(queue.operator, action, where, report=report))
+    if where.cause and not selection.events and is_interactive():
+        streams.log("'job run-now' takes the retrying jobs of a cause, and 'job retry' the failed and exhausted ones")
     if selection.events and not yes:
-        count = render.pluralize(len(selection.events), "job")
+        change = triage.describe_action(action, render.pluralize(len(selection.events), "job"))
         if not (sys.stdin and sys.stdin.isatty()):
-            raise click.UsageError(f"This would {action} {count}. Add --yes to confirm.")
-        click.confirm(f"{action.capitalize()} {count}?", abort=True, err=True)
+            raise click.UsageError(f"This would {change}. Add --yes to confirm.")
+        click.confirm(f"{change.capitalize()}?", abort=True, err=True)
     return selection
 
 

@@ -4,6 +4,7 @@ from shampoo_queue.client.clients import AsyncClient, AsyncOps, AsyncRegistry, C
 from shampoo_queue.client.connection import AsyncShampoo, Shampoo
 from shampoo_queue.operations.admin.controls import BulkResult
 from shampoo_queue.operations.admin.registry import IssuedToken, Principal, Quorum, Task, Token
+from shampoo_queue.operations.queries.triage import FailureGroup, Failures
 
 __all__ = [
     "AsyncClient",
@@ -12,6 +13,8 @@ __all__ = [
     "AsyncShampoo",
     "BulkResult",
     "Client",
+    "FailureGroup",
+    "Failures",
     "IssuedToken",
     "Ops",
     "Principal",

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Generic, TypeVar
 
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
+from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations import lanes, schedules, tools
 from shampoo_queue.operations.admin.controls import Controls, ProfileOperations
 from shampoo_queue.operations.admin.registry import RegistryOperations
@@ -13,7 +14,7 @@ from shampoo_queue.operations.admin.settings import Settings
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.jobs import batches, claims, creation, waiting
 from shampoo_queue.operations.jobs.workers import list_workers
-from shampoo_queue.operations.queries import records
+from shampoo_queue.operations.queries import records, triage
 from shampoo_queue.operations.queries.history import event_before
 from shampoo_queue.operations.reports import stats
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
@@ -129,6 +130,18 @@ class _Queries(ProfileOperations):
         """Return a lane. Raises `UnknownLane` if it does not exist."""
         return records.get_lane(self._operator, lane_id)
 
+    def failures(
+        self, *, status: JobStatus | None = None, kind: str | None = None, project: str | None = None
+    ) -> Operation[triage.Failures]:
+        """Group retrying, exhausted and failed jobs by kind and error, reading up to 5,000 of each status.
+
+        Args:
+            status: Only `retrying`, `exhausted` or `failed` jobs.
+            kind: Only jobs of this kind.
+            project: Only jobs of this project; `""` selects untagged jobs.
+        """
+        return triage.group_failures(self._operator, status=status, kind=kind, project=project)
+
     def profile_exists(self) -> Operation[bool]:
         """Return whether the profile has ever recorded an event."""
         return bool((yield Command(("EXISTS", build_key(self._profile, "history")))))
@@ -178,6 +191,7 @@ class _OpsMethods(Namespace[Execute]):
     lane = Method(_Queries.lane, _Queries)
     jobs = Method(records.list_jobs)
     lanes = Method(records.list_lanes)
+    failures = Method(_Queries.failures, _Queries)
     workers = Method(list_workers)
     explain = Method(explain_job)
     explain_claim = Method(explain_claim)
@@ -192,6 +206,8 @@ class _OpsMethods(Namespace[Execute]):
 
     retry_many = Method(Controls.retry_many, Controls)
     cancel_many = Method(Controls.cancel_many, Controls)
+    run_now_many = Method(Controls.run_now_many, Controls)
+    run_retrying_now = Method(Controls.run_retrying_now, Controls)
 
     limit_kind = Method(Controls.limit_kind, Controls)
     controls = Method(Controls.controls, Controls)

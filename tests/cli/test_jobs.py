@@ -221,6 +221,19 @@ def test_run_now(cli: Cli) -> None:
     assert cli.run("job", "run-now", job_id).error == "1 job_not_delayed"
 
 
+def test_run_now_by_filter_takes_delayed_jobs_only_by_their_status(cli: Cli) -> None:
+    add_jobs(cli, 3)
+    cli.queue.shampoo.client("c").enqueue(kind="k", project="p", delay_seconds=600)
+    worker = cli.queue.shampoo.client("w")
+    for reason in ("HTTP 500", "HTTP 404", "HTTP 500"):
+        worker.release(worker.job_claim(), reason=reason, delay_seconds=600)
+    larger, _ = cli.done("failures", "--status", "retrying")["causes"]
+    assert (larger["jobs"], larger["retrying"]) == (2, 2)
+    assert "would run 2 jobs now" in cli.run("job", "run-now", "--cause", larger["cause"]).err
+    filters = (("--cause", larger["cause"]), ("--kind", "k"), ("--status", "delayed"))
+    assert [cli.done("job", "run-now", "--yes", *each)["expedited"] for each in filters] == [2, 1, 1]
+
+
 def test_cancel_a_kind(populated: Cli) -> None:
     add_jobs(populated, 120, kind="k")
     assert populated.done("job", "cancel", "-y", "--kind", "k", "--project", "q", "--reason", "none") == {

@@ -16,6 +16,7 @@ from shampoo_queue.operations.queries.records import (
     list_jobs,
     preview_job,
 )
+from shampoo_queue.operations.queries.triage import group_failures
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.operations.reports.rates import read_rates
 from shampoo_queue.operations.reports.stats import count_jobs
@@ -100,6 +101,15 @@ def test_counts_and_status_listings_do_not_read_the_history(queue: Queue, clock:
         for status in ("failed", "exhausted", "claimed", "expired", "delayed", "retrying"):
             assert len(queue.shampoo.execute(list_jobs(scope, status=status)).entries) == total[status] > 0
     queue.command("RENAME", queue.key("history") + "-hidden", queue.key("history"))
+
+
+def test_retrying_jobs_are_found_without_reading_queued_or_delayed_ones(queue: Queue) -> None:
+    boss = queue.principal("boss", "a", conductor=True)
+    queue.create(boss, 300, project="a")
+    boss.create_many([{"kind": "k", "project": "a", "delay_seconds": 60}] * 300)
+    boss.release(boss.job_claim(), reason="boom", delay_seconds=600)
+    assert queue.shampoo.ops.failures().groups[0].retrying == 1
+    assert_cost(queue, group_failures(boss.caller), calls=3, commands=25)
 
 
 def test_job_with_a_long_history(queue: Queue) -> None:

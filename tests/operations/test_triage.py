@@ -8,8 +8,9 @@ from typing import Any, cast
 import pytest
 
 from shampoo_queue import Client
+from shampoo_queue.client import BulkResult
 from shampoo_queue.contract import AttemptError, tokens
-from shampoo_queue.contract.errors import Denied, JobNotDelayed, JobNotFound
+from shampoo_queue.contract.errors import Denied, InvalidArgument, JobNotDelayed, JobNotFound
 from shampoo_queue.contract.results import JobInfo
 from shampoo_queue.operations.admin.controls import Controls
 from shampoo_queue.operations.calls.caller import Operator
@@ -137,6 +138,63 @@ def test_run_now_ends_only_a_delay(queue: Queue, boss: Client, options: dict[str
             queue.shampoo.ops.run_now(job_id)
         boss.release(claim, delay_seconds=600)
     assert queue.events(job_id).count("job.expedited") == 2
+
+
+def test_only_a_release_with_a_delay_is_retrying_and_only_until_it_is_due(
+    queue: Queue, boss: Client, clock: Clock
+) -> None:
+    job_id = boss.enqueue(kind="k", project="p").job_id
+    for give_back, status in ((boss.release, "retrying"), (boss.defer, "delayed"), (boss.release, "retrying")):
+        give_back(boss.job_claim(), delay_seconds=5)
+        for expected in (status, "queued"):
+            counts = queue.shampoo.ops.status().jobs
+            assert boss.job(job_id).status == expected
+            assert {name: count for name, count in counts.items() if count} == {expected: 1}
+            assert len(queue.shampoo.ops.failures().groups) == (expected == "retrying")
+            clock.advance(5)
+
+
+def test_retrying_jobs_of_a_cause_run_now_in_the_order_that_they_failed(queue: Queue, boss: Client) -> None:
+    ops = queue.shampoo.ops
+    other_id, *job_ids = queue.create(boss, 121, project="p")
+    boss.release(boss.job_claim(), reason="disk full", delay_seconds=600)
+    for number in range(120):
+        boss.release(boss.job_claim(), reason=f"no order {number}", delay_seconds=600 + number)
+    fail_job(boss, reason="no order 0")
+    group, _ = ops.failures().groups
+    assert (group.count, group.retrying) == (121, 120)
+    with pytest.raises(InvalidArgument, match="cause must not be empty"):
+        ops.run_retrying_now(cause="")
+    assert ops.run_retrying_now(cause=group.cause) == BulkResult(tuple(job_ids), ())
+    assert [(claim.job_id, claim.attempts) for claim in boss.claim_many(200)] == [(job_id, 2) for job_id in job_ids]
+    assert boss.job(other_id).status == "retrying"
+
+
+def test_selected_retry_that_failed_again_is_skipped_and_a_due_one_is_left(
+    queue: Queue, boss: Client, clock: Clock
+) -> None:
+    changed, due = queue.create(boss, 2, project="p")
+    for claim in boss.claim_many(2):
+        boss.release(claim, delay_seconds=5)
+        clock.advance(1)
+    selection = queue.shampoo.execute(select_jobs(boss.caller, "run-now", JobFilter()))
+    clock.advance(5)
+    boss.release(boss.job_claim(), delay_seconds=600)
+    assert queue.shampoo.ops.run_now_many(selection.events) == BulkResult((due,), ((changed, "job_changed"),))
+    assert "job.expedited" not in queue.events(due)
+
+
+def test_job_that_fails_again_during_the_scan_is_counted_once(queue: Queue, boss: Client) -> None:
+    job_id = boss.enqueue(kind="k", project="p").job_id
+    boss.release(boss.job_claim(), reason="boom", delay_seconds=600)
+
+    def fail_for_good(label: str, *_: int) -> None:
+        if label.startswith("retrying"):
+            queue.shampoo.ops.run_now(job_id)
+            boss.fail(boss.job_claim(), reason="boom")
+
+    (group,) = queue.shampoo.execute(group_failures(boss.caller, report=fail_for_good)).groups
+    assert group.count == 1
 
 
 def test_tokens_act_within_their_role_and_grants(queue: Queue, boss: Client) -> None:

@@ -110,6 +110,15 @@ def test_failures_are_paged(terminal: Terminal) -> None:
     assert terminal.run("failures", "k", "FROM", cursor) == ["failed: 1 shown", f"{terminal.job_id} k: boom"]
 
 
+def test_retrying_job_is_listed_and_run_now(terminal: Terminal) -> None:
+    client = terminal.queue.shampoo.client("c")
+    client.release(client.job_claim(), reason="boom", delay_seconds=600)
+    assert terminal.run("status")[-1] == "k in p: 0 queued, 1 retrying"
+    assert terminal.run("failures")[:2] == ["retrying: 1 shown", f"{terminal.job_id} k: boom"]
+    assert terminal.run("run_now", terminal.job_id) == [f"{terminal.job_id}: due now"]
+    assert client.job_claim().attempts == 2
+
+
 def test_job_data_is_safe_to_print(terminal: Terminal) -> None:
     assert f"payload:   {'é' * 144}..." in terminal.run("job", terminal.job_id)
 
@@ -120,7 +129,7 @@ def test_only_the_operator_role_makes_changes(terminal: Terminal) -> None:
             terminal.run("cancel", terminal.job_id, role=role)
     assert "status: queued" in terminal.run("explain", terminal.job_id, role="read")
     assert terminal.run("cancel", terminal.job_id, role="operator") == [f"{terminal.job_id}: cancelled"]
-    assert terminal.run("failures") == ["exhausted: 0 shown", "failed: 0 shown"]
+    assert terminal.run("failures") == ["retrying: 0 shown", "exhausted: 0 shown", "failed: 0 shown"]
 
 
 def test_full_server_can_be_paused(terminal: Terminal) -> None:

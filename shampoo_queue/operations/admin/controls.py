@@ -15,7 +15,8 @@ from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import check_fence, check_integer, check_name, is_unicode
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.calls.tool_script import gather
-from shampoo_queue.operations.queries.records import list_claims
+from shampoo_queue.operations.queries.records import check_filters, list_claims
+from shampoo_queue.operations.queries.triage import JobFilter, select_jobs
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
@@ -100,14 +101,46 @@ class Controls(ProfileOperations):
         check_reason(reason, min_length=1)
         yield from self._operator.run_script("job_cancel", "operator", encode_id(job_id), reason, str(event))
 
-    def run_now(self, job_id: str) -> Operation[None]:
+    def run_now(self, job_id: str, *, event: int = 0) -> Operation[None]:
         """End the delays of a waiting job and of its group. Pauses and limits still apply.
 
         Raises:
             JobNotFound: The job does not exist.
-            JobNotDelayed: The job is not waiting, or neither it nor its group is delayed.
+            JobNotDelayed: The job is not waiting, or neither it nor its group is delayed. With ``event``, a job that
+                has become due by itself is no error.
+            JobChanged: ``event`` is given and is no longer the job's latest.
         """
-        yield from self._operator.run_script("job_run_now", encode_id(job_id))
+        yield from self._operator.run_script("job_run_now", encode_id(job_id), str(event))
+
+    def run_now_many(self, job_ids: Iterable[str] | Mapping[str, int]) -> Operation[BulkResult]:
+        """Run up to 1,000 jobs now independently, in the same way as `retry_many`."""
+        return _run_bulk(self.run_now, job_ids)
+
+    def run_retrying_now(
+        self, *, cause: str | None = None, kind: str | None = None, project: str | None = None
+    ) -> Operation[BulkResult]:
+        """End the wait of all retrying jobs that match, however many, in steps of 100. They keep their used attempts.
+
+        A job that changes during the call is rejected as ``job_changed``.
+
+        Args:
+            cause: The ``cause`` of a group that `failures` returned.
+            kind: Only jobs of this kind.
+            project: Only jobs of this project; `""` selects untagged jobs.
+
+        Raises:
+            Unavailable: The server is unreachable. Changes already made are kept, so the call can be repeated.
+        """
+        check_filters(cause=cause)
+        where = JobFilter(cause=cause, kind=kind, project=project)
+        selection = yield from select_jobs(self._operator, "run-now", where)
+        succeeded: list[str] = []
+        rejected: list[tuple[str, str]] = []
+        for batch in selection.batches():
+            result = yield from self.run_now_many(batch)
+            succeeded += result.succeeded
+            rejected += result.rejected
+        return BulkResult(tuple(succeeded), tuple(rejected))
 
     def retry_many(self, job_ids: Iterable[str] | Mapping[str, int]) -> Operation[BulkResult]:
         """Retry up to 1,000 jobs independently. A mapping also gives each job's ``event``; see `retry`.

@@ -1,4 +1,4 @@
-"""Group failures by cause, and select jobs for a bulk retry or cancellation.
+"""Group failures by cause, and select jobs to retry, run now or cancel in bulk.
 
 Causes are computed when they are read, so workers pay nothing for them.
 """
@@ -21,9 +21,10 @@ from shampoo_queue.storage.commands import Operation
 
 Report = Callable[[str, int, int], None]  # progress: a label, a count, and the total or 0
 
-FAILURE_STATUSES: tuple[JobStatus, ...] = ("exhausted", "failed")
-ACTION_STATUSES = {
-    "retry": FAILURE_STATUSES,
+FAILURE_STATUSES: tuple[JobStatus, ...] = ("retrying", "exhausted", "failed")
+ACTION_STATUSES: dict[str, tuple[JobStatus, ...]] = {
+    "retry": ("exhausted", "failed"),
+    "run-now": ("retrying", "delayed"),
     "cancel": tuple(status for status in STATUSES if status not in ("completed", "failed")),
 }
 CANCEL_REASON = "cancelled by an operator"
@@ -48,17 +49,24 @@ _VARIABLE_TEXT = re.compile(
 
 @dataclass(slots=True)
 class FailureGroup:
-    """The jobs of one kind that failed the same way. ``jobs`` has the latest 20, newest first."""
+    """The jobs of one kind that failed the same way.
+
+    Attributes:
+        cause: Identifies the kind and the error.
+        count: The number of jobs. Those that are neither ``retrying`` nor ``exhausted`` have the status ``failed``.
+        jobs: The latest 20 in brief, newest first.
+    """
 
     cause: str
     count: int = 0
+    retrying: int = 0
     exhausted: int = 0
     jobs: list[JobInfo] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
 class Failures:
-    """Groups, largest first and cancellations last. ``partial`` means that older failures were not counted."""
+    """Groups, largest first and cancellations last. ``partial`` means that some failures were not counted."""
 
     groups: list[FailureGroup]
     partial: bool
@@ -74,10 +82,19 @@ class Selection:
     partial: bool = False  # the search stopped at a limit, so more jobs may match
 
     def batches(self) -> Iterator[dict[str, int]]:
-        """Split the jobs for ``retry_many`` or ``cancel_many``, oldest first, so that retries keep their order."""
-        oldest_first = list(reversed(self.events.items()))
+        """Split the jobs for a method such as ``retry_many``, oldest first, so that retries keep their order."""
+        # Jobs without an event keep the order of their listing, which is also newest first.
+        newest_first = sorted(self.events.items(), key=lambda item: item[1], reverse=True)
+        oldest_first = newest_first[::-1]
         for start in range(0, len(oldest_first), 100):
             yield dict(oldest_first[start : start + 100])
+
+
+def describe_action(action: str, jobs: str) -> str:
+    """Return a phrase such as "retry 3 jobs" or "run 3 jobs now"."""
+    if action == "run-now":
+        return f"run {jobs} now"
+    return f"{action} {jobs}"
 
 
 def identify_cause(job: JobInfo) -> str:
@@ -89,22 +106,27 @@ def identify_cause(job: JobInfo) -> str:
 def group_failures(
     scope: Scope,
     *,
+    status: JobStatus | None = None,
     kind: str | None = None,
     project: str | None = None,
     limit: int | None = MAX_GROUPED,
     report: Report = lambda *_: None,
 ) -> Operation[Failures]:
-    """Group the latest ``limit`` failed jobs, and as many exhausted ones, by kind and error. None reads them all."""
+    """Group up to ``limit`` jobs of each failure status by kind and error. None reads them all."""
+    if status not in (None, *FAILURE_STATUSES):
+        raise InvalidArgument(f"status must be one of {', '.join(FAILURE_STATUSES)}")
+    statuses = [status] if status else FAILURE_STATUSES
     groups: dict[str, FailureGroup] = {}
+    seen: set[str] = set()  # a retrying job can fail again during the scan
     partial = False
-    for status in FAILURE_STATUSES:
+    for listed in statuses:
         cursor = None
         count = 0
         deadline = clock.now() + (_GROUP_SECONDS if limit else math.inf)
         while cursor != "" and count != limit and clock.now() < deadline:
             page = yield from list_jobs(
                 scope,
-                status=status,
+                status=listed,
                 kind=kind,
                 project=project,
                 limit=limit - count if limit else 100,
@@ -113,12 +135,16 @@ def group_failures(
             )
             cursor = page.cursor
             count += len(page.entries)
-            report(f"{status} jobs read", count, 0)
+            report(f"{listed} jobs read", count, 0)
             for job in page.entries:
+                if job.job_id in seen:
+                    continue
+                seen.add(job.job_id)
                 cause = identify_cause(job)
                 group = groups.setdefault(cause, FailureGroup(cause))
                 group.count += 1
-                group.exhausted += status == "exhausted"
+                group.retrying += listed == "retrying"
+                group.exhausted += listed == "exhausted"
                 group.jobs = sorted([*group.jobs, job], key=lambda each: -each.last_event)[:_SAMPLE_SIZE]
         partial = partial or bool(cursor)
     return Failures(sorted(groups.values(), key=lambda group: (group.jobs[0].cancelled, -group.count)), partial)
@@ -154,12 +180,15 @@ def select_jobs(
     seconds: float = math.inf,
     report: Report = lambda *_: None,
 ) -> Operation[Selection]:
-    """Find the matching jobs to ``retry`` or ``cancel``, without changing them."""
+    """Find the matching jobs to ``retry``, ``run-now`` or ``cancel``, without changing them.
+
+    Delayed jobs are run now only if the filter names their status, so that no scheduled job starts by accident.
+    """
     eligible = ACTION_STATUSES[action]
     if where.status not in (None, *eligible):
-        raise InvalidArgument(f"to {action} jobs, status must be one of {', '.join(eligible)}")
+        raise InvalidArgument(f"for {action}, status must be one of {', '.join(eligible)}")
     statuses: list[JobStatus | None] = [where.status]
-    if not where.status and (action == "retry" or where.cause):
+    if not where.status and (action != "cancel" or where.cause):
         statuses = [status for status in FAILURE_STATUSES if status in eligible]
     # Kind, project and lane never change, so a job selected only by those still matches whatever happens to it.
     guarded = any((*statuses, where.owner, where.error))

@@ -52,7 +52,7 @@ async def update_job(service: ToolService, page: Page, form: Form, job_id: str, 
 
 
 async def update_jobs(page: Page, form: Form, action: str) -> Response:
-    """Retry or cancel the jobs that the confirmation page counted. Its form lists them as ``job_id.event``."""
+    """Act on the jobs that the confirmation page counted. Its form lists them as ``job_id.event``."""
     controls = page.user.controls
     if action not in ACTION_STATUSES:
         raise NotFound
@@ -64,12 +64,14 @@ async def update_jobs(page: Page, form: Form, action: str) -> Response:
     for batch in Selection({job_id: int(event) for job_id, event in pairs}).batches():
         if action == "retry":
             operation = controls.retry_many(batch)
+        elif action == "run-now":
+            operation = controls.run_now_many(batch)
         else:
             operation = controls.cancel_many(batch, reason)
         result = await page.user.execute(operation)
         succeeded += len(result.succeeded)
         rejected.update(ERRORS_BY_CODE[code].base_message for _, code in result.rejected)
-    next_query = page.request.url.query if "partial" in form else None
+    next_query = page.request.url.query if "partial" in form or rejected else None
     return page.render("bulk_result.html", action=action, succeeded=succeeded, rejected=rejected, next=next_query)
 
 
@@ -119,9 +121,9 @@ def list_job_actions(user: RequestContext, role: Role, job: JobInfo, *, group_de
     allowed = {
         "release": claimed and (role.conductor or owns),
         "fail": claimed and (role.conductor or (owns and job.status == "claimed")),
-        "run-now": role.conductor and (job.status in ("delayed", "retrying") or waits_for_group),
         **{action: role.conductor and job.status in statuses for action, statuses in ACTION_STATUSES.items()},
     }
+    allowed["run-now"] |= role.conductor and waits_for_group
     return {action for action in allowed if allowed[action] and user.has_scope("ops:write")}
 
 
@@ -144,7 +146,7 @@ def list_lane_choices(user: RequestContext, role: Role, lane: Mapping[str, Any])
 
 
 async def can_operate(user: RequestContext) -> bool:
-    """Return whether the user may retry and cancel the jobs that they can see."""
+    """Return whether the user may retry, run now and cancel the jobs that they can see."""
     return user.has_scope("ops:write") and (await user.verify()).conductor
 
 

@@ -11,6 +11,7 @@ from urllib.parse import quote
 from markupsafe import Markup, escape
 
 from shampoo_queue.contract.results import format_time
+from shampoo_queue.operations.queries.triage import describe_action
 
 # Characters that Python considers printable but that render as nothing: fillers and variation selectors.
 _INVISIBLE = frozenset(
@@ -159,5 +160,6 @@ FILTERS: dict[str, Callable[..., object]] = {
     "remaining": format_remaining,
     "age": format_age,
     "humanize": lambda name: name.replace("_", " "),
+    "applied_to": describe_action,
     "tone": get_event_tone,
 }

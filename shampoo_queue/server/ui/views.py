@@ -64,9 +64,10 @@ async def show_overview(page: Page) -> Response:
 
 async def show_failures(page: Page) -> Response:
     """Show failures by cause or, with ``cause``, one group and its latest error."""
-    filters = page.read_filters("kind", "project")
+    filters = page.read_filters("status", "kind", "project")
     failures = await page.user.run(triage.group_failures, **filters)
     values: dict[str, Any] = page.read_filters("cause") | {"failures": failures, "filters": filters}
+    values["statuses"] = triage.FAILURE_STATUSES
     values["can_operate"] = await actions.can_operate(page.user)
     for group in failures.groups:
         if group.cause == values.get("cause"):

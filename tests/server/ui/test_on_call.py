@@ -46,6 +46,25 @@ def test_retrying_a_cause_affects_only_the_confirmed_jobs(queue: Queue, boss: Cl
     assert "2 jobs skipped: job has changed" in ada.post("/ui/bulk/retry", **read_form(confirmation)).text
 
 
+def test_retrying_jobs_of_a_cause_are_run_now(queue: Queue, boss: Client, sign_in: SignIn) -> None:
+    ada, eve = sign_in("ada", "p"), sign_in("eve", "q")
+    fail_job(boss)
+    job_ids = queue.create(boss, 2, project="p")
+    for claim in boss.claim_many(2):
+        boss.release(claim, delay_seconds=600, error=AttemptError("Rejected", MARKUP, "the traceback", 500))
+    failures = follow(ada, check_page(ada.get("/ui")), "status=retrying")
+    assert "2 retrying" not in failures.text  # the tile leaves out the failed job, so the group is not mixed
+    cause = follow(ada, failures, "cause=")
+    assert all(part in cause.text for part in ("2 retrying", "1 failed", "the traceback"))
+    assert "Retry 1 job?" in follow(ada, cause, "/ui/bulk/retry").text
+    confirmation = follow(ada, cause, "/ui/bulk/run-now")
+    assert "Run 2 jobs now?" in confirmation.text
+    assert "No jobs found to run now" in check_page(eve.get("/ui/bulk/run-now")).text
+    assert "2 jobs skipped: job not found" in eve.post("/ui/bulk/run-now", jobs=read_form(confirmation)["jobs"]).text
+    assert "2 jobs due now" in check_page(ada.post("/ui/bulk/run-now", **read_form(confirmation))).text
+    assert [claim.job_id for claim in boss.claim_many(9)] == job_ids
+
+
 def test_limits_are_reported(queue: Queue, boss: Client, sign_in: SignIn, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.server.ui.views._BULK_JOBS", 100)
     monkeypatch.setattr(triage, "group_failures", partial(triage.group_failures, limit=10))
@@ -56,7 +75,7 @@ def test_limits_are_reported(queue: Queue, boss: Client, sign_in: SignIn, monkey
     result = check_page(ada.post("/ui/bulk/cancel?status=queued", **read_form(confirmation)))
     assert "Cancel 1 job?" in follow(ada, result, "/ui/bulk/").text
     text = check_page(ada.get("/ui/failures")).text
-    assert all(part in text for part in ("Only the latest 10 ", "10+", "k 100", "cancelled"))
+    assert all(part in text for part in ("Only 10 ", "10+", "k 100", "cancelled"))
 
 
 def test_other_projects_stay_hidden(queue: Queue, boss: Client, sign_in: SignIn) -> None:
