@@ -105,6 +105,15 @@ class InvalidArgument(ToolError, code="invalid_argument", message="invalid argum
     }
 
 
+class RequestRejected(InvalidArgument):
+    """A proxy or server refuses an HTTP request because of its size or content. Sending it again cannot help."""
+
+    @property
+    def detail(self) -> str:
+        """Who rejected the request and why: the message without `base_message`."""
+        return self.message.removeprefix(f"{self.base_message}: ")
+
+
 class JobNotFound(ToolError, code="job_not_found", message="job not found", http=404):
     """The job is missing or outside the caller's grants. The two cases are indistinguishable."""
 

@@ -8,7 +8,15 @@ from __future__ import annotations
 from typing import Any
 
 from shampoo_queue.contract import results
-from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgument, NotDurable, ToolError, Unavailable
+from shampoo_queue.contract.errors import (
+    ERRORS_BY_CODE,
+    CallError,
+    InvalidArgument,
+    NotDurable,
+    RequestRejected,
+    ToolError,
+    Unavailable,
+)
 from shampoo_queue.contract.results import Meta, Result, ToolResult
 
 # The results that operations return, by their name on the wire.
@@ -71,8 +79,10 @@ def _decode_meta(meta: dict[str, Any]) -> Meta:
 
 def _decode_error(code: str, message: str, document: dict[str, Any]) -> CallError:
     # Callers need to handle only the errors of a direct connection.
-    if code in ("bad_request", "too_large"):
+    if code == "bad_request":
         return InvalidArgument(message)
+    if code == "too_large":
+        return RequestRejected(message)
     if code not in ERRORS_BY_CODE:
         return Unavailable(message, outcome_unknown=document.get("outcome_unknown", False))
     error_type = NotDurable if document.get("written") else ERRORS_BY_CODE[code]

@@ -18,7 +18,7 @@ import httpx2
 import orjson
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import CallError, ConfigurationError, ShampooError, Unavailable
+from shampoo_queue.contract.errors import CallError, ConfigurationError, RequestRejected, ShampooError, Unavailable
 from shampoo_queue.contract.replies import decode_reply
 from shampoo_queue.storage.commands import RemoteCall, Sleep, Step
 from shampoo_queue.transport.base import CLEANUP_SECONDS, PerLoop, Transport
@@ -30,6 +30,7 @@ TIMEOUT_SECONDS = 7.0  # longer than a server retries Redis, but leaves time to 
 MAX_CONCURRENT_CALLS = 16  # per event loop, so that gathering many calls does not open a socket for each
 
 _RETRYABLE_STATUSES = (429, 502, 503, 504)
+_UNRELATED_TO_BODY = (401, 407, 408, 425, 429)  # a proxy wants credentials, or patience
 _NEVER_SENT = (httpx2.ConnectError, httpx2.ConnectTimeout)
 # Long polls must never make a renewal wait for a connection.
 _LIMITS = httpx2.Limits(max_connections=None, max_keepalive_connections=32, keepalive_expiry=4.0)
@@ -98,15 +99,31 @@ class HttpTransport(Transport):
             await self._attempt(step, CLEANUP_SECONDS)
 
     async def _attempt(self, call: RemoteCall, timeout: float, may_queue: bool = False) -> tuple[Any, float | None]:
-        extensions = {"timeout": httpx2.Timeout(timeout, read=timeout + call.wait_seconds).as_dict()}
-        url = _parse_endpoint(f"{self.url}/v1/client/{call.operation}")
-        request = httpx2.Request("POST", url, headers=self._headers, content=call.body, extensions=extensions)
         try:
-            reply, retry_after = _read(await self._send(request, may_queue))
+            response = await self._post(call, timeout, may_queue)
+            if _may_be_filtered(response) and await self._reaches_server(call.operation, timeout):
+                response = await self._post(call, timeout)  # the first response may have met a brief outage
+                if _may_be_filtered(response):
+                    return RequestRejected(f"a proxy rejected the request with status {response.status_code}"), None
+            reply, retry_after = _read(response)
         except (httpx2.RequestError, OSError) as error:
             reply, retry_after = _classify(error)
         call.unanswered |= isinstance(reply, CallError) and reply.outcome_unknown
         return reply, retry_after
+
+    async def _reaches_server(self, operation: str, timeout: float) -> bool:
+        """Tell a firewall that objects to one body from a proxy that turns every request away, which is an outage."""
+        try:
+            response = await self._post(RemoteCall(operation), timeout)  # without a request ID, nothing is run
+        except (httpx2.RequestError, OSError):
+            return False
+        return _is_from_server(response)
+
+    async def _post(self, call: RemoteCall, timeout: float, may_queue: bool = False) -> httpx2.Response:
+        extensions = {"timeout": httpx2.Timeout(timeout, read=timeout + call.wait_seconds).as_dict()}
+        url = _parse_endpoint(f"{self.url}/v1/client/{call.operation}")
+        request = httpx2.Request("POST", url, headers=self._headers, content=call.body, extensions=extensions)
+        return await self._send(request, may_queue)
 
 
 class SyncHttpTransport(HttpTransport):
@@ -170,12 +187,29 @@ def _parse_url(url: str) -> tuple[str, dict[str, str]]:
     return f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}", options
 
 
+def _is_from_server(response: httpx2.Response) -> bool:
+    try:
+        decode_reply(orjson.loads(response.content))
+    except ValueError:
+        return False
+    return True
+
+
+def _may_be_filtered(response: httpx2.Response) -> bool:
+    """Return whether a proxy may have refused a request for its content. Status 413 leaves no doubt; see `_read`."""
+    status = response.status_code
+    return 400 <= status < 500 and status not in (413, *_UNRELATED_TO_BODY) and not _is_from_server(response)
+
+
 def _read(response: httpx2.Response) -> tuple[Any, float | None]:
     """Return a response's result or error, and the least delay before a retry, or None if it is final."""
     status = response.status_code
     try:
         reply = decode_reply(orjson.loads(response.content))
     except ValueError:  # for example, a redirect or a proxy's error page
+        if status == 413:
+            size = len(response.request.content)
+            return RequestRejected(f"a proxy rejected the request of {size:,} bytes as too large (status 413)"), None
         reply = Unavailable(f"unexpected response with status {status}", outcome_unknown=not 300 <= status < 500)
     if status not in _RETRYABLE_STATUSES or not isinstance(reply, Unavailable) or reply.result is not None:
         return reply, None

@@ -13,8 +13,8 @@ from typing import Protocol, cast
 from shampoo_queue import systemd
 from shampoo_queue.client import Client
 from shampoo_queue.clock import now
-from shampoo_queue.contract import JobClaimResult, limit
-from shampoo_queue.contract.errors import CallError, Internal, NotDurable, ToolError, Unavailable
+from shampoo_queue.contract import JobClaimResult, Progress, limit
+from shampoo_queue.contract.errors import CallError, Internal, NotDurable, RequestRejected, ToolError, Unavailable
 from shampoo_queue.operations.jobs.batches import ExchangeReply, exchange, prefetch
 from shampoo_queue.operations.jobs.leases import report_progress
 from shampoo_queue.operations.jobs.waiting import POLL_SECONDS, unregister_waiter, wait_for_wakeup
@@ -196,7 +196,21 @@ class QueueCalls:
         errors: list[CallError | None] = []
         with suppress(ToolError):
             for start in range(0, len(changes), batch_size):
-                errors += self._client.execute(
-                    report_progress(self._client.caller, changes[start : start + batch_size])
-                )
+                errors += self._report_progress(changes[start : start + batch_size])
         self._post(self._machine.jobs.progress_sent, command.reports, errors)
+
+    def _report_progress(self, changes: list[tuple[JobClaimResult, Progress | None]]) -> list[CallError | None]:
+        """Send progress reports. If a proxy rejects one, the reason takes the place of its message."""
+        try:
+            return self._client.execute(report_progress(self._client.caller, changes))
+        except RequestRejected as error:
+            message = f"cannot store the message: {error.detail}"
+        if len(changes) > 1:
+            middle = len(changes) // 2
+            return self._report_progress(changes[:middle]) + self._report_progress(changes[middle:])
+        claim, progress = changes[0]
+        if progress:
+            with suppress(RequestRejected):
+                replaced = [(claim, Progress(progress.fraction, message))]
+                return self._client.execute(report_progress(self._client.caller, replaced))
+        return [None]  # renewals find out whether the claim is live

@@ -18,7 +18,7 @@ from functools import wraps
 from typing import Any, TypeVar, cast
 
 from shampoo_queue.contract import JobClaimResult
-from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, Unavailable
+from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, RequestRejected, Unavailable
 from shampoo_queue.operations.calls.caller import Caller, CallHeader
 from shampoo_queue.operations.calls.request_ids import Reservation, is_final
 from shampoo_queue.storage.commands import Operation, OperationCancelled, RemoteCall, ScriptCall
@@ -117,6 +117,8 @@ class RemoteRequest:
             outage.outcome_unknown = self.outcome_unknown
             outage.resend = self.send
         self.done = not outages
+        if isinstance(self._reply, RequestRejected):  # an earlier attempt may have taken another route
+            self._reply.outcome_unknown = self.outcome_unknown
         if self.done and self.outcome_unknown:
             with suppress(CallError):
                 yield self._build_call(_CLOSE_REQUEST, {}, reservation)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from copy import copy
+from functools import partial
 from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, JobRenewResult
-from shampoo_queue.contract.errors import ToolError, Unavailable
+from shampoo_queue.contract.errors import RequestRejected, ToolError, Unavailable
 from shampoo_queue.operations.calls.arguments import encode_payload
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import RemoteRequest, dump_json
@@ -18,13 +19,23 @@ from shampoo_queue.operations.jobs.leases import require_fence
 from shampoo_queue.operations.jobs.outcomes import JobOutcome, simplify_outcome
 from shampoo_queue.storage.commands import Operation
 
+Build = Callable[[Sequence[Item]], "HttpRequest"]
+
 
 class HttpRequest(Request):
-    """A request whose reply is a result or error per item."""
+    """A request whose reply is a result or error per item.
 
-    def __init__(self, items: Sequence[Item], remote: RemoteRequest) -> None:
+    If a proxy rejects it, its halves are sent instead, until only the items that are to blame have the error.
+
+    Args:
+        build: Returns the request for some of the items.
+    """
+
+    def __init__(self, items: Sequence[Item], remote: RemoteRequest, build: Build | None = None) -> None:
         super().__init__(items)
         self._remote = remote
+        self._build = build
+        self._halves: list[HttpRequest] = []
 
     @property
     def met_outage(self) -> bool:
@@ -39,15 +50,38 @@ class HttpRequest(Request):
         try:
             reply = yield from self._remote.send()
         except ToolError as error:
+            if isinstance(error, RequestRejected) and len(self.items) > 1 and not error.outcome_unknown:
+                yield from self._send_halves()
+                return
             self.error = error
             reply = error.result
         self.done = self._remote.done
         if reply:
             self._store(reply)
 
+    def _send_halves(self) -> Operation[None]:
+        if self._build and not self._halves:
+            middle = len(self.items) // 2
+            self._halves = [self._build(self.items[:middle]), self._build(self.items[middle:])]
+        yield from _transmit(self._halves)
+        self._join_halves()
+
+    def _join_halves(self) -> None:
+        for half in self._halves:
+            self.results += half.results or [half.error] * len(half.items)
+        self.done = all(half.done for half in self._halves)
+        if self.done:
+            self.cursor = ""  # the halves claim nothing, so any claim is still to be made
+
     def skip(self) -> None:
         """Fail the request without sending it."""
         self._clear()
+        if self._halves:
+            for half in self._halves:
+                if not half.done:
+                    half.skip()
+            self._join_halves()
+            return
         reason = "not sent, because an earlier part of the batch failed"
         self.error = Unavailable(reason, outcome_unknown=self._remote.outcome_unknown)
 
@@ -77,9 +111,9 @@ class ClaimRequest(HttpRequest):
 class FinishAndClaimRequest(HttpRequest):
     """A request whose reply is a pair: the results of its outcomes, and its claims."""
 
-    def __init__(self, caller: Caller, items: Sequence[Item], count: int, filters: Fields) -> None:
+    def __init__(self, caller: Caller, items: Sequence[Item], count: int, filters: Fields, build: Build) -> None:
         remote = RemoteRequest(caller, "batch.finish_and_claim.v1", outcomes=_values(items), count=count, **filters)
-        super().__init__(items, remote)
+        super().__init__(items, remote, build)
 
     def _store(self, reply: Any) -> None:
         self.results, self.claims, *_ = reply  # a newer server may append items
@@ -89,26 +123,21 @@ class HttpBatch(Batch[HttpRequest]):
     """A batch that is sent to a server, which follows a claim's cursor itself."""
 
     def create(self, jobs: Iterable[Any]) -> Operation[list[Any]]:
-        requests = []
-        for items in self._split(jobs, _simplify_job, _measure):
-            remote = RemoteRequest(self._caller, "batch.create.v1", new_jobs=_values(items))
-            requests.append(HttpRequest(items, remote))
-        return self.send(requests)
+        parts = self._split(jobs, _simplify_job, _measure)
+        return self.send([self._request("batch.create.v1", "new_jobs", items) for items in parts])
 
     def renew(
         self, claims: Iterable[JobClaimResult], lease_seconds: int | None
     ) -> Operation[list[JobRenewResult | ToolError]]:
-        requests = []
-        for items in self._split(claims, _check_claim, _measure):
-            remote = RemoteRequest(self._caller, "batch.renew.v1", claims=_values(items), lease_seconds=lease_seconds)
-            requests.append(HttpRequest(items, remote))
-        return self.send(requests)
+        parts = self._split(claims, _check_claim, _measure)
+        build = partial(self._request, "batch.renew.v1", "claims", lease_seconds=lease_seconds)
+        return self.send([build(items) for items in parts])
 
     def split_outcomes(self, outcomes: Iterable[JobOutcome]) -> list[list[Item]]:
         return list(self._split(outcomes, simplify_outcome, _measure_outcome))
 
     def finish_request(self, items: Sequence[Item]) -> HttpRequest:
-        return HttpRequest(items, RemoteRequest(self._caller, "batch.finish.v1", outcomes=_values(items)))
+        return self._request("batch.finish.v1", "outcomes", items)
 
     def claim_request(self, count: int, filters: Fields, _cursor: str) -> HttpRequest:
         return ClaimRequest(self._caller, count, filters)
@@ -116,18 +145,26 @@ class HttpBatch(Batch[HttpRequest]):
     def finish_and_claim_request(
         self, items: Sequence[Item], count: int, filters: Fields, _cursor: str = ""
     ) -> HttpRequest:
-        return FinishAndClaimRequest(self._caller, items, count, filters)
+        return FinishAndClaimRequest(self._caller, items, count, filters, self.finish_request)
 
     def transmit(self, requests: Iterable[HttpRequest]) -> Operation[list[HttpRequest]]:
-        unfinished = [request for request in requests if not request.done]
-        unavailable = False
-        for request in unfinished:
-            if unavailable:  # Each request would wait out its own deadline.
-                request.skip()
-            else:
-                yield from request.send()
-                unavailable = request.met_outage
-        return unfinished
+        return _transmit(requests)
+
+    def _request(self, operation: str, parameter: str, items: Sequence[Item], **others: Any) -> HttpRequest:
+        remote = RemoteRequest(self._caller, operation, **{parameter: _values(items)}, **others)
+        return HttpRequest(items, remote, partial(self._request, operation, parameter, **others))
+
+
+def _transmit(requests: Iterable[HttpRequest]) -> Operation[list[HttpRequest]]:
+    unfinished = [request for request in requests if not request.done]
+    unavailable = False
+    for request in unfinished:
+        if unavailable:  # Each request would wait out its own deadline.
+            request.skip()
+        else:
+            yield from request.send()
+            unavailable = request.met_outage
+    return unfinished
 
 
 def _values(items: Sequence[Item]) -> list[Any]:

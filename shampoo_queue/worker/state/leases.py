@@ -39,6 +39,7 @@ class Lease:
         self.revoked = False  # whether the job was taken away before its lease ran out, usually by a cancellation
         self.draining = False  # whether a shutdown interrupted the handler
         self.outcome_unknown = False  # whether the result was sent, but no reply arrived
+        self.rejections = 0  # how often a proxy has rejected a request that carried the outcome
         # For the driver:
         self.job: Job | None = None
         self.middleware: Sequence[Middleware] = ()

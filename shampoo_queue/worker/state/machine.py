@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from math import inf
 
 from shampoo_queue.contract import JobClaimResult, limit
-from shampoo_queue.contract.errors import Internal, ToolError, Unauthenticated, Unavailable
+from shampoo_queue.contract.errors import Internal, RequestRejected, ToolError, Unauthenticated, Unavailable
 from shampoo_queue.operations.jobs.batches import ExchangeReply
 from shampoo_queue.operations.jobs.demand import Demand
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
@@ -22,7 +22,7 @@ from shampoo_queue.worker.hooks import WorkerFailed
 from shampoo_queue.worker.state.commands import CheckBacklog, Command, Exchange, Leave, Listen, Log
 from shampoo_queue.worker.state.jobs import Jobs
 from shampoo_queue.worker.state.leases import Lease
-from shampoo_queue.worker.state.outbox import Pending
+from shampoo_queue.worker.state.outbox import Pending, is_suspect
 from shampoo_queue.worker.state.polling import Polling
 from shampoo_queue.worker.state.shutdown import Phase, Shutdown
 from shampoo_queue.worker.state.slots import Slots
@@ -144,6 +144,8 @@ class Machine:
                 self.jobs.outbox.put_back(call.batch, error.outcome_unknown or bool(call.command.unconfirmed))
         elif call.command.unconfirmed:
             self._give_up(call)
+        elif isinstance(error, RequestRejected) and call.batch:
+            self.jobs.outbox.handle_rejection(call.batch, error)
         else:
             self.jobs.outbox.settle(call.batch, [error] * len(call.batch))
             if isinstance(error, Unauthenticated) or not call.batch:
@@ -236,7 +238,7 @@ class Machine:
         batch = self.jobs.outbox.take(now)
         is_idle = not (self.slots.running or self.jobs.outbox)
         outcomes = [outcome for _, outcome in batch]
-        if has_room and self._is_claim_due(bool(batch), now):
+        if has_room and not is_suspect(batch) and self._is_claim_due(bool(batch), now):
             command = self._build_claim(outcomes, is_idle)
         elif batch:
             command = Exchange(outcomes, None)

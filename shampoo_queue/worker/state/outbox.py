@@ -6,7 +6,7 @@ import logging
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 
-from shampoo_queue.contract import limit
+from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.contract.errors import (
     InvalidArgument,
     JobAlreadyTerminal,
@@ -15,6 +15,7 @@ from shampoo_queue.contract.errors import (
     LeaseExpired,
     NotDurable,
     QuotaExceeded,
+    RequestRejected,
     ToolError,
 )
 from shampoo_queue.operations.jobs.batch_base import MAX_JOBS_PER_SCRIPT
@@ -93,7 +94,7 @@ class Outbox:
         while self._pending and len(batch) < MAX_JOBS_PER_SCRIPT:
             lease, outcome = self._pending[0]
             size += _estimate_size(outcome)
-            if batch and size > MAX_BATCH_BYTES:
+            if batch and (size > MAX_BATCH_BYTES or lease.rejections or is_suspect(batch)):
                 break
             self._pending.popleft()
             if lease.accepted and lease.expires_at <= now:
@@ -107,6 +108,27 @@ class Outbox:
         for lease, _ in batch:
             lease.outcome_unknown |= outcome_unknown
         self._pending.extendleft(reversed(batch))
+
+    def handle_rejection(self, batch: Sequence[Pending], error: RequestRejected) -> None:
+        """Find the outcomes that a proxy objects to, by sending each alone. Record the reason in place of those."""
+        for lease, outcome in reversed(batch):
+            lease.rejections += 1
+            lease.outcome_unknown |= error.outcome_unknown
+            if lease.rejections == 1:
+                self._pending.appendleft((lease, outcome))
+            elif lease.rejections == 2 and outcome.outcome != "stopped":
+                self._replace_rejected(lease, outcome, error)
+            else:
+                self._reject(lease, outcome, error)
+
+    def _replace_rejected(self, lease: Lease, outcome: JobOutcome, error: RequestRejected) -> None:
+        problem = error.detail
+        if outcome.outcome == "completed":  # not retried, because that would repeat its side effects
+            self.add(lease, HandlerResult.failure("fail", "RequestRejected", f"cannot store the result: {problem}"))
+            return
+        reason = f"cannot store the attempt's error, which is in the worker's log: {problem}"
+        self._emit(Log(logging.WARNING, f"cannot store the error of job {lease.claim.job_id}: {problem}"))
+        self._pending.append((lease, outcome._replace(reason=reason, error=AttemptError("RequestRejected", reason))))
 
     def settle(self, batch: Sequence[Pending], replies: Sequence[ToolError | None]) -> None:
         """Act on the reply to each outcome."""
@@ -139,6 +161,14 @@ class Outbox:
         self.report_lost(lease, error.message)
         if not isinstance(error, OUTCOME_ERRORS):
             self._emit(Log(logging.ERROR, f"the result of job {lease.claim.job_id} was rejected: {error.message}"))
+
+
+def is_suspect(batch: Sequence[Pending]) -> bool:
+    """Return whether a batch is one outcome of a rejected request. Nothing may be sent with it, not even a claim."""
+    if not batch:
+        return False
+    lease, _outcome = batch[0]
+    return lease.rejections > 0
 
 
 def _estimate_size(outcome: JobOutcome) -> int:

@@ -1,0 +1,141 @@
+"""A request that a proxy rejects for good affects only the job that is to blame."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import httpx2
+import pytest
+
+from shampoo_queue import Fail, Job, Shampoo, Worker
+from shampoo_queue.contract import errors
+from shampoo_queue.operations.jobs.outcomes import JobOutcome
+from tests.support.http_server import RunningServer
+from tests.support.queue import Queue
+from tests.support.servers import wait_until
+
+POISON = "DROP TABLE"
+
+
+class Firewall:
+    """Answers requests that contain `POISON` with ``status``. ``script`` overrides that for the next requests."""
+
+    def __init__(self, status: int) -> None:
+        self.status = status
+        self.script: list[int | str] = []
+
+
+@pytest.fixture(params=[403, 413])
+def firewall(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Firewall:
+    firewall = Firewall(request.param)
+    send = httpx2.HTTPTransport.handle_request
+
+    def intercept(transport: httpx2.HTTPTransport, request: httpx2.Request) -> httpx2.Response:
+        match firewall.script.pop(0) if firewall.script else "filter":
+            case int(status):
+                return httpx2.Response(status, text="<html>")
+            case "lose response":
+                send(transport, request).read()
+                raise httpx2.ReadError("lost")
+            case "filter" if POISON.encode() in request.content:
+                return httpx2.Response(firewall.status, text="<html>")
+        return send(transport, request)
+
+    monkeypatch.setattr(httpx2.HTTPTransport, "handle_request", intercept)
+    return firewall
+
+
+only_413 = pytest.mark.parametrize("firewall", [413], indirect=True)
+
+
+@pytest.fixture
+def remote(server: RunningServer, conductor: str) -> Iterator[Shampoo]:
+    with Shampoo.connect(server.url, token=conductor, project="p") as shampoo:
+        shampoo.client().grants()
+        yield shampoo
+
+
+def test_bulk_enqueue_loses_only_the_rejected_jobs(remote: Shampoo, firewall: Firewall, queue: Queue) -> None:
+    payloads = ["a", POISON, "b", "c", POISON]
+    results = remote.client().create_many({"kind": "k", "payload": payload} for payload in payloads)
+    rejected = [f"status {firewall.status}" in str(result) for result in results]
+    assert rejected == [False, True, False, False, True]
+    assert queue.events().count("job.created") == 3
+
+
+def test_finish_and_claim_records_the_other_outcomes_and_claims(remote: Shampoo, firewall: Firewall) -> None:
+    client = remote.client()
+    client.create_many([{"kind": "k"}] * 3)
+    first, second = client.claim_many(2)
+    outcomes = [JobOutcome(first, "completed"), JobOutcome(second, "completed", POISON)]
+    (completed, rejected), claims = client.finish_and_claim(outcomes, 1)
+    assert not isinstance(completed, errors.ToolError)
+    assert isinstance(rejected, errors.RequestRejected)
+    assert len(claims) == 1
+
+
+@only_413
+def test_outage_between_the_halves_is_resumed(remote: Shampoo, firewall: Firewall, queue: Queue) -> None:
+    client = remote.client()
+    firewall.script = [413, "filter", 500]
+    _, unknown = client.create_many([{"kind": "k"}] * 2)
+    assert isinstance(unknown, errors.Unavailable)
+    assert len({result.job_id for result in client.resend(unknown)}) == 2
+    assert queue.events().count("job.created") == 2
+
+
+@only_413
+def test_batch_that_may_have_been_applied_is_not_split(remote: Shampoo, firewall: Firewall, queue: Queue) -> None:
+    firewall.script = ["lose response", 413]
+    error, _ = remote.client().create_many([{"kind": "k"}] * 2)
+    assert isinstance(error, errors.RequestRejected)
+    assert error.outcome_unknown
+    assert queue.events().count("job.created") == 2
+
+
+@only_413
+def test_proxy_that_rejects_everything_is_an_outage(remote: Shampoo, firewall: Firewall) -> None:
+    firewall.script = [403, 403]
+    with pytest.raises(errors.Unavailable, match="status 403"):
+        remote.client().enqueue(kind="k")
+    firewall.script = [404]  # over by the time of the second request
+    assert remote.client().enqueue(kind="k").job_id
+
+
+def test_worker_records_the_reason_and_goes_on(remote: Shampoo, firewall: Firewall) -> None:
+    client = remote.client()
+    worker = Worker()
+
+    @worker.handles("k", concurrency=8, attempts=2, backoff=[0])
+    def handle(job: Job) -> str:
+        if job.payload == "fail":
+            raise Fail(POISON)
+        if job.payload == "retry" and job.attempts == 1:
+            raise ValueError(POISON)
+        return POISON if job.payload == "result" else "fine"
+
+    job_ids = [client.enqueue(kind="k", payload=payload).job_id for payload in ("result", "fail", "retry", "a", "b")]
+    worker.run(remote, burst=True, signals=False)
+    jobs = [client.job(job_id) for job_id in job_ids]
+    assert [job.status for job in jobs] == ["failed", "failed", "completed", "completed", "completed"]
+    assert [job.attempts for job in jobs] == [1, 1, 2, 1, 1]
+    for job in jobs[:2]:
+        assert f"status {firewall.status}" in (job.reason or "")
+
+
+@only_413
+def test_rejected_progress_does_not_hold_up_other_reports(remote: Shampoo, firewall: Firewall) -> None:
+    client = remote.client()
+    worker = Worker()
+    seen = {}
+
+    @worker.handles("k", concurrency=2, attempts=1)
+    def handle(job: Job) -> None:
+        job.progress(0.5, POISON if job.payload == "bad" else "half")
+        wait_until(lambda: client.job(job.job_id).progress is not None, "the progress is stored")
+        seen[job.payload] = str(client.job(job.job_id).progress)
+
+    client.create_many({"kind": "k", "payload": payload} for payload in ("bad", "good"))
+    worker.run(remote, burst=True, signals=False)
+    assert "half" in seen["good"]
+    assert "status 413" in seen["bad"]
