@@ -7,17 +7,19 @@ const renderedHtml = new Map();
 const clockOffsetMs = Date.parse(document.body.dataset.now) - Date.now() || 0; // server time minus browser time
 let etag = null;
 
-/** Fetch this page's live panels, and show a warning if that fails. */
+/** Fetch this page's live panels, and say so if any of them is not up to date. */
 async function refresh() {
   const url = new URL(location.href);
   url.searchParams.set("part", "live");
   let fresh = true;
+  let paused = false;
   try {
     const headers = etag ? { "If-None-Match": etag } : {};
     const response = await fetch(url, { headers, redirect: "error", signal: AbortSignal.timeout(5 * POLL_MS) });
     if (response.status === 200) {
       // Drop the ETag if a panel was skipped, so that the next poll fetches it again.
-      etag = updatePanels(await response.text()) ? response.headers.get("ETag") : null;
+      paused = !updatePanels(await response.text());
+      etag = paused ? null : response.headers.get("ETag");
     } else if (response.status === 401) {
       location.reload(); // the session has ended, so this redirects to the sign-in page
     } else {
@@ -28,12 +30,15 @@ async function refresh() {
   }
   for (const panel of panels) panel.classList.toggle("stale", !fresh);
   document.querySelector("[data-stale]").hidden = fresh;
+  document.querySelector("[data-paused]").hidden = !paused;
 }
 
 /** Replace the panels that changed. Returns false if one was skipped because it is in use. */
 function updatePanels(html) {
   const container = document.createElement("template");
   container.innerHTML = html;
+  // A proxy may answer with a page of its own, such as a sign-in form.
+  if (!container.content.querySelector("template[data-part]")) throw new Error("not the live panels");
   let complete = true;
   for (const fragment of container.content.children) {
     const panel = panels.find((candidate) => candidate.dataset.live === fragment.dataset.part);
@@ -79,6 +84,7 @@ async function poll() {
   setTimeout(poll, POLL_MS);
 }
 
+document.querySelector("[data-no-script]").remove();
 if (panels.length) setTimeout(poll, POLL_MS);
 if (document.querySelector("[data-live], time[data-counts]")) setInterval(updateTimers, 1000);
 
