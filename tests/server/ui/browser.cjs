@@ -108,7 +108,7 @@ const commands = {
         await (kind === "SELECT" ? page.selectOption(field, value) : page.fill(field, value));
       }
       await page.click(`main form button:has-text("${click}")`);
-      messages.push(await page.textContent("p.flash[role=status]:not([data-stale])"));
+      messages.push(await page.textContent("p.flash[role=status]"));
     }
     await page.click("text=Sign out");
     await page.waitForURL("**/ui/sign-in");
@@ -172,6 +172,41 @@ const commands = {
     await context.clearCookies();
     await page.waitForURL("**/ui/sign-in");
     steps.push("signed out");
+    await context.close();
+    return steps;
+  },
+
+  /** Through a proxy: sign in, submit a form, get an update, and see a notice whenever updates stop. */
+  async proxied(browser, options) {
+    const { context, page } = await open(browser, options, { ignoreHTTPSErrors: true });
+    page.on("response", (response) => {
+      const escaped = !response.url().startsWith(options.url);
+      if (escaped || response.status() >= 400) options.reportError(`${response.status()} ${response.url()}`);
+    });
+    await page.goto(options.url);
+    await page.fill("#token", options.token);
+    await page.click("main button");
+    await page.click("nav >> text=Kinds");
+    await page.click("main button:has-text('Pause')");
+    const steps = [await page.textContent("p.flash")];
+    await page.click("nav >> text=Overview");
+    await page.waitForResponse((response) => response.url().includes("part=live") && response.ok());
+    steps.push(await page.locator(".notice:visible").count());
+    if (options.interrupt) {
+      await page.route("**/*part=live*", (route) => route.fulfill({ contentType: "text/html", body: "<h1>Sign in</h1>" }));
+      await page.waitForSelector("[data-stale]");
+      await page.unroute("**/*part=live*");
+      await page.reload();
+      await page.focus("[data-live] a");
+      await page.waitForSelector("[data-paused]");
+      await page.route("**/live.js", (route) => route.fulfill({ contentType: "text/javascript", body: "" }));
+      await page.reload();
+      await page.waitForSelector("[data-no-script]");
+    }
+    const [{ name, path, secure }] = await context.cookies();
+    await page.click("text=Sign out");
+    await page.waitForURL("**/ui/sign-in");
+    steps.push({ name, path, secure }, (await context.cookies()).length);
     await context.close();
     return steps;
   },
