@@ -89,6 +89,7 @@ def test_progress_is_visible_through_a_handle(app: App, inline: InlineWorker) ->
     assert halfway.enqueue().result() == 0.5
 
 
+@pytest.mark.extras
 def test_hooks_and_async_jobs_share_one_loop_for_the_whole_block(app: App) -> None:
     loops = []
 
