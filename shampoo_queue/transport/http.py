@@ -189,10 +189,11 @@ def _parse_url(url: str) -> tuple[str, dict[str, str]]:
 
 def _is_from_server(response: httpx2.Response) -> bool:
     try:
-        decode_reply(orjson.loads(response.content))
+        reply = decode_reply(orjson.loads(response.content))
     except ValueError:
         return False
-    return True
+    # An unknown error code comes from a newer server, or from a gateway whose errors have the same shape.
+    return not isinstance(reply, Unavailable) or "x-request-id" in response.headers
 
 
 def _may_be_filtered(response: httpx2.Response) -> bool:
@@ -204,12 +205,12 @@ def _may_be_filtered(response: httpx2.Response) -> bool:
 def _read(response: httpx2.Response) -> tuple[Any, float | None]:
     """Return a response's result or error, and the least delay before a retry, or None if it is final."""
     status = response.status_code
+    if status == 413 and not _is_from_server(response):
+        size = len(response.request.content)
+        return RequestRejected(f"a proxy rejected the request of {size:,} bytes as too large (status 413)"), None
     try:
         reply = decode_reply(orjson.loads(response.content))
     except ValueError:  # for example, a redirect or a proxy's error page
-        if status == 413:
-            size = len(response.request.content)
-            return RequestRejected(f"a proxy rejected the request of {size:,} bytes as too large (status 413)"), None
         reply = Unavailable(f"unexpected response with status {status}", outcome_unknown=not 300 <= status < 500)
     if status not in _RETRYABLE_STATUSES or not isinstance(reply, Unavailable) or reply.result is not None:
         return reply, None

@@ -38,7 +38,7 @@ def firewall(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) ->
                 send(transport, request).read()
                 raise httpx2.ReadError("lost")
             case "filter" if POISON.encode() in request.content:
-                return httpx2.Response(firewall.status, text="<html>")
+                return httpx2.Response(firewall.status, json={"error": {"code": "Blocked", "message": "by a rule"}})
         return send(transport, request)
 
     monkeypatch.setattr(httpx2.HTTPTransport, "handle_request", intercept)
