@@ -94,6 +94,8 @@ class _RequestHandler(BaseHTTPRequestHandler):
             self._respond(404, b"use /livez, /readyz or /metrics\n")
         elif checks[path]:
             self._respond(200, b"ok\n")
+        elif path == "/readyz" and processes and all(stats.state in ("stopping", "stopped") for stats in processes):
+            self._respond(503, b"stopping\n")
         else:
             self._respond(503, b"failing\n")
 

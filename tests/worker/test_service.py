@@ -278,5 +278,8 @@ def test_only_readiness_depends_on_redis(harness: Harness, monkeypatch: pytest.M
         wait_until(lambda: get(port, "/readyz")[0] == 503, "it notices the outage")
         assert (get(port, "/livez")[0], get(port, "/")[0]) == (200, 404)
         assert 'shampoo_worker_attempts_total{outcome="completed",process="0"} 3' in get(port, "/metrics")[1]
+        assert get(port, "/readyz") == (503, "failing\n")
+        processes[0] = Stats("stopping")
+        assert get(port, "/readyz") == (503, "stopping\n")
         processes.append(Stats("working", responsive=False))
         assert get(port, "/livez")[0] == 503
