@@ -62,7 +62,7 @@ Exit status:
     "failed_per_minute",
     type=click.IntRange(min=1),
     default=60,
-    help="Authentication failures allowed per address and token.",
+    help="Authentication failures per address and token that get a 401 instead of a 429.",
 )
 @click.option(
     "--limit-concurrency",
@@ -88,20 +88,21 @@ def serve(limit_concurrency: int, grace_seconds: float, log_level: str | None, l
         raise ConfigurationError(
             "--open-metrics cannot be combined with --behind-proxy or --root-path: every client could look local"
         )
-    require_extra("serve", "cachetools", "jinja2", "limits", "prometheus_client", "starlette", "uvicorn")
+    require_extra("serve", "cachetools", "jinja2", "prometheus_client", "starlette", "uvicorn")
+    from shampoo_queue.server.connections import share_of_open_files
     from shampoo_queue.server.run import Server, bind, format_url
     from shampoo_queue.server.service import ServerConfig, ToolService
 
+    raise_open_file_limit()
     jwt_options = {name.removeprefix("jwt_"): options.pop(name) for name in list(options) if name.startswith("jwt_")}
     config = ServerConfig(
         verifier=_create_verifier(**jwt_options),
         concurrency=limit_concurrency,
-        max_long_polls=limit_concurrency,
+        max_long_polls=share_of_open_files(limit_concurrency, 5),
         grace_seconds=grace_seconds,
         environment=current().environment,
         **options,
     )
-    raise_open_file_limit()
     logging.getLogger("uvicorn.error").setLevel(logging.ERROR)  # its warnings are only about malformed requests
     log_to_stderr(log_level or "info", log_format)
     with bind(config) as listener:
@@ -158,7 +159,7 @@ def mcp(with_extensions: bool) -> None:
         client = connect().client()
         client.grants()  # sets up the local principal
         client_id = client.principal
-    require_extra("mcp", "mcp", "cachetools", "limits", "starlette", "prometheus_client")
+    require_extra("mcp", "mcp", "cachetools", "starlette", "prometheus_client")
     from shampoo_queue.server.mcp import stdio
     from shampoo_queue.server.service import ServerConfig, ToolService
 

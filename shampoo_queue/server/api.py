@@ -31,7 +31,7 @@ from shampoo_queue.operations.jobs.outcomes import RELEASE
 from shampoo_queue.server import openapi
 from shampoo_queue.server.auth import RequestContext, Verifier
 from shampoo_queue.server.http import ERROR_HEADERS, JsonResponse, read_json_body
-from shampoo_queue.server.service import ToolService
+from shampoo_queue.server.service import ToolService, get_scope
 from shampoo_queue.trace import forwarded_context
 from shampoo_queue.version import __version__
 
@@ -49,8 +49,10 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
     routes: list[BaseRoute] = [
         Route("/v1/tools/{tool}", partial(_call_tool, service), methods=["POST"]),
         Route("/v1/client/{operation}", partial(run_operation, service), methods=["POST"]),
-        _serve_document("/v1/tools", lambda: {"tools": [_describe_tool(tool) for tool in ALL_TOOLS]}),
-        _serve_document("/v1/openapi.json", partial(openapi.build_document, ALL_TOOLS, service.config.root_path)),
+        _serve_document(service, "/v1/tools", lambda: {"tools": [_describe_tool(tool) for tool in ALL_TOOLS]}),
+        _serve_document(
+            service, "/v1/openapi.json", partial(openapi.build_document, ALL_TOOLS, service.config.root_path)
+        ),
     ]
     verifier = service.auth.verifier
     if verifier:
@@ -61,7 +63,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
             "bearer_methods_supported": ["header"],
             "resource_name": "SHAMPOO work queue",
         }
-        routes += [_serve_document(_OAUTH_METADATA_PATH + suffix, lambda: metadata) for suffix in ("", "/mcp")]
+        routes += [_serve_document(service, _OAUTH_METADATA_PATH + suffix, lambda: metadata) for suffix in ("", "/mcp")]
     return routes
 
 
@@ -75,17 +77,16 @@ def build_challenge(verifier: Verifier | None, root_path: str) -> str:
 
 async def _call_tool(service: ToolService, request: Request) -> Response:
     tool = request.path_params["tool"]
-    context = await service.auth.identify_request(request)
+    context = await service.admit(request, get_scope(tool))
     call = partial(service.call, context, interface="http")
     if tool not in BY_NAME:
         await call(tool, {})  # raises the appropriate error, whatever the body contains
     try:
         options = _parse_options(request.headers)
-        arguments = parse_object(await read_json_body(request, context.verify))
+        arguments = parse_object(await read_json_body(request))
     except CallError:
-        # Authentication and scope errors take precedence over a malformed request.
-        await context.verify()
-        await context.require_scope("tools:read")
+        await context.verify()  # an invalid token takes precedence
+        await service.limit_rate(context)
         raise
 
     wait_seconds = _parse_wait(request.headers) if tool == "job_claim" else None
@@ -148,11 +149,12 @@ def _build_result_headers(meta: Meta, wait_seconds: int | None) -> dict[str, str
     return headers
 
 
-def _serve_document(path: str, build: Callable[[], dict[str, Any]]) -> Route:
+def _serve_document(service: ToolService, path: str, build: Callable[[], dict[str, Any]]) -> Route:
     """Return a route for a public document that is built on first use."""
     get_document = cache(build)
 
-    async def endpoint(_request: Request) -> Response:
+    async def endpoint(request: Request) -> Response:
+        await service.admit_public(request, service.auth.identify_request)
         return JsonResponse(get_document(), headers={"cache-control": "no-cache"})
 
     return Route(path, endpoint)
@@ -180,19 +182,21 @@ class _Envelope(BaseModel):
 async def run_operation(service: ToolService, request: Request) -> Response:
     """Run an operation of the allowlist as the token's principal."""
     name = request.path_params["operation"]
-    context = await service.auth.identify_request(request)
+    context = await service.admit(request, _get_operation_scope(name))
     if name == IDENTIFY:
+        await service.limit_rate(context, IDENTIFY)
         await context.verify()
         identity = {"principal": context.identity.client_id, "profile": context.identity.profile}
         return JsonResponse(encode_reply(identity))
     try:
-        body = await read_json_body(request, context.verify)
+        body = await read_json_body(request)
         envelope, arguments = _parse_operation(name, body, request.headers.get("shampoo-version", "unknown"))
         if envelope.principal not in ("", context.identity.client_id):
             raise Unauthenticated(f"the token belongs to {safe_name(context.identity.client_id)}")
         context.caller = Caller(context.caller.client_id, envelope.holder, ForwardedRequestIds(envelope.request_id))
     except CallError:
         await context.verify()  # an invalid token takes precedence
+        await service.limit_rate(context)
         raise
     previous_trace = forwarded_context.set(envelope.trace)
     try:
@@ -201,6 +205,14 @@ async def run_operation(service: ToolService, request: Request) -> Response:
         return JsonResponse(encode_reply(error), error.http_status, ERROR_HEADERS.get(error.http_status))
     finally:
         forwarded_context.reset(previous_trace)
+
+
+def _get_operation_scope(name: str) -> str | None:
+    if name == IDENTIFY:
+        return None
+    if name == CALL_TOOL or name not in OPERATIONS:  # the tool's name is in the body
+        return "tools:read"
+    return get_scope(OPERATIONS[name].tool)
 
 
 async def _dispatch_operation(

@@ -1,25 +1,22 @@
 """Authentication: map a bearer credential to a principal, and throttle failed attempts.
 
-Access tokens are checked in two steps. `Authenticator.identify` finds the principal, profile and scope that a token ID
-was issued for; these never change and are cached. The secret, expiry and revocation are checked by the Lua script of
-every call, so revocation is immediate and costs no extra round trip.
+Redis checks a credential when this process first sees it, and the result is cached. The Lua script of every call checks
+it again, so revocation is immediate and costs no extra round trip.
 
-A `RequestContext` is therefore only a claim of identity. Code that responds without running a script on the caller's
-behalf must call `RequestContext.verify` first.
+A `RequestContext` therefore only shows that the credential was valid recently. Code that responds without running a
+script on the caller's behalf must call `RequestContext.verify` first.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Concatenate, ParamSpec, Protocol
 
 from cachetools import LRUCache, TTLCache, cached
-from limits import RateLimitItemPerMinute
-from limits.storage import MemoryStorage
-from limits.strategies import FixedWindowRateLimiter
 from starlette.requests import Request
 
 from shampoo_queue.client import AsyncShampoo
@@ -29,6 +26,7 @@ from shampoo_queue.operations.admin.controls import Controls
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.calls.request_ids import RequestIds
 from shampoo_queue.server.backend import Backend
+from shampoo_queue.server.budgets import Principal, RateLimiter
 from shampoo_queue.server.logs import log
 from shampoo_queue.server.metrics import Metrics
 from shampoo_queue.storage import keys
@@ -47,6 +45,11 @@ class Identity:
     profile: str
     scope: str
 
+    @property
+    def principal(self) -> Principal:
+        """The key under which the limits per principal apply."""
+        return self.profile, self.client_id
+
 
 @dataclass(frozen=True, slots=True)
 class Role:
@@ -63,6 +66,9 @@ class Verifier(Protocol):
     audience: str
     profile: str
 
+    async def has_keys(self) -> bool:
+        """Return whether the issuer's keys are available."""
+
     async def verify(self, credential: str) -> Identity | None:
         """Return the credential's identity, or None if it is invalid for any reason."""
 
@@ -77,6 +83,7 @@ class RequestContext:
     queue: AsyncShampoo
     record_failure: Callable[[], None]
     wait_for_disconnect: Callable[[], Awaitable[object]] = asyncio.Future  # by default, waits forever
+    counted: bool = False  # whether the rate limit has counted this request
 
     @property
     def token_id(self) -> str:
@@ -105,6 +112,8 @@ class RequestContext:
         """Raise `Denied` unless the credential has a scope. An invalid credential takes precedence."""
         if not self.has_scope(scope):
             await self.verify()
+            if scope == "tools:read":  # also checked before the tool is known
+                hint = f"this needs a token with the tools scope, not {self.identity.scope}; tools:read can only read"
             raise errors.Denied(hint or f"this needs a token with the {scope} scope, not {self.identity.scope}")
 
     async def run(self, op: Callable[Concatenate[Caller, P], Operation[T]], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -165,11 +174,10 @@ class Authenticator:
         self.verifier = verifier
         self._backend = backend
         self._metrics = metrics
-        self._limiter = FixedWindowRateLimiter(MemoryStorage())
-        self._failure_limit = RateLimitItemPerMinute(failed_per_minute)
-        self._identities: LRUCache[str, Identity] = LRUCache(_CACHE_SIZE)
+        self._failure_limiter = RateLimiter(failed_per_minute / 60, failed_per_minute)
+        self._verified: LRUCache[TokenCredential | Identity, Identity] = LRUCache(_CACHE_SIZE)
         # One sequence per principal: a shared counter would reveal how many calls the others make.
-        self._request_ids: LRUCache[tuple[str, str], RequestIds] = LRUCache(_CACHE_SIZE)
+        self._request_ids: LRUCache[Principal, RequestIds] = LRUCache(_CACHE_SIZE)
 
     async def identify_request(self, request: Request) -> RequestContext:
         """Identify the caller by the Authorization header, and record the token ID for the access log."""
@@ -182,54 +190,64 @@ class Authenticator:
         """Identify the caller who sent an access token or JWT from an IP address.
 
         Raises:
-            Unauthenticated: The credential is missing, malformed or unknown.
-            RateLimited: There were too many failures from this address in the last minute.
+            Unauthenticated: The credential is missing or invalid.
+            RateLimited: The same, after too many failures from this address. A valid credential never gets it.
             Unavailable: Redis or the JWT issuer's keys are unreachable.
         """
         token = tokens.read(credential)
         identity = None
         if token:
-            identity = await self._look_up(token.token_id)
+            identity = await self._look_up(token)
         elif self.verifier:
             identity = await self.verifier.verify(credential)
-        key = _build_failure_key(address, identity, token)
-        if not self._limiter.test(self._failure_limit, key):
+        if identity is None:
+            self._metrics.auth_failures.inc()
+        else:
+            with suppress(errors.Unauthenticated):
+                return await self._verify_once(identity, token)
+        if not self._failure_limiter.allow(_build_failure_key(address, identity, token)):
             raise errors.RateLimited("too many failed attempts")
+        raise errors.Unauthenticated
+
+    async def restore(self, token: TokenCredential) -> RequestContext:
+        """Return the context for the token digest stored in a session. Raises `Unauthenticated` if it is invalid."""
+        identity = await self._look_up(token)
         if identity is None:
-            self._record_failure(key)
             raise errors.Unauthenticated
-        return self.create_context(identity, token, address)
+        return await self._verify_once(identity, token)
 
-    async def restore(self, token: TokenCredential, address: str) -> RequestContext | None:
-        """Return the context for the token digest stored in a session, or None if the token is unknown."""
-        identity = await self._look_up(token.token_id)
-        if identity is None:
+    async def _look_up(self, token: TokenCredential) -> Identity | None:
+        identity = self._verified.get(token)
+        if identity:
+            return identity
+        record = await self._backend.send_command("GET", keys.build_key(keys.GLOBAL_PROFILE, "token", token.token_id))
+        scope, _, rest = decode_text(record or b"").partition(" ")
+        profile, _, client_id = rest.partition(" ")
+        if scope not in tokens.SCOPES or not keys.PROFILE.fullmatch(profile):
             return None
-        return self.create_context(identity, token, address)
+        return Identity(client_id, profile, scope)
 
-    async def _look_up(self, token_id: str) -> Identity | None:
-        if token_id not in self._identities:
-            record = await self._backend.send_command("GET", keys.build_key(keys.GLOBAL_PROFILE, "token", token_id))
-            scope, _, rest = decode_text(record or b"").partition(" ")
-            profile, _, client_id = rest.partition(" ")
-            if scope not in tokens.SCOPES or not keys.PROFILE.fullmatch(profile):
-                return None
-            self._identities[token_id] = Identity(client_id, profile, scope)
-        return self._identities[token_id]
+    async def _verify_once(self, identity: Identity, token: TokenCredential | None) -> RequestContext:
+        context = self.create_context(identity, token)
+        key = token or identity
+        if key not in self._verified:
+            await context.verify()
+            self._verified[key] = identity
+        return context
 
-    def create_context(self, identity: Identity, token: TokenCredential | None, address: str) -> RequestContext:
+    def create_context(self, identity: Identity, token: TokenCredential | None) -> RequestContext:
         """Return the context for an identity. Without a token, the identity is trusted."""
-        principal = identity.profile, identity.client_id
+        principal = identity.principal
         if principal not in self._request_ids:
             self._request_ids[principal] = RequestIds()
         # The holder is empty because a retry may arrive at another server process.
         caller = Caller(token or identity.client_id, "", self._request_ids[principal])
-        record_failure = partial(self._record_failure, _build_failure_key(address, identity, token))
+        record_failure = partial(self._record_failure, token or identity)
         return RequestContext(identity, token, caller, self._backend.get_queue(identity.profile), record_failure)
 
-    def _record_failure(self, key: str) -> None:
+    def _record_failure(self, key: TokenCredential | Identity) -> None:
         self._metrics.auth_failures.inc()
-        self._limiter.hit(self._failure_limit, key)
+        self._verified.pop(key, None)
 
 
 def _read_bearer_credential(request: Request) -> str:
@@ -243,7 +261,7 @@ def _read_bearer_credential(request: Request) -> str:
 
 
 def _build_failure_key(address: str, identity: Identity | None, token: TokenCredential | None) -> str:
-    """Count known credentials separately, so one revoked token cannot lock out others behind the same address."""
+    """Count known credentials separately, so that others at the same address do not turn their 401 into a 429."""
     if identity is None:
         return address
     if token:

@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from typing import Any
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.environment import Environment
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel
+
+# Anybody can cause a lookup of a token or session, and each running command occupies a Redis connection.
+_MAX_RUNNING_COMMANDS = 32
+_MAX_PENDING_COMMANDS = 2_000
+_QUEUE_SECONDS = 5.0
 
 
 class Backend:
@@ -23,6 +31,8 @@ class Backend:
         self.transport = AsyncTransport(url, keys.GLOBAL_PROFILE, retry_seconds, level=level)
         # Only an operator can add a profile, by issuing a token, so callers cannot make this grow.
         self._queues: dict[str, AsyncShampoo] = {}
+        self._slots = asyncio.Semaphore(_MAX_RUNNING_COMMANDS)
+        self._pending_commands = 0
 
     async def close(self) -> None:
         """Close all connections."""
@@ -38,5 +48,15 @@ class Backend:
         return self._queues[profile]
 
     async def send_command(self, *command: str | bytes | int) -> Any:
-        """Run a Redis command on the shared keys and return its reply."""
-        return await self.transport.run(run_step(Command(command)))
+        """Run a Redis command on the shared keys and return its reply. Raises `Unavailable` if too many are waiting."""
+        if self._pending_commands >= _MAX_PENDING_COMMANDS:
+            raise Unavailable("too many credentials are being checked")
+        queued_at = now()
+        self._pending_commands += 1
+        try:
+            async with self._slots:
+                if now() - queued_at > _QUEUE_SECONDS:  # in an outage, the retries of those ahead must not add up
+                    raise Unavailable
+                return await self.transport.run(run_step(Command(command)))
+        finally:
+            self._pending_commands -= 1

@@ -13,6 +13,7 @@ from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.contract.errors import CallError, EngineError, Unauthenticated, Unavailable
 from shampoo_queue.operations.calls.caller import CallHeader
 from shampoo_queue.server.backend import Backend
+from shampoo_queue.server.budgets import RateLimiter
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS, JsonResponse
 from shampoo_queue.server.metrics import CONTENT_TYPE
 from shampoo_queue.server.service import ToolService
@@ -22,6 +23,7 @@ from shampoo_queue.transport.urls import is_loopback
 from shampoo_queue.version import __version__
 
 PROBE_SECONDS = 2.0
+PROBES_PER_SECOND = 20
 _LIST_PROFILES_SECONDS = 5.0
 
 # Redis rejects this script exactly when it would reject real work. If it does run, it fails authentication and
@@ -36,15 +38,19 @@ class Monitoring:
         self.routes = [Route("/livez", self._livez), Route("/readyz", self._readyz), Route("/metrics", self._metrics)]
         self._service = service
         self._queues: dict[str, AsyncShampoo] = {}
-        self._probe: asyncio.Task[str] | None = None
+        self._probe: asyncio.Task[dict[str, str]] | None = None
+        self._probe_limiter = RateLimiter(PROBES_PER_SECOND, PROBES_PER_SECOND)
 
     async def _livez(self, _request: Request) -> Response:
         return JsonResponse({"status": "live", "version": __version__})
 
     async def _readyz(self, _request: Request) -> Response:
-        if self._probe is None or self._probe.done():  # concurrent requests share one probe
-            self._probe = asyncio.create_task(_check_redis(self._service.backend))
-        checks = {"redis": await asyncio.shield(self._probe), "draining": "ok"}
+        # Concurrent requests share one probe, and a flood gets the latest result.
+        if self._probe is None or (self._probe.done() and self._probe_limiter.allow()):
+            self._probe = asyncio.create_task(self._check_dependencies())
+        checks = {**await asyncio.shield(self._probe), "capacity": "ok", "draining": "ok"}
+        if self._service.capacity.full:
+            checks["capacity"] = "too many concurrent requests"
         if self._service.draining.is_set():
             checks["draining"] = "the server is shutting down"
         details = {"version": __version__, "checks": checks}
@@ -52,15 +58,24 @@ class Monitoring:
             return JsonResponse({"status": "ready", **details})
         return JsonResponse({"status": "not ready", **details}, 503, ERROR_HEADERS[503])
 
+    async def _check_dependencies(self) -> dict[str, str]:
+        checks = {"redis": await _check_redis(self._service.backend)}
+        verifier = self._service.auth.verifier
+        if verifier:
+            checks["jwt"] = "ok" if await verifier.has_keys() else "cannot load the issuer's keys"
+        return checks
+
     async def _metrics(self, request: Request) -> Response:
         if self._service.config.open_metrics and request.client and is_loopback(request.client.host):
+            self._service.limit_public_rate("metrics")
             with suppress(CallError, EngineError, TimeoutError):  # during an outage, keep the previous list
                 self._queues = await asyncio.wait_for(self._service.list_queues(), _LIST_PROFILES_SECONDS)
             queues = self._queues
         else:
-            context = await self._service.auth.identify_request(request)
+            hint = "this endpoint requires a token with the metrics scope"
+            context = await self._service.admit(request, "metrics", hint)
+            await self._service.limit_rate(context)
             await context.verify()
-            await context.require_scope("metrics", "this endpoint requires a token with the metrics scope")
             queues = {context.identity.profile: context.queue}
         return Response(await self._service.metrics.render(queues), headers=DEFAULT_HEADERS, media_type=CONTENT_TYPE)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -13,6 +13,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from shampoo_queue.contract.errors import CallError, TooLarge, UnsupportedMediaType
+from shampoo_queue.server.budgets import Ticket
 
 MAX_BODY_BYTES = 8 * 1024 * 1024  # a 1 MiB payload of NUL characters is 6 MiB of JSON
 DEFAULT_HEADERS = {"cache-control": "no-store", "x-content-type-options": "nosniff"}
@@ -22,13 +23,10 @@ ERROR_HEADERS = {
     503: {"retry-after": "2", "connection": "close"},
 }
 
-_MAX_UNVERIFIED_BYTES = 64 * 1024
 _MAX_DISCARD_BYTES = 32 * 1024 * 1024
 _DISCARD_SECONDS = 5.0
 _DISCARD_IDLE_SECONDS = 1.0
 _JSON_TYPE = re.compile(r'application/json\s*(;\s*charset\s*=\s*("utf-8"|utf-8)\s*)?;?', re.IGNORECASE)
-
-Verify = Callable[[], Awaitable[object]]
 
 
 class JsonResponse(Response):
@@ -52,40 +50,42 @@ def format_error(error: CallError) -> dict[str, Any]:
     return {"error": {"code": error.code, "message": error.message}}
 
 
-async def read_json_body(request: Request, verify: Verify) -> bytes:
+async def read_json_body(request: Request) -> bytes:
     """Read a body like `read_body`. Raises `UnsupportedMediaType` unless it is declared as uncompressed JSON."""
     if not _JSON_TYPE.fullmatch(request.headers.get("content-type", "")):
         raise UnsupportedMediaType("send application/json")
     if request.headers.get("content-encoding", "identity").lower() != "identity":
         raise UnsupportedMediaType("send the body without a content encoding")
-    return await read_body(request, MAX_BODY_BYTES, verify)
+    return await read_body(request, MAX_BODY_BYTES)
 
 
-async def read_body(request: Request, max_bytes: int, verify: Verify | None = None) -> bytes:
-    """Read a request body of bounded size.
+async def read_body(request: Request, max_bytes: int) -> bytes:
+    """Read a request body of bounded size, and count it against the memory of the admitted principal, if any.
 
-    ``verify`` is awaited once the body exceeds 64 KiB, so only valid callers can make the server buffer more.
     Starlette's own limit is not used because it replies in plain text and overrides a 401.
 
     Raises:
         TooLarge: The body exceeds ``max_bytes``.
+        RateLimited: The principal's other requests leave no room for it.
         ClientDisconnect: The client disconnected.
     """
+    ticket: Ticket = request.state.ticket
     too_large = f"the body exceeds {max_bytes:,} bytes"
     chunks = request.stream()
-    if int(request.headers.get("content-length", 0)) > max_bytes:
-        if "expect" not in request.headers:  # with Expect: 100-continue, the upload has not started
+    declared_bytes = int(request.headers.get("content-length", 0))
+    if declared_bytes > max_bytes:
+        if ticket.principal and "expect" not in request.headers:  # with Expect: 100-continue, nothing was sent yet
             await _discard(chunks)
         raise TooLarge(too_large)
+    ticket.reserve(declared_bytes)  # all at once, so that concurrent uploads cannot all fail halfway
     body = bytearray()
     async for chunk in chunks:
         body += chunk
         if len(body) > max_bytes:
-            await _discard(chunks)
+            if ticket.principal:
+                await _discard(chunks)
             raise TooLarge(too_large)
-        if verify and len(body) > _MAX_UNVERIFIED_BYTES:
-            await verify()
-            verify = None
+        ticket.reserve(len(body))
     return bytes(body)
 
 

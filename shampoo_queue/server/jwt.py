@@ -68,6 +68,12 @@ class JwtVerifier:
         self._principal_claim = principal_claim
         self._keys = _KeyCache(str(jwks))
 
+    async def has_keys(self) -> bool:
+        """Return whether there is a usable key set, after trying to load one if not."""
+        if not self._keys.usable:
+            await self._keys.refresh()
+        return self._keys.usable
+
     async def verify(self, credential: str) -> Identity | None:
         """Return a valid token's identity, otherwise None. Raises `Unavailable` without a usable key set."""
         if not _TOKEN.fullmatch(credential):
@@ -127,13 +133,18 @@ class _KeyCache:
         self._loaded_at = -math.inf
         self._lock = asyncio.Lock()
 
+    @property
+    def usable(self) -> bool:
+        """Whether a key set was loaded recently enough."""
+        return now() - self._loaded_at <= _STALE_SECONDS
+
     async def get(self, key_id: str | None, algorithm: str) -> jwt.PyJWK | None:
         """Return the matching key, refreshing the set if it is old or has no match."""
         # A request with a cached key does not wait for another request's refresh.
         due = now() - self._loaded_at > _FRESH_SECONDS and not self._lock.locked()
         if due or self._find(key_id, algorithm) is None:
-            await self._refresh()
-        if now() - self._loaded_at > _STALE_SECONDS:
+            await self.refresh()
+        if not self.usable:
             raise Unavailable("cannot load the JWT issuer's keys")
         return self._find(key_id, algorithm)
 
@@ -143,7 +154,8 @@ class _KeyCache:
             return None
         return matches[0]
 
-    async def _refresh(self) -> None:
+    async def refresh(self) -> None:
+        """Load the key set, unless that was tried in the last `REFRESH_SECONDS`."""
         async with self._lock:
             if now() - self._attempted_at < REFRESH_SECONDS:
                 return

@@ -6,9 +6,10 @@ import asyncio
 import logging
 import re
 import secrets
+from functools import partial
 
 import h11
-from starlette.datastructures import Headers
+from starlette.datastructures import Headers, MutableHeaders
 from starlette.exceptions import HTTPException
 from starlette.middleware.cors import CORSMiddleware
 from starlette.requests import ClientDisconnect, Request
@@ -17,7 +18,8 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import BadRequest, CallError, MethodNotAllowed, NotFound, Unavailable
 from shampoo_queue.server.api import build_challenge
-from shampoo_queue.server.http import ErrorResponse
+from shampoo_queue.server.budgets import RateLimiter, Ticket
+from shampoo_queue.server.http import MAX_BODY_BYTES, ErrorResponse
 from shampoo_queue.server.logs import report_internal_error, sanitize
 from shampoo_queue.server.openapi import REQUEST_HEADERS, RESPONSE_HEADERS
 from shampoo_queue.server.proxy import Forwarding, SitePolicy
@@ -43,7 +45,7 @@ class Middleware:
         self._config = config
         self._forwarding = Forwarding(config)
         self._sites = SitePolicy(config)
-        self._waiting = 0  # open requests that are waiting for their body or in a long poll
+        self._keep_alive_limiter = RateLimiter(config.anonymous_per_second, config.anonymous_per_second)
         self._respond: ASGIApp = self._convert_errors
         if self._sites.origins:
             self._respond = CORSMiddleware(
@@ -57,7 +59,8 @@ class Middleware:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle a request and log it, without headers, query string or secrets.
 
-        Sets ``request_id``, ``address``, ``token_id`` and ``status`` (0 until a response starts) on ``request.state``.
+        Sets ``request_id``, ``address``, ``token_id``, ``ticket`` and ``status`` (0 until a response starts) on
+        ``request.state``.
         """
         if scope["type"] != "http":
             return await self._app(scope, receive, send)
@@ -70,22 +73,32 @@ class Middleware:
         state.token_id = ""
         state.status = 0
         self._forwarding.apply(request)
+        connection = state.connection
+        ticket = Ticket(self._service.capacity, connection.set_owner)
+        state.ticket = ticket
 
         async def send_with_id(message: Message) -> None:
             if message["type"] == "http.response.start":
                 state.status = message["status"]
                 message["headers"] = [*message.get("headers", ()), (b"x-request-id", state.request_id.encode())]
+                if ticket.principal is None:
+                    connection.set_owner(None)
+                    if not self._may_keep_alive(request.headers):
+                        MutableHeaders(scope=message)["connection"] = "close"
             try:
                 await send(message)
             except h11.LocalProtocolError:
                 raise ClientDisconnect from None  # uvicorn has already rejected a malformed chunk and closed
 
         try:
+            await connection.wait_until_read()
             with continue_trace(scope["headers"]):
                 await self._respond(scope, receive, send_with_id)
         except ClientDisconnect:
             state.status = _CLIENT_CLOSED_REQUEST
         finally:
+            ticket.release()
+            connection.end_request()
             level = logging.INFO
             if state.status == 200 and scope["path"] == "/v1/client/worker.exchange.v1":
                 # A busy worker sends hundreds of these per second, and the history already records their effects.
@@ -101,6 +114,13 @@ class Middleware:
                 state.request_id,
                 state.token_id or "-",
             )
+            scope["state"].clear()  # an idle connection keeps its last scope, and the state may hold the parsed body
+
+    def _may_keep_alive(self, headers: Headers) -> bool:
+        """Return whether an anonymous caller may keep its connection, on which it could send without pause."""
+        if "transfer-encoding" in headers or int(headers.get("content-length", 0)) > MAX_BODY_BYTES:
+            return False  # the rest of the body would have to be parsed and discarded
+        return self._keep_alive_limiter.allow()
 
     async def _convert_errors(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Convert exceptions to JSON error responses."""
@@ -133,7 +153,7 @@ class Middleware:
             await response(scope, receive, send)
 
     async def _admit(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Reject bad headers, unknown hosts and origins, and requests during overload or shutdown."""
+        """Reject bad headers, unknown hosts and origins, and requests during shutdown."""
         headers = Headers(scope=scope)
         problem = _find_header_problem(headers)
         if problem:
@@ -143,19 +163,9 @@ class Middleware:
         self._sites.check(scope, headers)
         if self._service.draining.is_set():
             raise Unavailable("the server is shutting down")
-        if self._service.open_requests - self._waiting >= self._config.concurrency:
-            raise Unavailable("too many concurrent requests")
-
-        async def receive_and_count() -> Message:
-            self._waiting += 1
-            try:
-                return await receive()
-            finally:
-                self._waiting -= 1
-
         self._service.open_requests += 1
         try:
-            await self._app(scope, receive_and_count, send)
+            await self._app(scope, partial(scope["state"]["ticket"].wait, receive), send)
         finally:
             self._service.open_requests -= 1
 

@@ -190,10 +190,11 @@ def _describe_server_paths() -> Json:
     readiness = _describe_object(status={"enum": ["ready", "not ready"]}, version=_STRING, checks=checks)
     liveness = _describe_object(status={"const": "live"}, version=_STRING)
     tools = _describe_object(tools={"type": "array"})
+    public_errors = (*_ROUTE_ERRORS, "rate_limited")
     metrics_errors = (*_ROUTE_ERRORS, "unauthenticated", "rate_limited")
     operations = {
-        "/v1/tools": _describe_get("list_tools", "List the tools and their schemas.", tools, _ROUTE_ERRORS),
-        "/v1/openapi.json": _describe_get("openapi", "Get this document.", {"type": "object"}, _ROUTE_ERRORS),
+        "/v1/tools": _describe_get("list_tools", "List the tools and their schemas.", tools, public_errors),
+        "/v1/openapi.json": _describe_get("openapi", "Get this document.", {"type": "object"}, public_errors),
         "/livez": _describe_get("livez", "Check that the process is running.", liveness, _PROBE_ERRORS),
         "/readyz": _describe_get("readyz", "Check that the server can handle calls.", readiness, _PROBE_ERRORS),
         "/metrics": _describe_get("metrics", "Get metrics. Requires the metrics scope.", _STRING, metrics_errors),

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-from limits import RateLimitItemPerSecond
-from limits.storage import MemoryStorage
-from limits.strategies import FixedWindowRateLimiter
+from starlette.requests import Request
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.clock import now
 from shampoo_queue.contract import BY_NAME, Result, ToolResult, validate_arguments
 from shampoo_queue.contract.errors import CallError, InvalidArgument, RateLimited, Unavailable
-from shampoo_queue.operations.calls.remote import AnyOperation, RemoteOperation, find_all
+from shampoo_queue.operations.calls.remote import IDENTIFY, AnyOperation, RemoteOperation, find_all
 from shampoo_queue.operations.jobs.leases import CLAIM
 from shampoo_queue.operations.jobs.waiting import (
     add_poll_jitter,
@@ -29,6 +27,7 @@ from shampoo_queue.operations.jobs.waiting import (
 from shampoo_queue.operations.tools import call_tool, to_tool_result
 from shampoo_queue.server.auth import Authenticator, RequestContext, Verifier
 from shampoo_queue.server.backend import Backend
+from shampoo_queue.server.budgets import SMALL_BODY_BYTES, Capacity, RateLimiter
 from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.server.metrics import Interface, Metrics
 from shampoo_queue.storage import keys
@@ -37,6 +36,8 @@ from shampoo_queue.trace import span
 
 _DECLINED_PAUSE_SECONDS = 1.0
 _DECLINED_CHECK_SECONDS = 0.01
+_MIN_PUBLIC_BURST = 20  # enough for a page and its static files
+_OPTIONAL_AUTH_SECONDS = 1.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -57,6 +58,7 @@ class ServerConfig:
     verifier: Verifier | None = None
     failed_per_minute: int = 60
     calls_per_second: float | None = None
+    anonymous_per_second: float = 50  # for all callers without a valid credential together
     concurrency: int = 1_000  # uploads and long polls do not count while they wait
     max_long_polls: int = 1_000  # each occupies a Redis connection
     grace_seconds: float = 20.0
@@ -75,12 +77,13 @@ class ToolService:
         self.draining = asyncio.Event()
         self.open_requests = 0  # HTTP requests that a graceful shutdown waits for
         self.long_polls = asyncio.Semaphore(config.max_long_polls)
-        self._limiter = FixedWindowRateLimiter(MemoryStorage())
-        self._call_limit = None
-        per_second = config.calls_per_second
-        if per_second:  # rounded to whole calls per whole seconds
-            window_seconds = max(1, round(1 / per_second))
-            self._call_limit = RateLimitItemPerSecond(round(per_second * window_seconds), window_seconds)
+        self.capacity = Capacity(config.concurrency)
+        self._call_limiter = None
+        public_per_second = config.anonymous_per_second
+        if config.calls_per_second:
+            self._call_limiter = RateLimiter(config.calls_per_second, config.calls_per_second)
+            public_per_second = min(public_per_second, config.calls_per_second)
+        self._public_limiter = RateLimiter(public_per_second, max(_MIN_PUBLIC_BURST, public_per_second))
 
     async def __aenter__(self) -> Self:
         try:
@@ -100,6 +103,54 @@ class ToolService:
         if self.auth.verifier:
             profiles.add(self.auth.verifier.profile)
         return {profile: self.backend.get_queue(profile) for profile in sorted(profiles)}
+
+    async def admit(self, request: Request, scope: str | None, hint: str = "") -> RequestContext:
+        """Check a request's bearer credential and its scope before the body is read, and admit the request.
+
+        The caller must then use `call` or `limit_rate`. The rate limit depends on the tool, which may be in the body.
+
+        Raises:
+            CallError: `Unauthenticated`, `Denied` with the ``hint``, `RateLimited` or `Unavailable`.
+        """
+        context = await self.auth.identify_request(request)
+        request.state.ticket.admit(context.identity.principal)
+        if scope:
+            await context.require_scope(scope, hint)
+        is_large = int(request.headers.get("content-length", 0)) > SMALL_BODY_BYTES
+        if is_large or "transfer-encoding" in request.headers:
+            await context.verify()  # worth a round trip: the token may have been revoked since its last call
+        if is_large:
+            await self.limit_rate(context)
+        return context
+
+    async def admit_public(self, request: Request, identify: Callable[[Request], Awaitable[RequestContext]]) -> None:
+        """Admit a request for something that needs no credential. Raises `RateLimited` or `Unavailable`.
+
+        If ``identify`` finds a valid credential anyway, its principal has a budget apart from the anonymous one.
+        """
+        principal = None
+        if "authorization" in request.headers or "cookie" in request.headers:
+            with suppress(CallError, TimeoutError):  # public routes work without Redis
+                async with asyncio.timeout(_OPTIONAL_AUTH_SECONDS):
+                    principal = (await identify(request)).identity.principal
+        self.limit_public_rate(principal)
+        if principal:
+            request.state.ticket.admit(principal)
+
+    def limit_public_rate(self, budget: Hashable) -> None:
+        """Count a request that needs no credential against a budget. Raises `RateLimited`."""
+        if not self._public_limiter.allow(budget):
+            raise RateLimited("too many requests for public resources")
+
+    async def limit_rate(self, context: RequestContext, tool: str = "") -> None:
+        """Count a request against its principal's rate limit, unless it was counted already. Raises `RateLimited`."""
+        if self._call_limiter is None or context.counted:
+            return
+        context.counted = True
+        bucket = tool if tool in ("job_renew", IDENTIFY) else ""  # other calls must not cost a worker its leases
+        if not self._call_limiter.allow((context.identity.principal, bucket)):
+            await context.verify()  # an invalid token takes precedence
+            raise RateLimited("too many calls by this principal")
 
     async def call(
         self,
@@ -133,7 +184,8 @@ class ToolService:
                 self.metrics.in_flight.track_inprogress(),
                 span(f"shampoo.call {label}", interface=interface, profile=profile, token=context.token_id),
             ):
-                await self._authorize(context, tool, interface)
+                await context.require_scope("ops:write" if interface == "ui" else get_scope(tool))
+                await self.limit_rate(context, tool)
                 if operation:
                     return await self._run_operation(context, operation.function, arguments)
                 if wait_seconds and tool == "job_claim":
@@ -155,21 +207,6 @@ class ToolService:
             raise
         finally:
             self.metrics.record_call(label, interface, code, now() - started_at)
-
-    async def _authorize(self, context: RequestContext, name: str, interface: Interface) -> None:
-        tool = BY_NAME.get(name)
-        if interface == "ui":
-            await context.require_scope("ops:write")
-        elif tool and not tool.writes:
-            await context.require_scope("tools:read")
-        else:
-            await context.require_scope("tools")
-        if self._call_limit:
-            # Verify first, or anyone who knows a token ID could use up its principal's allowance.
-            await context.verify()
-            bucket = "renewals" if name == "job_renew" else "calls"  # other calls must not cost a worker its leases
-            if not self._limiter.hit(self._call_limit, bucket, context.identity.profile, context.identity.client_id):
-                raise RateLimited("too many calls by this principal")
 
     async def _run_operation(self, context: RequestContext, operation: AnyOperation, arguments: dict[str, Any]) -> Any:
         if "timeout" in arguments:
@@ -222,6 +259,13 @@ class ToolService:
         if tasks[0].cancelled():
             return None
         return tasks[0].result()
+
+
+def get_scope(tool: str) -> str:
+    """Return the scope that a tool requires. An unknown name requires the widest."""
+    if tool in BY_NAME and not BY_NAME[tool].writes:
+        return "tools:read"
+    return "tools"
 
 
 def _metric_label(tool: str, operation: RemoteOperation | None) -> str:

@@ -185,11 +185,13 @@ def test_ambiguous_framing_closes_the_connection(
     assert (response.status, response.headers["connection"]) == (400, "close")
 
 
-def test_malformed_chunk_logs_no_traceback(server: RunningServer, caplog: pytest.LogCaptureFixture) -> None:
+def test_malformed_chunk_logs_no_traceback(
+    server: RunningServer, worker: str, caplog: pytest.LogCaptureFixture
+) -> None:
     assert server.request("POST", CLAIM, b"zz\r\n", CHUNKED).status == 400
     with server.connect() as connection:
-        connection.sendall(server.encode("POST", CLAIM, b"", CHUNKED))
-        assert read_response(connection).status == 401
+        connection.sendall(server.encode("POST", CLAIM, b"", CHUNKED | {"Content-Type": "text/plain"}, worker))
+        assert read_response(connection).status == 415
         connection.sendall(b"zz\r\n")
         assert connection.recv(1) == b""
     assert "Traceback" not in caplog.text and "internal error" not in caplog.text

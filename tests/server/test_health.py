@@ -20,7 +20,7 @@ from tests.support.http_server import Response, RunningServer
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server, valkey, wait_until
 
-ALL_OK = dict.fromkeys(("redis", "draining"), "ok")
+ALL_OK = dict.fromkeys(("redis", "capacity", "draining"), "ok")
 
 
 @pytest.fixture
@@ -67,6 +67,14 @@ def test_readiness_names_the_problem_and_writes_nothing(redis: Server, fault: st
         redis.call(*repair.split())
         wait_until(lambda: get_checks(server) == ALL_OK, "the server is ready again")
     assert redis.call("DBSIZE") == 0
+
+
+def test_flood_of_probes_gets_the_latest_result(redis: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shampoo_queue.server.health.PROBES_PER_SECOND", 0)
+    with RunningServer(redis.url) as server:
+        assert [get_checks(server) for _ in range(2)] == [ALL_OK] * 2
+        redis.kill()
+        assert get_checks(server) == ALL_OK
 
 
 def test_readiness_times_out_when_redis_hangs(

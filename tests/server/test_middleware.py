@@ -82,7 +82,7 @@ def test_concurrency_limit_counts_only_active_requests(queue: Queue, worker: str
         with pause_writes(queue):
             connection.sendall(request[-1:])
             wait_for_blocked_write(queue)
-            response = server.request("GET", "/v1/tools")
+            response = server.call("lane_list", {}, worker)
             assert (response.error, response.headers["retry-after"]) == ((503, "unavailable"), "2")
             assert server.request("GET", "/livez").status == 200
         assert read_response(connection).status == 200

@@ -10,6 +10,7 @@ import pytest
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import errors
 from shampoo_queue.server import run
+from shampoo_queue.server.connections import CLIENT_TIMEOUTS
 from shampoo_queue.server.service import ServerConfig
 from tests.server.helpers import (
     CLAIM,
@@ -62,7 +63,7 @@ def test_slow_client_is_disconnected_but_an_idle_one_is_not(
                 slow.sendall(request)
                 read_response(slow)
             slow.sendall(stalls[stall])
-            monkeypatch.setitem(run.CLIENT_TIMEOUTS, "headers" if stall == "connect" else stall, 0.05)
+            monkeypatch.setitem(CLIENT_TIMEOUTS, "headers" if stall == "connect" else stall, 0.05)
             wait_until(lambda: len(connections) == 1, "the slow client is disconnected")
         wait_until(lambda: server.service.open_requests == 0, "its request has ended")
         idle.sendall(request)

@@ -51,6 +51,7 @@ class RunningServer:
         from shampoo_queue.server.service import ServerConfig, ToolService
 
         options.setdefault("grace_seconds", TIMEOUT_SECONDS)
+        options.setdefault("anonymous_per_second", 1_000_000)
         config = ServerConfig(port=0, **options)
         self.service = ToolService(redis_url, config)
         self._listener = bind(config)

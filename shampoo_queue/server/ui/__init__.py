@@ -20,7 +20,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
     action = login.protect_action
     return [
         Route("/", lambda request: redirect(request, "/ui")),
-        Route("/tools", show_catalogue),
+        Route("/tools", login.limit_public(show_catalogue)),
         Route("/ui", view(views.show_overview)),
         Route("/ui/failures", view(views.show_failures)),
         Route("/ui/kinds", view(views.show_kinds)),
@@ -40,6 +40,6 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
         Route("/ui/tokens/{token_id}/revoke", action(actions.revoke_token), methods=["POST"]),
         Route(SIGN_IN_PATH, login.sign_in, methods=["GET", "POST"]),
         Route("/ui/sign-out", view(login.sign_out), methods=["POST"]),
-        Route("/ui/static/{name}", serve_static),
+        Route("/ui/static/{name}", login.limit_public(serve_static)),
         Route("/ui/{rest:path}", view(views.show_not_found)),
     ]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 from collections.abc import Iterable, Iterator
+from functools import cache
 from typing import NamedTuple
 
 from starlette.requests import Request
@@ -46,11 +47,16 @@ class Entry:
         self.search_text = " ".join(parts).lower().replace("``", "")
 
 
+@cache
+def _build_entries() -> list[Entry]:
+    return [Entry(tool) for tool in TOOLS]
+
+
 async def show_catalogue(request: Request) -> Response:
     """Show the tools, hiding those that do not match every word of the ``q`` parameter."""
     query = request.query_params.get("q", "")[:_MAX_QUERY_LENGTH]
     words = query.lower().split()
-    entries = [Entry(tool) for tool in TOOLS]
+    entries = _build_entries()
     matches = {entry.tool.name for entry in entries if all(word in entry.search_text for word in words)}
     common_errors = _describe_errors(COMMON_ERRORS)
     return render(request, "catalogue.html", query=query, entries=entries, matches=matches, common_errors=common_errors)

@@ -17,6 +17,7 @@ from starlette.responses import Response
 
 from shampoo_queue.contract.errors import BadRequest, CallError, Denied, Unauthenticated
 from shampoo_queue.contract.tokens import TokenCredential
+from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import read_body
 from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.server.service import ToolService
@@ -26,7 +27,8 @@ from shampoo_queue.transport.urls import is_loopback
 
 SIGN_IN_PATH = "/ui/sign-in"
 _SESSION_SECONDS = 12 * 60 * 60
-_MAX_FORM_BYTES = 64 * 1024
+MAX_SESSIONS = 50  # per principal
+_MAX_FORM_BYTES = 4 * 1024
 _MAX_SESSION_FORM_BYTES = 1024 * 1024  # a bulk action lists its jobs
 _MAX_FORM_FIELDS = 20
 
@@ -39,17 +41,20 @@ class Login:
     """The endpoints and wrappers that manage the session cookie."""
 
     def __init__(self, service: ToolService) -> None:
+        self._service = service
         self._auth = service.auth
         self._backend = service.backend
 
     async def sign_in(self, request: Request) -> Response:
         """Show the sign-in form, or exchange a submitted token for a session."""
-        if request.method != "POST":
-            return render(request, "sign_in.html")
-        try:
+        try:  # the form is shown with every error, so anonymous requests cannot keep an operator from signing in
+            if request.method != "POST":
+                await self._service.admit_public(request, self._identify)
+                return render(request, "sign_in.html")
             form = await _read_form(request, None)
             _require_private_connection(request)
             user = await self._auth.identify(form.get("token", "").strip(" \t\r\n"), request.state.address)
+            await self._admit(request, user)
             await user.verify()
             if user.token is None or not user.has_scope("ops:read"):
                 raise Denied("the dashboard requires a token with the ops:read or ops:write scope")
@@ -57,6 +62,7 @@ class Login:
             csrf = secrets.token_urlsafe(24)
             record = orjson.dumps([user.token.token_id, user.token.digest, csrf])
             await self._backend.send_command("SET", _build_key(cookie), record, "EX", _SESSION_SECONDS)
+            await self._end_oldest_session(user, _build_key(cookie))
         except CallError as error:
             return render(request, "sign_in.html", error)
         await self._end_session(request)
@@ -70,6 +76,15 @@ class Login:
         await self._end_session(page.request)
         return _redirect_to_sign_in(page.request)
 
+    def limit_public(self, view: Endpoint) -> Endpoint:
+        """Apply the rate limit to a page that needs no session."""
+
+        async def endpoint(request: Request) -> Response:
+            await self._service.admit_public(request, self._identify)
+            return await view(request)
+
+        return endpoint
+
     def protect_view(self, view: View) -> Endpoint:
         """Require a session, and render errors as HTML."""
 
@@ -79,6 +94,7 @@ class Login:
                 page = await self._load_session(request)
                 if page is None:
                     return _redirect_to_sign_in(request)
+                await self._admit(request, page.user)
                 return await view(page, **request.path_params)
             except Unauthenticated:  # the token expired or was revoked after sign-in
                 await self._end_session(request)
@@ -99,12 +115,24 @@ class Login:
         """Require a session, its CSRF token and the ``ops:write`` scope."""
 
         async def view(page: Page, **path_params: str) -> Response:
-            form = await _read_form(page.request, page)
             hint = "your token is read-only; this action requires the ops:write scope"
             await page.user.require_scope("ops:write", hint)
+            form = await _read_form(page.request, page)
             return await action(page, form, **path_params)
 
         return self.protect_view(view)
+
+    async def _admit(self, request: Request, user: RequestContext) -> None:
+        request.state.ticket.admit(user.identity.principal)
+        await self._service.limit_rate(user)
+
+    async def _identify(self, request: Request) -> RequestContext:
+        page = await self._load_session(request)
+        if page:
+            return page.user
+        if "authorization" not in request.headers:  # an expired session is not a failed attempt
+            raise Unauthenticated
+        return await self._auth.identify_request(request)
 
     async def _load_session(self, request: Request) -> Page | None:
         """Look up the cookie's session. Each later operation checks that its token is still valid."""
@@ -116,10 +144,17 @@ class Login:
             return None
         token_id, digest, csrf = orjson.loads(record)
         request.state.token_id = token_id
-        user = await self._auth.restore(TokenCredential(token_id, digest), request.state.address)
-        if user is None:
-            return None
-        return Page(request, user, csrf)
+        return Page(request, await self._auth.restore(TokenCredential(token_id, digest)), csrf)
+
+    async def _end_oldest_session(self, user: RequestContext, new_key: str) -> None:
+        """Add a session to its principal's list, and end the oldest if there are more than `MAX_SESSIONS`."""
+        index = keys.build_key(keys.GLOBAL_PROFILE, "sessions", *user.identity.principal)
+        count = await self._backend.send_command("RPUSH", index, new_key)
+        await self._backend.send_command("PEXPIRE", index, _SESSION_SECONDS * 1_000)
+        if count > MAX_SESSIONS:
+            oldest = await self._backend.send_command("LPOP", index)
+            if oldest:
+                await self._backend.send_command("DEL", oldest)
 
     async def _end_session(self, request: Request) -> None:
         cookie = _get_cookie(request)

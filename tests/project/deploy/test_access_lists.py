@@ -53,6 +53,7 @@ SAMPLE_KEYS = PROFILE_KEYS | {
     "token-directory": "shampoo:{-}:token:x",
     "profile-directory": "shampoo:{-}:profiles",
     "session": "shampoo:{-}:session:x",
+    "sessions": "shampoo:{-}:sessions:x:x",
     "other-profile": "shampoo:{other}:job:x",
     "other-application": "cache:x",
 }
@@ -88,8 +89,8 @@ EXPECTED = {
     "read": Permissions(commands=READER_COMMANDS | {"eval_ro"}, readable=set(PROFILE_KEYS), writable=set()),
     "server": Permissions(
         commands=CLIENT_COMMANDS | {"smembers"},
-        readable=(set(PROFILE_KEYS) - {"cli", "operators"}) | DIRECTORIES | {"session"},
-        writable=CLIENT_WRITES | words("token maintenance session kind limits"),
+        readable=(set(PROFILE_KEYS) - {"cli", "operators"}) | DIRECTORIES | {"session", "sessions"},
+        writable=CLIENT_WRITES | words("token maintenance session sessions kind limits"),
     ),
     "operator": Permissions(
         commands=CLIENT_COMMANDS | READER_COMMANDS | OPERATOR_COMMANDS,

@@ -390,6 +390,12 @@ def test_server_accepts_jwts_and_advertises_the_issuer(queue: Queue, jwks_file: 
     assert set(document["scopes_supported"]) == {"tools", "tools:read", "ops:read", "ops:write", "metrics"}
 
 
+def test_server_is_not_ready_without_the_issuers_keys(queue: Queue, jwks_file: Path, tmp_path: Path) -> None:
+    for file, check in ((jwks_file, "ok"), (tmp_path / "missing.json", "cannot load the issuer's keys")):
+        with RunningServer(queue.engine.url, verifier=create_verifier(file)) as server:
+            assert server.request("GET", "/readyz").json["checks"]["jwt"] == check
+
+
 def test_jwt_profile_is_included_in_maintenance(queue: Queue, jwks_file: Path) -> None:
     async def list_profiles() -> set[str]:
         config = ServerConfig(verifier=create_verifier(jwks_file, profile=queue.profile))

@@ -65,6 +65,16 @@ def test_failed_attempts_do_not_lock_out_valid_tokens(queue: Queue, worker: str)
         assert server.call("job_claim", {}, tokens.mint()).status == 429
 
 
+def test_wrong_secrets_do_not_lock_out_the_real_token(queue: Queue, worker: str) -> None:
+    guess = f"shp_{worker.split('_')[1]}_{'x' * 40}"
+    guess += tokens._checksum(guess.encode())
+    with RunningServer(queue.engine.url, failed_per_minute=1) as server:
+        for _ in range(2):  # before and after the server has seen the real token
+            assert server.call("job_claim", {}, guess).status in (401, 429)
+            assert server.call("job_claim", {}, guess).status == 429
+            assert server.call("job_claim", {}, worker).status == 200
+
+
 def test_last_forwarded_address_is_trusted_only_behind_a_proxy(queue: Queue) -> None:
     def attempt(forwarded: str) -> int:
         return server.call("job_claim", {}, "x", X_Forwarded_For=forwarded).status

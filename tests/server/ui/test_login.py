@@ -140,7 +140,7 @@ def test_all_invalid_tokens_get_the_same_page(queue: Queue, anonymous: Browser) 
     revoked = registry.issue_token("ada", scope="ops:read")
     registry.revoke_token(revoked.token_id)
     wrong = token[:-1] + ("a" if token[-1] != "a" else "b")
-    invalid = ["", " ", "x", wrong, revoked.token, "shp_", "é\x00\n<b>", "🦊" * 40, "x" * 10_000]
+    invalid = ["", " ", "x", wrong, revoked.token, "shp_", "é\x00\n<b>", "🦊" * 40, "x" * 4_000]
     pages = {
         (response.status_code, response.text)
         for item in invalid
