@@ -17,7 +17,7 @@ from uuid import UUID
 from shampoo_queue.app.codec import Codec, UnknownArgument
 from shampoo_queue.app.deployment import UnknownArgumentPolicy
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
-from shampoo_queue.client.environment import Environment
+from shampoo_queue.client.environment import Environment, job_profile
 from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, ToolError
 from shampoo_queue.operations.calls.arguments import encode_job_options
@@ -41,7 +41,8 @@ class LazyConnection:
         self.url = url  # the URL that the app was given, if any
         self.settings = settings  # the fields of `Environment` that the app was given
         self.inline: InlineWorker | None = None  # runs the jobs during `App.testing`
-        self._opened: dict[type, tuple[Any, Any]] = {}  # each queue, with its default client
+        # Each queue with its default client, by class and `job_profile`.
+        self._opened: dict[tuple[type, str | None], tuple[Any, Any]] = {}
 
     @property
     def client(self) -> Client:
@@ -55,12 +56,13 @@ class LazyConnection:
 
     def open(self, factory: type[Queue], environment: Environment | None = None) -> tuple[Queue, Any]:
         """Return the queue of this class and its default client."""
-        opened = self._opened.get(factory)
+        key = (factory, job_profile.get())
+        opened = self._opened.get(key)
         if opened:
             return opened
         queue = factory(self.url, environment or Environment.read(**self.settings))
         # Threads may race here, and the first one wins. A lock could be inherited by a fork while it is held.
-        opened = self._opened.setdefault(factory, (queue, queue.client()))
+        opened = self._opened.setdefault(key, (queue, queue.client()))
         if opened[0] is not queue:
             _close(queue)
         return opened

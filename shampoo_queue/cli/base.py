@@ -38,7 +38,8 @@ class Invocation:
     url: str | None = None
     url_file: str | None = None
     token: str | None = field(default=None, repr=False)  # an app's; an option would show in the process list
-    profile: str | None = None
+    profile: str | None = None  # the first of `profiles`
+    profiles: list[str] = field(default_factory=list)
     project: str | None = None
     operator: str | None = None
     durability: str | None = None
@@ -87,6 +88,28 @@ class SharedOption(click.Option):
             setattr(context.ensure_object(Invocation), str(option.name), value)
 
 
+class ProfileOption(click.Option):
+    """`--profile`, which collects the different names that come before and after a subcommand."""
+
+    def __init__(self, hidden: bool) -> None:
+        description = "Profile (namespace). Default: 'default'. Repeatable for work, pump and status."
+        super().__init__(
+            ["--profile"],
+            metavar="NAME",
+            help=f"{description}  [env var: SHAMPOO_PROFILE]",
+            hidden=hidden,
+            multiple=True,
+            expose_value=False,
+            callback=self._store,
+        )
+
+    @staticmethod
+    def _store(context: click.Context, _option: click.Parameter, names: tuple[str, ...]) -> None:
+        invocation = context.ensure_object(Invocation)
+        invocation.profiles = list(dict.fromkeys([*invocation.profiles, *names]))
+        invocation.profile = next(iter(invocation.profiles), None)
+
+
 def setting_option(flag: str, variable: str, metavar: str, description: str, **attributes: Any) -> SharedOption:
     """Build an option that overrides a variable. Reading that is left to `Environment`."""
     return SharedOption(flag, metavar=metavar, help=f"{description}  [env var: {variable}]", **attributes)
@@ -98,7 +121,7 @@ def global_options(*, hidden: bool) -> list[click.Parameter]:
     return [
         setting("--url", "SHAMPOO_URL", "URL", "Server URL. Default: the embedded server."),
         setting("--url-file", "SHAMPOO_URL_FILE", "FILE", "Read the URL from this file."),
-        setting("--profile", "SHAMPOO_PROFILE", "NAME", "Profile (namespace). Default: 'default'."),
+        ProfileOption(hidden),
         setting("--operator", "SHAMPOO_OPERATOR", "NAME", "Your name in the history. Default: your user name."),
         setting(
             "--durability", "SHAMPOO_DURABILITY", "LEVEL", "For writes: memory (default), fsynced or replicated:N."
@@ -117,12 +140,19 @@ def global_options(*, hidden: bool) -> list[click.Parameter]:
 class Command(click.Command):
     """A command that accepts the global options without listing them in its help."""
 
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, several_profiles: bool = False, **kwargs: Any) -> None:
+        self._several_profiles = several_profiles
         kwargs.setdefault("epilog", "See 'shampoo --help' for global options.")
         super().__init__(*args, **kwargs)
         self.short_help = " ".join((self.help or "").partition("\n\n")[0].split())  # or click would truncate it
         declared = {param.name for param in self.params}
         self.params += [option for option in global_options(hidden=True) if option.name not in declared]
+
+    def invoke(self, ctx: click.Context) -> Any:
+        is_repeated = len(ctx.ensure_object(Invocation).profiles) > 1
+        if is_repeated and not (self._several_profiles or isinstance(self, click.Group)):
+            raise click.UsageError("give --profile once: only work, pump and status take several", ctx)
+        return super().invoke(ctx)
 
 
 class Group(Command, click.Group):

@@ -6,6 +6,7 @@ import re
 import resource
 import sys
 from contextlib import suppress
+from dataclasses import replace
 from importlib.util import find_spec
 from typing import TypeVar
 
@@ -34,22 +35,30 @@ class _DeferringShampoo(Shampoo):
             return result
 
 
-def connect(factory: type[Shampoo] = _DeferringShampoo) -> Shampoo:
-    """Connect to the selected profile until the command ends."""
+def connect(factory: type[Shampoo] = _DeferringShampoo, profile: str | None = None) -> Shampoo:
+    """Connect to a profile, by default the selected one, until the command ends."""
     invocation = current()
     url = invocation.url
     if invocation.url_file is not None:
         url = invocation.resolve_url()
-    queue = factory(url, invocation.environment)
+    environment = invocation.environment
+    if profile is not None:
+        environment = replace(environment, profile=profile)
+    queue = factory(url, environment)
     return click.get_current_context().with_resource(queue)
 
 
 def inspect() -> Shampoo:
-    """Connect, and warn if the profile is unused: a mistyped name would look like a healthy, empty queue."""
+    """Connect, and warn if the profile is unused."""
     queue = connect()
+    warn_if_unused(queue)
+    return queue
+
+
+def warn_if_unused(queue: Shampoo) -> None:
+    """Warn about a profile without events: a mistyped name would look like a healthy, empty queue."""
     if not queue.ops.profile_exists():
         streams.log(f"warning: profile {queue.profile} has no events yet")
-    return queue
 
 
 def caller_options(default_holder: str = "HOST/PID") -> list[click.Parameter]:

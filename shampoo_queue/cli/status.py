@@ -17,10 +17,12 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.base import Command
-from shampoo_queue.cli.options import inspect
+from shampoo_queue.cli.base import Command, ExitStatus
+from shampoo_queue.cli.options import inspect, warn_if_unused
 from shampoo_queue.cli.output import emit, is_interactive, retry_during_outage
+from shampoo_queue.cli.profiles import call_each, select_profiles
 from shampoo_queue.cli.render import MAX_ROWS, STATE_COLORS, format_bytes, format_duration, format_project
+from shampoo_queue.contract.errors import EngineError, Unavailable
 from shampoo_queue.operations.jobs.workers import Workers
 from shampoo_queue.operations.reports.stats import UNFINISHED_STATUSES, Status, count_unfinished
 
@@ -29,11 +31,38 @@ SPARKLINE_MINUTES = 45
 OVERVIEW_LINES = 22  # the height of `top` without the rows of its three variable tables
 
 
-@click.command(cls=Command)
-def status() -> None:
-    """Show job counts, throughput and server health."""
-    snapshot = inspect().ops.status()
-    emit(_as_json(snapshot), _overview(snapshot, MAX_ROWS))
+@click.command(cls=Command, several_profiles=True)
+def status() -> int:
+    """Show job counts, throughput and server health.
+
+    If --profile is repeated, the JSON has the status of each under "profiles". Those that cannot be read are listed
+    under "unavailable" and on stderr, and the exit status is 3.
+    """
+    queues = select_profiles()
+    futures = call_each(_read_status, queues)
+    if len(queues) == 1:
+        snapshot = futures[0].result()
+        emit(_as_json(snapshot), _overview(snapshot, MAX_ROWS))
+        return ExitStatus.OK
+    snapshots = []
+    problems = {}
+    for queue, future in zip(queues, futures, strict=True):
+        try:
+            snapshots.append(future.result())
+        except (Unavailable, EngineError) as error:
+            # A failure to connect has the address and the cause in a note.
+            problems[queue.profile] = getattr(error, "__notes__", [str(error)])[0]
+    unavailable = [{"profile": profile, "error": problem} for profile, problem in problems.items()]
+    view = (Group(*_overview(snapshot, MAX_ROWS), "") for snapshot in snapshots)
+    emit({"profiles": list(map(_as_json, snapshots)), "unavailable": unavailable}, view, failed=bool(problems))
+    for profile, problem in problems.items():
+        streams.log(f"unavailable: profile {profile}: {problem}")
+    return ExitStatus.UNAVAILABLE if problems else ExitStatus.OK
+
+
+def _read_status(queue: Shampoo) -> Status:
+    warn_if_unused(queue)
+    return queue.ops.status()
 
 
 @click.command(cls=Command)

@@ -25,7 +25,7 @@ from shampoo_queue.worker.telemetry import log
 GC_THRESHOLD = 50_000
 
 
-@click.command(cls=Command, params=worker_options(), epilog=EPILOG)
+@click.command(cls=Command, params=worker_options(), epilog=EPILOG, several_profiles=True)
 @click.argument("target", metavar="[MODULE:APP]", required=False)
 @click.option("--kind", "kinds", multiple=True, help="Run only jobs of this kind. Can be repeated.")
 @click.option("--concurrency", type=click.IntRange(min=1), help="Maximum running jobs per process, across all kinds.")
@@ -41,9 +41,11 @@ def work(
     MODULE is imported from the current directory or the Python path. APP names an App or a Worker in it and defaults
     to 'worker', then 'app'. A terminal shows a live view; otherwise each job is logged to stderr.
 
-    With --exec, COMMAND gets the payload on stdin and SHAMPOO_JOB_* and SHAMPOO_LANE_* variables, but not the worker's
-    credentials. Exit status 0 completes the job with stdout as its result; any other retries it. One job runs at a
-    time unless --concurrency is given.
+    With --exec, COMMAND gets the payload on stdin and the variables SHAMPOO_PROFILE, SHAMPOO_JOB_* and SHAMPOO_LANE_*,
+    but not the worker's credentials. Exit status 0 completes the job with stdout as its result; any other retries it.
+    One job runs at a time unless --concurrency is given.
+
+    Repeat --profile to serve several profiles, which share the concurrency limits.
 
     On SIGTERM or Ctrl-C the worker stops claiming and lets running jobs finish. After the grace period or a second
     signal, it cancels or kills the handlers and defers their jobs. Threads cannot be killed, so the process exits
@@ -90,6 +92,8 @@ def _configure(target: App | Worker) -> Worker:
             setattr(invocation, name, value)
         elif name in ("url", "profile") and value not in (None, getattr(invocation, name)):
             raise ConfigurationError(f"--{name} differs from the {name} passed to App(): remove one of them")
+    if len(invocation.profiles) > 1 and target.connection.settings["profile"]:
+        raise ConfigurationError("to serve several profiles, remove the profile passed to App()")
     return target.worker
 
 
@@ -98,7 +102,9 @@ def _exit_stuck() -> None:
     exit_now(ExitStatus.FAILED)
 
 
-@click.command(cls=Command, params=worker_options(), epilog=EPILOG, context_settings={"show_default": True})
+@click.command(
+    cls=Command, params=worker_options(), epilog=EPILOG, several_profiles=True, context_settings={"show_default": True}
+)
 @click.option("--kind", default="delivery", help="Kind of job to deliver.")
 @click.option(
     "--allow-network",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextvars import ContextVar
 from dataclasses import dataclass, field, fields
 from typing import Any
 
@@ -13,6 +14,9 @@ LOCAL_SCHEMES = ("embedded://", "memory://")
 REMOTE_SCHEMES = ("http://", "https://")
 DEFAULT_NAME = "default"  # of the profile, the principal and the project
 DURABILITY_SECONDS = 3.0
+
+# In a worker with several profiles, that of the running job. It takes the place of SHAMPOO_PROFILE.
+job_profile: ContextVar[str | None] = ContextVar("job_profile", default=None)
 
 
 @dataclass(frozen=True)
@@ -32,6 +36,8 @@ class Environment:
     def read(cls, **explicit: Any) -> Environment:
         """Take each setting from its argument unless that is None, then from its variable, then from its default."""
         values = {name: value for name, value in explicit.items() if value is not None}
+        if job_profile.get():
+            values.setdefault("profile", job_profile.get())
         for setting in fields(cls):
             text = _read_variable(setting.name)
             if not text or setting.name in values:

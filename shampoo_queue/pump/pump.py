@@ -74,11 +74,11 @@ class Pump:
         self.worker = Worker()
         self.worker.handles(kind, lease_seconds=lease_seconds, concurrency=concurrency)(self._handle)
 
-    def run(self, shampoo: Shampoo, principal: str | None = None, **options: Any) -> Stats:
+    def run(self, shampoo: Shampoo | Sequence[Shampoo], principal: str | None = None, **options: Any) -> Stats:
         """Like `arun`, on a new event loop. Stops gracefully on a signal, as `Worker.run` does."""
         return asyncio.run(self.arun(shampoo, principal, **{"signals": True} | options))
 
-    async def arun(self, shampoo: Shampoo, principal: str | None = None, **options: Any) -> Stats:
+    async def arun(self, shampoo: Shampoo | Sequence[Shampoo], principal: str | None = None, **options: Any) -> Stats:
         """Deliver jobs until stopped and return the final statistics. See `Worker.arun` for options and errors."""
         if self._signer.disabled:
             log.warning("no secret is configured: deliveries are unsigned")

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterable
 from functools import partial
 from queue import SimpleQueue
 from typing import Any
@@ -14,6 +15,13 @@ log = logging.getLogger("shampoo_queue.worker")
 
 def _log_error(error: BaseException) -> None:
     log.error("unexpected error in %s; continuing", threading.current_thread().name, exc_info=error)
+
+
+def join_all(threads: Iterable[threading.Thread], wait_seconds: float) -> None:
+    """Wait for threads to exit, for a limited time in all."""
+    deadline = time.monotonic() + wait_seconds
+    for thread in threads:
+        thread.join(max(0.0, deadline - time.monotonic()))
 
 
 class SerialThread(threading.Thread):

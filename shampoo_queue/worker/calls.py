@@ -25,7 +25,6 @@ from shampoo_queue.worker.state.commands import CheckBacklog, Exchange, Leave, L
 from shampoo_queue.worker.state.machine import Machine
 from shampoo_queue.worker.telemetry import lifecycle_log, log
 
-JOIN_SECONDS = 1.0
 LISTEN_RETRY_SECONDS = 1.0
 WARNING_INTERVAL_SECONDS = 30.0
 
@@ -39,14 +38,17 @@ class Post(Protocol):
 
 
 class QueueCalls:
-    """A worker's calls to the queue.
+    """A worker's calls to one profile.
 
     Args:
+        profile: See `Settings.profile`.
         before_claim: Called on the exchange thread before each claim.
     """
 
-    def __init__(self, client: Client, machine: Machine, post: Post, before_claim: Callable[[], None]) -> None:
-        self.outage = OutageBackoff(on_recovery=lambda: post(machine.reconnected))
+    def __init__(
+        self, client: Client, machine: Machine, profile: str, post: Post, before_claim: Callable[[], None]
+    ) -> None:
+        self.outage = OutageBackoff(on_recovery=lambda: post(machine.reconnected), profile=profile)
         self._client = client
         self._machine = machine
         self._post = post
@@ -67,11 +69,12 @@ class QueueCalls:
         for thread in self._threads.values():
             thread.start()
 
-    def close(self) -> None:
-        """Let the threads exit."""
+    def close(self) -> list[threading.Thread]:
+        """Let the threads exit, and return them."""
         self._closed.set()
         for thread in self._threads.values():
-            thread.close(JOIN_SECONDS)
+            thread.close(0)
+        return list(self._threads.values())
 
     def submit(self, command: QueueCommand) -> None:
         """Begin a call."""
@@ -81,7 +84,7 @@ class QueueCalls:
             case Listen():
                 self._threads["listen"].submit(self._listen, command)
             case Leave():
-                self._threads["exchange"].submit(self._leave, command.waiter)
+                self._threads["exchange"].submit(self._leave, command)
             case CheckBacklog():
                 self._threads["exchange"].submit(self._check_backlog)
             case Renew():
@@ -146,9 +149,9 @@ class QueueCalls:
         self._listen_failed = False
         self._post(self._machine.listened, command, woken, claims)
 
-    def _leave(self, waiter: str) -> None:
+    def _leave(self, command: Leave) -> None:
         with suppress(ToolError):  # the registration expires by itself
-            self._client.execute(unregister_waiter(self._client.caller, waiter, interrupt=True))
+            self._client.execute(unregister_waiter(self._client.caller, command.waiter, command.interrupt))
 
     def _check_backlog(self) -> None:
         slots = self._machine.slots

@@ -88,8 +88,8 @@ def _check_command(command: str) -> None:
 
 
 @cache
-def _connect() -> Client:
-    return Shampoo.connect().client()
+def _connect(profile: str) -> Client:
+    return Shampoo.connect(profile=profile).client()
 
 
 def _build_environment(job: Job) -> dict[str, str]:
@@ -101,7 +101,8 @@ def _build_environment(job: Job) -> dict[str, str]:
         if not name.startswith(PRIVATE_PREFIXES) and not any(secret in value for secret in secrets)
     }
     fields = {"id": job.job_id, "kind": job.kind, "project": job.project, "attempt": job.attempts, "fence": job.fence}
-    lane = _connect().job(job.job_id).lane
+    environment["SHAMPOO_PROFILE"] = job.profile
+    lane = _connect(job.profile).job(job.job_id).lane
     return environment | _to_variables("job", fields) | _to_variables("lane", dict(lane or {}))
 
 

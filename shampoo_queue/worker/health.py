@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import socket
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import partial
 from http.server import BaseHTTPRequestHandler
 from math import inf
 from socketserver import ThreadingTCPServer
@@ -24,17 +25,21 @@ STALE_SECONDS = 3.0
 
 
 class HealthServer(ThreadingTCPServer):
-    """Reports on the processes whose statistics ``stats`` returns. Raises `ConfigurationError` if it cannot bind."""
+    """Reports on the processes whose statistics ``stats`` returns, and on the profiles that ``clients`` maps by name.
+
+    Raises:
+        ConfigurationError: It cannot bind.
+    """
 
     allow_reuse_address = True
     daemon_threads = True
 
-    def __init__(self, host: str, port: int, client: Client, stats: Callable[[], list[Stats]]) -> None:
+    def __init__(self, host: str, port: int, clients: Mapping[str, Client], stats: Callable[[], list[Stats]]) -> None:
         if ":" in host:
             self.address_family = socket.AF_INET6
         self.stats = stats
-        self.reached_at = -inf
-        self._client = client
+        self._reached_at = dict.fromkeys(clients, -inf)
+        self._clients = clients
         try:
             super().__init__((host, port), _RequestHandler)
         except OSError as error:
@@ -43,21 +48,27 @@ class HealthServer(ThreadingTCPServer):
     @contextmanager
     def running(self) -> Iterator[None]:
         """Serve in the background for the duration of the block."""
-        probe = PeriodicThread("probe", PROBE_SECONDS, self._probe)
-        probe.start()
+        probes = [PeriodicThread("probe", PROBE_SECONDS, partial(self._probe, name)) for name in self._clients]
+        for probe in probes:
+            probe.start()
         threading.Thread(target=lambda: self.serve_forever(0.1), name="shampoo-health", daemon=True).start()
         try:
             yield
         finally:
-            probe.close(0)
+            for probe in probes:
+                probe.close(0)
             self.shutdown()
             self.server_close()
 
-    def _probe(self) -> None:
+    def _probe(self, profile: str) -> None:
         """Keep calling the queue, because a worker with long jobs may not notice an outage for minutes."""
         with suppress(CallError, EngineError):
-            self._client.grants()
-            self.reached_at = now()
+            self._clients[profile].grants()
+            self._reached_at[profile] = now()
+
+    def find_reachable(self) -> dict[str, bool]:
+        """Return whether each profile has replied lately."""
+        return {profile: now() - at < STALE_SECONDS for profile, at in self._reached_at.items()}
 
     def collect(self) -> list[Metric]:
         """Return the current metrics."""
@@ -70,7 +81,10 @@ class HealthServer(ThreadingTCPServer):
             for kind, limit in stats.slots.items():
                 running.add_metric([str(index), kind], sum(job.kind == kind for job in stats.running))
                 slots.add_metric([str(index), kind], limit)
-        return [attempts, running, slots]
+        up = GaugeMetricFamily("shampoo_worker_profile_up", "Whether the profile can be reached.", labels=["profile"])
+        for profile, reachable in self.find_reachable().items():
+            up.add_metric([profile], reachable)
+        return [attempts, running, slots, up]
 
     def handle_error(self, *_: object) -> None:
         """Print no traceback when a client disconnects early."""
@@ -83,7 +97,7 @@ class _RequestHandler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         path = self.path.partition("?")[0]
         processes = self.server.stats()
-        reachable = now() - self.server.reached_at < STALE_SECONDS
+        reachable = any(self.server.find_reachable().values())
         checks = {
             "/livez": all(stats.responsive for stats in processes),
             "/readyz": reachable and any(stats.state == "working" for stats in processes),

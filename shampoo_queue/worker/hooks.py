@@ -7,9 +7,11 @@ import inspect
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import wraps
 from typing import Any, Literal
 
+from shampoo_queue.client.environment import job_profile
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.worker.job import Job
 
@@ -50,6 +52,16 @@ class Hooks:
     on_shutdown: list[Callable[[], Any]] = field(default_factory=list)
     middleware: list[Middleware] = field(default_factory=list)
 
+    def in_job_profile(self) -> Hooks:
+        """Return a copy under which handlers and job hooks connect to their job's profile by default."""
+        return replace(
+            self,
+            middleware=[use_job_profile, *self.middleware],
+            on_claim=list(map(_in_job_profile, self.on_claim)),
+            on_done=list(map(_in_job_profile, self.on_done)),
+            on_lost=list(map(_in_job_profile, self.on_lost)),
+        )
+
     @contextmanager
     def lifespan(self, loop: asyncio.AbstractEventLoop | None = None, *, in_child: bool = False) -> Iterator[None]:
         """Run the startup and shutdown hooks around a block. Async ones run on ``loop``, or on a private loop."""
@@ -86,6 +98,21 @@ class Hooks:
         finally:
             for hook in reversed(self.on_shutdown):
                 await call(hook, fatal=False)
+
+
+def use_job_profile(job: Job) -> Iterator[None]:
+    """Middleware that sets `job_profile`. Nothing resets it, because each job and each hook has a new context."""
+    job_profile.set(job.profile)
+    yield
+
+
+def _in_job_profile(hook: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(hook)
+    def call(job: Job, *arguments: object) -> Any:
+        job_profile.set(job.profile)
+        return hook(job, *arguments)
+
+    return call
 
 
 @contextmanager

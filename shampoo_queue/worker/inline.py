@@ -190,7 +190,7 @@ class InlineWorker:
         _running_job_id.set(claim.job_id)
         handler = self._handlers[claim.kind]
         link = _InlineLink(self._client, claim, handler)
-        job = Job.from_claim(claim, link)
+        job = Job.from_claim(claim, self._queue.profile, link)
         try:
             for hook in self._hooks.on_claim:
                 call_hook(hook, job)

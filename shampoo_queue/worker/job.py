@@ -165,6 +165,7 @@ class Job:
             has seen and reject writes from earlier claims.
         group: The job's concurrency group, if it has one.
         group_limit: The job's limit for that group.
+        profile: The profile that the job belongs to.
     """
 
     job_id: str = ""
@@ -176,10 +177,11 @@ class Job:
     fence: int | None = None
     group: str | None = None
     group_limit: int | None = None
+    profile: str = ""
     _link: WorkerLink = field(default_factory=WorkerLink)
 
     @classmethod
-    def from_claim(cls, claim: JobClaimResult, link: WorkerLink | None = None) -> Job:
+    def from_claim(cls, claim: JobClaimResult, profile: str, link: WorkerLink | None = None) -> Job:
         """Build the job that a claim describes."""
         meta = claim.meta
         return cls(
@@ -192,6 +194,7 @@ class Job:
             meta.fence,
             meta.group,
             meta.group_limit,
+            profile,
             link or WorkerLink(),
         )
 
@@ -207,7 +210,7 @@ class Job:
 
     @property
     def client(self) -> Client:
-        """The worker's synchronous client, for example to create follow-up jobs. Not available in processes."""
+        """A synchronous client for the job's profile, such as for follow-up jobs. Not available in processes."""
         return self._link.client
 
     @property

@@ -20,7 +20,8 @@ MAX_DELAY_SECONDS = 5.0
 class OutageBackoff:
     """Outage state shared by a worker's threads. Calls ``on_recovery`` when an outage ends."""
 
-    def __init__(self, on_recovery: Callable[[], None]) -> None:
+    def __init__(self, on_recovery: Callable[[], None], profile: str) -> None:
+        self._prefix = f"profile {profile}: " if profile else ""
         self._lock = threading.Lock()
         self._on_recovery = on_recovery
         self._started_at: float | None = None
@@ -41,11 +42,11 @@ class OutageBackoff:
             if self._started_at is None:
                 self._started_at = failed_at
                 self._logged_at = failed_at
-                log.warning("%s; retrying until the queue is available", error.message)
+                log.warning("%s%s; retrying until the queue is available", self._prefix, error.message)
             duration = failed_at - self._started_at
             if failed_at - self._logged_at >= LOG_INTERVAL_SECONDS:
                 self._logged_at = failed_at
-                log.warning("%s; still retrying after %.0f s", error.message, duration)
+                log.warning("%s%s; still retrying after %.0f s", self._prefix, error.message, duration)
             return max(MIN_DELAY_SECONDS, min(MAX_DELAY_SECONDS, duration)) * uniform(0.5, 1.0)
 
     def record_success(self) -> None:
@@ -56,5 +57,5 @@ class OutageBackoff:
             started_at = self._started_at
             self._started_at = None
         if started_at is not None:
-            log.warning("reconnected to the queue after %.1f s", now() - started_at)
+            log.warning("%sreconnected to the queue after %.1f s", self._prefix, now() - started_at)
             self._on_recovery()

@@ -82,7 +82,7 @@ class Reporter:
                 self._report_lost(report.lease, report.reason)
             case ReportFailure():
                 level = logging.ERROR if report.final else logging.WARNING
-                self.later(log_failure, report.lease.claim, report.result, level)
+                self.later(log_failure, report.lease.claim, report.result, level, report.lease.profile)
             case Log():
                 self.later(log.log, report.level, "%s", report.message)
 

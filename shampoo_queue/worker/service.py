@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import sys
 import threading
-import time
 from collections.abc import Callable
 
 from shampoo_queue.signals import stop_on_signals
+from shampoo_queue.worker.background import join_all
 from shampoo_queue.worker.hooks import WorkerFailed
 from shampoo_queue.worker.telemetry import Stats
 from shampoo_queue.worker.worker import Worker
@@ -43,8 +43,6 @@ def run_until_stopped(worker: Worker, run: Callable[[], Stats]) -> int:
 
 def join_new_threads(existing: set[threading.Thread]) -> bool:
     """Wait briefly for new non-daemon threads, and return whether they all finished."""
-    deadline = time.monotonic() + THREAD_JOIN_SECONDS
     threads = [thread for thread in threading.enumerate() if not thread.daemon and thread not in existing]
-    for thread in threads:
-        thread.join(max(0.0, deadline - time.monotonic()))
+    join_all(threads, THREAD_JOIN_SECONDS)
     return not any(thread.is_alive() for thread in threads)

@@ -43,7 +43,8 @@ class Stats:
     """A snapshot of a worker, with totals since the start of its run.
 
     Attributes:
-        state: ``not running``, ``working``, ``reconnecting``, ``stopping`` or ``stopped``.
+        state: ``not running``, ``working``, ``reconnecting``, ``stopping`` or ``stopped``. With several profiles it
+            is ``reconnecting`` only if none can be reached.
         slots: The concurrency limit of each kind.
         running: The jobs in progress.
         completed: Jobs completed.
@@ -141,6 +142,9 @@ def record_job_end(lease: Lease, outcome: str, level: int = logging.INFO, reason
         "seconds": seconds,
         "outcome": outcome,
     }
+    if lease.profile:
+        line += f" profile={lease.profile}"
+        extra["profile"] = lease.profile
     log.log(level, "job ended %s", line, extra=extra)
 
 
@@ -148,7 +152,7 @@ class HandlerTraceback(Exception):
     """Carries an already formatted traceback through ``exc_info``."""
 
 
-def log_failure(claim: JobClaimResult, result: HandlerResult, level: int) -> None:
+def log_failure(claim: JobClaimResult, result: HandlerResult, level: int, profile: str = "") -> None:
     """Log a failure with its exception, or with a sanitized traceback if that is remote, huge or not encodable."""
     text = result.traceback_text
     sanitized = text.encode(errors="backslashreplace").decode()[:MAX_TRACEBACK_CHARS]
@@ -161,6 +165,9 @@ def log_failure(claim: JobClaimResult, result: HandlerResult, level: int) -> Non
     if result.cause:
         extra["http_status"] = result.cause.status
     job = claim.job_id
+    if profile:
+        job += f" of profile {profile}"
+        extra["profile"] = profile
     if claim.meta.group:
         job += f" in group {quote(claim.meta.group)}"
     log.log(level, "job %s, attempt %d: %s", job, claim.attempts, quote(result.reason), exc_info=error, extra=extra)

@@ -17,13 +17,14 @@ from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.operations import schedules
 from shampoo_queue.operations.jobs.demand import check_projects
 from shampoo_queue.signals import stop_on_signals
-from shampoo_queue.worker.dispatcher import Dispatcher, RunOptions
+from shampoo_queue.worker.dispatcher import Dispatcher
 from shampoo_queue.worker.handlers import Handler, HandlerOptions, is_importable
 from shampoo_queue.worker.hooks import Hooks, JobResult, Middleware
 from shampoo_queue.worker.inline import InlineWorker
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.pools import require_native_threads
 from shampoo_queue.worker.pools.tasks import event_loop
+from shampoo_queue.worker.profile import RunOptions
 from shampoo_queue.worker.telemetry import Stats
 
 HandlerFunction = TypeVar("HandlerFunction", bound=Callable[..., Any])
@@ -176,7 +177,7 @@ class Worker:
 
     def run(
         self,
-        shampoo: Shampoo,
+        shampoo: Shampoo | Sequence[Shampoo],
         principal: str | None = None,
         *,
         holder: str | None = None,
@@ -193,7 +194,7 @@ class Worker:
         so call this under ``if __name__ == "__main__":``.
 
         Args:
-            shampoo: The queue.
+            shampoo: The queue, or one for each of several profiles, which then share the worker's limits.
             principal: The principal that claims the jobs. Defaults to that of `Shampoo.client`.
             holder: This process's name in the history. Defaults to host and pid.
             concurrency: Overrides the constructor's value.
@@ -211,6 +212,7 @@ class Worker:
             ToolError: The queue rejects the principal.
             WorkerFailed: Too many handlers are stuck, or they cannot be started. The worker has drained.
         """
+        queues = _list_queues(shampoo)
         options = self._build_options(
             projects,
             principal=principal,
@@ -222,9 +224,9 @@ class Worker:
         functions = [*self._hooks.on_startup, *(handler.function for handler in self._handlers.values())]
         if any(map(inspect.iscoroutinefunction, functions)):
             with event_loop() as loop, self._hooks.lifespan(loop):
-                return loop.run_until_complete(self._run_on_loop(shampoo, options, signals, on_stuck))
+                return loop.run_until_complete(self._run_on_loop(queues, options, signals, on_stuck))
         exited = threading.Event()
-        with self._hooks.lifespan(), self._running(shampoo, options, signals, None, exited.set) as dispatcher:
+        with self._hooks.lifespan(), self._running(queues, options, signals, None, exited.set) as dispatcher:
             try:
                 exited.wait()
             except BaseException:
@@ -235,7 +237,7 @@ class Worker:
 
     async def arun(
         self,
-        shampoo: Shampoo,
+        shampoo: Shampoo | Sequence[Shampoo],
         principal: str | None = None,
         *,
         holder: str | None = None,
@@ -246,6 +248,7 @@ class Worker:
         signals: bool = False,
     ) -> Stats:
         """Like `run`, with async handlers on the current event loop. Cancellation stops without a grace period."""
+        queues = _list_queues(shampoo)
         options = self._build_options(
             projects,
             principal=principal,
@@ -255,7 +258,7 @@ class Worker:
             grace_seconds=grace_seconds,
         )
         async with self._hooks.async_lifespan():
-            return await self._run_on_loop(shampoo, options, signals, None)
+            return await self._run_on_loop(queues, options, signals, None)
 
     def stop(self, *, now: bool = False) -> None:
         """Request a shutdown, from any thread, without waiting for it.
@@ -281,7 +284,7 @@ class Worker:
         return dispatcher.stats()
 
     async def _run_on_loop(
-        self, shampoo: Shampoo, options: RunOptions, signals: bool, on_stuck: Callable[[], None] | None
+        self, queues: Sequence[Shampoo], options: RunOptions, signals: bool, on_stuck: Callable[[], None] | None
     ) -> Stats:
         loop = asyncio.get_running_loop()
         exited = asyncio.Event()
@@ -293,7 +296,7 @@ class Worker:
             if on_stuck and not loop_responded.wait(CLOSE_SECONDS):
                 on_stuck()
 
-        with self._running(shampoo, options, signals, loop, on_exit) as dispatcher:
+        with self._running(queues, options, signals, loop, on_exit) as dispatcher:
             try:
                 await exited.wait()
             except asyncio.CancelledError:
@@ -327,7 +330,7 @@ class Worker:
     @contextmanager
     def _running(
         self,
-        shampoo: Shampoo,
+        queues: Sequence[Shampoo],
         options: RunOptions,
         signals: bool,
         loop: asyncio.AbstractEventLoop | None,
@@ -336,7 +339,7 @@ class Worker:
         """Start a dispatcher for the block to wait on. Afterwards save its statistics and raise its error, if any."""
         with self._lock:
             self._check_can_start()  # again, because startup hooks have run since
-            dispatcher = Dispatcher(shampoo, self._handlers.values(), self._hooks, options, loop, on_exit)
+            dispatcher = Dispatcher(queues, self._handlers.values(), self._hooks, options, loop, on_exit)
             self._dispatcher = dispatcher
             if self._stop_pending:
                 self._stop_pending = False
@@ -364,6 +367,14 @@ def parse_projects(projects: Sequence[str] | None) -> tuple[str, ...] | None:
     except InvalidArgument as error:
         raise ConfigurationError(f"invalid projects: {error.message}") from None
     return names
+
+
+def _list_queues(shampoo: Shampoo | Sequence[Shampoo]) -> Sequence[Shampoo]:
+    if not isinstance(shampoo, Sequence):
+        return [shampoo]
+    if not shampoo or len({queue.profile for queue in shampoo}) < len(shampoo):
+        raise ConfigurationError("a worker needs at least one queue, and a different profile in each")
+    return shampoo
 
 
 def _require_sync(hook: Callable[..., Any]) -> Callable[..., Any]:

@@ -38,9 +38,8 @@ def test_global_options_override_the_environment_in_any_position(cli: Cli, posit
 
 
 def test_last_value_of_a_repeated_option_wins(cli: Cli) -> None:
-    assert cli.run("--profile", "elsewhere", "call", "--as", "w", "job_claim").error == "1 unauthenticated"
-    profile = cli.env["SHAMPOO_PROFILE"]
-    assert cli.done("--profile", "elsewhere", "call", "--as", "w", "job_claim", "--profile", profile)
+    assert cli.run("call", "--as", "nobody", "job_claim").error == "1 unauthenticated"
+    assert cli.done("call", "--as", "nobody", "job_claim", "--as", "w")
 
 
 def test_underscores_work_in_option_names(cli: Cli) -> None:

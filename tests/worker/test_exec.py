@@ -86,7 +86,7 @@ def test_command_gets_its_job_and_lane_but_no_credentials(harness: Harness) -> N
     assert "AUTH_HEADER" not in seen
     assert int(seen.pop("SHAMPOO_JOB_FENCE")) > 0
     ours = {name.removeprefix("SHAMPOO_JOB_"): value for name, value in seen.items() if "SHAMPOO_" in name}
-    assert ours == {"ID": plain, "KIND": "k", "PROJECT": "p", "ATTEMPT": "1"}
+    assert ours == {"ID": plain, "KIND": "k", "PROJECT": "p", "ATTEMPT": "1", "SHAMPOO_PROFILE": harness.queue.profile}
     seen = harness.conductor.result(with_lane, timeout=0)
     assert [seen[f"SHAMPOO_LANE_{name}"] for name in ("ID", "BRANCH", "REPO")] == [lane.lane_id, "$(é) x", ""]
     assert harness.conductor.result(descriptors, timeout=0) == [0, 1, 2]

@@ -16,7 +16,9 @@ from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.state.commands import Command, Exchange, Leave, Listen, Log, Renew, Start
 from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.state.machine import Machine, Settings
+from shampoo_queue.worker.state.shared import Shared
 from shampoo_queue.worker.state.shutdown import Phase
+from shampoo_queue.worker.state.slots import Slots
 from tests.worker.handlers import handle, handle_async
 
 C = TypeVar("C")
@@ -32,9 +34,10 @@ def claim(kind: str = "k", expiries: int = 0) -> JobClaimResult:
 class Driver:
     """Steps a machine by hand, and collects its commands."""
 
-    def __init__(self, *handlers: Handler, **settings: Any) -> None:
+    def __init__(self, *handlers: Handler, shared: Shared | None = None, **settings: Any) -> None:
         self.now = 0.0
-        self.machine = Machine(handlers or [Handler("k", handle)], Settings(**settings), "waiter", lambda _: "", 0.0)
+        handlers = handlers or (Handler("k", handle),)
+        self.machine = Machine(handlers, Settings(**settings), "waiter", lambda _: "", 0.0, shared)
         self.commands: list[Command] = self.machine.step(self.now)
 
     def advance(self, seconds: float = 0.0) -> None:
@@ -288,3 +291,54 @@ def test_shutdown_goes_through_its_phases() -> None:
     last = driver.reply()
     assert ([outcome.outcome for outcome in last.outcomes], last.demand) == (["deferred"], None)
     assert driver.machine.shutdown.phase is Phase.STOPPED
+
+
+def two_profiles(concurrency: int) -> tuple[Driver, Driver]:
+    """Return the drivers of two profiles that share their slots. The first has a claim in flight."""
+    handler = Handler("k", handle, concurrency=concurrency)
+    shared = Shared(Slots([handler], None, None))
+    return Driver(handler, shared=shared, profile="a"), Driver(handler, shared=shared, profile="b")
+
+
+def test_silent_profile_holds_up_another_only_briefly_and_never_exceeds_the_limit() -> None:
+    silent, other = two_profiles(1)
+    assert not other.take(Exchange)
+    other.advance(0.5)
+    other.reply(claim())
+    assert other.take(Start)
+    silent.reply(claim())
+    assert not silent.take(Start)
+    assert [outcome.outcome for outcome in silent.reply().outcomes] == ["deferred"]
+
+
+def test_wakeup_is_passed_on_if_another_profile_has_taken_the_slots() -> None:
+    idle, busy = two_profiles(1)
+    idle.reply()
+    busy.advance()
+    busy.reply(claim())
+    (listen,) = idle.take(Listen)
+    idle.machine.listened(listen, True, [], idle.now)
+    idle.advance(20)
+    assert idle.commands == [Leave("waiter", interrupt=False)]
+
+
+def test_profile_claims_when_another_frees_a_kind_that_was_full() -> None:
+    handlers = [Handler("k", handle, concurrency=1), Handler("other", handle)]
+    shared = Shared(Slots(handlers, None, None))
+    first, second = (Driver(*handlers, shared=shared, profile=name) for name in "ab")
+    first.reply(claim())
+    second.advance()
+    second.reply()
+    (start,) = first.take(Start)
+    start.leases[0].begin(0.0)
+    first.machine.jobs.handler_returned(start.leases[0], HandlerResult("complete"), 0.0)
+    second.advance()
+    assert second.take(Exchange)
+
+
+def test_job_that_runs_alone_keeps_out_other_profiles() -> None:
+    first, second = two_profiles(8)
+    first.reply(claim(expiries=2))
+    assert first.take(Start)
+    second.advance(20)
+    assert not second.take(Exchange)

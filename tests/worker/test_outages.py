@@ -27,7 +27,7 @@ def proxy(harness: Harness) -> Iterator[Proxy]:
     """Route the workers through a fault proxy, with client-level retries off."""
     harness.client.claim_many(1)  # loads the script, so that a planned fault does not hit a NOSCRIPT reply
     with (
-        patch("shampoo_queue.worker.dispatcher.log_start"),  # its query would take the fault meant for the first claim
+        patch("shampoo_queue.worker.profile.log_start"),  # its query would take the fault meant for the first claim
         Proxy(harness.queue.connection_options["path"]) as proxy,
         Shampoo.connect(proxy.url, profile=harness.queue.profile, retry_seconds=0) as harness.shampoo,
     ):

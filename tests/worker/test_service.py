@@ -268,11 +268,11 @@ def test_only_readiness_depends_on_redis(harness: Harness, monkeypatch: pytest.M
     with (
         Proxy(harness.queue.connection_options["path"]) as proxy,
         Shampoo.connect(proxy.url, profile=harness.queue.profile, retry_seconds=0) as queue,
-        (server := health.HealthServer("127.0.0.1", 0, queue.client("w"), processes.copy)).running(),
+        (server := health.HealthServer("127.0.0.1", 0, {"p": queue.client("w")}, processes.copy)).running(),
     ):
         port = server.server_address[1]
         with pytest.raises(ConfigurationError, match="cannot listen"):
-            health.HealthServer("127.0.0.1", port, queue.client("w"), list)
+            health.HealthServer("127.0.0.1", port, {}, list)
         wait_until(lambda: get(port, "/readyz")[0] == 200, "it is ready")
         proxy.blackhole()
         wait_until(lambda: get(port, "/readyz")[0] == 503, "it notices the outage")

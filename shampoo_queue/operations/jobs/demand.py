@@ -51,6 +51,11 @@ class Demand:
         """Return the demand for jobs of one kind, or of any."""
         return cls(count, (kind or ANY_KIND,), (lease_seconds,))
 
+    @property
+    def has_full_kinds(self) -> bool:
+        """Whether the caller has no room for one of its kinds."""
+        return 0 in (self.free or ()) or (bool(self.pooled) and self.pool_free == 0)
+
     def check(self) -> None:
         """Raise `InvalidArgument` if a name is invalid. The script checks the numbers."""
         if self.kinds != (ANY_KIND,):

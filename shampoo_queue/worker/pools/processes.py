@@ -121,7 +121,7 @@ class _Child:
         self._expires_at.value = lease.expires_at
         with contextmanager(use_span)(lease.span, lease.claim.meta.trace):
             trace = export_context() or lease.claim.meta.trace
-        self._pipe.send((Job.from_claim(lease.claim), trace))
+        self._pipe.send((Job.from_claim(lease.claim, job.profile), trace))
         while True:
             message = self._receive(lease)
             if isinstance(message, HandlerResult):

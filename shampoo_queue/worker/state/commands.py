@@ -35,9 +35,10 @@ class Listen:
 
 @dataclass(slots=True)
 class Leave:
-    """Call `waiting.unregister_waiter`, interrupting `Listen`. It must not overtake an `Exchange`."""
+    """Call `waiting.unregister_waiter`, by default interrupting `Listen`. It must not overtake an `Exchange`."""
 
     waiter: str
+    interrupt: bool = True
 
 
 @dataclass(slots=True)

@@ -14,15 +14,16 @@ from shampoo_queue.worker.state.commands import Command, Interrupt, Log, Refuse,
 from shampoo_queue.worker.state.isolation import Isolation
 from shampoo_queue.worker.state.leases import EXPIRED, Lease, Leases
 from shampoo_queue.worker.state.outbox import DRAINED, Outbox
+from shampoo_queue.worker.state.shared import Shared
 from shampoo_queue.worker.state.shutdown import Phase, Shutdown
-from shampoo_queue.worker.state.slots import STALLED_SECONDS, Slots
+from shampoo_queue.worker.state.slots import STALLED_SECONDS
 
 STUCK_CHECK_SECONDS = 0.5
 NOT_STARTED = "not started"
 
 
 class Jobs:
-    """The jobs that a worker holds.
+    """The jobs that a worker holds in one profile.
 
     Args:
         format_stack: Returns where a handler currently is.
@@ -35,17 +36,20 @@ class Jobs:
 
     def __init__(
         self,
-        slots: Slots,
+        shared: Shared,
+        profile: str,
         shutdown: Shutdown,
         emit: Callable[[Command], None],
         format_stack: Callable[[Lease], str],
         now: float,
     ) -> None:
-        self.slots = slots
+        self.slots = shared.slots
         self.leases = Leases()
         self.outbox = Outbox(emit)
-        self.isolation = Isolation()
+        self.isolation = shared.isolations[profile] = Isolation()
         self.failure: str | None = None
+        self._shared = shared
+        self._profile = profile
         self._shutdown = shutdown
         self._emit = emit
         self._format_stack = format_stack
@@ -53,6 +57,10 @@ class Jobs:
         self.postponed: tuple[Sequence[JobClaimResult], float] | None = None
         self.check_at = now
         self._warn_at = now + STALLED_SECONDS
+
+    def list_running(self) -> list[Lease]:
+        """Return this profile's jobs that have a slot. Any thread may call this."""
+        return [lease for lease in list(self.slots.running) if lease.profile == self._profile]
 
     def accept(self, claims: Sequence[JobClaimResult], sent_at: float, more_coming: bool, now: float) -> list[Lease]:
         """Start the claimed jobs that can run, and return their leases. This is the only place where a job starts.
@@ -67,10 +75,11 @@ class Jobs:
             claims = claims[-1:]
             more_coming = True
         has_others = more_coming or len(claims) > 1 or bool(self.slots.running or self.outbox)
-        is_closed = self._shutdown.phase is not Phase.WORKING or self.isolation.is_running(self.slots.running)
+        is_closed = self._shutdown.phase is not Phase.WORKING or self._shared.is_isolating()
         for claim in claims:
             handler = self.slots.handlers[claim.kind]
             lease = Lease(claim, handler, sent_at)
+            lease.profile = self._profile
             must_run_alone = isolation.must_run_alone(claim)
             if claim.attempts > handler.attempts:
                 self._refuse(lease)
@@ -88,6 +97,7 @@ class Jobs:
                 self.leases.add(lease, now)
                 started.append(lease)
         if started:
+            self._shared.drained.clear()  # a handler may create jobs in any profile
             self._emit(Start(started))
         return started
 
@@ -172,7 +182,8 @@ class Jobs:
         if now >= self.check_at:
             self.check_at = now + STUCK_CHECK_SECONDS
             for lease in self.slots.find_stuck(now):
-                self._abandon(lease)
+                if lease.profile == self._profile:
+                    self._abandon(lease)
             self._warn_if_stalled(now)
 
     def _review_leases(self, now: float) -> None:
@@ -201,6 +212,8 @@ class Jobs:
         if now < self._warn_at:
             return
         for lease in self.slots.find_stalled(now):
+            if lease.profile != self._profile:
+                continue
             self._warn_at = now + STALLED_SECONDS
             message = f"all slots of kind {lease.handler.kind!r} have been busy for {lease.elapsed_seconds(now):.0f} s"
             self._emit(Log(logging.WARNING, f"{message}; set time_limit if it can hang\n{self._format_stack(lease)}"))
@@ -223,7 +236,7 @@ class Jobs:
 
     def abandon_all(self, now: float) -> None:
         """Return the jobs of a shutdown whose handlers still run."""
-        for lease in list(self.slots.running):
+        for lease in self.list_running():
             self._abandon(lease)
             if self.leases.settle(lease, now):
                 self.outbox.add(lease, HandlerResult("retry"))

@@ -27,6 +27,7 @@ class Lease:
     def __init__(self, claim: JobClaimResult, handler: Handler, sent_at: float) -> None:
         self.claim = claim
         self.handler = handler
+        self.profile = ""  # see `Settings.profile`
         self.expires_at = sent_at + handler.usable_lease_seconds  # when the job counts as lost, unless renewed
         self.renew_at = sent_at + handler.lease_seconds / 3
         self.started_at = inf

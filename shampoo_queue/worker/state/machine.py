@@ -24,6 +24,7 @@ from shampoo_queue.worker.state.jobs import Jobs
 from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.state.outbox import Pending, is_suspect
 from shampoo_queue.worker.state.polling import Polling
+from shampoo_queue.worker.state.shared import Shared
 from shampoo_queue.worker.state.shutdown import Phase, Shutdown
 from shampoo_queue.worker.state.slots import Slots
 
@@ -41,6 +42,7 @@ class Settings:
     Attributes:
         resend_seconds: For how long a call without a reply can be resent under its request ID.
         can_prefetch: Whether the connection can pipeline a claim behind a wait. An HTTP client may be gone by then.
+        profile: The name of the profile if the worker has several, or else empty.
     """
 
     concurrency: int | None = None
@@ -49,6 +51,7 @@ class Settings:
     burst: bool = False
     resend_seconds: float = 0.0
     can_prefetch: bool = False
+    profile: str = ""
 
 
 @dataclass(slots=True)
@@ -63,11 +66,12 @@ class _Call:
 
 
 class Machine:
-    """One run of a worker.
+    """One run of a worker in one profile.
 
     Args:
         waiter: The worker's ID as a waiter.
         format_stack: Returns where a handler currently is.
+        shared: Links the machines of a worker with several profiles. Step all of them after an event of any.
 
     Attributes:
         wake_at: When `step` must be called next, if no event comes first.
@@ -82,6 +86,7 @@ class Machine:
         waiter: str,
         format_stack: Callable[[Lease], str],
         now: float,
+        shared: Shared | None = None,
     ) -> None:
         self._settings = settings
         self._commands: list[Command] = []
@@ -90,9 +95,12 @@ class Machine:
         self._prefetched: str | None = None  # the ID of the last such job
         self._retry_at = -inf  # set while exchanges fail
         self._full_batches: deque[tuple[Lease, float]] = deque(maxlen=2)  # the last job of each, and when it arrived
-        self.slots = Slots(handlers, settings.concurrency, settings.projects)
+        self._shared = shared or Shared(Slots(handlers, settings.concurrency, settings.projects))
+        self._seen_releases = 0
+        self._is_empty = False  # whether a slot that another profile frees is no reason to claim
+        self.slots = self._shared.slots
         self.shutdown = Shutdown(settings.grace_seconds)
-        self.jobs = Jobs(self.slots, self.shutdown, self._commands.append, format_stack, now)
+        self.jobs = Jobs(self._shared, settings.profile, self.shutdown, self._commands.append, format_stack, now)
         self.polling = Polling(waiter, now)
         shortest_lease = min(handler.lease_seconds for handler in handlers)
         self._prefetch: Demand | None = None
@@ -124,6 +132,8 @@ class Machine:
         started = self.jobs.accept(claims, call.first_sent_at, bool(self._unconfirmed), now)
         if len(started) == limit("batch_jobs"):
             self._full_batches.append((started[-1], now))
+        if not (claims or call.command.demand.has_full_kinds or self._settings.burst):
+            self._is_empty = not (self.jobs.isolation.has_deferred or self.jobs.list_running())
         if claims or self.slots.running:
             return
         if self.jobs.isolation.has_deferred:
@@ -170,11 +180,13 @@ class Machine:
         self._retry_at = min(self._retry_at, now)
 
     def backlog_checked(self, has_due_jobs: bool, now: float) -> None:
-        """End a burst run that has found nothing to claim, unless jobs wait for a limit."""
+        """Count a burst run's profile that has nothing to claim as drained, unless jobs wait for a limit."""
         if has_due_jobs:
             self.polling.claim_at = min(self.polling.claim_at, now + BURST_RECHECK_SECONDS)
-        elif not (self.slots.running or self._call):
-            self.shutdown.request(False, now)
+            return
+        will_claim = self._call or now >= self.polling.claim_at or self._seen_releases != self.slots.releases
+        if not (self.slots.running or will_claim):
+            self._shared.drained.add(self._settings.profile)
 
     def fail(self, problem: str, now: float) -> None:
         """Shut down gracefully, and end the run with `WorkerFailed`."""
@@ -183,13 +195,13 @@ class Machine:
             self.error = WorkerFailed(problem)
             self.shutdown.request(False, now)
             # A failed worker may never get to the jobs that wait in its pools.
-            self.jobs.drain([lease for lease in self.slots.running if not lease.started], now)
+            self.jobs.drain([lease for lease in self.jobs.list_running() if not lease.started], now)
 
     def abort(self, error: BaseException, now: float) -> None:
         """Interrupt all handlers after a fatal error, and stop. Their leases are left to expire."""
         self.error = error
         self.shutdown.abort()
-        for lease in self.slots.running:
+        for lease in self.jobs.list_running():
             self.jobs.leases.settle(lease, now)
             self.jobs.interrupt(lease, "the worker failed")
 
@@ -201,11 +213,15 @@ class Machine:
         self.jobs.check(now)
         if self.jobs.failure:
             self.fail(self.jobs.failure, now)
+        if self._shared.drained and self._shared.is_drained():
+            self.shutdown.request(False, now)
         if self.shutdown.phase is not Phase.WORKING:
             self._advance_shutdown(now)
         has_room = self._has_room(now)
         if self._call is None and self.shutdown.phase is not Phase.STOPPED:
             self._send(has_room, now)
+        if self._settings.profile and not has_room and self.polling.decline(now):  # others have taken the slots
+            self._commands.append(Leave(self.polling.waiter, interrupt=False))
         if self.shutdown.phase is Phase.WORKING and self.polling.start_listening():
             self._commands.append(Listen(self.polling.waiter, self._prefetch, now))
         busy_since = self._call.last_sent_at if self._call else None
@@ -222,7 +238,7 @@ class Machine:
     def _has_room(self, now: float) -> bool:
         if self.shutdown.phase is not Phase.WORKING or self.jobs.postponed:
             return False
-        return not self.jobs.isolation.blocks_claims(self.slots.running, now) and self.slots.free > 0
+        return self.slots.free > 0 and not self._shared.blocks_claims(now)
 
     def _send(self, has_room: bool, now: float) -> None:
         """Start the next exchange if one is due: whatever has accumulated during the last."""
@@ -240,6 +256,8 @@ class Machine:
         outcomes = [outcome for _, outcome in batch]
         if has_room and not is_suspect(batch) and self._is_claim_due(bool(batch), now):
             command = self._build_claim(outcomes, is_idle)
+            if self._retry_at == -inf:  # during an outage, no other profile should wait for this claim
+                self._shared.begin_turn(self._settings.profile, now)
         elif batch:
             command = Exchange(outcomes, None)
         else:
@@ -247,10 +265,15 @@ class Machine:
         self._begin_call(_Call(command, batch, now, now, is_idle))
 
     def _is_claim_due(self, has_outcomes: bool, now: float) -> bool:
-        if self.slots.take_freed() or has_outcomes:  # the server has yet to hear of the free slot
+        has_freed = self._seen_releases != self.slots.releases and not self._is_empty
+        self._seen_releases = self.slots.releases
+        if has_freed or has_outcomes:  # the server has yet to hear of the free slot
             self.polling.claim_soon()
         if now < self.polling.claim_at:
             self.wake_at = min(self.wake_at, self.polling.claim_at)
+            return False
+        if now < self._shared.turn_ends_at:
+            self.wake_at = min(self.wake_at, self._shared.turn_ends_at)
             return False
         if self.hooks_backlogged or self._is_pool_behind(now):
             self.wake_at = min(self.wake_at, now + PAUSE_SECONDS)
@@ -268,6 +291,7 @@ class Machine:
 
     def _build_claim(self, outcomes: list[JobOutcome], is_idle: bool) -> Exchange:
         cursor = self.polling.claim_sent()
+        self._is_empty = False
         resumption = self.jobs.isolation.take_resumption(is_idle)
         if resumption:
             return Exchange(outcomes, resumption)
@@ -281,6 +305,7 @@ class Machine:
         call = self._call
         assert call is not None
         self._call = None
+        self._shared.end_turn(self._settings.profile)
         self.jobs.accept_postponed(now)
         return call
 
@@ -296,12 +321,13 @@ class Machine:
             self._commands.append(Leave(self.polling.waiter))
         while True:
             has_outcomes = bool(self.jobs.outbox or self._call or self._unconfirmed) or self.polling.is_leaving(now)
+            running = self.jobs.list_running()
             phase = self.shutdown.advance(
-                has_jobs=bool(self.slots.running), has_outcomes=has_outcomes, in_outage=in_outage, now=now
+                has_jobs=bool(running), has_outcomes=has_outcomes, in_outage=in_outage, now=now
             )
             if phase is None:
                 break
             if phase is Phase.INTERRUPTING:
-                self.jobs.drain(list(self.slots.running), now)
+                self.jobs.drain(running, now)
             elif phase is Phase.FLUSHING:
                 self.jobs.abandon_all(now)

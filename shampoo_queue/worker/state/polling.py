@@ -28,6 +28,7 @@ class Polling:
         self.registered = False
         self.overdue_at = now + HUNG_SECONDS
         self._listening = False
+        self._woken = False  # since the last claim
         self._left_at = inf
         self._active_at = now  # when it last claimed, or had no reason to
 
@@ -40,6 +41,7 @@ class Polling:
         cursor = self.cursor
         self.cursor = ""
         self.claim_at = inf
+        self._woken = False
         return cursor
 
     def claim_answered(self, cursor: str, poll_seconds: float | None, now: float) -> None:
@@ -63,8 +65,17 @@ class Polling:
         """Record the end of a wait for a notification."""
         self._listening = False
         if woken:
+            self._woken = True
             self.registered = False
             self.claim_soon()
+
+    def decline(self, now: float) -> bool:
+        """Return whether the server expects a claim by now, and so must be told to wake another worker instead."""
+        if now < self.claim_at or not (self.registered or self._woken):
+            return False
+        self.registered = False
+        self._woken = False
+        return True
 
     def leave(self, now: float) -> bool:
         """Return whether the server must be told that this worker has stopped waiting."""

@@ -38,13 +38,13 @@ class Slots:
         self.projects = projects
         self.running: dict[Lease, None] = {}  # an ordered set, oldest first
         self.abandoned: set[Lease] = set()  # handlers that still run, but no longer have a slot
+        self.releases = 0  # how often a slot has become free
         self._free = {kind: handler.concurrency for kind, handler in self.handlers.items()}
         self._free_threads = count_threads(handlers, concurrency)
         self.total = self._free_threads + sum(handler.concurrency for handler in others)
         if concurrency:
             self.total = min(self.total, concurrency)
         self._pooled = len(threaded)
-        self._freed = False
         self._kinds = tuple(self.handlers)
         self._lease_seconds = tuple(handler.lease_seconds for handler in self.handlers.values())
 
@@ -88,14 +88,8 @@ class Slots:
             return False
         del self.running[lease]
         self._count(lease.handler, 1)
-        self._freed = True
+        self.releases += 1
         return True
-
-    def take_freed(self) -> bool:
-        """Return whether a slot has become free since the last call."""
-        freed = self._freed
-        self._freed = False
-        return freed
 
     def _count(self, handler: Handler, change: int) -> None:
         self._free[handler.kind] += change

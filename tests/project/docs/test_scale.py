@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -35,8 +36,9 @@ def test_projects_are_spread_over_all_nodes(cluster: Cluster) -> None:
     commands = [[*PROGRAM, *arguments] for arguments in find_commands(PAGE, "shampoo")]
     for command in (*commands[:3], [sys.executable, "-c", producer]):
         subprocess.run(command, check=True)
-    outputs = [subprocess.check_output([*command, "--burst"], stderr=subprocess.STDOUT) for command in commands[3:]]
-    assert [output.count(b"reporting on") for output in outputs] == [2, 1, 1]
+    work, status = commands[3:]
+    assert subprocess.check_output([*work, "--burst"]).count(b"reporting on") == 4
+    assert [each["jobs"]["completed"] for each in json.loads(subprocess.check_output(status))["profiles"]] == [2, 1, 1]
     assert [len(node.call("KEYS", "shampoo:{shard-?}:profile")) for node in cluster.nodes[:3]] == [1, 1, 1]
 
     with RunningServer(cluster.url) as server:

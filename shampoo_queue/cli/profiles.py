@@ -1,0 +1,78 @@
+"""Connections for the commands that accept `--profile` more than once. One node may be down while the others work."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from typing import TypeVar, cast
+
+from shampoo_queue.cli.base import current
+from shampoo_queue.cli.options import connect
+from shampoo_queue.client import Shampoo
+from shampoo_queue.contract.errors import ConfigurationError, Unavailable
+from shampoo_queue.storage.commands import Operation
+from shampoo_queue.transport.base import run_blocking
+
+T = TypeVar("T")
+
+
+class LazyShampoo(Shampoo):
+    """Connects to Redis and checks it before the first call, and tries that again for as long as it fails."""
+
+    _is_open = False
+
+    async def _start(self) -> None:
+        if not self.remote:
+            return
+        if len(current().profiles) > 1:
+            raise ConfigurationError(
+                "over HTTP, the token decides the profile: run one command for each token, or use the URL of Redis"
+            )
+        await super()._start()
+        self._is_open = True
+
+    def open(self) -> None:
+        """Connect, unless that has succeeded before. Raises the errors of `Shampoo.connect`."""
+        if not self._is_open:
+            run_blocking(self.transport.start())
+            self._is_open = True
+
+    def execute(self, operation: Operation[T]) -> T:
+        self.open()
+        return super().execute(operation)
+
+
+def select_profiles() -> list[LazyShampoo]:
+    """Return a queue for each selected profile, until the command ends."""
+    names: Sequence[str | None] = current().profiles or [None]
+    return [cast(LazyShampoo, connect(LazyShampoo, name)) for name in names]
+
+
+def call_each(function: Callable[[LazyShampoo], T], queues: Sequence[LazyShampoo]) -> list[Future[T]]:
+    """Call a function for all queues at once, so that timeouts do not add up. Unlike an executor, it allows Ctrl-C."""
+
+    def call(queue: LazyShampoo, future: Future[T]) -> None:
+        try:
+            future.set_result(function(queue))
+        except BaseException as error:
+            future.set_exception(error)
+
+    futures = [Future[T]() for _ in queues]
+    for arguments in zip(queues, futures, strict=True):
+        threading.Thread(target=call, args=arguments, daemon=True).start()
+    return futures
+
+
+def connect_all() -> list[LazyShampoo]:
+    """Connect to the selected profiles. Raises `Unavailable` only if none of them can be reached."""
+    queues = select_profiles()
+    outages = []
+    for future in call_each(LazyShampoo.open, queues):
+        try:
+            future.result()
+        except Unavailable as error:
+            outages.append(error)
+    if len(outages) == len(queues):
+        raise outages[0]
+    return queues

@@ -1,0 +1,124 @@
+"""The part of a worker's run that belongs to one profile: its state machine, calls, schedules and heartbeats.
+
+Each profile has its own threads for these, so a node that does not reply delays no other profile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from shampoo_queue.client import Shampoo
+from shampoo_queue.client.background import Scheduler
+from shampoo_queue.clock import now
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.errors import ConfigurationError, ShampooError
+from shampoo_queue.operations.jobs.waiting import new_waiter
+from shampoo_queue.operations.jobs.workers import remove_worker, send_heartbeat
+from shampoo_queue.worker.background import PeriodicThread
+from shampoo_queue.worker.calls import Post, QueueCalls
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.job import Job
+from shampoo_queue.worker.link import LeaseLink
+from shampoo_queue.worker.stacks import format_stack
+from shampoo_queue.worker.state.leases import Lease
+from shampoo_queue.worker.state.machine import Machine, Settings
+from shampoo_queue.worker.state.shared import Shared
+from shampoo_queue.worker.state.shutdown import Phase
+from shampoo_queue.worker.telemetry import log_start
+
+HEARTBEAT_SECONDS = 10.0
+
+
+@dataclass(frozen=True, slots=True)
+class RunOptions:
+    """The settings of one run; see `Worker.run`."""
+
+    concurrency: int | None
+    grace_seconds: float
+    schedules: Iterable[dict[str, Any]]
+    projects: tuple[str, ...] | None = None
+    principal: str | None = None
+    holder: str | None = None
+    burst: bool = False
+
+    def __post_init__(self) -> None:
+        if self.concurrency is not None and self.concurrency < 1:
+            raise ConfigurationError("concurrency must be at least 1")
+        if not self.grace_seconds >= 0:  # also rejects NaN
+            raise ConfigurationError("grace_seconds must be at least 0")
+
+
+class ProfileRun:
+    """One profile of a run.
+
+    Args:
+        label: See `Settings.profile`.
+    """
+
+    def __init__(
+        self,
+        shampoo: Shampoo,
+        label: str,
+        handlers: Collection[Handler],
+        options: RunOptions,
+        shared: Shared,
+        post: Post,
+    ) -> None:
+        self._shampoo = shampoo
+        self._burst = options.burst
+        self._client = shampoo.client(... if options.principal is None else options.principal, holder=options.holder)
+        # A resent call, including its retries, must arrive while Redis still has the request ID.
+        resend_seconds = limit("replay_library") / 1000 - shampoo.retry_seconds - 1
+        settings = Settings(
+            options.concurrency,
+            options.projects,
+            options.grace_seconds,
+            options.burst,
+            resend_seconds,
+            can_prefetch=not (shampoo.remote or label),  # another profile may take the slot during the wait
+            profile=label,
+        )
+        self.machine = Machine(handlers, settings, new_waiter(), format_stack, now(), shared)
+        declared = [{"project": shampoo.project} | schedule for schedule in options.schedules]
+        self.scheduler = Scheduler(self._client.caller, shampoo.profile, declared)
+        self._execute_schedules = partial(self._client.execute, projects=[each["project"] for each in declared])
+        self.calls = QueueCalls(self._client, self.machine, label, post, before_claim=self._fire_schedules_once)
+        self.heartbeat = PeriodicThread("heartbeat", HEARTBEAT_SECONDS, self._send_heartbeat, self._end_heartbeats)
+        self._on_lost = partial(post, self.machine.jobs.lost)
+
+    def start(self) -> None:
+        """Start the threads."""
+        slots = self.machine.slots
+        self.calls.start(partial(log_start, self._shampoo, self._client, slots.handlers, slots.projects, slots.total))
+        self.heartbeat.start()
+        if not self._burst:
+            self.scheduler.start(self._execute_schedules)
+
+    def create_job(self, lease: Lease) -> Job:
+        """Return the job that a handler receives."""
+        return Job.from_claim(lease.claim, self._shampoo.profile, LeaseLink(lease, self._client, self._on_lost))
+
+    def is_responsive(self) -> bool:
+        """Return `Stats.responsive` for this profile."""
+        has_stopped = self.machine.shutdown.phase is Phase.STOPPED  # others may still be in their grace period
+        return has_stopped or self.calls.outage.active or now() < self.machine.polling.overdue_at
+
+    def _fire_schedules_once(self) -> None:
+        if self._burst and not self.scheduler.caught_up:  # not again, so that the run ends
+            self.scheduler.poll(self._execute_schedules)
+
+    def _send_heartbeat(self) -> None:
+        """Stay in the list of live workers. Errors are left to claims and renewals to report."""
+        slots = self.machine.slots
+        running = len(self.machine.jobs.list_running())
+        worker_id = self.machine.polling.waiter
+        with suppress(ShampooError):
+            self._client.execute(send_heartbeat(self._client.caller, worker_id, slots.handlers, slots.total, running))
+
+    def _end_heartbeats(self) -> None:
+        with suppress(ShampooError):
+            self._client.execute(remove_worker(self._client.caller, self.machine.polling.waiter))
