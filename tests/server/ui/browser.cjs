@@ -63,7 +63,7 @@ function findLayoutProblems() {
 }
 
 async function signIn(page, token) {
-  await page.goto("/ui/sign-in");
+  await page.goto("ui/sign-in"); // relative, because the base may have a prefix
   await page.fill("#token", token);
   await page.click("main button");
   await page.waitForURL("**/ui");
@@ -228,24 +228,31 @@ const commands = {
     return counts;
   },
 
-  /** From the overview, find the largest cause of failures, read its traceback and retry its jobs. */
+  /** From a tile of the overview, find the largest cause of failures, read its traceback and act on its jobs. */
   async triage(browser, options) {
-    const { context, page } = await open(browser, options, { viewport: { width: 1200, height: 720 } });
+    const { context, page } = await open(browser, options, { viewport: options.viewport });
     await signIn(page, options.token);
     let clicks = 0;
+    const problems = [];
+    const inspect = async () => {
+      problems.push(...(await page.evaluate(findLayoutProblems)));
+      if (options.pictures) await page.screenshot({ path: `${options.pictures}-${clicks}.png` });
+    };
     const click = async (selector) => {
+      await inspect();
       clicks += 1;
       await Promise.all([page.waitForEvent("load"), page.click(selector)]);
     };
-    await click(".tile:has-text('Failed')");
+    await click(`.tile:has-text("${options.tile}")`);
     const counts = await page.locator("td[data-label=Jobs]").allTextContents();
     await click("tbody tr:first-child a");
     const traceback = await page.textContent("pre:visible");
-    await click("text=Retry all");
-    await click(`button:text-is("Retry ${counts[0]} jobs")`);
+    await click(`text=${options.link}`);
+    await click(`button:text-is("${options.button}")`);
+    await inspect();
     const result = await page.textContent("h1");
     await context.close();
-    return { clicks, counts, traceback, result };
+    return { clicks, counts, traceback, result, problems };
   },
 
   /** Take screenshots. */

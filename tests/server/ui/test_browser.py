@@ -20,6 +20,7 @@ from shampoo_queue.operations.queries.triage import group_failures
 from tests.server.ui.helpers import BIDI, MARKUP, SignIn
 from tests.server.ui.sample_data import SampleData, build_error
 from tests.support.http_server import RunningServer
+from tests.support.nginx import reverse_proxy
 from tests.support.programs import require
 from tests.support.queue import Engine, Queue
 from tests.system.interop import clients
@@ -30,6 +31,7 @@ DRIVER = Path(__file__).with_name("browser.cjs")
 TIMEOUT_SECONDS = 240
 MAX_SCREENSHOT_BYTES = 150_000
 VIEWPORT = {"width": 1200, "height": 720}
+PHONE = {"width": 390, "height": 844}
 
 Drive = Callable[..., Any]
 
@@ -97,13 +99,46 @@ def test_larger_cause_is_found_read_and_retried_within_five_clicks(large_queue: 
     for _ in range(199):
         boss.create_many([{"kind": "k", "project": "p"}] * 500)
 
-    report = drive("triage", token=queue.shampoo.registry.issue_token("ada", scope="ops:write").token)
+    token = queue.shampoo.registry.issue_token("ada", scope="ops:write").token
+    report = drive("triage", token=token, viewport=VIEWPORT, tile="Failed", link="Retry all", button="Retry 300 jobs")
 
     assert report.pop("clicks") <= 5
+    assert report.pop("problems") == []
     assert report == {"counts": ["300", "200"], "traceback": build_error(500, 497).detail, "result": "Retried 300 jobs"}
     first = ops.jobs(status="failed")
     second = ops.jobs(status="failed", cursor=first.cursor)
     assert ({job.job_id for job in first.entries + second.entries}, second.cursor) == (smaller, "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("viewport", [VIEWPORT, PHONE], ids=["desktop", "phone"])
+def test_retrying_jobs_are_found_and_run_within_five_clicks_behind_nginx(
+    large_queue: Queue, drive: Drive, tmp_path: Path, viewport: dict[str, int]
+) -> None:
+    queue = large_queue
+    boss = queue.principal("ada", "*", "shop", conductor=True)
+    boss.create_many([{"kind": "email", "project": "shop"}] * 230)
+    for number in range(200):
+        boss.release(boss.job_claim(), delay_seconds=3_600, error=build_error(503, number))
+    for number in range(30):
+        boss.release(boss.job_claim(), delay_seconds=3_600, error=build_error(404, number))
+    for delay_seconds in (0, 1_800) * 100:
+        boss.create_many([{"kind": "email", "project": "shop", "delay_seconds": delay_seconds}] * 500)
+    token = queue.shampoo.registry.issue_token("ada", scope="ops:write").token
+    pictures = Path(os.environ.get("SHAMPOO_SCREENSHOTS") or tmp_path).resolve() / f"retrying-{viewport['width']}"
+    steps = {"tile": "Retrying", "link": "Run all now", "button": "Run 200 jobs now"}
+
+    with (
+        RunningServer(queue.engine.url, root_path="/queue") as server,
+        reverse_proxy(f"location /queue/ {{ proxy_pass {server.url}; }}") as url,
+    ):
+        report = drive("triage", base=f"{url}/queue/", token=token, viewport=viewport, pictures=str(pictures), **steps)
+
+    assert report.pop("clicks") <= 5
+    assert report.pop("problems") == []
+    assert report == {"counts": ["200", "30"], "traceback": build_error(503, 199).detail, "result": "200 jobs due now"}
+    counts = queue.shampoo.ops.status().jobs
+    assert (counts["queued"], counts["delayed"], counts["retrying"]) == (50_200, 50_000, 30)
 
 
 @pytest.mark.slow
@@ -257,9 +292,8 @@ def test_take_documentation_screenshots(queue: Queue, drive: Drive, tmp_path: Pa
     drive(
         "shots", token=token, colorScheme="dark", viewport=VIEWPORT, pictures={str(folder / "overview-dark.png"): "/ui"}
     )
-    small = {"width": 390, "height": 844}
     drive(
-        "shots", token=token, colorScheme="light", viewport=small, pictures={str(folder / "overview-small.png"): "/ui"}
+        "shots", token=token, colorScheme="light", viewport=PHONE, pictures={str(folder / "overview-small.png"): "/ui"}
     )
     files = sorted(folder.glob("*.png"))
     assert len(files) >= len(pages) + 2
