@@ -186,7 +186,7 @@ def test_every_write_is_applied_once_per_request_id(queue: Queue, clock: Clock) 
     call_twice("job_defer", job_id=job_id)
     assert boss.job_claim().attempts == 1
     call_twice("job_finish", job_id=job_id, outcome="released", delay_seconds=3_600)
-    assert boss.job(job_id).status == "delayed"
+    assert boss.job(job_id).status == "retrying"
     call_twice("job_cancel", job_id=job_id)
     call_twice("job_retry", job_id=job_id)
     assert tested == {tool.name for tool in EXTENSIONS if tool.writes}
