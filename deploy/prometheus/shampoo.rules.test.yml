@@ -26,6 +26,7 @@ tests:
       - { eval_time: 20m, alertname: ShampooNotScraped }
       - { eval_time: 20m, alertname: ShampooRedisUnreachable }
       - { eval_time: 20m, alertname: ShampooJobsWaitTooLong }
+      - { eval_time: 20m, alertname: ShampooKindUnserved }
       - { eval_time: 20m, alertname: ShampooJobsExhausted }
       - { eval_time: 20m, alertname: ShampooLeasesExpired }
       - { eval_time: 20m, alertname: ShampooJobsDamaged }
@@ -199,3 +200,20 @@ tests:
             exp_annotations:
               summary: "failing is over its retention limits or cannot delete, so Redis may fill up"
               description: "Run `shampoo status` for the limit and the error, then `shampoo prune`."
+
+  - name: an unserved kind alerts once for all replicas, and a restart of the workers does not
+    interval: 1m
+    input_series:
+      - { series: 'shampoo_unserved_jobs{profile="p", kind="email", instance="a"}', values: "7x10 stale" }
+      - { series: 'shampoo_unserved_jobs{profile="p", kind="email", instance="b"}', values: "7x10 stale" }
+      - { series: 'shampoo_unserved_jobs{profile="p", kind="restarted", instance="a"}', values: "_x4 3 3 3 stale" }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: ShampooKindUnserved }
+      - eval_time: 10m
+        alertname: ShampooKindUnserved
+        exp_alerts:
+          - exp_labels: { severity: warning, profile: p, kind: email }
+            exp_annotations:
+              summary: "No worker serves 7 email jobs in p"
+              description: "Start a worker, or check the workers' kinds, projects and grants. `shampoo status` names the project."
+      - { eval_time: 12m, alertname: ShampooKindUnserved }

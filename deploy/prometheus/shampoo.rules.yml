@@ -26,6 +26,15 @@ groups:
           summary: "A {{ $labels.kind }} job in {{ $labels.profile }} has been waiting for {{ $value | humanizeDuration }}"
           description: "Check worker capacity, project grants and concurrency limits. Run `shampoo explain JOB` for details."
 
+      # The wait outlasts a restart of the workers.
+      - alert: ShampooKindUnserved
+        expr: max by (profile, kind) (shampoo_unserved_jobs) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "No worker serves {{ $value }} {{ $labels.kind }} jobs in {{ $labels.profile }}"
+          description: "Start a worker, or check the workers' kinds, projects and grants. `shampoo status` names the project."
+
       # The wait is as long as the window, so that a single failure of a rare kind does not fire.
       - alert: ShampooJobsFailing
         expr: >-

@@ -8,6 +8,9 @@
 -- A bucket is the upper bound of a duration in ms, `inf`, `-` for no duration, or `sum` for the durations' sum.
 -- The field `order - <kind>` rises with each new kind, so that every scrape picks the same kinds to report by name.
 --
+-- The recent counts also show which queues were claimed from lately. When they are emptied, that much is kept for a few
+-- minutes in `rates:claimed:minute:<minute>`: a queue's name to the minute of its latest claim or run.
+--
 -- A corrupt hash must not interrupt a state change, hence pcall.
 local Codec = require('lib.codec')
 local Memo = require('lib.memo')
@@ -15,6 +18,7 @@ local Rates = require('engine.rates')
 local call, try_call, format, pairs, TEXT = redis.call, redis.pcall, string.format, pairs, Codec.TEXT
 local BOUNDS = { 5, 25, 100, 250, 500, 1000, 2500, 5000, 10000, 30000, 60000, 300000, 900000, 3600000, math.huge }
 local MAX_RECENT_FIELDS, MAX_FIELDS, MINUTE_MS = 100, 10000, 60000
+local LATELY_MINUTES = 5
 
 -- A recent value has a count in its last seven digits, and the sum of the durations in the digits before them.
 -- Longer durations could overflow that number, so they go to the bucket `sum`, whose value is plain.
@@ -54,6 +58,7 @@ local function parse_entry(field, value)
   if not minute then return nil end
   local project, kind = Codec.split(queue_name)
   local entry = { minute = tonumber(minute), series = series, bucket = bucket, project = project, kind = kind }
+  entry.queue_name = queue_name
   if bucket == 'sum' then
     entry.count, entry.ms = 0, tonumber(value) or 0
   else
@@ -85,6 +90,45 @@ function Metrics.sum_by_field(entries)
   return amounts
 end
 
+local function current_minute(ctx) return math.floor(ctx.now / MINUTE_MS) end
+
+local function claimed_key(ctx, minute) return ctx.prefix .. 'rates:claimed:minute:' .. format('%d', minute) end
+
+-- Returns, by queue name, the latest minute with a claim or the end of a run, if that was lately.
+local function latest_claims(ctx, entries)
+  local minutes, since = {}, current_minute(ctx) - LATELY_MINUTES
+  for _, entry in ipairs(entries) do
+    local is_claimer = entry.bucket ~= '-' and entry.series ~= 'expired'
+    if is_claimer and entry.minute >= (minutes[entry.queue_name] or since) then
+      minutes[entry.queue_name] = entry.minute
+    end
+  end
+  return minutes
+end
+
+-- Whether one of a queue's jobs was claimed, or ended a run, in this minute or the LATELY_MINUTES before it.
+function Metrics.was_claimed_lately(ctx, queue)
+  ctx.latest_claims = ctx.latest_claims or latest_claims(ctx, Metrics.read_recent(ctx))
+  if ctx.latest_claims[queue.name] then return true end
+  local since = current_minute(ctx) - LATELY_MINUTES
+  for minute = current_minute(ctx), since, -1 do
+    local latest = tonumber(call('HGET', claimed_key(ctx, minute), queue.name))
+    if latest then return latest >= since end
+  end
+  return false
+end
+
+local function keep_latest_claims(ctx, entries)
+  local key, fields = claimed_key(ctx, current_minute(ctx)), {}
+  for name, minute in pairs(latest_claims(ctx, entries)) do
+    table.insert(fields, name)
+    table.insert(fields, format('%d', minute))
+  end
+  if not fields[1] then return end
+  call('HSET', key, unpack(fields))
+  call('PEXPIRE', key, format('%d', (LATELY_MINUTES + 1) * MINUTE_MS))
+end
+
 local function empty_recent(ctx)
   local entries = Metrics.read_recent(ctx)
   call('DEL', ctx.prefix .. 'metrics_recent')
@@ -92,6 +136,7 @@ local function empty_recent(ctx)
     try_call('HINCRBY', ctx.prefix .. 'metrics', field, format('%d', amount))
   end
   Rates.add(ctx, entries)
+  keep_latest_claims(ctx, entries)
 end
 
 local function register_kind(ctx, kind)

@@ -3,9 +3,11 @@
 -- Arguments: job ID
 -- Reply:     the fields of _JobReply in operations/reports/explain.py
 -- Errors:    JOB_NOT_FOUND
--- Cost:      O(log N), a sample of the leases of a full kind or group, and for an operator O(MAX_PRINCIPALS)
+-- Cost:      O(log N), a sample of the leases of a full kind or group, for an operator O(MAX_PRINCIPALS), and for a
+--            claimable job that of engine.coverage
 local Blockers = require('engine.blockers')
 local Controls = require('engine.controls')
+local Coverage = require('engine.coverage')
 local Groups = require('engine.groups')
 local History = require('lib.history')
 local Queues = require('engine.queues')
@@ -60,5 +62,6 @@ return Script.query(function(ctx, job_id)
     ctx.now_text, Views.row(ctx, job), reason or 'claimable', ends_at or '', others, is_due and job.ready_at or '',
     is_due and count_ahead(ctx, queue, job) or 0, Controls.limit(ctx, queue.kind) or -1, event and event.name or '',
     claimer or '', partial and 1 or 0, group_delay_end or '',
+    not reason and Coverage.count_unserved(ctx, queue) or 0,
   }
 end)

@@ -349,7 +349,9 @@ def explain(job_id: str | None, principal: str | None, kind: str | None, holder:
 
 
 def _describe_verdict(result: JobExplanation | ClaimExplanation) -> Iterator[RenderableType]:
-    if result.claimable:
+    if isinstance(result, JobExplanation) and result.unserved:
+        yield Text("claimable, but no worker serves it", "bold yellow")
+    elif result.claimable:
         yield Text("claimable", "bold green")
     else:
         yield Text(f"not claimable: {result.reason}", "bold yellow")

@@ -25,6 +25,7 @@ from shampoo_queue.cli.render import MAX_ROWS, STATE_COLORS, format_bytes, forma
 from shampoo_queue.contract.errors import EngineError, Unavailable
 from shampoo_queue.operations.jobs.workers import Workers
 from shampoo_queue.operations.reports.stats import UNFINISHED_STATUSES, Status, count_unfinished
+from shampoo_queue.operations.reports.unserved import UnservedKind
 
 BAR_WIDTH = 16
 SPARKLINE_MINUTES = 45
@@ -145,6 +146,7 @@ def _format_excess(setting: str, excess: int) -> str:
 def _overview(snapshot: Status, max_rows: int) -> Iterator[RenderableType]:
     yield from _server_lines(snapshot)
     yield from _control_lines(snapshot.controls)
+    yield from _unserved_lines(snapshot.unserved, max_rows)
     for warning in _retention_warnings(snapshot.retention):
         yield Text(streams.escape(warning), style="yellow")
     yield ""
@@ -213,6 +215,17 @@ def _control_lines(controls: Mapping[str, Any]) -> Iterator[Text]:
             if len(names) > MAX_ROWS:
                 line += f" and {len(names) - MAX_ROWS} more"
             yield Text(line, style="yellow")
+
+
+def _unserved_lines(kinds: Sequence[UnservedKind], max_rows: int) -> Iterator[Text]:
+    for entry in kinds[:max_rows]:
+        where = format_project(entry["projects"][0])
+        if len(entry["projects"]) > 1:
+            where = render.pluralize(len(entry["projects"]), "project")
+        jobs = render.pluralize(entry["jobs"], "job")
+        yield Text(f"no worker serves {streams.escape(entry['kind'])} in {where}: {jobs} waiting", style="red")
+    if len(kinds) > max_rows:
+        yield Text(f"and {len(kinds) - max_rows:,} more without a worker", style="red")
 
 
 def _count_lines(snapshot: Status) -> Iterator[RenderableType]:

@@ -464,6 +464,8 @@ class JobExplainResult(Result):
         since: When the job became due.
         jobs_ahead: Jobs of the same project and kind that would be claimed first. Another group counts as one job.
         deferred: The last holder deferred the job, which did not use an attempt.
+        unserved: The job is claimable, but no live worker serves its kind in its project, and nobody has claimed such
+            a job in the last five minutes.
     """
 
     job_id: str
@@ -483,3 +485,4 @@ class JobExplainResult(Result):
     group_delayed_until: str
     deferred: bool
     now: str
+    unserved: bool = False

@@ -117,7 +117,11 @@ class ProfileRun:
         running = len(self.machine.jobs.list_running())
         worker_id = self.machine.polling.waiter
         with suppress(ShampooError):
-            self._client.execute(send_heartbeat(self._client.caller, worker_id, slots.handlers, slots.total, running))
+            self._client.execute(
+                send_heartbeat(
+                    self._client.caller, worker_id, slots.handlers, slots.total, running, projects=slots.projects
+                )
+            )
 
     def _end_heartbeats(self) -> None:
         with suppress(ShampooError):

@@ -66,7 +66,7 @@ def test_deep_queue(unaudited: Queue) -> None:
     for scope in (WILDCARD, PROJECT_A):
         check(count_jobs(scope), commands=100)
         check(list_claims(scope), calls=3, commands=200)
-        check(explain_job(scope, job_id), commands=20)
+        check(explain_job(scope, job_id), commands=45)
         check(preview_job(scope, job_id), commands=10)
         check(job_history(scope, job_id), commands=10)
 

@@ -103,7 +103,7 @@ def test_viewer_must_cover_all_grants_of_a_worker(queue: Queue) -> None:
 @pytest.mark.usefixtures("clock")
 def test_storage_per_principal_is_bounded(queue: Queue) -> None:
     client = queue.principal("w", "a")
-    client.execute(client.caller.run_script("worker_heartbeat", "0", "4", "0", "k" * 5_000))
+    client.execute(client.caller.run_script("worker_heartbeat", "0", "4", "0", "k" * 17_000))
     assert listed(client) == []
     client.execute(send_heartbeat(client.caller, "0", (f"{n:060}" for n in range(100)), 4, 0))
     assert listed(client) == ["w"]

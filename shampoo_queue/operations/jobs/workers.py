@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 from typing import TypedDict
@@ -19,7 +19,7 @@ from shampoo_queue.storage.commands import Operation
 
 _MAX_HEARTBEATS = 2_000
 _MAX_CLAIMS = 2_000
-_MAX_KINDS_BYTES = 3_000  # worker_heartbeat ignores an entry over 4 KiB
+_MAX_LIST_BYTES = 3_000  # worker_heartbeat ignores an entry over 16 KiB, and escaping can double each of two lists
 
 
 class WorkerSummary(TypedDict):
@@ -49,15 +49,33 @@ class Workers:
 
 @remote("worker.heartbeat.v1", "job_claim", kinds=list)
 def send_heartbeat(
-    caller: Caller, worker_id: str, kinds: Iterable[str], concurrency: int, running: int
+    caller: Caller,
+    worker_id: str,
+    kinds: Iterable[str],
+    concurrency: int,
+    running: int,
+    *,
+    projects: tuple[str, ...] | None = None,
 ) -> Operation[None]:
-    """List a worker as live for the next 30 seconds. A very long list of kinds is truncated."""
+    """List a worker as live for the next 30 seconds.
+
+    A very long list of kinds is truncated. A very long list of projects counts as all that the grants cover.
+    """
     names = sorted(kinds)
-    sizes = accumulate(len(json.dumps([name])) for name in names)
-    listed = [name for name, size in zip(names, sizes, strict=True) if size <= _MAX_KINDS_BYTES and is_unicode(name)]
+    listed = _shorten(names)
+    demand: dict[str, object] = {"kinds": listed}
+    if len(listed) < len(names):
+        demand["more_kinds"] = True
+    if projects is not None and len(_shorten(projects)) == len(projects):
+        demand["projects"] = projects
     yield from caller.run_script(
-        "worker_heartbeat", check_name("worker_id", worker_id), str(concurrency), str(running), *listed
+        "worker_heartbeat", check_name("worker_id", worker_id), str(concurrency), str(running), json.dumps(demand)
     )
+
+
+def _shorten(names: Sequence[str]) -> list[str]:
+    sizes = accumulate(len(json.dumps([name])) for name in names)
+    return [name for name, size in zip(names, sizes, strict=True) if size <= _MAX_LIST_BYTES and is_unicode(name)]
 
 
 @remote("worker.remove.v1", "job_claim")
@@ -89,8 +107,8 @@ def list_workers(scope: Scope) -> Operation[Workers]:
         worker["running" if job.status == "claimed" else "expired"] += 1
     reported = Counter[tuple[bytes, str]]()
     for principal, entry in rows:
-        at, holder, concurrency, running, *kinds = json.loads(decode_text(entry))
-        worker = add(decode_text(principal), holder, kinds, decode_timestamp(at))
+        at, holder, concurrency, running, demand = json.loads(decode_text(entry))
+        worker = add(decode_text(principal), holder, json.loads(demand)["kinds"], decode_timestamp(at))
         worker["concurrency"] = (worker["concurrency"] or 0) + decode_int(concurrency)
         if scan.more:  # A heartbeat is seconds old, so its count only stands in for leases that were not read.
             reported[principal, holder] += decode_int(running)

@@ -43,6 +43,9 @@ STATUSES: tuple[JobStatus, ...] = get_args(JobStatus)
 PAGE_SECONDS = 1.0
 """How long a filtered listing searches before it returns a short page."""
 
+MAX_QUEUE_PAGES = 20
+"""Queries read 250 combinations of project and kind per call, and stop after this many calls unless thorough."""
+
 _MAX_PAGE_SIZE = 100
 _ASCENDING = 1
 _DESCENDING = -1

@@ -21,6 +21,10 @@ from shampoo_queue.storage.codec import decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation
 
 _MAX_PAIRS = 50
+_UNSERVED = (
+    "But no live worker serves its kind in its project, and nobody has claimed such a job in the last five minutes. "
+    "Start a worker, or check the workers' kinds, projects and grants."
+)
 
 CLAIM_REASONS = {
     "claimable": "A claim would return a job now.",
@@ -135,6 +139,7 @@ class _JobReply(NamedTuple):
     claimable_by: bytes
     partial: int
     group_delayed_until: bytes
+    unserved_jobs: int
 
 
 def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
@@ -150,6 +155,8 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
     message = JOB_REASONS[reason]
     if "group_delayed" in other_reasons:
         message += " " + JOB_REASONS["group_delayed"]
+    if reply.unserved_jobs:
+        message += " " + _UNSERVED
     return JobExplanation(
         **job.model_dump(include={"job_id", "kind", "project", "attempts", "max_attempts", "priority"}),
         group=job.group or "",
@@ -167,6 +174,7 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
         jobs_ahead=reply.jobs_ahead,
         kind_limit=None if reply.kind_limit < 0 else reply.kind_limit,
         deferred=reply.last_event == b"job.deferred",
+        unserved=bool(reply.unserved_jobs),
         claimable_by=decode_text(reply.claimable_by),
         partial=bool(reply.partial),
         now=decode_timestamp(reply.now),

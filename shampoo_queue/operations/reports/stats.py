@@ -16,8 +16,9 @@ from shampoo_queue.operations.admin.retention import read_retention
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.queries.history import event_id
-from shampoo_queue.operations.queries.records import Scope, list_jobs, run_query
+from shampoo_queue.operations.queries.records import MAX_QUEUE_PAGES, Scope, list_jobs, run_query
 from shampoo_queue.operations.reports.rates import read_rates
+from shampoo_queue.operations.reports.unserved import UnservedKind, list_unserved
 from shampoo_queue.storage.codec import (
     decode_hash,
     decode_info,
@@ -31,9 +32,6 @@ from shampoo_queue.storage.keys import build_key
 from shampoo_queue.version import __version__
 
 UNFINISHED_STATUSES = ("queued", "delayed", "retrying", "blocked", "claimed", "expired", "exhausted")
-
-MAX_QUEUE_PAGES = 20
-"""Queries read 250 combinations of project and kind per call, and stop after this many calls unless thorough."""
 
 _MAX_ROWS = 1_000
 _MEMORY_SAMPLE_SIZE = 20
@@ -49,6 +47,7 @@ class Status:
         jobs: The number of jobs in each status. ``finished`` is the sum of ``completed`` and ``failed``.
         partial: A scan limit was reached, so counts may be too low.
         kinds: The 1,000 largest kinds.
+        unserved: The kinds with claimable jobs that no live worker serves and nobody has claimed for five minutes.
         projects: The 1,000 largest projects, each with the fields of `ProjectCounts` and ``drained``.
         throughput: Job counts for the last full ``minute``, the last ``hour`` and each of its ``minutes``.
         controls: The pauses, concurrency and rate limits, drains and quotas in effect.
@@ -64,6 +63,7 @@ class Status:
     oldest_since: str
     oldest_seconds: float
     kinds: tuple[KindCounts, ...]
+    unserved: tuple[UnservedKind, ...]
     projects: tuple[dict[str, Any], ...]
     throughput: dict[str, Any]
     controls: dict[str, Any]
@@ -185,6 +185,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
     drained_projects = controls["drained"]["projects"]
     rates: Sequence[Mapping[str, Any]] = yield from read_rates(operator)
     minutes = [{"at": row["at"], **{name: row[name] for name in _THROUGHPUT_FIELDS}} for row in rates]
+    unserved = yield from list_unserved(operator)
     server = yield from _inspect_server(operator, profile)
     return Status(
         profile=profile,
@@ -197,6 +198,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
         oldest_since=counts.total["oldest_since"],
         oldest_seconds=counts.total["oldest_seconds"],
         kinds=tuple(counts.kinds[:_MAX_ROWS]),
+        unserved=tuple(unserved[:_MAX_ROWS]),
         projects=tuple({**row, "drained": row["project"] in drained_projects} for row in counts.projects[:_MAX_ROWS]),
         throughput={"minute": _sum_minutes(rates[-2:-1]), "hour": _sum_minutes(rates), "minutes": minutes},
         controls={"paused": stored.get("paused"), **controls, "quotas": quotas},

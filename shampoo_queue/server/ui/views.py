@@ -16,7 +16,7 @@ from shampoo_queue.operations import schedules
 from shampoo_queue.operations.admin.registry import Principal, RegistryOperations, Token
 from shampoo_queue.operations.jobs.workers import list_workers
 from shampoo_queue.operations.queries import history, records, triage
-from shampoo_queue.operations.reports import explain, rates, stats
+from shampoo_queue.operations.reports import explain, rates, stats, unserved
 from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import actions, charts
@@ -50,6 +50,7 @@ async def show_overview(page: Page) -> Response:
         "overview.html",
         now=counts.now,
         counts=counts,
+        unserved=await page.user.run(unserved.list_unserved),
         backlog=backlog[:_OVERVIEW_ROWS],
         claims=claims,
         window=window,

@@ -1,0 +1,38 @@
+"""Find the kinds whose jobs nobody is there to claim."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+from shampoo_queue.operations.queries.records import MAX_QUEUE_PAGES, Scope, run_query
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Operation
+
+
+class UnservedKind(TypedDict):
+    """A kind, the ``projects`` in which it is not served, and the number of its due ``jobs`` in those."""
+
+    kind: str
+    projects: list[str]
+    jobs: int
+
+
+def list_unserved(scope: Scope) -> Operation[list[UnservedKind]]:
+    """Return the unserved kinds, largest first, among the scope's first 5,000 combinations of project and kind.
+
+    A kind is unserved in a project if it has claimable jobs there, no live worker asks for them and has a grant, and
+    nobody holds one or has run one in the last five minutes. A job that a pause, drain or limit holds back is not
+    claimable.
+    """
+    kinds: dict[str, UnservedKind] = {}
+    cursor = b""
+    for _ in range(MAX_QUEUE_PAGES):
+        cursor, rows = yield from run_query(scope, "queue_unserved", decode_text(cursor))
+        for project, kind, jobs in rows:
+            name = decode_text(kind)
+            entry = kinds.setdefault(name, UnservedKind(kind=name, projects=[], jobs=0))
+            entry["projects"].append(decode_text(project))
+            entry["jobs"] += jobs
+        if not cursor:
+            break
+    return sorted(kinds.values(), key=lambda entry: (-entry["jobs"], entry["kind"]))
