@@ -65,18 +65,26 @@ function Views.row(ctx, job)
   return row
 end
 
-local function read_progress(key, job)
-  local stored = job.status == 'claimed' and redis.call('HGET', key, 'progress') or ''
+-- Returns the latest report of a job's running attempt, or ''.
+function Views.progress(ctx, job)
+  local stored = job.status == 'claimed' and redis.call('HGET', ctx.prefix .. 'job:' .. job.id, 'progress') or ''
   local fence, progress = stored:match('^(%d+) (.*)')
   return fence == job.fence and progress or ''
 end
 
+-- Returns the first bytes of a job's payload, and its size. `bytes` is an argument of the script.
+function Views.payload(ctx, job, bytes)
+  local key = ctx.prefix .. 'payload:' .. job.id
+  local size = tonumber(redis.pcall('STRLEN', key)) or 0
+  return size > 0 and bytes ~= '0' and redis.call('GETRANGE', key, 0, bytes - 1) or '', size
+end
+
 -- Returns a job's progress, attempt log, errors and result, and then the bytes of the errors and the result.
 function Views.details(ctx, job)
-  local key = ctx.prefix .. 'job:' .. job.id
+  local attempt_log = job.fence and Attempts.read(ctx.prefix .. 'job:' .. job.id) or ''
   local errors, error_bytes = Failures.read(ctx, job.id)
   local result = Results.read(ctx, job)
-  return { read_progress(key, job), job.fence and Attempts.read(key) or '', errors, result }, error_bytes + #result
+  return { Views.progress(ctx, job), attempt_log, errors, result }, error_bytes + #result
 end
 
 -- Starts a page of a listing. `count` and `filters` are arguments of the script; `details` is 'details' to read those.

@@ -10,9 +10,7 @@ local Views = require('engine.views')
 return Script.query(function(ctx, job_id, bytes)
   local job = Views.job(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
-  local key = ctx.prefix .. 'payload:' .. job_id
-  local size = tonumber(redis.pcall('STRLEN', key)) or 0
-  local payload = size > 0 and bytes ~= '0' and redis.call('GETRANGE', key, 0, bytes - 1) or ''
+  local payload, size = Views.payload(ctx, job, bytes)
   local details = Views.details(ctx, job)
   return { ctx.now_text, Views.row(ctx, job), details, payload, size }
 end)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
+from itertools import chain
 from typing import Any
 
 import click
@@ -24,7 +25,7 @@ from shampoo_queue.contract.errors import InvalidArgument, ShampooError
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.admin.controls import BulkResult, check_reason
 from shampoo_queue.operations.queries import triage
-from shampoo_queue.operations.queries.records import STATUSES, Page, get_lane
+from shampoo_queue.operations.queries.records import STATUSES, Page, get_lane, read_snippets
 from shampoo_queue.operations.reports.explain import ClaimExplanation, JobExplanation
 
 PAGE_SIZE = 100
@@ -46,6 +47,7 @@ _FILTERS = (
     _PROJECT,
     click.Option(["--lane-id"], metavar="LANE_ID", help="Filter by lane."),
     click.Option(["--owner"], metavar="PRINCIPAL", help="Filter by current or final owner."),
+    click.Option(["--search"], metavar="TEXT", help="Filter by text in the payload, ignoring case, or by a short ID."),
 )
 _PAGING = (
     click.Option(["--limit"], type=click.IntRange(min=1), help=f"Maximum entries. Default: {DEFAULT_LIMIT}."),
@@ -72,8 +74,17 @@ def job_list(**options: Any) -> None:
     With --status, claimed and expired jobs are ordered by the end of their lease, delayed and retrying jobs by due
     time, and blocked, failed, exhausted and damaged jobs by when they became so. In those orders, a job that changes
     during the listing may be skipped or appear twice.
+
+    The preview of a payload and --search mask credentials in URLs and headers.
     """
-    _print_listing("job", inspect().ops.jobs, _to_json, **options)
+    _print_listing("job", partial(_fetch_jobs, inspect()), _describe_jobs, **options)
+
+
+def _fetch_jobs(queue: Shampoo, **arguments: Any) -> Page[dict[str, Any]]:
+    page = queue.ops.jobs(**arguments)
+    snippets = queue.execute(read_snippets(queue.operator, page.entries))
+    entries = tuple(_to_json(job) | {"payload_preview": snippets[job.job_id].payload} for job in page.entries)
+    return Page(entries, page.cursor, page.now)
 
 
 @job.command("show")
@@ -241,7 +252,7 @@ def lane() -> None:
 @click.option("--assignee", metavar="PRINCIPAL", help="Filter by assignee.")
 def lane_list(**options: Any) -> None:
     """List lanes, newest first."""
-    _print_listing("lane", inspect().ops.lanes, dict, **options)
+    _print_listing("lane", inspect().ops.lanes, _describe_lanes, **options)
 
 
 @lane.command("show")
@@ -260,7 +271,7 @@ def _to_json(job: contract.JobInfo) -> dict[str, Any]:
 def _print_listing(
     noun: str,
     fetch: Callable[..., Page[Any]],
-    to_json: Callable[[Any], Mapping[str, Any]],
+    describe: Callable[[Sequence[Mapping[str, Any]], str], RenderableType],
     limit: int | None,
     cursor: str | None,
     stream: bool,
@@ -273,7 +284,7 @@ def _print_listing(
     while len(entries) < limit:  # A stream collects no entries, so it continues to the end.
         page_size = PAGE_SIZE if stream else min(limit - len(entries), PAGE_SIZE)
         page = fetch(limit=page_size, cursor=cursor, **filters)
-        for entry in map(to_json, page.entries):
+        for entry in page.entries:
             if stream:
                 streams.write_json(entry)
             else:
@@ -282,30 +293,51 @@ def _print_listing(
         if not cursor:
             break
     if not stream:
-        emit({f"{noun}s": entries, "count": len(entries), "cursor": cursor}, _describe_listing(noun, entries, page.now))
+        tables = (describe(rows, page.now) for rows in [entries] if rows)
+        view = chain(tables, [render.pluralize(len(entries), noun)])
+        emit({f"{noun}s": entries, "count": len(entries), "cursor": cursor}, view)
     if cursor and is_interactive():
         streams.log(f"more: --cursor {cursor}")
 
 
-def _describe_listing(noun: str, entries: Sequence[Mapping[str, Any]], now: str) -> Iterator[RenderableType]:
+def _build_row(noun: str, entry: Mapping[str, Any], now: str, omit: Sequence[str] = ()) -> dict[str, Any]:
     columns: tuple[str, ...] = COLUMNS[noun]
     if render.terminal_width() < WIDE_TERMINAL:
         columns = columns[:4]
-    has_errors = any(entry.get("last_error") for entry in entries)
-    if has_errors:
-        columns = columns[:3] + columns[6:]  # the reason needs the room of project, attempts and owner
+    row = {name: "" if entry[name] is None else entry[name] for name in columns if name not in omit}
+    row |= {name: format_relative(entry[name], now) for name in columns if name.endswith("_at")}
+    return {name.removesuffix("_at").removesuffix("_state"): value for name, value in row.items()}
+
+
+def _describe_lanes(lanes: Sequence[Mapping[str, Any]], now: str) -> RenderableType:
+    rows = [_build_row("lane", entry, now) for entry in lanes]
+    return render.table(rows, flexible=list(rows[0])[1:])
+
+
+def _describe_jobs(jobs: Sequence[Mapping[str, Any]], now: str) -> RenderableType:
+    """Return a table with a line under each job for its due time or progress and its payload."""
+    has_errors = any(entry["last_error"] for entry in jobs)
     rows = []
-    for entry in entries:
-        row = {name: "" if entry[name] is None else entry[name] for name in columns}
-        row |= {name: format_relative(entry[name], now) for name in columns if name.endswith("_at")}
+    for entry in jobs:
+        row = _build_row("job", entry, now, omit=("project", "attempts", "owner") if has_errors else ())
+        if entry["cancelled"]:
+            row["status"] = "cancelled"
         if has_errors:
-            if entry["cancelled"]:
-                row["status"] = "cancelled"
             row["reason"] = (entry["last_error"] or "")[:ERROR_PREVIEW_LENGTH]
-        rows.append({name.removesuffix("_at").removesuffix("_state"): value for name, value in row.items()})
-    if rows:
-        yield render.table(rows, numeric={"attempts"}, flexible=list(rows[0])[1:])
-    yield render.pluralize(len(entries), noun)
+        rows.append(row)
+    table = render.table(rows, numeric={"attempts"}, flexible=list(rows[0])[1:])
+    return render.NotedTable(table, {entry["job_id"]: _describe_snippet(entry, now) for entry in jobs})
+
+
+def _describe_snippet(entry: Mapping[str, Any], now: str) -> str:
+    parts = []
+    if entry["due_at"]:
+        parts.append(f"due {format_relative(entry['due_at'], now)}")
+    if entry["progress"]:
+        parts.append(f"{entry['progress']['fraction']:.0%} {entry['progress']['message'][:40]}".rstrip())
+    if entry["payload_preview"]:
+        parts.append(entry["payload_preview"])
+    return "  ".join(parts)
 
 
 def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:

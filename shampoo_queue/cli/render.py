@@ -9,11 +9,13 @@ import shutil
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from rich.console import Console, Group, RenderableType
+from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemainingColumn
+from rich.segment import Segment, Segments
 from rich.table import Table
 from rich.text import Text
 
@@ -111,6 +113,31 @@ def table(
     if omitted:
         result.caption = f"and {omitted:,} more"
     return result
+
+
+@dataclass(frozen=True, slots=True)
+class NotedTable:
+    """A table with a full-width line under some rows. `notes` is keyed by the first cell, which must be one word."""
+
+    table: Table
+    notes: Mapping[str, str]
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        note: list[Text] = []
+        for segments in console.render_lines(self.table, options, pad=False):
+            key = "".join(segment.text for segment in segments).partition(" ")[0]
+            if key:  # a row starts, and is not the continuation of a wrapped cell
+                yield from note
+                note = self._format_note(key, options.max_width)
+            yield Segments([*segments, Segment.line()])
+        yield from note
+
+    def _format_note(self, key: str, width: int) -> list[Text]:
+        if not self.notes.get(key):
+            return []
+        text = line(f"  {self.notes[key]}", "dim")
+        text.truncate(width, overflow="ellipsis" if streams.supports_unicode() else "crop")
+        return [text]
 
 
 def cell(value: Any) -> Text:

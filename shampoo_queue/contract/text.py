@@ -16,6 +16,8 @@ Text = Annotated[str, Field(min_length=0), WithJsonSchema({"type": "string"})]
 # Sent in place of a malformed ID. No record has this ID, so the caller gets the same error as for a missing one.
 INVALID_ID = "-"
 
+SHORT_ID_LENGTH = 8
+
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 
 
@@ -24,3 +26,12 @@ def encode_id(value: Any) -> str:
     if isinstance(value, str) and _UUID.fullmatch(value):
         return value
     return INVALID_ID
+
+
+def parse_id_prefix(text: str) -> str | None:
+    """Return the start of an ID, of at least eight digits, as copied from a list with or without an ellipsis."""
+    prefix = text.strip().rstrip(".…").strip().lower()
+    padding = "00000000-0000-0000-0000-000000000000"[len(prefix) :]
+    if len(prefix) >= SHORT_ID_LENGTH and _UUID.fullmatch(prefix + padding):
+        return prefix
+    return None

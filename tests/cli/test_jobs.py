@@ -63,6 +63,19 @@ def test_job_show_prints_errors_without_terminal_escapes(cli: Cli) -> None:
     ]
 
 
+def test_job_list_previews_and_searches_payloads(cli: Cli) -> None:
+    client = cli.queue.shampoo.client("c")
+    running = client.job_create(kind="k", project="p", payload="https://u:hunter2@example.com \x1b[2J").job_id
+    client.progress(client.job_claim(), 0.25, "copying")
+    later = client.job_create(kind="k", project="p", payload="second").job_id
+    client.release(client.job_claim(), delay_seconds=7_230)
+    lines = plain(on_terminal(cli, "job", "list")).splitlines()
+    assert lines[1].startswith(later) and lines[2].startswith("  due in 2 h") and lines[2].endswith("second")
+    assert lines[3].startswith(running) and lines[4] == r"  25% copying  https://***@example.com \x1b[2J"
+    assert [job["job_id"] for job in cli.done("job", "list", "--search", "EXAMPLE")["jobs"]] == [running]
+    assert cli.done("job", "list", "--search", "hunter")["jobs"] == []
+
+
 def test_job_show(cli: Cli) -> None:
     job_id = add_jobs(cli, payload="päy\nload")[0]
     cli.queue.shampoo.client("w").job_claim()

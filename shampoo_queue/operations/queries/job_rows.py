@@ -51,14 +51,15 @@ def decode_job(row: Sequence[bytes], details: Sequence[Any] | None = None) -> Jo
     fields = {name: decode(stored.get(name, "")) for name, decode in _DECODERS.items()}
     if details is not None:
         progress, attempt_log, errors, result = details
-        fields["progress"] = _decode_progress(progress)
+        fields["progress"] = decode_progress(progress)
         fields["attempt_log"] = _decode_attempts(attempt_log)
         fields["errors"] = _decode_errors(errors)
         fields["result"] = decode_text(result) or None
     return JobInfo.model_validate(fields)
 
 
-def _decode_progress(report: bytes) -> Progress | None:
+def decode_progress(report: bytes) -> Progress | None:
+    """Decode a progress report, which is empty if there is none."""
     fraction, _, message = decode_text(report).partition(" ")
     try:
         return check_progress(float(fraction), message)

@@ -16,19 +16,20 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Generic, TypeVar, get_args
 
 from shampoo_queue import clock, contract
 from shampoo_queue.contract.errors import InvalidArgument, UnknownLane
-from shampoo_queue.contract.results import JobInfo, LaneEntry, LaneRecord
+from shampoo_queue.contract.results import JobInfo, LaneEntry, LaneRecord, Progress
 from shampoo_queue.contract.states import JobStatus, LaneState
-from shampoo_queue.contract.text import encode_id
+from shampoo_queue.contract.text import encode_id, parse_id_prefix
+from shampoo_queue.masking import mask_credentials
 from shampoo_queue.operations.calls.arguments import is_integer, is_unicode
 from shampoo_queue.operations.calls.caller import Caller, CallHeader, Operator
 from shampoo_queue.operations.calls.remote import remote
-from shampoo_queue.operations.queries.job_rows import decode_job
+from shampoo_queue.operations.queries.job_rows import decode_job, decode_progress
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation, ScriptCall
 
@@ -47,6 +48,10 @@ MAX_QUEUE_PAGES = 20
 """Queries read 250 combinations of project and kind per call, and stop after this many calls unless thorough."""
 
 _MAX_PAGE_SIZE = 100
+_SEARCH_STEP = 200
+_MAX_SEARCH_LENGTH = 1_000
+_SNIPPET_LENGTH = 120
+_SNIPPET_BYTES = 2_048  # masking and indentation shorten the text
 _ASCENDING = 1
 _DESCENDING = -1
 # The statuses that have an index, and the direction in which each is listed.
@@ -57,11 +62,23 @@ _INDEX_ORDER = {"delayed": _ASCENDING, "retrying": _ASCENDING} | dict.fromkeys(
 
 @dataclass(frozen=True, slots=True)
 class Page(Generic[T]):
-    """One page of a listing. A page can be short or empty before the end, so continue until ``cursor`` is empty."""
+    """One page of a listing. A page can be short or empty before the end, so continue until ``cursor`` is empty.
+
+    For a search of payloads, ``searched`` is the number that were read for this page.
+    """
 
     entries: tuple[T, ...]
     cursor: str
     now: str
+    searched: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Snippet:
+    """What a list shows of a job: the start of its payload on one line, with credentials masked, and its progress."""
+
+    payload: str
+    progress: Progress | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,6 +172,7 @@ def list_jobs(
     project: str | None = None,
     lane_id: str | None = None,
     owner: str | None = None,
+    search: str | None = None,
     limit: int = 100,
     cursor: str | None = None,
     brief: bool = False,
@@ -170,6 +188,8 @@ def list_jobs(
             `damaged`.
         project: Only jobs of this project; `""` selects untagged jobs.
         owner: Only jobs that this principal owns or finished.
+        search: Only jobs whose payload contains this text, ignoring case, or whose ID starts with it. Credentials are
+            masked first, so they never match. Each page searches for about a second.
         limit: The page size, clamped to 1..100.
         cursor: The previous page's cursor. In those orders, a job that changes between pages can be skipped.
         brief: Do not read results, errors, attempt logs, progress or lanes, which makes a long scan faster.
@@ -178,18 +198,82 @@ def list_jobs(
     filters = json.dumps(check_filters(status=status, kind=kind, project=project, lane_id=lane_id, owner=owner))
     limit = clamp("limit", limit, _MAX_PAGE_SIZE)
     details = "" if brief else "details"
-    if status in _INDEX_ORDER and not lane_id:
+    by_status = status in _INDEX_ORDER and not lane_id
+    read = partial(_read_in_order, scope, filters, details)
+    if status and by_status:
         read = partial(_read_by_status, scope, filters, details, _INDEX_ORDER[status])
-        # All projects share the index of damaged jobs, so the cursor of a short page could name a hidden job.
-        seconds = math.inf if status == "damaged" else PAGE_SECONDS
-        page = yield from _fill_page(read, encode_cursor(cursor, with_job_id=True), limit, seconds)
+    # All projects share the index of damaged jobs, so the cursor of a short page could name a hidden job.
+    seconds = math.inf if by_status and status == "damaged" else PAGE_SECONDS
+    cursor = encode_cursor(cursor, with_job_id=by_status)
+    if search is None:
+        page = yield from _fill_page(read, cursor, limit, seconds)
     else:
-        read = partial(_read_in_order, scope, filters, details)
-        page = yield from _fill_page(read, encode_cursor(cursor), limit, PAGE_SECONDS)
+        searcher = _PayloadSearch(scope, read, search)
+        page = yield from _fill_page(searcher.read, cursor, limit, seconds)
+        page = replace(page, searched=searcher.searched)
     if brief:
         return page
     jobs = yield from _add_lanes(scope, page.entries)
-    return Page(jobs, page.cursor, page.now)
+    return replace(page, entries=jobs)
+
+
+class _PayloadSearch:
+    """Filters the steps of a listing by payload text.
+
+    Redis could skip the payloads that lack the text, but the response time would then show that a secret has it.
+    """
+
+    def __init__(self, scope: Scope, read: Callable[[str, int], Operation[_Batch[JobInfo]]], text: str) -> None:
+        if not isinstance(text, str) or not text.strip() or len(text) > _MAX_SEARCH_LENGTH:
+            raise InvalidArgument(f"search must be 1 to {_MAX_SEARCH_LENGTH:,} characters; omit it to match everything")
+        self._scope = scope
+        self._read = read
+        self._id_prefix = parse_id_prefix(text)
+        self._spellings = {text.lower(), json.dumps(text)[1:-1].lower()}  # JSON may have escaped it
+        self.searched = 0
+
+    def read(self, cursor: str, _count: int) -> Operation[_Batch[JobInfo]]:
+        """Search as many of the next jobs as one script call returns payloads for."""
+        now, cursor, jobs = yield from self._read(cursor, _SEARCH_STEP)
+        payloads = yield from _read_masked(self._scope, list(jobs.values()), contract.limit("payload"))
+        self.searched += len(payloads)
+        if len(payloads) < len(jobs):
+            cursor = list(jobs)[len(payloads) - 1]
+        pairs = zip(jobs.items(), payloads, strict=False)
+        return now, cursor, {position: job for (position, job), each in pairs if self._matches(job, each.payload)}
+
+    def _matches(self, job: JobInfo, payload: str) -> bool:
+        if self._id_prefix and job.job_id.startswith(self._id_prefix):
+            return True
+        lowered = payload.lower()
+        return any(text in lowered for text in self._spellings)
+
+
+def read_snippets(scope: Scope, jobs: Sequence[JobInfo]) -> Operation[dict[str, Snippet]]:
+    """Return a snippet for each of a page's jobs, by ID. That of a job that no longer exists is empty."""
+    snippets: list[Snippet] = []
+    while len(snippets) < len(jobs):
+        for each in (yield from _read_masked(scope, jobs[len(snippets) :], _SNIPPET_BYTES)):
+            line = " ".join(each.payload.split())
+            if len(line) > _SNIPPET_LENGTH:
+                line = line[: _SNIPPET_LENGTH - 1] + "…"
+            snippets.append(replace(each, payload=line))
+    return {job.job_id: snippet for job, snippet in zip(jobs, snippets, strict=True)}
+
+
+def _read_masked(scope: Scope, jobs: Sequence[JobInfo], payload_bytes: int) -> Operation[list[Snippet]]:
+    """Return the masked payloads and the progress of the first jobs, at least one, that fit in a script call."""
+    if not jobs:
+        return []
+    rows = yield from run_query(scope, "job_previews", str(payload_bytes), *(job.job_id for job in jobs))
+    snippets = []
+    for progress, start, size in rows:
+        truncated = len(start) < size
+        payload = mask_credentials(start.decode("utf-8", "ignore"), truncated=truncated)
+        if truncated:
+            payload += "…"
+        snippets.append(Snippet(payload, decode_progress(progress) if progress else None))
+    return snippets
 
 
 def _fill_page(

@@ -159,6 +159,7 @@ class JobFilter:
     project: str | None = None
     lane_id: str | None = None
     owner: str | None = None
+    search: str | None = None
     cause: str | None = None
     error: str | None = None
 
@@ -192,7 +193,13 @@ def select_jobs(
         statuses = [status for status in FAILURE_STATUSES if status in eligible]
     # Kind, project and lane never change, so a job selected only by those still matches whatever happens to it.
     guarded = any((*statuses, where.owner, where.error))
-    filters = {"kind": where.kind, "project": where.project, "lane_id": where.lane_id, "owner": where.owner}
+    filters = {
+        "kind": where.kind,
+        "project": where.project,
+        "lane_id": where.lane_id,
+        "owner": where.owner,
+        "search": where.search,
+    }
     selection = Selection()
     deadline = clock.now() + seconds
     started_at = None

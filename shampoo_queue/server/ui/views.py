@@ -6,21 +6,23 @@ import asyncio
 import time
 from collections.abc import Mapping
 from typing import Any
+from urllib.parse import urlencode
 
 from cachetools import LRUCache
 from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_STATES, limit
 from shampoo_queue.contract.errors import Denied, NotFound
+from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations import schedules
 from shampoo_queue.operations.admin.registry import Principal, RegistryOperations, Token
 from shampoo_queue.operations.jobs.workers import list_workers
-from shampoo_queue.operations.queries import history, records, triage
+from shampoo_queue.operations.queries import history, records, short_ids, triage
 from shampoo_queue.operations.reports import explain, rates, stats, unserved
 from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import actions, charts
-from shampoo_queue.server.ui.filters import build_job_url
+from shampoo_queue.server.ui.filters import build_job_url, build_lane_url
 from shampoo_queue.server.ui.rendering import Page, redirect
 from shampoo_queue.storage.codec import format_timestamp
 
@@ -29,7 +31,7 @@ _OVERVIEW_ROWS = 10
 _PAYLOAD_PREVIEW_BYTES = 16_384
 _BULK_JOBS = 10_000
 _BULK_SEARCH_SECONDS = 20
-_JOB_FILTERS = ("status", "kind", "project", "lane", "owner", "untagged")
+_JOB_FILTERS = ("status", "kind", "project", "lane", "owner", "untagged", "search")
 _EVENT_PREFIXES = ("job.", "lane.", "principal.", "quorum.", "task.", "token.", "kind.")
 
 
@@ -53,6 +55,7 @@ async def show_overview(page: Page) -> Response:
         unserved=await page.user.run(unserved.list_unserved),
         backlog=backlog[:_OVERVIEW_ROWS],
         claims=claims,
+        snippets=await page.user.run(records.read_snippets, claims.claims),
         window=window,
         throughput=charts.ThroughputChart(buckets),
         wait_times=charts.DurationChart(buckets, "wait_ms"),
@@ -73,6 +76,7 @@ async def show_failures(page: Page) -> Response:
     for group in failures.groups:
         if group.cause == values.get("cause"):
             detail = await page.user.run(records.preview_job, group.jobs[0].job_id)
+            values["snippets"] = await page.user.run(records.read_snippets, group.jobs)
             return page.render("cause.html", now=detail.now, group=group, detail=detail, **values)
     counts = await page.user.run(stats.count_jobs)
     return page.render("failures.html", now=counts.now, counts=counts, **values)
@@ -88,7 +92,10 @@ async def confirm_bulk(page: Page, action: str) -> Response:
     where = triage.JobFilter(**_to_arguments(filters))
     query = triage.select_jobs(page.user.caller, action, where, limit=_BULK_JOBS, seconds=_BULK_SEARCH_SECONDS)
     selection = await page.user.execute(query)
-    return page.render("bulk.html", now=_format_now(), action=action, filters=filters, selection=selection)
+    snippets = await page.user.run(records.read_snippets, selection.sample)
+    return page.render(
+        "bulk.html", now=_format_now(), action=action, filters=filters, selection=selection, snippets=snippets
+    )
 
 
 async def show_kinds(page: Page) -> Response:
@@ -114,11 +121,18 @@ async def show_schedules(page: Page) -> Response:
 
 
 async def show_jobs(page: Page) -> Response:
-    """Show one page of jobs, most recently created first, or go to the job that ``id`` names."""
-    job_id = page.request.query_params.get("id", "").strip()
-    if job_id:
-        return redirect(page.request, build_job_url(job_id.lower()))
+    """Show one page of jobs, most recently created first, or handle the search box, which sends ``id``."""
+    text = page.request.query_params.get("id", "").strip()
+    if text:
+        return redirect(page.request, await _locate(page.user, text))
     filters = page.read_filters(*_JOB_FILTERS)
+    if "lane" in filters and encode_id(filters["lane"]) != filters["lane"]:
+        lanes = (await page.user.run(short_ids.find_ids, filters["lane"])).lanes
+        if len(lanes) == 1:
+            filters["lane"] = lanes[0]
+    id_matches = short_ids.IdMatches()
+    if not page.get("cursor"):
+        id_matches = await page.user.run(short_ids.find_ids, filters.get("search", ""))
     query = records.list_jobs(
         page.user.caller, brief=True, limit=_PAGE_SIZE, cursor=page.get("cursor"), **_to_arguments(filters)
     )
@@ -131,10 +145,24 @@ async def show_jobs(page: Page) -> Response:
         "jobs.html",
         now=listing.now,
         jobs=listing.entries,
+        snippets=await page.user.run(records.read_snippets, listing.entries),
+        searched=listing.searched,
+        id_matches=id_matches,
         statuses=records.STATUSES,
         bulk_actions=bulk_actions,
         **paging,
     )
+
+
+async def _locate(user: RequestContext, text: str) -> str:
+    """Return the path of the only job or lane whose ID starts with the text, or else of a search for it."""
+    matches = await user.run(short_ids.find_ids, text)
+    paths = [*map(build_job_url, matches.jobs), *map(build_lane_url, matches.lanes)]
+    if len(paths) == 1:
+        return paths[0]
+    if matches.partial and encode_id(text.lower()) == text.lower():  # a full ID needs no search
+        return build_job_url(text.lower())
+    return f"/ui/jobs?{urlencode({'search': text})}"
 
 
 async def show_job(page: Page, job_id: str) -> Response:
@@ -194,6 +222,7 @@ async def show_lane(page: Page, lane_id: str) -> Response:
         now=jobs.now,
         lane=lane,
         jobs=jobs,
+        snippets=await page.user.run(records.read_snippets, jobs.entries),
         events=await page.user.run(history.lane_history, lane_id, cursor=before),
         before=before,
         choices=actions.list_lane_choices(page.user, await page.user.verify(), lane),

@@ -118,10 +118,6 @@ def test_job_page_shows_attempts_progress_and_result(boss: Client, sign_in: Sign
     assert "<b>done" in check_page(ada.get(path)).text
 
 
-def test_abbreviated_id_gets_a_hint(sign_in: SignIn) -> None:
-    assert "full ID" in sign_in("reader", "*").get("/ui/jobs/3c143cad").text
-
-
 def test_history_shows_delays(boss: Client, sign_in: SignIn) -> None:
     ada = sign_in("ada", "p")
     job_id = boss.enqueue(kind="k", project="p", group=MARKUP).job_id
@@ -151,3 +147,25 @@ def test_retry_over_the_quota_is_reported(queue: Queue, boss: Client, sign_in: S
     queue.shampoo.ops.change_setting("max_jobs", 1)
     assert ada.submit(f"/ui/jobs/{job_id}/retry") == "Rejected: quota exceeded."
     assert "1 job skipped: quota exceeded" in check_page(ada.post("/ui/bulk/retry", jobs=f"{job_id}.0")).text
+
+
+def test_lists_show_previews_and_the_search_box_finds_them(queue: Queue, boss: Client, sign_in: SignIn) -> None:
+    ada = sign_in("ada", "p")
+    running = boss.job_create(kind="k", project="p", payload=f"https://u:hunter2@example.com {MARKUP}").job_id
+    boss.progress(boss.job_claim(), 0.25, "copying")
+    boss.enqueue(kind="k", project="p", delay_seconds=7_230)
+    lane_id = boss.lane_create(quorum_id=queue.shampoo.registry.quorum_open("p")).lane_id
+    text = check_page(ada.get("/ui/jobs")).text
+    assert all(part in text for part in ("@example.com", "25% copying", "due in 2 h 0 min")) and "hunter2" not in text
+    assert ada.get(f"/ui/jobs?id={running[:8]}…").headers["location"] == f"/ui/jobs/{running}"
+    assert ada.get(f"/ui/jobs?id={lane_id[:8]}").headers["location"] == f"/ui/lanes/{lane_id}"
+    assert lane_id in check_page(ada.get(f"/ui/jobs?search={lane_id[:8]}")).text
+    found = check_page(ada.get(ada.get("/ui/jobs?id=example.com").headers["location"]))
+    assert "Cancel 1 job?" in follow(ada, found, "/ui/bulk/cancel").text
+    assert "Searched 2 payloads, to the end" in check_page(ada.get("/ui/jobs?search=hunter2")).text
+
+
+def test_overview_flags_only_the_users_unserved_kinds(queue: Queue, boss: Client, sign_in: SignIn) -> None:
+    boss.enqueue(kind="mail", project="p")
+    assert "No worker serves mail in project p: 1 job waiting" in check_page(sign_in("ada", "p").get("/ui")).text
+    assert "mail" not in check_page(sign_in("bob", "q").get("/ui")).text

@@ -69,12 +69,13 @@ function formatDuration(milliseconds) {
   return `${Math.floor(seconds / 86400)} d ${Math.floor(seconds / 3600) % 24} h`;
 }
 
-/** Count leases down and ages up. */
+/** Count leases and delays down and ages up. */
 function updateTimers() {
   const now = Date.now() + clockOffsetMs;
   for (const timer of document.querySelectorAll("time[data-counts]")) {
     const remaining = Date.parse(timer.dateTime) - now;
     if (timer.dataset.counts === "up") timer.textContent = formatDuration(Math.max(0, -remaining));
+    else if (timer.dataset.counts === "until") timer.textContent = formatDuration(Math.max(0, remaining));
     else timer.textContent = remaining > 0 ? `${formatDuration(remaining)} left` : "expired";
   }
 }

@@ -1,0 +1,24 @@
+-- Finds the visible jobs, or lanes in one state, whose IDs have a prefix. Reads one part of the index, newest first.
+-- Flags:     no-writes
+-- Arguments: a lane state, or '' for jobs; prefix; cursor (an event number, or '')
+-- Reply:     next cursor ('' at the end), IDs
+-- Cost:      O(log N + MAX_READ); reads the records of at most MAX_MATCHES
+local Lanes = require('lib.lanes')
+local Script = require('lib.script')
+local Views = require('engine.views')
+local MAX_READ, MAX_MATCHES = 2500, 20
+
+return Script.query(function(ctx, lane_state, prefix, cursor)
+  local key, read = ctx.prefix .. 'jobs', Views.job
+  if lane_state ~= '' then key, read = Lanes.index_key(ctx, lane_state, 'all', ''), Lanes.read_visible end
+  local from = cursor == '' and '+inf' or '(' .. cursor
+  local found, matches = {}, 0
+  for n, id in ipairs(redis.call('ZRANGE', key, from, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, MAX_READ)) do
+    if id:sub(1, #prefix) == prefix then
+      matches = matches + 1
+      if read(ctx, id) then found[#found + 1] = id end
+    end
+    if n == MAX_READ or matches == MAX_MATCHES then return { redis.call('ZSCORE', key, id), found } end
+  end
+  return { '', found }
+end)

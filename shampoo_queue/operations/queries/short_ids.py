@@ -1,0 +1,45 @@
+"""Find jobs and lanes by the shortened IDs that lists show."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from shampoo_queue import clock
+from shampoo_queue.contract import LANE_STATES
+from shampoo_queue.contract.text import parse_id_prefix
+from shampoo_queue.operations.queries.records import Scope, run_query
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Operation
+
+SEARCH_SECONDS = 5.0
+"""Enough for a few million IDs."""
+
+
+@dataclass(slots=True)
+class IdMatches:
+    """Full IDs. ``partial`` means that the search ran out of time before the oldest jobs."""
+
+    jobs: list[str] = field(default_factory=list)
+    lanes: list[str] = field(default_factory=list)
+    partial: bool = False
+
+
+def find_ids(scope: Scope, text: str) -> Operation[IdMatches]:
+    """Return the jobs and lanes in the scope whose IDs start with ``text``. Text that is no such start finds none."""
+    matches = IdMatches()
+    prefix = parse_id_prefix(text)
+    if not prefix:
+        return matches
+    deadline = clock.now() + SEARCH_SECONDS
+    for lane_state in (*LANE_STATES, ""):
+        found = matches.lanes if lane_state else matches.jobs
+        cursor = b""
+        while True:
+            cursor, ids = yield from run_query(scope, "id_find", lane_state, prefix, decode_text(cursor))
+            found += [each for each in map(decode_text, ids) if each not in found]  # a lane can change its state
+            if not cursor:
+                break
+            if clock.now() >= deadline:
+                matches.partial = True
+                break
+    return matches

@@ -1,0 +1,92 @@
+"""Payload previews, search, and shortened IDs."""
+
+import json
+
+import pytest
+
+from shampoo_queue import Client
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.operations.queries import triage
+from shampoo_queue.operations.queries.records import list_jobs, read_snippets
+from shampoo_queue.operations.queries.short_ids import find_ids
+from tests.support.queue import Queue
+
+REQUEST = json.dumps({"url": "https://ada:hunter2@example.com/?sig=s3cr3t", "headers": {"Authorization": "Bearer xyz"}})
+
+
+@pytest.fixture
+def boss(queue: Queue) -> Client:
+    return queue.principal("boss", "a", "b", conductor=True)
+
+
+def create(boss: Client, payload: str, project: str = "a") -> str:
+    return boss.job_create(kind="k", project=project, payload=payload).job_id
+
+
+def search(client: Client, text: str) -> list[str]:
+    return [job.job_id for job in client.execute(list_jobs(client.caller, search=text)).entries]
+
+
+def test_search_reads_whole_payloads_within_the_grants(queue: Queue, boss: Client) -> None:
+    long = create(boss, "x" * 100_000 + "Zoë")
+    escaped = create(boss, json.dumps({"name": "zoë"}))
+    hidden = create(boss, "zoë", project="b")
+    other = create(boss, "zoe")
+    assert search(boss, "zoë") == [hidden, escaped, long]
+    assert search(queue.principal("tenant", "a"), "zoë") == [escaped, long]
+    assert search(boss, f"{other[:8]}…") == [other]
+    assert list(boss.execute(triage.select_jobs(boss.caller, "cancel", triage.JobFilter(search="ZOE"))).events) == [
+        other
+    ]
+    with pytest.raises(InvalidArgument, match="search must be"):
+        search(boss, "")
+
+
+@pytest.mark.parametrize("secret", ["hunter2", "ada:h", "sig=s", "s3c", "Bearer x", "xyz"])
+def test_a_credential_is_searched_like_absent_text(queue: Queue, boss: Client, secret: str) -> None:
+    job_id = create(boss, REQUEST)
+    page = queue.shampoo.ops.jobs(search=secret)
+    assert (page.entries, page.cursor, page.searched) == ((), "", 1)
+    assert search(boss, "example.com") == [job_id]
+
+
+def test_snippets_are_short_and_masked(queue: Queue, boss: Client) -> None:
+    payloads = [REQUEST, f"https://ada:{'p' * 5_000}@example.com", "one\n  two " + "x" * 500]
+    job_ids = [create(boss, payload) for payload in payloads]
+    jobs = queue.shampoo.ops.jobs().entries
+    snippets = boss.execute(read_snippets(boss.caller, jobs))
+    request, cut, long = (snippets[job_id].payload for job_id in job_ids)
+    assert "example.com" in request and not any(secret in request for secret in ("hunter2", "s3cr3t", "xyz"))
+    assert cut == "https://***…"
+    assert long == "one two " + "x" * 111 + "…"
+    stranger = queue.principal("stranger", "b")
+    assert {each.payload for each in stranger.execute(read_snippets(stranger.caller, jobs)).values()} == {""}
+
+
+@pytest.mark.parametrize(("count", "size", "steps"), [(450, 10, [200, 200, 50]), (5, 600_000, [2, 2, 1])])
+def test_steps_are_bounded_in_jobs_and_bytes(
+    unaudited: Queue, monkeypatch: pytest.MonkeyPatch, count: int, size: int, steps: list[int]
+) -> None:
+    monkeypatch.setattr("shampoo_queue.operations.queries.records.PAGE_SECONDS", 0)
+    boss = unaudited.principal("boss", "a", conductor=True)
+    oldest = create(boss, "needle")
+    boss.create_many([{"kind": "k", "project": "a", "payload": "x" * size}] * (count - 1))
+    pages = [unaudited.shampoo.ops.jobs(search="needle", brief=True)]
+    while pages[-1].cursor:
+        pages.append(unaudited.shampoo.ops.jobs(search="needle", brief=True, cursor=pages[-1].cursor))
+    assert [page.searched for page in pages] == steps
+    assert [job.job_id for page in pages for job in page.entries] == [oldest]
+
+
+def test_shortened_ids_are_found_within_the_grants(unaudited: Queue) -> None:
+    boss = unaudited.principal("boss", "a", conductor=True)
+    job_id = create(boss, "oldest")
+    lane_id = boss.lane_create(quorum_id=unaudited.shampoo.registry.quorum_open("a")).lane_id
+    unaudited.command("ZADD", unaudited.key("jobs"), *(part for n in range(3_000) for part in (1_000 + n, f"x{n}")))
+    for text in (job_id[:8], f" {job_id[:8].upper()}… ", f"{job_id[:13]}...", job_id):
+        assert boss.execute(find_ids(boss.caller, text)).jobs == [job_id]
+    assert boss.execute(find_ids(boss.caller, lane_id[:8])).lanes == [lane_id]
+    assert boss.execute(find_ids(boss.caller, job_id[:7])).jobs == []
+    stranger = unaudited.principal("stranger", "b")
+    assert stranger.execute(find_ids(stranger.caller, job_id[:8])).jobs == []
+    assert stranger.execute(find_ids(stranger.caller, lane_id[:8])).lanes == []
