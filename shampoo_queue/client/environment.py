@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, fields
 from typing import Any
 
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.transport.secret_files import read_secret
 
 DEFAULT_URL = "embedded://"
 LOCAL_SCHEMES = ("embedded://", "memory://")
@@ -38,6 +39,8 @@ class Environment:
         values = {name: value for name, value in explicit.items() if value is not None}
         if job_profile.get():
             values.setdefault("profile", job_profile.get())
+        if "token" not in values:
+            values["token"] = read_token()
         for setting in fields(cls):
             text = _read_variable(setting.name)
             if not text or setting.name in values:
@@ -54,16 +57,15 @@ def read_url(url_file: str | None = None) -> str:
     path = _read_variable("url_file") if url_file is None else url_file
     if path is None:
         return _read_variable("url") or DEFAULT_URL
-    try:
-        with open(path, encoding="utf-8") as file:
-            url = file.readline().strip()
-    except OSError as error:
-        raise ConfigurationError(f"cannot read SHAMPOO_URL_FILE: {error.strerror}") from None
-    except UnicodeDecodeError:
-        raise ConfigurationError("cannot read SHAMPOO_URL_FILE: not a UTF-8 text file") from None
-    if not url:
-        raise ConfigurationError("SHAMPOO_URL_FILE must contain the URL on its first line")
-    return url
+    return read_secret(path, "SHAMPOO_URL_FILE")
+
+
+def read_token() -> str | None:
+    """Return the token from SHAMPOO_TOKEN_FILE or SHAMPOO_TOKEN, in that order."""
+    path = _read_variable("token_file")
+    if path is None:
+        return _read_variable("token")
+    return read_secret(path, "SHAMPOO_TOKEN_FILE")
 
 
 def _parse_number(name: str, text: str) -> float:

@@ -6,19 +6,24 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from typing import Any
 
 from redis.exceptions import ConnectionError as RedisConnectionError
+from redis.exceptions import RedisError
+from redis.exceptions import TimeoutError as RedisTimeoutError
 
+from shampoo_queue.clock import now
+from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage.commands import BlockingPop, Command, Operation, ScriptCall, T, Watch, run_step
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.transport.base import PerLoop
 from shampoo_queue.transport.durability import DurabilityLevel
-from shampoo_queue.transport.executor import RedisTransport, split_calls
+from shampoo_queue.transport.executor import CHECK_SECONDS, RedisTransport, split_calls
 from shampoo_queue.transport.pipeline import Pipeline
 from shampoo_queue.transport.retry import Call, ClientClosedError
-from shampoo_queue.transport.topology import GET_CONNECTION_ARGS, Pools
+from shampoo_queue.transport.topology import GET_CONNECTION_ARGS, Endpoint, Pools
 
 MAX_SHARED_PIPELINES = 8
 LISTEN_SECONDS = 8.0
@@ -36,26 +41,35 @@ class AsyncTransport(RedisTransport):
         self._sessions = PerLoop(partial(_Session, self), _Session.close)
 
     async def start(self) -> None:
-        session = self._sessions.get() or await self._sessions.open()
-        if session.started:
-            return
-        async with session.start_lock:
-            try:
-                if not session.started:
-                    await super().start()
-                    session.started = True
-            except BaseException:  # the next caller tries again
-                await session.disconnect()
-                raise
+        await self._ensure_started(self.retry_seconds, always_retry=False)
 
     async def run(self, operation: Operation[T]) -> T:
-        await self.start()
+        await self._ensure_started(self.retry_seconds, always_retry=True)
         return await super().run(operation)
 
     async def once(self, call: ScriptCall) -> Any:
         """Run one script without retries and return its reply."""
-        await self.start()
+        await self._ensure_started(0, always_retry=False)
         return await self._send_one(call, retry_seconds=0)
+
+    async def _ensure_started(self, retry_seconds: float, always_retry: bool) -> None:
+        session = self._sessions.get() or await self._sessions.open()
+        if session.started:
+            return
+        deadline = now() + retry_seconds
+        earlier_outage = session.outage
+        async with session.start_lock:
+            # Otherwise each caller in line would wait for a silent server in turn.
+            if not session.started and session.outage and session.outage is not earlier_outage and now() > deadline:
+                raise copy(session.outage)
+            try:
+                if not session.started:
+                    await self._start(deadline, always_retry)
+                    session.started = True
+            except BaseException as error:  # the next caller tries again
+                session.outage = error if isinstance(error, Unavailable) else None
+                await session.disconnect()
+                raise
 
     async def close(self) -> None:
         await self._sessions.close()
@@ -85,11 +99,12 @@ class _Session:
 
     def __init__(self, transport: RedisTransport) -> None:
         self.started = False
+        self.outage: Unavailable | None = None  # why the latest attempt to start failed
         self.start_lock = asyncio.Lock()
         self.listener = _Listener(transport)
         self._transport = transport
         self._closed = False
-        self._pools = Pools(transport.route)
+        self._pools = Pools()
         self._backlog: OrderedDict[Call, None] = OrderedDict()
         self._shared_tasks: set[asyncio.Task[None]] = set()
 
@@ -125,24 +140,67 @@ class _Session:
         async def release() -> None:
             if self._closed or not pipeline.reusable:
                 await connection.disconnect(nowait=True)
-            await pool.release(connection)
+            await self._pools[pipeline.endpoint].release(connection)
 
-        pool = self._pools[pipeline.node]
+        timer: asyncio.TimerHandle
+
+        def check_silence() -> None:
+            nonlocal timer
+            seconds = self._transport.check_silence(pipeline)
+            if seconds:
+                timer = loop.call_later(seconds, check_silence)
+            else:
+                timeout.reschedule(0)
+
+        loop = asyncio.get_running_loop()
+        timer = loop.call_later(CHECK_SECONDS, check_silence)
         connection: Any = None
         try:
-            connection = await pool.get_connection(*GET_CONNECTION_ARGS)
-            await connection.check_health()
-            read = partial(connection.read_response, disable_decoding=True, disconnect_on_error=False)
-            await pipeline.run(connection, write, read)
+            async with asyncio.timeout(None) as timeout:
+                connection = await self._take_idle(pipeline.endpoint) or await self._connect(pipeline)
+                check_cancelled()
+                await connection.check_health()
+                read = partial(connection.read_response, disable_decoding=True, disconnect_on_error=False)
+                await pipeline.run(connection, write, read)
+        except TimeoutError:
+            pipeline.fail(RedisTimeoutError("Timeout waiting for the server"))
         except Exception as error:
             # Closing a connection under a reader makes redis-py raise arbitrary errors.
             pipeline.fail(RedisConnectionError("closed while in use") if self._closed else error)
         finally:
-            if connection and task in self._shared_tasks:
+            timer.cancel()
+            self._transport.finish(pipeline)
+            if pipeline.reusable and pipeline.endpoint.route.may_cache_connections and not self._closed:
+                self._pools.idle[pipeline.endpoint].append(connection)
+            elif connection and task in self._shared_tasks:
                 await release()  # Callers cannot cancel a shared task, so it can skip the costly shield.
             elif connection:
                 await asyncio.shield(release())
         check_cancelled()
+
+    async def _take_idle(self, endpoint: Endpoint) -> Any:
+        """Return an idle connection if it is alive and has no unread data. Otherwise leave it to the pool."""
+        idle = self._pools.idle[endpoint]
+        if not idle:
+            return None
+        connection = idle.pop()
+        usable = False
+        try:
+            can_read = getattr(connection, "can_read", None) or connection.can_read_destructive  # before redis-py 8
+            usable = connection.is_connected and not await can_read()
+        except (RedisError, OSError):
+            pass
+        finally:
+            if not usable:
+                await asyncio.shield(self._pools[endpoint].release(connection))
+        return connection if usable else None
+
+    async def _connect(self, pipeline: Pipeline) -> Any:
+        await self._transport.locate(pipeline)
+        for outdated, pool in self._pools.take_outdated(self._transport.route):
+            await outdated.disconnect(nowait=True)
+            await pool.release(outdated)
+        return await self._pools[pipeline.endpoint].get_connection(*GET_CONNECTION_ARGS)
 
     async def send_shared(self, call: Call) -> None:
         """Make one attempt at a call, in one pipeline with the others from this iteration of the event loop.
@@ -175,7 +233,7 @@ class _Session:
         await self.exchange(pipeline)
         # Callers with a shorter timeout than the socket's never see the error, and would keep using a dead node.
         last = pipeline.calls[-1]
-        if last.cancelled and last.unresolved and self._transport.route.in_cluster:
+        if last.cancelled and last.unresolved and self._transport.route.may_fail_over():
             await self._transport.recover(last.reply)
 
     def _finish(self, pipeline: Pipeline, task: asyncio.Task[None]) -> None:

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import re
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
-from itertools import chain
+from itertools import chain, count
 from typing import Any
 
-from redis.exceptions import ConnectionError as RedisConnectionError
-from redis.exceptions import RedisError, ResponseError
+from redis.exceptions import MovedError, RedisError, ResponseError
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import EngineError, Unavailable
+from shampoo_queue.contract.errors import ConfigurationError, EngineError, Unavailable
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_server
 from shampoo_queue.storage.commands import (
@@ -36,12 +37,18 @@ from shampoo_queue.trace import find_api, span
 from shampoo_queue.transport.base import Transport
 from shampoo_queue.transport.durability import DurabilityCheck, DurabilityLevel
 from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command
-from shampoo_queue.transport.retry import Call, is_rejection
+from shampoo_queue.transport.retry import Call, backoff_until, is_rejection
 from shampoo_queue.transport.rollback import RollbackDetector
 from shampoo_queue.transport.scripting import Scripting
-from shampoo_queue.transport.topology import resolve_route
+from shampoo_queue.transport.secret_files import reread
+from shampoo_queue.transport.topology import Endpoint, Route, resolve_route
+from shampoo_queue.transport.urls import split_scheme
 
 log = logging.getLogger("shampoo_queue")
+
+CHECK_SECONDS = 0.25  # how often an attempt without a reply checks its deadline and looks for another primary
+MIN_WAIT_SECONDS = 1.0  # a server that takes less than this is not silent, however small retry_seconds is
+POLL_SECONDS = 0.005  # while waiting for a search
 
 DESCRIBE_SERVER: list[tuple[str, ...]] = [("INFO",), ("HELLO",), ("CONFIG", "GET", "maxmemory-policy", "save")]
 
@@ -50,16 +57,14 @@ class RedisTransport(Transport):
     """Runs operations on one profile, at a URL or through a redis-py client."""
 
     def __init__(self, target: Any, profile: str, retry_seconds: float, level: DurabilityLevel) -> None:
-        self.route = route = resolve_route(target, profile, self.asynchronous)
-        self.url = route.name
         self.profile = profile
         self.retry_seconds = retry_seconds
         self.warnings: list[str] = []  # unsafe server settings found by the latest handshake
         # The schema number that the latest handshake read, even if it was rejected; 0 for a new profile.
         self.schema = 0
-        self.scripting = Scripting(route, profile)
-        # A blocking command must return before the socket times out.
-        self._max_block_seconds = 0.8 * (route.socket_timeout or float("inf"))
+        route = resolve_route(target, profile, self.asynchronous)
+        self._use(route)
+        self._replied_at = -math.inf  # when a pipeline last got all its replies
         self._durability: DurabilityCheck | None = None
         if level.name != "memory":
             self._durability = DurabilityCheck(level, profile, self._max_block_seconds)
@@ -67,20 +72,13 @@ class RedisTransport(Transport):
         self.rollbacks = self._detector.rollbacks
 
     async def start(self) -> None:
-        """Connect to the server and check it.
+        """Connect to the server and check it. Wait up to ``retry_seconds`` for a failover, but not for a restart.
 
         Raises:
             Unavailable: The server is unreachable.
-            EngineError: The server rejects the credentials or is unsuitable, or the profile has another schema.
+            EngineError: The server rejects the settings or is unsuitable, or the profile has another schema.
         """
-        try:
-            await self._call_route(self.route.start)
-            if not self.route.in_memory:
-                await self._handshake()
-            elif self._durability:
-                raise EngineError(f"{self.url} has neither disk nor replicas: use durability 'memory'")
-        except (RedisError, OSError) as error:
-            raise await self._call_route(self.route.explain, error) from None
+        await self._start(now() + self.retry_seconds, always_retry=False)
 
     async def recover(self, error: Exception) -> None:
         """Try to locate or restart the server after a failed attempt."""
@@ -88,14 +86,108 @@ class RedisTransport(Transport):
             await self._call_route(self.route.recover, error)
         except (RedisError, OSError, EngineError, Unavailable) as failure:
             log.debug("%s is still unreachable: %s", self.url, failure)
+        await self._finish_search()
 
     def create_pipeline(self, calls: list[Call]) -> Pipeline:
         """Return one attempt at these calls."""
+        return Pipeline(calls, self._find_endpoint(calls), self._durability, self._detector)
+
+    async def locate(self, pipeline: Pipeline) -> None:
+        """Bring a pipeline's endpoint up to date before opening a connection. Raises `RedisError` if there is none."""
+        self._reload_url()
+        self.route.before_connecting()
+        timeout_at = now() + (self.route.socket_timeout or math.inf)
+        while not self.route.located and self.route.is_searching():
+            if now() > timeout_at or self._is_expired(pipeline):
+                break
+            self.route.search()  # the seeds that did reply may know more by now
+            await self._sleep(POLL_SECONDS)
+        if not self.route.located:
+            raise self.route.search_error()
+        await self._finish_search()
+        pipeline.endpoint = self._find_endpoint(pipeline.calls)
+
+    def check_silence(self, pipeline: Pipeline) -> float:
+        """Return how much longer to wait for a pipeline's server before checking again, or 0 to give up.
+
+        Waiting for the socket to time out could use up ``retry_seconds`` while a new primary is ready.
+        """
+        blocked_until = pipeline.started_at + sum(self._block_seconds(call.request) for call in pipeline.calls)
+        if now() < blocked_until:
+            return blocked_until - now() + CHECK_SECONDS
+        self._reload_url()
+        self.route.search()
+        moved = pipeline.endpoint.node is not None and pipeline.endpoint != self._find_endpoint(pipeline.calls)
+        return 0.0 if moved or self._is_expired(pipeline) else CHECK_SECONDS
+
+    def finish(self, pipeline: Pipeline) -> None:
+        """Note the end of a pipeline."""
+        if pipeline.reusable:
+            self._replied_at = now()
+
+    async def _finish_search(self) -> None:
+        timeout_at = now() + CHECK_SECONDS  # other calls may keep starting searches
+        while self.route.is_searching() and now() < timeout_at:
+            await self._sleep(POLL_SECONDS)
+
+    def _is_expired(self, pipeline: Pipeline) -> bool:
+        # While other calls get replies, this one is waiting in a backlog and not for a silent server.
+        if pipeline.confirming or now() < self._replied_at + MIN_WAIT_SECONDS:
+            return False
+        return all(now() > call.expires_at for call in pipeline.calls)
+
+    def _find_endpoint(self, calls: list[Call]) -> Endpoint:
+        route = self.route
         request = calls[0].request
-        node = self.route.node
         if isinstance(request, Command) and request.outside:
-            node = self.route.global_node
-        return Pipeline(calls, node, self._durability, self._detector)
+            return Endpoint(route, route.global_node)
+        return Endpoint(route, route.node)
+
+    def _use(self, route: Route) -> None:
+        self.scripting = Scripting(route, self.profile)
+        # A blocking command must return before the socket times out.
+        self._max_block_seconds = 0.8 * (route.socket_timeout or math.inf)
+        self.url = route.name
+        self.route = route
+
+    def _reload_url(self) -> None:
+        """Switch to the URL that its file holds now. If that is unusable, keep the previous one."""
+        url = reread(self.route.url)
+        if url == self.route.url:
+            return
+        route = None
+        # The error is not logged: in a half-written URL, the password can look like a host or port.
+        with suppress(ConfigurationError):
+            if split_scheme(url)[0] not in ("embedded", "memory"):
+                route = resolve_route(url, self.profile, self.asynchronous)
+        if route:
+            self._use(route)
+            log.info("SHAMPOO_URL_FILE has changed; connecting to %s", self.url)
+        else:
+            warn_once(f"SHAMPOO_URL_FILE has an invalid URL, or one that takes a restart; keeping {self.url}")
+
+    async def _start(self, deadline: float, always_retry: bool) -> None:
+        if self.route.in_memory:
+            if self._durability:
+                raise EngineError(f"{self.url} has neither disk nor replicas: use durability 'memory'")
+            return
+        for failures in count():
+            try:
+                await self._call_route(self.route.start)
+                await self._handshake(max(deadline - now(), CHECK_SECONDS if failures else 0.0))
+            except (RedisError, OSError) as error:
+                cause = error
+            else:
+                return
+            failure = self.route.explain(cause)
+            if isinstance(failure, EngineError):
+                raise failure
+            if failures >= self.route.connect_retries:
+                delay = backoff_until(deadline, failures)
+                if not (always_retry or self.route.may_fail_over()) or now() + delay > deadline:
+                    raise failure
+                await self._sleep(delay)
+            await self.recover(cause)
 
     @abstractmethod
     async def _exchange(self, pipeline: Pipeline) -> None:
@@ -113,18 +205,15 @@ class RedisTransport(Transport):
             return await asyncio.to_thread(method, *arguments)
         return method(*arguments)
 
-    async def _handshake(self) -> None:
+    async def _handshake(self, seconds: float) -> None:
         commands = [*DESCRIBE_SERVER, ("HMGET", keys.build_key(self.profile, "profile"), "schema")]
         if self._durability:
             commands.append(self._durability.probe)
-        for retries_left in range(self.route.connect_retries, -1, -1):
-            pipeline = self.create_pipeline([self._prepare(Command(command), 0) for command in commands])
-            pipeline.handshake = True
-            await self._exchange(pipeline)
-            last_reply = pipeline.calls[-1].reply
-            if not retries_left or not isinstance(last_reply, RedisConnectionError):
-                break
-            await self.recover(last_reply)
+        pipeline = self.create_pipeline([self._prepare(Command(command), seconds) for command in commands])
+        pipeline.handshake = True
+        await self._exchange(pipeline)
+        if not pipeline.connected:
+            raise pipeline.calls[0].reply
         replies = [call.reply for call in pipeline.calls]
         info, hello, config, schema, *_ = replies
         for reply in replies:
@@ -133,6 +222,10 @@ class RedisTransport(Transport):
             if isinstance(reply, Exception) and not tolerated:
                 raise reply
         info = decode_server(info, hello)
+        if isinstance(schema, MovedError) and not self.route.in_cluster:
+            raise EngineError(f"{self.url} is a node of a cluster: use the scheme redis+cluster://")
+        if "sentinel_masters" in info:
+            raise EngineError(f"{self.url} is a sentinel: use redis+sentinel://HOST:PORT/SERVICE")
         warnings = check_server(self.url, info, decode_hash(config))
         self.schema = decode_int(schema[0]) if isinstance(schema, list) else 0
         if self.schema not in (0, keys.SCHEMA):
@@ -235,9 +328,14 @@ class RedisTransport(Transport):
             await self.recover(outage)
 
     def _prepare(self, request: RedisRequest, retry_seconds: float) -> Call:
+        deadline = now() + retry_seconds
         if isinstance(request, ScriptCall):
-            return self.scripting.prepare(request, now() + retry_seconds)
-        return Call(request, None, self._encode(request), now() + retry_seconds)
+            call = self.scripting.prepare(request, deadline)
+        else:
+            call = Call(request, None, self._encode(request), deadline)
+        if retry_seconds and self.retry_seconds:  # a single attempt has only the socket's timeouts
+            call.expires_at = deadline + max(MIN_WAIT_SECONDS - self.retry_seconds, 0.0)
+        return call
 
     def _encode(self, request: Command | BlockingPop) -> bytes:
         if isinstance(request, Command):

@@ -10,11 +10,12 @@ from typing import Any
 import hiredis
 from redis.exceptions import ResponseError
 
+from shampoo_queue.clock import now
 from shampoo_queue.storage.commands import Effect
 from shampoo_queue.transport.durability import DurabilityCheck
 from shampoo_queue.transport.retry import ERROR_REPLIES, TRANSIENT_ERRORS, Call, error_code, is_rejection
 from shampoo_queue.transport.rollback import RollbackDetector
-from shampoo_queue.transport.topology import Node
+from shampoo_queue.transport.topology import Endpoint
 
 log = logging.getLogger("shampoo_queue")
 
@@ -35,10 +36,13 @@ class Pipeline:
     """Get a reply or an error for every call, without retrying."""
 
     def __init__(
-        self, calls: list[Call], node: Node, durability: DurabilityCheck | None, detector: RollbackDetector
+        self, calls: list[Call], endpoint: Endpoint, durability: DurabilityCheck | None, detector: RollbackDetector
     ) -> None:
         self.calls = calls  # the first batch, and every further batch taken so far
-        self.node = node
+        self.endpoint = endpoint
+        self.started_at = now()
+        self.connected = False
+        self.confirming = False  # whether it has reached the durability check, which has its own time limit
         # Further batches, taken one by one while the server keeps accepting calls.
         self.more: Iterator[list[Call]] | None = None
         self.handshake = False  # whether to run the rollback check although no call writes
@@ -56,6 +60,7 @@ class Pipeline:
 
         ``write`` must skip redis-py's health check, which would consume another command's reply.
         """
+        self.connected = True
         self._write = write
         self._read = read
         if self._detector.needs_check(connection) and (self.handshake or any(call.writes for call in self.calls)):
@@ -141,6 +146,7 @@ class Pipeline:
         call.resolve(reply)
 
     async def _confirm(self, durability: DurabilityCheck) -> None:
+        self.confirming = True
         known = self._detector.position
         commands = [self._detector.read_newest, *durability.commands(self._replayed)]
         newest, *replies = await self._round_trip(commands)

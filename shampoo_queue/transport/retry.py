@@ -6,6 +6,7 @@ A retry sends the same arguments, and so the same request ID, which lets the scr
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import re
 from dataclasses import dataclass
@@ -91,6 +92,11 @@ def backoff_seconds(failures: int) -> float:
     return random.uniform(0.5, 1.0) * min(MAX_DELAY_SECONDS, FIRST_DELAY_SECONDS * 2.0**failures)
 
 
+def backoff_until(deadline: float, failures: int) -> float:
+    """Like `backoff_seconds`, but shorter near a deadline, so that the last second gets its attempts too."""
+    return min(backoff_seconds(failures), max((deadline - now()) / 2, 0.1))
+
+
 def error_code(error: BaseException) -> str:
     """Return the code of a Redis error, which is usually its first word, such as ``OOM``."""
     match = _CODES_BY_MESSAGE.match(str(error))
@@ -121,6 +127,7 @@ class Call:
     data: bytes  # the encoded command
     # No retry is sent after this time. The server might have forgotten the request ID and run it twice.
     deadline: float
+    expires_at: float = math.inf  # when to stop waiting for a silent server, even before the socket times out
     reply: Any = None  # The latest attempt's reply or error. Errors are final once they are a `ShampooError`.
     sent: bool = False  # whether the latest attempt may have reached the server
     outcome_unknown: bool = False  # whether any attempt may have run without its reply being received
@@ -168,7 +175,7 @@ class Call:
         if code in PERSISTENT_ERRORS:
             self._give_up()
             return 0.0
-        delay = backoff_seconds(self.failures)
+        delay = backoff_until(self.deadline, self.failures)
         self.failures += 1
         return delay if self.check_deadline(delay) else 0.0
 

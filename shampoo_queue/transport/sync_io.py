@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import math
 import os
-from collections import defaultdict
+from collections.abc import Callable
+from concurrent.futures import Future, wait
 from typing import Any
 
 from redis.exceptions import RedisError
+from redis.exceptions import TimeoutError as RedisTimeoutError
 
+from shampoo_queue.clock import now
 from shampoo_queue.storage.commands import BlockingPop, Watch
 from shampoo_queue.transport.durability import DurabilityLevel
-from shampoo_queue.transport.executor import RedisTransport
+from shampoo_queue.transport.executor import CHECK_SECONDS, RedisTransport
 from shampoo_queue.transport.pipeline import Pipeline
-from shampoo_queue.transport.topology import GET_CONNECTION_ARGS, Node, Pools
+from shampoo_queue.transport.topology import GET_CONNECTION_ARGS, Endpoint, Pools, start_thread
 
 
 class SyncTransport(RedisTransport):
@@ -20,10 +24,8 @@ class SyncTransport(RedisTransport):
 
     def __init__(self, target: Any, profile: str, retry_seconds: float, level: DurabilityLevel) -> None:
         super().__init__(target, profile, retry_seconds, level)
-        self._pools = Pools(self.route)
+        self._pools = Pools()
         self._pid = os.getpid()
-        # Idle connections stay checked out of their pool, to skip its locking and bookkeeping on every call.
-        self._idle: defaultdict[Node, list[Any]] = defaultdict(list)
 
     async def close(self) -> None:
         for pool in self._pools.owned():
@@ -36,42 +38,87 @@ class SyncTransport(RedisTransport):
             await self._perform(BlockingPop("wake", step.listener, seconds))
 
     async def _exchange(self, pipeline: Pipeline) -> None:
+        may_poll = not self.route.in_memory
+
         async def write(data: bytes) -> None:
             connection.send_packed_command([data], check_health=False)
 
         async def read() -> Any:
+            nonlocal may_poll
+            if may_poll:
+                self._wait(pipeline, connection.can_read, pipeline.endpoint.route.socket_timeout or math.inf)
+                # If a further reply is in its buffer, redis-py 5 decodes it while polling.
+                may_poll = not connection.encoder.decode_responses
             return connection.read_response(disable_decoding=True, disconnect_on_error=False)
 
         if self._pid != os.getpid():  # the inherited sockets belong to the parent
-            self._idle = defaultdict(list)
+            self._pools.idle.clear()
             self._pid = os.getpid()
-        pool = self._pools[pipeline.node]
-        idle = self._idle[pipeline.node]
         connection: Any = None
         try:
-            connection = _take_idle(idle, pool) or pool.get_connection(*GET_CONNECTION_ARGS)
+            connection = self._take_idle(pipeline.endpoint) or await self._connect(pipeline)
             connection.check_health()
             await pipeline.run(connection, write, read)
         except Exception as error:
             pipeline.fail(error)
         finally:
+            self.finish(pipeline)
             if connection:
                 if not pipeline.reusable:
                     connection.disconnect()
-                release = idle.append if self.route.may_cache_connections else pool.release
-                release(connection)
+                if pipeline.reusable and pipeline.endpoint.route.may_cache_connections:
+                    self._pools.idle[pipeline.endpoint].append(connection)
+                else:
+                    self._pools[pipeline.endpoint].release(connection)
 
+    async def _connect(self, pipeline: Pipeline) -> Any:
+        if not self.route.may_cache_connections:
+            return self._pools[pipeline.endpoint].get_connection(*GET_CONNECTION_ARGS)
+        await self.locate(pipeline)
+        for outdated, pool in self._pools.take_outdated(self.route):
+            outdated.disconnect()
+            pool.release(outdated)
+        pool = self._pools[pipeline.endpoint]
+        result: Future[Any] = Future()
 
-def _take_idle(idle: list[Any], pool: Any) -> Any:
-    """Return an idle connection if it is alive and has no unread data. Otherwise leave it to the pool to reconnect."""
-    connection = None
-    usable = False
-    try:
-        connection = idle.pop()  # atomic, like append
-        usable = not connection.can_read()
-    except (IndexError, RedisError, OSError):
-        pass
-    finally:
-        if connection and not usable:
-            pool.release(connection)
-    return connection if usable else None
+        def connect() -> None:
+            try:
+                result.set_result(pool.get_connection(*GET_CONNECTION_ARGS))
+            except BaseException as error:
+                result.set_exception(error)
+
+        def discard(_: object) -> None:
+            if not result.exception():
+                result.result().disconnect()
+                pool.release(result.result())
+
+        try:
+            start_thread(connect)  # redis-py cannot be interrupted while it connects
+            self._wait(pipeline, lambda seconds: bool(wait([result], seconds).done), math.inf)
+        except BaseException:
+            result.add_done_callback(discard)
+            raise
+        return result.result()
+
+    def _wait(self, pipeline: Pipeline, is_ready: Callable[[float], bool], timeout: float) -> None:
+        """Return once ``is_ready``, which waits for some seconds, is true. Raise if the attempt should end first."""
+        deadline = now() + timeout
+        seconds = min(CHECK_SECONDS, timeout)
+        while not is_ready(seconds):
+            seconds = min(self.check_silence(pipeline), deadline - now())
+            if seconds <= 0:
+                raise RedisTimeoutError("Timeout waiting for the server")
+
+    def _take_idle(self, endpoint: Endpoint) -> Any:
+        """Return an idle connection if it is alive and has no unread data. Otherwise leave it to the pool."""
+        connection = None
+        usable = False
+        try:
+            connection = self._pools.idle[endpoint].pop()  # atomic, like append
+            usable = not connection.can_read()
+        except (IndexError, RedisError, OSError):
+            pass
+        finally:
+            if connection and not usable:
+                self._pools[endpoint].release(connection)
+        return connection if usable else None

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import re
-from typing import Any
+import threading
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 import redis
@@ -12,22 +18,21 @@ from redis.backoff import NoBackoff
 from redis.crc import key_slot
 from redis.exceptions import AuthenticationError, ClusterDownError, MovedError, RedisError, ResponseError
 
+from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ConfigurationError, EngineError, Unavailable, connection_failed
 from shampoo_queue.storage import keys
+from shampoo_queue.storage.codec import decode_hash
 from shampoo_queue.transport.embedded import EmbeddedServer, default_path
-from shampoo_queue.transport.urls import (
-    Address,
-    parse_multi_host,
-    redacted,
-    remove_secrets,
-    split_multi_host,
-    split_scheme,
-)
+from shampoo_queue.transport.urls import ENCODING_HINT, Address, parse_url, redacted, remove_secrets, split_scheme
 
-Node = Address | None  # None except in a cluster
+Node = Address | None  # None for a Unix socket or the caller's pool, and until a search has found it
 
 # For `pool.get_connection`. redis-py 5.2 requires a command name, which it ignores; 5.3 deprecates it.
 GET_CONNECTION_ARGS = ("PING",) if redis.VERSION < (5, 3) else ()
+
+SEARCH_SECONDS = 0.25  # the least time between two searches, and the longest wait for a second opinion
+MAX_QUERIES = 16  # per search; the next one asks other nodes
+REPORT_SECONDS = 2.0  # how long a node's report counts
 
 memory_servers: dict[str, Any] = {}
 
@@ -50,77 +55,142 @@ def resolve_route(target: Any, profile: str, asynchronous: bool = False) -> Rout
     if isinstance(target, redis.RedisCluster | redis.asyncio.RedisCluster):
         return ClusterRoute(library, type(target).__name__, *_read_cluster_client(target), profile)
     if isinstance(target, library.Redis):
+        if isinstance(target.connection_pool, library.SentinelConnectionPool):
+            return SentinelRoute(library, type(target).__name__, *_read_sentinel_pool(target.connection_pool))
         return ClientRoute(target)
     if isinstance(target, redis.Redis | redis.asyncio.Redis):
         other_class = "Shampoo" if asynchronous else "AsyncShampoo"
         raise ConfigurationError(f"pass this redis-py client to {other_class}.connect")
     if not isinstance(target, str):
         raise ConfigurationError("connect takes a URL or a redis-py client")
-    try:
-        return _route_from_url(library, target, profile)
-    except (ValueError, TypeError, UnboundLocalError) as error:  # redis-py 6.2 raises the last for a bad protocol
-        # redis-py's message may quote part of the password, so pass on only the name of an option.
-        option = re.search(r"unexpected keyword argument '(\w+)'", str(error))
-        if option:
-            reason = f"there is no option {option[1]!r} in {library.__name__} {redis.__version__}"
-        else:
-            reason = "invalid host, port or option"
-        hint = "percent-encode reserved characters in the user name and password: / as %2F, : as %3A"
-        raise ConfigurationError(f"{redacted(target)}: {reason} ({hint})") from None
-
-
-def _route_from_url(library: Any, url: str, profile: str) -> Route:
-    scheme, rest = split_scheme(url)
+    scheme, rest = split_scheme(target)
     if scheme == "embedded":
         return EmbeddedRoute(library, unquote(rest))
     if scheme == "memory":
         return MemoryRoute(library, rest)
-    if scheme.endswith("+sentinel"):
-        return SentinelRoute(library, url)
+    try:
+        return _route_from_url(library, target, scheme, profile)
+    except ConfigurationError as error:
+        reason = str(error)
+    except (ValueError, TypeError, OSError, RedisError) as error:
+        # The message may quote part of the password, so pass on only the name of an option.
+        option = re.search(r"unexpected keyword argument '(\w+)'", str(error))
+        reason = f"invalid host, port or option ({ENCODING_HINT})"
+        if option:
+            reason = f"there is no option {option[1]!r} in {library.__name__} {redis.__version__}"
+    raise ConfigurationError(f"{redacted(target)}: {reason}")
+
+
+def _route_from_url(library: Any, url: str, scheme: str, profile: str) -> Route:
+    parsed = parse_url(url)
+    options = parsed.options
     if scheme.endswith("+cluster"):
-        return ClusterRoute(library, url, *parse_multi_host(url, 6379), profile)
-    return Route(library, url)
+        return ClusterRoute(library, url, parsed.hosts, options, profile)
+    if parsed.service:
+        sentinel_options = _copy_options(options)
+        for name in ("username", "password"):
+            if f"sentinel_{name}" in options:
+                sentinel_options[name] = options.pop(f"sentinel_{name}")
+        return SentinelRoute(library, url, parsed.hosts, options, parsed.service, sentinel_options)
+    return Route(library, url, options, next(iter(parsed.hosts), None))
 
 
 def _read_cluster_client(client: Any) -> tuple[list[Address], dict[str, Any]]:
     """Return the nodes and options of a redis-py cluster client. Its own routing is unusable: it follows ASK."""
     nodes = client.get_nodes() or client.nodes_manager.startup_nodes.values()
     settings = getattr(client, "connection_kwargs", None) or client.nodes_manager.connection_kwargs
-    copied = ("username", "password", "socket_timeout", "socket_connect", "protocol", "credential_provider", "ssl")
+    return [(node.host, node.port) for node in nodes], _copy_options(settings, settings.get("connection_class"))
+
+
+def _read_sentinel_pool(pool: Any) -> tuple[list[Address], dict[str, Any], str, dict[str, Any]]:
+    """Return the arguments of a `SentinelRoute`. The pool's own search waits for each silent sentinel in turn."""
+    pools = [sentinel.connection_pool for sentinel in pool.sentinel_manager.sentinels]
+    if not pools:
+        raise ConfigurationError("this redis-py client has no sentinels")
+    hosts = [(each.connection_kwargs["host"], int(each.connection_kwargs["port"])) for each in pools]
+    options = _copy_options(pool.connection_kwargs, pool.connection_class)
+    options["db"] = pool.connection_kwargs.get("db", 0)
+    return hosts, options, pool.service_name, _copy_options(pools[0].connection_kwargs, pools[0].connection_class)
+
+
+def _copy_options(settings: dict[str, Any], connection_class: Any = None) -> dict[str, Any]:
+    """Return the options that reaching and signing in to a server takes."""
+    copied = ("username", "password", "socket_", "protocol", "credential_provider", "client_name", "ssl")
     options = {name: value for name, value in settings.items() if name.startswith(copied) and value is not None}
-    if "SSL" in getattr(settings.get("connection_class"), "__name__", ""):
+    if settings.get("ssl_cert_reqs", "") is None:  # unlike other options, not the same as leaving it out
+        options["ssl_cert_reqs"] = "none"
+    if "SSL" in getattr(connection_class, "__name__", ""):
         options["ssl"] = True
-    return [(node.host, node.port) for node in nodes], options
+    return options
+
+
+def _create_pool(library: Any, node: Node, options: dict[str, Any]) -> Any:
+    # redis-py must not retry: it cannot distinguish "never sent" from "outcome unknown".
+    options = {**_DEFAULT_OPTIONS, **options, "retry": library.retry.Retry(NoBackoff(), 0)}
+    if options.pop("ssl", False):
+        options["connection_class"] = library.SSLConnection
+    if "path" in options:
+        options.pop("socket_keepalive", None)  # for TCP only
+        return library.ConnectionPool(**options | {"connection_class": library.UnixDomainSocketConnection})
+    if node:
+        options["host"], options["port"] = node
+    return library.ConnectionPool(**options)
+
+
+def start_thread(function: Callable[..., None], *arguments: Any) -> threading.Thread:
+    """Call a function that may hang on the network in a thread, which does not keep the process alive."""
+    thread = threading.Thread(target=function, args=arguments, name="shampoo-connect", daemon=True)
+    try:
+        thread.start()
+    except RuntimeError:  # the interpreter is exiting, or out of threads
+        function(*arguments)
+    return thread
 
 
 class Route:
-    """The way to a profile's server, by default at a fixed address. All but the pool methods may block."""
+    """The way to a profile's server, by default at a fixed address. Only `start`, `recover` and `close` may block."""
 
     connect_retries = 0
     in_cluster = False
     in_memory = False
     may_cache_connections = True  # whether idle connections may stay checked out of their pool
+    located = True  # whether `node` is known
     node: Node = None  # the node that stores the profile
     global_node: Node = None  # the node that stores the keys outside all profiles
 
-    def __init__(self, library: Any, url: str, /, **options: Any) -> None:
+    def __init__(self, library: Any, url: str, options: dict[str, Any], node: Node = None) -> None:
         self._library = library  # `redis` or `redis.asyncio`
-        self._url = url
-        self._options = _with_defaults(library, options)
+        self.url = url  # with its secrets
+        self._options = options
+        self.node = self.global_node = node
         self.name = redacted(url)  # the URL without secrets, for messages
         # Building a connection also makes an invalid option fail now, and not on first use.
-        self.socket_timeout = self.create_pool(self.node).make_connection().socket_timeout
+        self.socket_timeout = self.create_pool(node).make_connection().socket_timeout
 
     def create_pool(self, node: Node) -> Any:
         """Return a redis-py connection pool for a node, without connecting."""
-        return self._library.ConnectionPool.from_url(self._url, **self._options)
+        return _create_pool(self._library, node, self._options)
 
-    def owned_pools(self, pool: Any) -> list[Any]:
-        """Return the pools to disconnect when a pool from `create_pool` is no longer needed."""
-        return [pool]
+    def may_fail_over(self) -> bool:
+        """Return whether waiting may reveal another primary."""
+        return False
+
+    def search(self) -> None:
+        """Start to look for the primary in the background."""
+
+    def before_connecting(self) -> None:
+        """Start a search, if a new connection needs one."""
+
+    def is_searching(self) -> bool:
+        """Return whether a search is worth waiting for."""
+        return False
+
+    def search_error(self) -> Exception:
+        """Return why the route is not `located`."""
+        raise NotImplementedError
 
     def start(self) -> None:
-        """Locate or start the server."""
+        """Start the server, if it belongs to this route."""
 
     def close(self) -> None:
         """Release whatever `start` acquired."""
@@ -130,31 +200,55 @@ class Route:
 
     def explain(self, error: Exception) -> EngineError | Unavailable:
         """Describe a failure to connect in one line, without secrets."""
-        # Sentinel's message continues with the full configuration of each connection.
-        text = remove_secrets(str(error).partition(" : <")[0], self._url)
+        text = remove_secrets(str(error), self.url)
         if isinstance(error, AuthenticationError) or re.search(r"NOAUTH|WRONGPASS|invalid username|NOPERM", text):
             return EngineError(f"{self.name} rejected the user name or password ({text}): correct it in the URL")
+        if "client-side caching" in text:
+            return EngineError(f"{self.name}: remove cache_config and cache from this redis-py client ({text})")
+        if re.search("DB index|SELECT is not allowed", text):
+            return EngineError(f"{self.name} has no such db ({text}): correct the database number")
+        if re.search("NOPROTO|unknown command .HELLO", text):
+            return EngineError(f"{self.name} does not support protocol 3 ({text}): remove that option")
+        if isinstance(error, WrongDeploymentError):
+            return EngineError(f"{self.name}: {text}")
         return connection_failed(f"cannot reach {self.name}: {text}")
 
 
+class WrongDeploymentError(redis.ConnectionError):
+    """A server replies, but is not what the URL says. That is a mistake at startup, and an outage later."""
+
+
+class Endpoint(NamedTuple):
+    """A server, and the settings for connecting to it."""
+
+    route: Route
+    node: Node
+
+
 class Pools:
-    """A route's connection pools by node, created on first use."""
+    """The connection pools of a client, created on first use."""
 
-    def __init__(self, route: Route) -> None:
-        self._route = route
-        self._pools: dict[Node, Any] = {}
+    def __init__(self) -> None:
+        self._pools: dict[Endpoint, Any] = {}
+        # Idle connections stay checked out of their pool, to skip its locking and bookkeeping on every call.
+        self.idle: defaultdict[Endpoint, list[Any]] = defaultdict(list)
 
-    def __getitem__(self, node: Node) -> Any:
-        return self._pools.get(node) or self._pools.setdefault(node, self._route.create_pool(node))
+    def __getitem__(self, endpoint: Endpoint) -> Any:
+        return self._pools.get(endpoint) or self._pools.setdefault(endpoint, endpoint.route.create_pool(endpoint.node))
 
     def owned(self) -> list[Any]:
         """Return the pools to disconnect when the client closes."""
-        return [owned for pool in list(self._pools.values()) for owned in self._route.owned_pools(pool)]
+        return [pool for endpoint, pool in list(self._pools.items()) if not isinstance(endpoint.route, ClientRoute)]
 
-
-def _with_defaults(library: Any, options: dict[str, Any]) -> dict[str, Any]:
-    # redis-py must not retry: it cannot distinguish "never sent" from "outcome unknown".
-    return {**_DEFAULT_OPTIONS, **options, "retry": library.retry.Retry(NoBackoff(), 0)}
+    def take_outdated(self, route: Route) -> list[tuple[Any, Any]]:
+        """Remove the idle connections to a former primary or with a former URL. Return each with its pool."""
+        current = ((route, route.node), (route, route.global_node))
+        outdated = []
+        for endpoint, idle in list(self.idle.items()):
+            with suppress(IndexError):
+                while endpoint not in current:
+                    outdated.append((idle.pop(), self[endpoint]))
+        return outdated
 
 
 class EmbeddedRoute(Route):
@@ -164,7 +258,7 @@ class EmbeddedRoute(Route):
 
     def __init__(self, library: Any, path: str) -> None:
         self._server = EmbeddedServer(path or default_path())
-        super().__init__(library, "unix://", path=self._server.socket_path)
+        super().__init__(library, "unix://", {"path": self._server.socket_path})
         self.name = f"embedded://{self._server.path}"  # a path has no secrets, even if it contains @ or ?
 
     def start(self) -> None:
@@ -191,7 +285,7 @@ class MemoryRoute(Route):
             raise ConfigurationError("memory:// needs fakeredis: pip install 'shampoo_queue[memory]'") from None
         self._client_class: Any = fakeredis.FakeRedis if library is redis else fakeredis.FakeAsyncRedis
         self._server = memory_servers.get(name) or memory_servers.setdefault(name, fakeredis.FakeServer())
-        super().__init__(library, f"memory://{name}")
+        super().__init__(library, f"memory://{name}", {})
 
     def create_pool(self, node: Node) -> Any:
         return self._client_class(server=self._server, protocol=2).connection_pool
@@ -205,107 +299,197 @@ class ClientRoute(Route):
     def __init__(self, client: redis.Redis | redis.asyncio.Redis) -> None:
         self._pool: Any = client.connection_pool
         self.in_memory = self._pool.connection_class.__module__.startswith("fakeredis")
-        self.name = self._url = type(client).__name__
+        self.name = self.url = type(client).__name__
         # Recent versions of redis-py apply a timeout even when the option is absent.
         self.socket_timeout = self._pool.connection_kwargs.get("socket_timeout", _DEFAULT_OPTIONS["socket_timeout"])
 
     def create_pool(self, node: Node) -> Any:
         return self._pool
 
-    def owned_pools(self, pool: Any) -> list[Any]:
-        return []
+
+@dataclass(frozen=True)
+class _Report:
+    """One node's view of where the primary is."""
+
+    node: Address
+    global_node: Address
+    epoch: int  # higher after each failover, or 0 if unknown
+    received_at: float
 
 
-class SentinelRoute(Route):
+class _SearchingRoute(Route):
+    """A primary that other nodes, the seeds, point to. They are asked in parallel, so a silent one delays nothing.
+
+    Threads share the state without a lock, which a fork could inherit while it is held. A race costs one more query.
+    """
+
+    located = False
+
+    def __init__(self, library: Any, url: str, seeds: list[Address], options: dict[str, Any]) -> None:
+        self._asked_at = dict.fromkeys(seeds, -math.inf)
+        self._queries: dict[Address, threading.Thread] = {}
+        self._reports: dict[Address, _Report] = {}
+        self._errors: dict[Address, Exception] = {}
+        self._latest: list[Address] = []  # the seeds of the latest search
+        self._searched_at = -math.inf
+        self._suspect: Node = None  # the node on which an attempt last failed
+        super().__init__(library, url, options)
+
+    def may_fail_over(self) -> bool:
+        return self.located or any(isinstance(error, redis.TimeoutError | ClusterDownError) for error in self._causes())
+
+    def search(self) -> None:
+        if now() < self._searched_at + SEARCH_SECONDS:
+            return
+        self._searched_at = now()
+        asked_at = self._asked_at.copy()
+        self._latest = [seed for seed in sorted(asked_at, key=asked_at.__getitem__) if not self._is_pending(seed)]
+        del self._latest[MAX_QUERIES:]
+        for seed in self._latest:
+            self._asked_at[seed] = self._searched_at
+            self._queries[seed] = start_thread(self._query, seed)
+
+    def before_connecting(self) -> None:
+        if not self.located:
+            self.search()
+
+    def is_searching(self) -> bool:
+        if not self.located:
+            asked_at = self._asked_at.copy()
+            return any(self._is_pending(seed) or asked_at[seed] == -math.inf for seed in asked_at)
+        pending = sum(map(self._is_pending, self._latest))
+        return pending > 0 and 2 * pending >= len(self._latest) and now() < self._searched_at + SEARCH_SECONDS
+
+    def search_error(self) -> Exception:
+        return min(self._causes(), key=_rank_error)
+
+    def recover(self, error: Exception) -> None:
+        self._suspect = self.node
+        self._choose()
+        self.search()
+
+    def _ask(self, seed: Address) -> _Report:
+        """Return a seed's report, or raise why it has none."""
+        raise NotImplementedError
+
+    def _causes(self) -> list[Exception]:
+        return [self._errors.get(seed, redis.TimeoutError("no reply")) for seed in self._asked_at.copy()]
+
+    def _is_pending(self, seed: Address) -> bool:
+        return seed in self._queries and self._queries[seed].is_alive()
+
+    def _query(self, seed: Address) -> None:
+        try:
+            self._reports[seed] = self._ask(seed)
+        except (RedisError, OSError) as error:
+            self._errors[seed] = error
+            self._reports.pop(seed, None)
+        except Exception:
+            self._errors[seed] = redis.ConnectionError("unexpected reply")
+        else:
+            self._choose()
+
+    def _choose(self) -> None:
+        """Follow the newest configuration, then the majority: a node that is cut off still reports the old primary."""
+        latest = [self._reports.get(seed) for seed in self._asked_at.copy()]
+        reports = [report for report in latest if report and now() < report.received_at + REPORT_SECONDS]
+        if not reports:
+            return
+        votes = Counter(report.node for report in reports)
+        best = max(reports, key=lambda report: (report.epoch, votes[report.node], report.node != self._suspect))
+        global_votes = Counter(report.global_node for report in reports if report.node == best.node)
+        self.node = best.node
+        self.global_node = global_votes.most_common(1)[0][0]
+        self.located = True
+
+
+def _rank_error(error: Exception) -> int:
+    """Order the errors of seeds by how much they tell. A wrong deployment comes last: any other seed may be right."""
+    if isinstance(error, ClusterDownError):
+        return 0
+    if isinstance(error, AuthenticationError | ResponseError):
+        return 1
+    return 3 if isinstance(error, WrongDeploymentError) else 2
+
+
+def _send(seed: Address, options: dict[str, Any], *commands: tuple[str, ...]) -> list[Any]:
+    """Return the undecoded replies to some commands, on a new connection."""
+    connection = _create_pool(redis, seed, options | {"protocol": 2}).make_connection()
+    try:
+        connection.connect()
+        connection.send_packed_command(connection.pack_commands(commands))
+        return [connection.read_response(disable_decoding=True) for _ in commands]
+    except ResponseError as error:
+        if re.search("unknown command|cluster support disabled|No such master", str(error)):
+            hint = "check the scheme, the ports and the service name"
+            raise WrongDeploymentError(f"{' '.join(commands[0])} failed ({error}): {hint}") from None
+        raise
+    finally:
+        connection.disconnect()
+
+
+class SentinelRoute(_SearchingRoute):
     """The primary of a Sentinel service."""
 
-    may_cache_connections = False  # the pool drops its idle connections when the primary changes
+    def __init__(
+        self,
+        library: Any,
+        url: str,
+        seeds: list[Address],
+        options: dict[str, Any],
+        service: str,
+        sentinel_options: dict[str, Any],
+    ) -> None:
+        self._service = service
+        self._sentinel_options = sentinel_options
+        super().__init__(library, url, seeds, options)
 
-    def __init__(self, library: Any, url: str) -> None:
-        self._hosts, options = parse_multi_host(url, 26379)
-        self._service, _, database = unquote(split_multi_host(url).path).strip("/").partition("/")
-        if not self._service or (database and not database.isdigit()):
-            raise ConfigurationError("a Sentinel URL must end with /SERVICE or /SERVICE/DB")
-        options["db"] = int(database or 0)
-        shared = ("username", "password", "ssl", "socket_")
-        self._sentinel_options = {name: value for name, value in options.items() if name.startswith(shared)}
-        for name in ("username", "password"):
-            if f"sentinel_{name}" in options:
-                self._sentinel_options[name] = options.pop(f"sentinel_{name}")
-        super().__init__(library, url, **options)
+    def before_connecting(self) -> None:
+        self.search()  # A former primary accepts writes until it is demoted, and then discards them.
 
-    def create_pool(self, node: Node) -> Any:
-        options = _with_defaults(self._library, self._sentinel_options)
-        manager = self._library.Sentinel(self._hosts, sentinel_kwargs=options)
-        return self._library.SentinelConnectionPool(self._service, manager, **self._options)
-
-    def owned_pools(self, pool: Any) -> list[Any]:
-        return [pool, *(sentinel.connection_pool for sentinel in pool.sentinel_manager.sentinels)]
-
-    def explain(self, error: Exception) -> EngineError | Unavailable:
-        # "No master found" hides why the sentinels did not reply, so ask each of them again.
-        if isinstance(error, redis.sentinel.MasterNotFoundError | redis.asyncio.sentinel.MasterNotFoundError):
-            for host, port in self._hosts:
-                try:
-                    with redis.Redis(host, port, **_with_defaults(redis, self._sentinel_options)) as sentinel:
-                        sentinel.sentinel_masters()
-                except (RedisError, OSError) as cause:
-                    return super().explain(cause)
-        return super().explain(error)
+    def _ask(self, seed: Address) -> _Report:
+        # During a failover, only the second command names the new primary.
+        commands = [("SENTINEL", name, self._service) for name in ("MASTER", "GET-MASTER-ADDR-BY-NAME")]
+        try:
+            state, (host, port) = _send(seed, self._sentinel_options, *commands)
+        except AuthenticationError:  # Often only the primary has a password.
+            anonymous = self._sentinel_options | {"username": None, "password": None}
+            state, (host, port) = _send(seed, anonymous, *commands)
+        node = (host.decode(), int(port))
+        return _Report(node, node, int(decode_hash(state)["config-epoch"]), now())
 
 
-class ClusterRoute(Route):
+class ClusterRoute(_SearchingRoute):
     """The cluster node that owns the profile's slot.
 
     MOVED is followed. ASK never is: during a key-by-key migration, a script would see half a profile.
     """
 
     in_cluster = True
-    node: Address
 
     def __init__(self, library: Any, url: str, seeds: list[Address], options: dict[str, Any], profile: str) -> None:
-        self._seeds = list(seeds)
         self._slot = key_slot(keys.prefix(profile).encode())
-        self.node = self.global_node = seeds[0]
-        super().__init__(library, url, **options)
-
-    def create_pool(self, node: Node) -> Any:
-        host, port = node or self.node
-        options = dict(self._options)
-        if options.pop("ssl", False):
-            options["connection_class"] = self._library.SSLConnection
-        return self._library.ConnectionPool(host=host, port=port, **options)
-
-    def start(self) -> None:
-        failure: Exception = connection_failed(f"{self.name}: no node owns slot {self._slot} of this profile")
-        for host, port in tuple(self._seeds):
-            try:
-                if self._read_slots(host, port):
-                    return
-            except RedisError as error:
-                failure = error
-        raise failure
+        super().__init__(library, url, seeds, options)
 
     def recover(self, error: Exception) -> None:
-        if isinstance(error, MovedError):
-            self._assign_slots(error.slot_id, error.slot_id, (error.host or self.node[0], error.port))
+        if isinstance(error, MovedError) and self.node:
+            self._reports.clear()
+            owner = (error.host or self.node[0], error.port)
+            if error.slot_id == self._slot:
+                self.node = owner
+            if error.slot_id == _GLOBAL_SLOT:
+                self.global_node = owner
         elif isinstance(error, ClusterDownError) or not isinstance(error, ResponseError):
-            # Ask the failed node last: it may not reply, or be cut off and still believe that it owns the slot.
-            self._seeds = sorted(self._seeds, key=lambda seed: seed == self.node)
-            self.start()
+            super().recover(error)
 
-    def _read_slots(self, host: str, port: int) -> bool:
-        """Learn the cluster's layout from one node. Return whether the profile's slot has an owner."""
-        with redis.Redis(host=host, port=port, **_with_defaults(redis, self._options)) as client:
-            ranges = client.execute_command("CLUSTER SLOTS", NEVER_DECODE=True)
+    def _ask(self, seed: Address) -> _Report:
+        (ranges,) = _send(seed, self._options, ("CLUSTER", "SLOTS"))
+        owners: dict[int, Address] = {}
         for first, last, *nodes in ranges:
-            addresses = [(node_host.decode() or host, node_port) for node_host, node_port, *_ in nodes]
-            self._seeds += [address for address in addresses if address not in self._seeds]
-            self._assign_slots(first, last, addresses[0])
-        return any(first <= self._slot <= last for first, last, *_ in ranges)
-
-    def _assign_slots(self, first: int, last: int, owner: Address) -> None:
-        if first <= self._slot <= last:
-            self.node = owner
-        if first <= _GLOBAL_SLOT <= last:
-            self.global_node = owner
+            addresses = [((host or b"").decode() or seed[0], port) for host, port, *_ in nodes]
+            for address in addresses:
+                self._asked_at.setdefault(address, -math.inf)
+            owners |= {slot: addresses[0] for slot in (self._slot, _GLOBAL_SLOT) if first <= slot <= last}
+        if self._slot not in owners:
+            raise ClusterDownError(f"no node owns slot {self._slot} of this profile")
+        return _Report(owners[self._slot], owners.get(_GLOBAL_SLOT, seed), 0, now())

@@ -11,6 +11,16 @@ from tests.support.servers import HOST, Server, wait_until
 StartServer = Callable[..., Server]
 
 
+class Sentinel(Server):
+    defaults = ()
+    mode = ("--sentinel",)
+
+
+def monitor(port: int) -> tuple[str, ...]:
+    """Return the options that make a sentinel watch a primary as "service"."""
+    return ("--sentinel", "monitor", "service", HOST, str(port), "1")
+
+
 def run_one_job(shampoo: Any) -> None:
     """Check a connection by taking a job through its life cycle."""
     shampoo.registry.add_principal("c", conductor=True, grants=[""])

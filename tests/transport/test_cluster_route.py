@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-import redis
-import redis.asyncio
 from redis.exceptions import AskError, ClusterDownError, MovedError
 
 from shampoo_queue import AsyncShampoo, Shampoo
@@ -21,16 +19,17 @@ from tests.transport.helpers import (
 
 def test_moved_is_followed_and_ask_is_not(start_server: StartServer) -> None:
     server = start_server("--cluster-enabled", "yes")
-    route = topology.resolve_route(f"redis+cluster://{HOST}:1,{HOST}:{server.port}", "p")
     server.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     slot = server.call("CLUSTER", "KEYSLOT", "p")
-    route.start()
-    route.recover(AskError(f"{slot} other:2"))
-    assert route.node == (HOST, server.port)
-    route.recover(MovedError(f"{slot} other:2"))
-    assert (route.node, route.global_node) == (("other", 2), (HOST, server.port))
-    route.recover(redis.ConnectionError())
-    assert route.node == (HOST, server.port)
+    with Shampoo.connect(f"redis+cluster://{HOST}:1,{HOST}:{server.port}", profile="p") as shampoo:
+        route = shampoo.transport.route
+        wait_until(lambda: not route.is_searching(), "the search ends")
+        route.recover(AskError(f"{slot} other:2"))
+        assert route.node == (HOST, server.port)
+        route.recover(MovedError(f"{slot} {HOST}:2"))
+        assert (route.node, route.global_node) == ((HOST, 2), (HOST, server.port))
+        shampoo.registry.add_principal("c")
+        assert route.node == (HOST, server.port)
 
 
 @pytest.fixture
@@ -45,9 +44,10 @@ def nodes(start_server: StartServer) -> list[Server]:
 def test_isolated_node_is_left(nodes: list[Server]) -> None:
     old, new = nodes
     route = topology.resolve_route(f"redis+cluster://{HOST}:{old.port},{HOST}:{new.port}", "p")
-    route.start()
+    route.search()
+    wait_until(lambda: route.node == (HOST, old.port) and not route.is_searching(), "the search ends")
     route.recover(ClusterDownError("The cluster is down"))
-    assert route.node == (HOST, new.port)
+    wait_until(lambda: route.node == (HOST, new.port), "the route changes")
 
 
 def test_silent_node_is_left_although_the_caller_gave_up(nodes: list[Server]) -> None:
@@ -69,4 +69,4 @@ def test_silent_node_is_left_although_the_caller_gave_up(nodes: list[Server]) ->
 def test_unassigned_slot_is_reported(start_server: StartServer) -> None:
     server = start_server("--cluster-enabled", "yes")
     with pytest.raises(Unavailable, match="no node owns slot"):
-        Shampoo.connect(f"redis+cluster://{HOST}:{server.port}")
+        Shampoo.connect(f"redis+cluster://{HOST}:{server.port}", retry_seconds=0)

@@ -89,7 +89,7 @@ def test_fakeredis_client(mode: ClientMode) -> None:
 @pytest.mark.parametrize("engine", ["redis7"], indirect=True)
 def test_client_that_the_server_cannot_support_fails_on_connect(engine: Engine) -> None:
     client = redis.Redis.from_url(engine.url, protocol=3, cache_config=CacheConfig())
-    with client, pytest.raises(Unavailable, match="client-side caching"):
+    with client, pytest.raises(ConfigurationError, match="cache_config"):
         Shampoo.connect(client)
 
 

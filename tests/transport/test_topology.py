@@ -8,23 +8,20 @@ from pathlib import Path
 
 import pytest
 
-from shampoo_queue import EngineError, Shampoo
+from shampoo_queue import ConfigurationError, EngineError, Shampoo
 from shampoo_queue.contract.errors import Unavailable
 from tests.support.client_modes import ClientMode
 from tests.support.programs import require
 from tests.support.servers import HOST, Cluster, Server, free_port, valkey, wait_until
 from tests.transport.helpers import (
+    Sentinel,
     StartServer,
+    monitor,
     replicate,
     run_one_job,
 )
 
 pytestmark = pytest.mark.integration
-
-
-class Sentinel(Server):
-    defaults = ()
-    mode = ("--sentinel",)
 
 
 class Certificates:
@@ -76,10 +73,6 @@ def start_tls(start_server: StartServer, certificates: Certificates) -> StartTls
     return start
 
 
-def monitor(port: int) -> tuple[str, ...]:
-    return ("--sentinel", "monitor", "service", HOST, str(port), "1")
-
-
 @pytest.fixture(params=["direct", "through sentinel"])
 def tls_url(request: pytest.FixtureRequest, start_tls: StartTls) -> Callable[..., str]:
     """A function that returns the URL of a new deployment, whose first hop presents the named certificate."""
@@ -102,7 +95,7 @@ def test_tls_requires_a_trusted_authority(
     run_one_job(mode.connect(f"{url}?{certificates.trust}"))
     with pytest.raises(Unavailable, match="certificate verify failed"):
         mode.connect(url)
-    with pytest.raises(Unavailable, match=r"/missing\.pem"):
+    with pytest.raises(ConfigurationError, match=r"/missing\.pem: ssl_ca_certs does not exist"):
         mode.connect(f"{url}?ssl_ca_certs=/missing.pem")
 
 
@@ -131,7 +124,7 @@ def test_no_fallback_between_tls_and_plain_text(start_tls: StartTls, certificate
 
 
 @pytest.mark.parametrize(
-    ("password", "query"), [("data", ""), ("other", "?sentinel_password=other"), ("", "?sentinel_password=")]
+    ("password", "query"), [("data", ""), ("other", "?sentinel_password=other"), ("", "?sentinel_password="), ("", "")]
 )
 def test_sentinel_passwords(start_server: StartServer, password: str, query: str) -> None:
     primary = start_server("--requirepass", "data")
@@ -144,7 +137,7 @@ def test_sentinel_passwords(start_server: StartServer, password: str, query: str
         run_one_job(shampoo)
     with pytest.raises(EngineError, match="rejected the user name or password"):
         Shampoo.connect(url.replace("data", "wrong"))
-    with pytest.raises(Unavailable, match="No master found for 'unknown'"):
+    with pytest.raises(EngineError, match="SENTINEL MASTER unknown failed"):
         Shampoo.connect(url.replace("service", "unknown"))
 
 

@@ -1,0 +1,57 @@
+"""A URL or token in a file may change while a client is in use."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+import pytest
+
+from shampoo_queue import ConfigurationError, Shampoo
+from tests.support.client_modes import ClientMode
+from tests.support.servers import HOST
+from tests.transport.helpers import StartServer, drop_connections, run_one_job, spin
+
+
+def test_url_file_is_read_for_each_connection(
+    start_server: StartServer,
+    mode: ClientMode,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    caplog.set_level(logging.DEBUG)
+    server = start_server()
+    file = tmp_path / "url"
+    monkeypatch.setenv("SHAMPOO_URL_FILE", str(file))
+
+    def rotate(password: str) -> None:
+        server.call("ACL", "SETUSER", "app", "on", "resetpass", f">{password}", "~*", "+@all")
+        file.write_text(f"redis://app:{password}@{HOST}:{server.port}\n")
+
+    def reconnect() -> None:
+        drop_connections(server)
+        mode.runner.run(spin())
+        run_one_job(shampoo)
+
+    rotate("s3cret-1")
+    shampoo = mode.connect(None, retry_seconds=0)
+    rotate("s3cret-2")
+    reconnect()
+    for unfinished in ("", "redis://app:s3cret", "memory://"):
+        file.write_text(unfinished)
+        reconnect()
+    file.unlink()
+    reconnect()
+    other = start_server()
+    file.write_text(other.url)
+    reconnect()
+    assert other.call("DBSIZE")
+    assert "SHAMPOO_URL_FILE has an invalid URL" in caplog.text
+    assert "s3cret" not in caplog.text
+
+
+def test_missing_token_file_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SHAMPOO_TOKEN_FILE", str(tmp_path / "missing"))
+    with pytest.raises(ConfigurationError, match="SHAMPOO_TOKEN_FILE"):
+        Shampoo.connect("https://queue.example")
