@@ -16,7 +16,7 @@ from shampoo_queue.cli.base import Command, current
 from shampoo_queue.cli.logs import log_options, log_to_stderr
 from shampoo_queue.cli.options import caller_options, connect, raise_open_file_limit, require_extra
 from shampoo_queue.cli.output import exit_now
-from shampoo_queue.client.environment import LOCAL_SCHEMES, REMOTE_SCHEMES
+from shampoo_queue.client.environment import LOCAL_SCHEMES, REMOTE_SCHEMES, read_token
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.server.logs import log
 
@@ -146,6 +146,7 @@ def mcp(with_extensions: bool) -> None:
     invocation = current()
     # Not an option, so that it stays out of the process list. Removed so that child processes do not inherit it.
     token = os.environ.pop("SHAMPOO_TOKEN", "").strip() or None
+    token = read_token() or token
     if token is not None and invocation.principal is not None:
         raise ConfigurationError("--as cannot be combined with SHAMPOO_TOKEN")
     url = invocation.resolve_url()

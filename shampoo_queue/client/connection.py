@@ -155,14 +155,15 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         Args:
             target: A URL, or an existing redis-py client (from `redis.asyncio` for `AsyncShampoo`). Defaults to
                 the URL in the environment, or else the embedded server.
-            token: The access token or JWT for the `https://` URL of a `shampoo serve`. Defaults to SHAMPOO_TOKEN.
+            token: The access token or JWT for the `https://` URL of a `shampoo serve`. Defaults to SHAMPOO_TOKEN,
+                or the content of SHAMPOO_TOKEN_FILE, which may change while the client is in use.
                 `registry`, `ops` and `history` need Redis access, and raise `ConfigurationError` over HTTP.
             profile: The namespace to use. Profiles on the same server share no jobs or principals.
             principal: The principal that `client()` acts as. Defaults to SHAMPOO_PRINCIPAL, or else `default`.
             project: The default project. Defaults to SHAMPOO_PROJECT, or else `default`.
             operator: The name recorded in the history for `registry` and `ops` calls. Defaults to the login name.
             retry_seconds: How long to retry while the server is unreachable, from 0 to 45. Retries reuse the request
-                ID, so a write is applied at most once.
+                ID, so a write is applied at most once. Unless it is 0, it also limits the wait for a silent server.
             durability: When a write is acknowledged: once it is in the server's `memory`, `fsynced` to its disk, or
                 `replicated:N` to N replicas.
             durability_seconds: How long to wait for that level. After this time the call raises `NotDurable`, but

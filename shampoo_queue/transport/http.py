@@ -8,7 +8,7 @@ import os
 import re
 import ssl
 from abc import abstractmethod
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import lru_cache
 from itertools import count
 from typing import Any
@@ -23,12 +23,14 @@ from shampoo_queue.contract.replies import decode_reply
 from shampoo_queue.storage.commands import RemoteCall, Sleep, Step
 from shampoo_queue.transport.base import CLEANUP_SECONDS, PerLoop, Transport
 from shampoo_queue.transport.retry import backoff_seconds
+from shampoo_queue.transport.secret_files import reread
 from shampoo_queue.transport.urls import NEEDS_REDIS, is_loopback
 from shampoo_queue.version import __version__
 
 TIMEOUT_SECONDS = 7.0  # longer than a server retries Redis, but leaves time to try another server
 MAX_CONCURRENT_CALLS = 16  # per event loop, so that gathering many calls does not open a socket for each
 
+_TOKEN = re.compile("[!-~]{1,8192}")
 _RETRYABLE_STATUSES = (429, 502, 503, 504)
 _UNRELATED_TO_BODY = (401, 407, 408, 425, 429)  # a proxy wants credentials, or patience
 _NEVER_SENT = (httpx2.ConnectError, httpx2.ConnectTimeout)
@@ -48,13 +50,14 @@ class HttpTransport(Transport):
     """
 
     def __init__(self, url: str, token: str | None, retry_seconds: float) -> None:
-        token = (token or "").strip()
-        if not re.fullmatch("[!-~]{1,8192}", token):
+        self._token = token or ""
+        self._target = url
+        if not _TOKEN.fullmatch(self._token.strip()):
             raise ConfigurationError("an HTTP URL needs a valid token in SHAMPOO_TOKEN; see `shampoo token issue`")
         self.url, options = _parse_url(url)
         self._retry_seconds = retry_seconds
         self._headers = {
-            "authorization": f"Bearer {token}",
+            "authorization": f"Bearer {self._token.strip()}",
             "content-type": "application/json",
             "shampoo-version": __version__,
         }
@@ -98,7 +101,20 @@ class HttpTransport(Transport):
         if isinstance(step, RemoteCall):
             await self._attempt(step, CLEANUP_SECONDS)
 
+    def _reload_files(self) -> None:
+        """Adopt a token or address that has changed in its file. Other changes to the URL take a restart."""
+        token = reread(self._token)
+        if token != self._token and _TOKEN.fullmatch(token):
+            self._token = token
+            self._headers["authorization"] = f"Bearer {token}"
+        url = reread(self._target)
+        if url != self._target and url.partition(":")[0] == self._target.partition(":")[0]:
+            with suppress(ConfigurationError):
+                self.url, _ = _parse_url(url)
+                self._target = url
+
     async def _attempt(self, call: RemoteCall, timeout: float, may_queue: bool = False) -> tuple[Any, float | None]:
+        self._reload_files()
         try:
             response = await self._post(call, timeout, may_queue)
             if _may_be_filtered(response) and await self._reaches_server(call.operation, timeout):

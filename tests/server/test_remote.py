@@ -376,3 +376,18 @@ def test_url_must_be_valid_and_protect_the_token(server: RunningServer) -> None:
         AsyncShampoo.connect(url, token="token")
     with pytest.raises(errors.Unavailable, match=r"cannot reach the queue through .*/elsewhere"):
         Shampoo.connect(f"{server.url}/elsewhere", token="token", retry_seconds=0)
+
+
+def test_token_file_may_change(
+    server: RunningServer, conductor: str, network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "token"
+    file.write_text(f"{conductor}\n")
+    monkeypatch.setenv("SHAMPOO_TOKEN_FILE", str(file))
+    with Shampoo.connect(server.url) as remote:
+        file.write_text("")
+        assert remote.client().lane_list().count == 0
+        file.write_text("another\n")
+        with pytest.raises(errors.Unauthenticated):
+            remote.client().lane_list()
+    assert network.requests[-1].headers["authorization"] == "Bearer another"

@@ -7,7 +7,7 @@ import os
 import signal
 from collections.abc import Iterable
 from functools import partial
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 import anyio
 import anyio.to_thread
@@ -24,6 +24,7 @@ from shampoo_queue.operations.calls.caller import default_holder
 from shampoo_queue.server.auth import Identity
 from shampoo_queue.server.mcp.tools import CallTool, MalformedMessage, create_server, parse_message
 from shampoo_queue.server.service import ToolService
+from shampoo_queue.transport.secret_files import reread
 
 DRAIN_SECONDS = 10.0  # for calls still running at end of input
 
@@ -44,7 +45,16 @@ async def serve_local(
         else:
             context = await service.auth.identify(token)
         await context.verify()
-        await _serve(service.config.extensions, partial(service.call, context, interface="mcp"), holder)
+
+        async def call_tool(*arguments: Any, **options: Any) -> Any:
+            nonlocal context, token
+            latest = reread(token) if token else token
+            if latest and latest != token:
+                context = await service.auth.identify(latest)
+                token = latest
+            return await service.call(context, *arguments, interface="mcp", **options)
+
+        await _serve(service.config.extensions, call_tool, holder)
 
 
 async def serve_remote(url: str, token: str, *, extensions: bool, holder: str | None = None) -> None:
