@@ -6,8 +6,9 @@ A schedule that is declared in code is fired only by workers that run that code,
 from __future__ import annotations
 
 import json
+from bisect import bisect_left
 from collections.abc import Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Unpack, cast
 from zoneinfo import ZoneInfo
 
@@ -78,18 +79,50 @@ class FireResult(TypedDict):
 def next_tick(cron: str, timezone: str, after_ms: int) -> int:
     """Return the first tick after a time, in Unix milliseconds. Raises `InvalidArgument` if there is none."""
     try:
-        start = datetime.fromtimestamp(after_ms // 1000 - 60, ZoneInfo(timezone))
+        zone = ZoneInfo(timezone)
     except (KeyError, ValueError, OSError):
         raise InvalidArgument(f"unknown time zone {safe_name(timezone)}: use a name such as Europe/Berlin") from None
     try:
-        # cronsim adjusts for daylight saving only without a seconds field, so the seconds are added here.
-        seconds = sorted(CronSim(cron, start).seconds)
-        minutes = CronSim(" ".join(cron.split()[-5:]), start)
-        ticks = (int(minute.timestamp() + second) * 1000 for minute in minutes for second in seconds)
-        return next(tick for tick in ticks if tick > after_ms)
+        return _find_tick(cron, zone, after_ms // 1000) * 1000
     except (CronSimError, ValueError, StopIteration) as error:
         problem = str(error).lower() or "it never matches"
         raise InvalidArgument(f"invalid cron expression {cron!r} ({problem}): write it like '0 9 * * 1-5'") from None
+
+
+def _find_tick(cron: str, zone: ZoneInfo, after: int) -> int:
+    """Return the first tick after a time, in Unix seconds.
+
+    cronsim loses ticks at some clock changes, so it only lists the local minutes, without knowing their zone.
+    """
+    local = datetime.fromtimestamp(after - 60, zone)
+    # If the clock is about to be set back, earlier local times will come again.
+    start = local.replace(tzinfo=None) - timedelta(seconds=local.replace(fold=1).timestamp() - local.timestamp())
+    expression = CronSim(cron, start)
+    fields = cron.split()[-5:]
+    is_hourly = len(expression.hours) == 24
+    is_interval = is_hourly or fields[0].startswith("*") or fields[1].startswith("*")
+    minutes = CronSim(" ".join(fields), start)
+    repeated: list[int] = []
+    while True:
+        minute = next(minutes).replace(tzinfo=zone)
+        first = int(minute.timestamp())
+        second = int(minute.replace(fold=1).timestamp())
+        if first > second:  # the clock skips this minute
+            if is_hourly:
+                continue
+            first = _find_clock_change(zone, second, first)
+        elif first < second and is_interval:
+            repeated += [second + offset for offset in expression.seconds if second + offset > after]
+        ticks = [first + offset for offset in expression.seconds if first + offset > after]
+        if ticks:
+            return min(ticks + repeated)
+
+
+def _find_clock_change(zone: ZoneInfo, before: int, after: int) -> int:
+    """Return when the clock was set forward between two Unix times."""
+    offset = datetime.fromtimestamp(before, zone).utcoffset()
+    times = range(before, after + 1)
+    return times[bisect_left(times, True, key=lambda time: datetime.fromtimestamp(time, zone).utcoffset() != offset)]
 
 
 def define(
