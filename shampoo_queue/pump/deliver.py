@@ -21,6 +21,7 @@ from aiohttp.http import HttpProcessingError
 from yarl import URL
 
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.masking import MASK
 from shampoo_queue.pump.connections import MAX_RESPONSE_BYTES, Exchange, GuardedConnector
 from shampoo_queue.pump.network import AddressFilter, BlockedAddress, Network, Resolver, canonical_origin
 from shampoo_queue.pump.payload import Delivery
@@ -93,6 +94,7 @@ class Sender:
         self._resolve = resolve
         self._tls = _tls_context(ca_file)
         self._proxy = _parse_proxy(proxy) if proxy else None
+        self._proxy_secrets = _list_proxy_secrets(self._proxy)
 
     async def __aenter__(self) -> Self:
         self._filter = AddressFilter(self._allowed, self._resolve)
@@ -145,7 +147,7 @@ class Sender:
                     )
                 async with response:
                     body = await _read_body(response, min(deadline, clock() + BODY_SECONDS))
-                result = self._classify_response(response, body)
+                result = self._classify_response(response, body, delivery)
                 closed = response.status == 408 and response.headers.get("Connection", "").lower() == "close"
             except (aiohttp.ClientError, OSError, BlockedAddress) as error:
                 result = self._classify_error(error, exchange)
@@ -157,14 +159,14 @@ class Sender:
         result.duration_ms = round((clock() - started) * 1000)
         return result
 
-    def _classify_response(self, response: aiohttp.ClientResponse, body: bytes) -> DeliveryResult:
+    def _classify_response(self, response: aiohttp.ClientResponse, body: bytes, delivery: Delivery) -> DeliveryResult:
         status = response.status
         if status < 200:
             return DeliveryResult("retry", _REASONS[aiohttp.ClientResponseError])
-        if self._proxy:
-            if status == 407:
-                return DeliveryResult("retry", "proxy: rejected with status 407")
-            body = _redact(body, self._proxy)
+        if self._proxy and status == 407:
+            return DeliveryResult("retry", "proxy: rejected with status 407")
+        for secret in delivery.secrets + self._proxy_secrets:  # error pages may quote the request
+            body = body.replace(secret, MASK.encode())
         text = f"http:{status}"
         excerpt = body[:RECORDED_BYTES].decode(errors="replace")
         if status in RETRYABLE_STATUSES:
@@ -248,10 +250,7 @@ def _credentials(proxy: URL) -> bytes:
     return base64.b64encode(f"{proxy.user or ''}:{proxy.password or ''}".encode("latin-1"))
 
 
-def _redact(body: bytes, proxy: URL) -> bytes:
-    """Remove the proxy's credentials, because its error pages may quote the request."""
-    secret = proxy.password or proxy.user
-    if not secret:
-        return body
-    encoded = _credentials(proxy).rstrip(b"=")
-    return body.replace(encoded, b"***").replace(secret.encode(), b"***")
+def _list_proxy_secrets(proxy: URL | None) -> tuple[bytes, ...]:
+    if proxy and (proxy.password or proxy.user):
+        return _credentials(proxy).rstrip(b"="), (proxy.password or proxy.user or "").encode()
+    return ()

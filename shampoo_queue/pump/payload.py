@@ -1,27 +1,32 @@
 """Parse and validate a delivery job's payload.
 
 A payload is a JSON object with ``uri`` and optional ``method``, ``headers`` and ``body``. Other keys are ignored.
-Without ``body``, the payload itself is sent byte for byte.
+Without ``body``, the payload itself is sent byte for byte, except for the credentials in its URI.
 """
 
 from __future__ import annotations
 
+import base64
 import ipaddress
+import json
 import re
 from functools import lru_cache
 from typing import Any, NamedTuple
+from urllib.parse import unquote_to_bytes
 
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
 
 METHODS = ("DELETE", "GET", "PATCH", "POST", "PUT")
 DEFAULT_PORTS = {"http": 80, "https": 443}
 MAX_HEADERS = 64
+MIN_SECRET_BYTES = 4  # masking a placeholder, as in "KEY:x", would garble the response
 
 _URI = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/?#]*)(/?[^?#]*)(\?[^#]*)?(#.*)?")
 _AUTHORITY = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(?::([0-9]{0,5}))?")
 _HOST = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,256}")
 _HEADER_VALUE = re.compile(r"([!-~]([ -~]*[!-~])?)?")
+_JSON_STRING = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"')
 # Headers that control HTTP framing, or that the pump sets itself.
 _RESERVED = re.compile(
     "host|content-length|transfer-encoding|connection|keep-alive|te|trailer|upgrade|expect"
@@ -56,13 +61,17 @@ class Origin(NamedTuple):
 
 
 class Delivery(NamedTuple):
-    """A validated request. ``target`` is the path and query. ``repr`` shows only the origin, to protect secrets."""
+    """A validated request. ``repr`` shows only the origin, to protect secrets.
+
+    ``target`` is the path and query. ``secrets`` has each form in which a response might quote the URI's credentials.
+    """
 
     origin: Origin
     target: str
     method: str
     headers: tuple[tuple[str, str], ...]
     body: bytes
+    secrets: tuple[bytes, ...] = ()
 
     def __repr__(self) -> str:
         return f"<Delivery to {self.origin}>"
@@ -79,7 +88,7 @@ def parse(payload: str) -> Delivery:
         raise BadPayload("uri is missing")
     if not isinstance(uri, str):
         raise BadPayload("uri must be a string")
-    origin, target = _parse_uri(uri)
+    origin, target, userinfo = _parse_uri(uri)
     method = fields.get("method", "POST")
     if method not in METHODS:
         raise BadPayload(f"method must be one of {', '.join(METHODS)}")
@@ -87,10 +96,50 @@ def parse(payload: str) -> Delivery:
     if not isinstance(body, str):
         raise BadPayload("body must be a string")
     headers = _parse_headers(fields.get("headers", {}), _default_content_type(fields))
+    secrets: tuple[bytes, ...] = ()
+    if userinfo:
+        if any(name.lower() == "authorization" for name, _ in headers):
+            raise BadPayload("uri has credentials and headers has Authorization: remove one of them")
+        token = _encode_basic(userinfo)
+        headers += (("Authorization", f"Basic {token}"),)
+        secrets = _list_secrets(userinfo, token)
+        if "body" not in fields:
+            body = _remove_userinfo(payload, userinfo)
     try:
-        return Delivery(origin, target, method, headers, body.encode())
+        return Delivery(origin, target, method, headers, body.encode(), secrets)
     except UnicodeEncodeError:
         raise BadPayload("body contains a lone surrogate and cannot be encoded as UTF-8") from None
+
+
+def _encode_basic(userinfo: str) -> str:
+    """Return the token of Basic authentication for a percent-encoded ``user:password``."""
+    user, _, password = userinfo.partition(":")
+    if b":" in unquote_to_bytes(user):
+        raise BadPayload("the user name in uri must not contain a colon")
+    return base64.b64encode(unquote_to_bytes(f"{user}:{password}")).decode()
+
+
+def _list_secrets(userinfo: str, token: str) -> tuple[bytes, ...]:
+    forms = {token.rstrip("=").encode()}
+    for part in (userinfo, *userinfo.split(":", 1)):
+        decoded = unquote_to_bytes(part)
+        if len(decoded) >= MIN_SECRET_BYTES:
+            forms |= {part.encode(), decoded, json.dumps(decoded.decode(errors="replace"))[1:-1].encode()}
+    forms |= {form.replace(b"/", b"\\/") for form in forms}  # as some JSON encoders write it
+    return tuple(sorted(forms, key=len, reverse=True))
+
+
+def _remove_userinfo(payload: str, userinfo: str) -> str:
+    """Remove the credentials from every URL in a JSON document that has them, and keep all other bytes."""
+    credentials = f"://{userinfo}@"
+
+    def remove(string: re.Match[str]) -> str:
+        text = json.loads(string[0])
+        if credentials not in text:
+            return string[0]
+        return json.dumps(text.replace(credentials, "://"))
+
+    return _JSON_STRING.sub(remove, payload)
 
 
 def _default_content_type(fields: dict[str, Any]) -> str:
@@ -102,17 +151,17 @@ def _default_content_type(fields: dict[str, Any]) -> str:
 
 
 @lru_cache(maxsize=32)  # few, because a URI can be as long as a payload
-def _parse_uri(uri: str) -> tuple[Origin, str]:
+def _parse_uri(uri: str) -> tuple[Origin, str, str]:
+    """Return the origin, the path with the query, and the percent-encoded credentials."""
     if not (uri.isascii() and uri.isprintable()) or " " in uri or "\\" in uri:
         raise BadPayload("uri must be visible ASCII without backslashes: use punycode and percent-encoding")
     parts = _URI.fullmatch(uri)
     if parts is None or parts[1].lower() not in DEFAULT_PORTS:
         raise BadPayload("uri must begin with http:// or https://")
     scheme, authority, path, query = parts.group(1, 2, 3, 4)
-    if "@" in authority:
-        raise BadPayload("uri must not contain credentials: send them in a header")
+    userinfo, _, authority = authority.rpartition("@")
     target = (path or "/") + (query or "")
-    return _parse_origin(scheme.lower(), authority), target
+    return _parse_origin(scheme.lower(), authority), target, userinfo
 
 
 @lru_cache(maxsize=1024)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import ssl
 import subprocess
 import time
@@ -151,6 +152,15 @@ def test_no_redirect_is_followed(code: int, sink: Sink) -> None:
     uri = sink.on("/", status(code, [f"Location: {sink.uri('/secret')}"]))
     assert send(uri) == DeliveryResult("failed", f"http:{code}", code)
     assert sink.connections == 1
+
+
+def test_uri_credentials_are_sent_but_removed_from_the_response(sink: Sink) -> None:
+    token = base64.b64encode("customer:pa/ssé".encode()).decode()
+    echo = f"Basic {token} is customer with pa/ssé, pa%2Fss%C3%A9 or pa\\/ss\\u00e9".encode()
+    uri = sink.on("/", status(401, body=echo.ljust(1020) + b"customer"))
+    result = send(uri.replace("://", "://customer:pa%2Fss%C3%A9@"))
+    assert sink.requests[0].headers["authorization"] == f"Basic {token}"
+    assert " ".join(result.body.split()) == "Basic ***== is *** with ***, *** or *** ***"
 
 
 def test_connection_failure_is_retried() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 from typing import Any
 
@@ -115,10 +116,8 @@ def test_huge_numbers_are_accepted() -> None:
         "http://example.com/\r\nX: y",
         "http://example.com\t/",
         " http://example.com/",
-        "http://user@example.com/",
-        "http://user:secret@example.com/",
-        "http://@example.com/",
-        "http://example.com:80@127.0.0.1/",
+        "http://user:secret@/",
+        "http://user:se/cret@example.com/",
         "http://example.com\\@127.0.0.1/",
         "http://%6c%6fcalhost/",
         "http://127.0.0.1%00.example.com/",
@@ -147,9 +146,35 @@ def test_invalid_uri_is_rejected(uri: str) -> None:
     assert "uri" in parse_error(make_payload(uri=uri))
 
 
-def test_error_does_not_leak_uri_credentials() -> None:
-    assert parse_error(make_payload(uri="http://user:hunter2@example.com/")) == (
-        "uri must not contain credentials: send them in a header"
+@pytest.mark.parametrize(
+    "userinfo, credentials",
+    [
+        ("ann:p%40ss%2f+:", b"ann:p@ss/+:"),
+        ("ann@example.org:p@ss", b"ann@example.org:p@ss"),
+        ("example.org:80", b"example.org:80"),
+        ("key", b"key:"),
+        (":%C3%A9%FF%0D%0A", b":\xc3\xa9\xff\r\n"),
+    ],
+)
+def test_uri_credentials_become_basic_authentication(userinfo: str, credentials: bytes) -> None:
+    delivery = parse(make_payload(uri=f"https://{userinfo}@example.com/a@b"))
+    assert (delivery.origin, delivery.target) == (Origin("https", "example.com", 443), "/a@b")
+    assert dict(delivery.headers)["Authorization"] == f"Basic {base64.b64encode(credentials).decode()}"
+
+
+def test_payload_is_sent_without_the_credentials_and_otherwise_unchanged() -> None:
+    template = '{ "n": 1.0e1, "é": "\\"\\u00e9", "uri": "%s",\t"hooks": ["see %s"]}'
+    escaped = r"http:\/\/ann:\u0070w\u0040example.com"
+    delivery = parse(template % (escaped, "http://ann:pw@example.com/b"))
+    assert delivery.body.decode() == template % ("http://example.com", "http://example.com/b")
+
+
+def test_unusable_credentials_are_rejected_without_quoting_them() -> None:
+    assert parse_error(make_payload(uri="http://ann:pw@example.com/", headers={"authorization": "Bearer x"})) == (
+        "uri has credentials and headers has Authorization: remove one of them"
+    )
+    assert parse_error(make_payload(uri="http://a%3Ab:pw@example.com/")) == (
+        "the user name in uri must not contain a colon"
     )
 
 

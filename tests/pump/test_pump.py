@@ -155,6 +155,7 @@ def test_payloads_and_responses_stay_out_of_logs_and_history(
     jobs = [
         producer.create(sink.on("/MARKER?MARKER", 500, status(400, body=b"MARKER")), **fields),
         producer.create("http://MARKER:MARKER@example.com/", **fields),
+        producer.create(sink.on("/gone", 410).replace("://", "://MARKER:MARKER@")),
         producer.create(sink.uri(), headers={"Host": "MARKER"}),
         producer.create_raw('{"uri": MARKER'),
     ]
