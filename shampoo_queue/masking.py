@@ -33,13 +33,16 @@ _QUOTED_VALUE = re.compile(
           | (?:{_HEADER}) \\*+["'] \s*+ , (?: \s*+ \\*+["']value\\*+["'] \s*+ : )?   # a pair, or a name and a value
         ) \s*+ (?P<list> \[ \s*+ )? b? (?P<quote> \\*+["'] )
     )
-    .*? (?P<end> (?<!\\) (?P=quote) (?(list) \s*+ \] ) | \Z )
+    .*? (?P<end> (?(list) (?<!\\) (?P=quote) \s*+ \] | (?: (?<!\\) (?P=quote) | \n ) ) | \Z )
     """,
     re.IGNORECASE | re.VERBOSE | re.DOTALL,
 )
 _BARE_VALUE = re.compile(
     rf"""
-    (?P<header> (?:{_HEADER}) : [ \t]*+ ) (?! \[? b? \\*+["'] ) (?: =\\*+"[^"\r\n]*+"? | [^"\r\n=]++ | = )+
+    (?P<header>
+        (?: authorization | cookie | (?<![\w/-]) (?!-) [\w-]*? (?:{_HEADER}) )   # not /run/api-token or --tls-key
+        : [ \t]*+
+    ) (?! \[? b? \\*+["'] ) (?: =\\*+"[^"\r\n]*+"? | [^"\r\n=]++ | = )++
     | (?P<field> (?:{_FIELD}) = ) (?! \[? b? \\*+["'] | \*\*\* | > ) (?: (?:basic|bearer) \ )? [^\s"&]++
     | (?P<number> (?:{_FIELD}) \\*+["'] \s*+ : \s*+ ) [0-9]++
     | (?P<scheme> \b bearer \ ) [\w.~+/=-]{{16,}}+

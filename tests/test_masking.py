@@ -25,6 +25,7 @@ MASKED = {
     "[(b'authorization', b'hunter2'), (b'a', b'b')]": "[(b'authorization', b'***'), (b'a', b'b')]",
     "login(password='a hunter2', user='ann')": "login(password='***', user='ann')",
     '{"accessToken": "hunter2", "password": 1234}': '{"accessToken": "***", "password": ***}',
+    "token: 'hunter2\nKeyError: 'a'": "token: '***\nKeyError: 'a'",
     "API_KEY=hunter2 ./run": "API_KEY=*** ./run",
     "rejected Bearer hunter2hunter2hunter2.": "rejected Bearer ***",
     "shp_0123456789ab_hunter2 expired": "shp_0123456789ab_*** expired",
@@ -46,6 +47,7 @@ def test_credentials_are_masked(text: str, masked: str) -> None:
         "redis+sentinel://a:26379,b:26379",
         "http://[::1]:8080",
         "write it as https://host:port",
+        "--tls-key: cannot read /run/api-token: No such file",
         "invalid token: it has expired. Why? a=b",
         '{"max_tokens": 100, "key": "a", "author": "ann", "Idempotency-Key": "b"}',
     ],
@@ -62,12 +64,13 @@ def test_no_prefix_of_a_payload_shows_part_of_a_credential() -> None:
 
 
 @pytest.mark.parametrize(
-    "unit", ["?", "?a", "&a=", ":", "://a:b ", "@", " ", "\\", '"', "=\\", "token", "cookie:", "token':['", "bearer "]
+    "unit",
+    ["?", "?a", "&a=", ":", "://a:b ", "@", " ", "\\", '"', "=\\", "token", "-key", "cookie:", "token':['", "bearer "],
 )
 def test_masking_takes_linear_time(unit: str) -> None:
     """Quadratic time would exceed the test's timeout."""
     starts = ["", "://", "?a=", "Cookie: ", "token", '"token": ["', '"token": ']
     for start in starts:
         assert (
-            mask_credentials(f"https://ann:hunter2@host/ {start}{unit * (100_000 // len(unit))}").count("hunter") == 0
+            mask_credentials(f"https://ann:hunter2@host/ {start}{unit * (200_000 // len(unit))}").count("hunter") == 0
         )
