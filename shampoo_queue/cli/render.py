@@ -16,6 +16,7 @@ from typing import Any
 from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemainingColumn
 from rich.segment import Segment, Segments
+from rich.style import Style
 from rich.table import Table
 from rich.text import Text
 
@@ -56,9 +57,12 @@ def show(*parts: RenderableType) -> None:
     streams.write_text("\n".join(line.rstrip() for line in buffer.getvalue().split("\n")))
 
 
-def line(text: str, style: str = "") -> Text:
-    """Escape a line and leave its wrapping to the terminal, so that it can be copied in one piece."""
-    return Text(streams.escape(text), style, no_wrap=True, overflow="ignore")
+def line(text: str, style: str = "") -> Segments:
+    """Escape a line and leave its wrapping to the terminal, so that it can be copied in one piece.
+
+    It is not a `Text`, which takes quadratic time for a run of spaces in older versions of rich.
+    """
+    return Segments([Segment(streams.escape(text), Style.parse(style)), Segment.line()])
 
 
 def layout(result: Mapping[str, Any]) -> list[RenderableType]:

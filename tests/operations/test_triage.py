@@ -56,6 +56,13 @@ def test_http_statuses_are_separate_causes(template: str) -> None:
     assert count_causes(template.format(404), template.format(500)) == 2
 
 
+@pytest.mark.parametrize("unit", ["a", "A", "a.", "a-", "a@", "a_", "1.", "http/1.", "Error", " "])
+def test_finding_a_cause_takes_linear_time(unit: str) -> None:
+    """Quadratic time would exceed the test's timeout."""
+    text = unit * (200_000 // len(unit))
+    assert count_causes(f"{text}é order 1", f"{text}é order 2") == 1
+
+
 def test_types_names_and_exit_codes_are_separate_causes() -> None:
     assert count_causes("S3Error", "EC2Error", "KeyError: 'a'", "KeyError: 'b'", "exit status 1", "exit status 2") == 6
 

@@ -1,0 +1,21 @@
+"""A job's text reaches the terminal masked, and in linear time: quadratic time would exceed the timeout."""
+
+import logging
+
+import pytest
+
+from shampoo_queue.cli import render
+from shampoo_queue.cli.logs import LogHandler
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+def test_exception_is_logged_without_credentials(as_json: bool, capsys: pytest.CaptureFixture[str]) -> None:
+    error = ValueError("?" * 500_000, "https://ann:hunter2@example.com/?key=hunter2", {"Cookie": "hunter2"})
+    LogHandler(as_json).handle(logging.makeLogRecord({"msg": "failed", "exc_info": (ValueError, error, None)}))
+    assert "?', 'https://***@example.com/?key=***', {'Cookie': '***'})" in capsys.readouterr().err
+
+
+def test_long_line_is_shown_in_one_piece(capsys: pytest.CaptureFixture[str]) -> None:
+    text = f"a{' ' * 500_000}b"
+    render.show(render.line(text), render.line("c", "bold"))
+    assert capsys.readouterr().out == f"{text}\nc\n"
