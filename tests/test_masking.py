@@ -63,6 +63,7 @@ def test_no_prefix_of_a_payload_shows_part_of_a_credential() -> None:
         assert not {"Z", "9"} & set(mask_credentials(text[:length], truncated=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "unit",
     ["?", "?a", "&a=", ":", "://a:b ", "@", " ", "\\", '"', "=\\", "token", "-key", "cookie:", "token':['", "bearer "],
