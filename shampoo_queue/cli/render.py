@@ -139,7 +139,7 @@ class NotedTable:
     def _format_note(self, key: str, width: int) -> list[Text]:
         if not self.notes.get(key):
             return []
-        text = line(f"  {self.notes[key]}", "dim")
+        text = Text(streams.escape(f"  {self.notes[key]}"), "dim", no_wrap=True, overflow="ignore")
         text.truncate(width, overflow="ellipsis" if streams.supports_unicode() else "crop")
         return [text]
 
