@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any
 
 import hiredis
-from redis.exceptions import ResponseError
+from redis.exceptions import ReadOnlyError, ResponseError
 
 from shampoo_queue.clock import now
 from shampoo_queue.storage.commands import Effect
@@ -54,6 +54,7 @@ class Pipeline:
         self._replayed = False
         self._must_reconnect = False
         self._producing = False
+        self._read_only: ReadOnlyError | None = None  # the reply of a replica that was asked to load a library
 
     async def run(self, connection: Any, write: Callable[[bytes], Awaitable[None]], read: Callable[[], Any]) -> None:
         """Send the calls and read their replies. If this raises, pass the error to `fail`.
@@ -73,6 +74,8 @@ class Pipeline:
             reply = await self._read_reply()
             if isinstance(reply, ResponseError) and "Error compiling" in str(reply):
                 log.error("cannot load the Lua scripts: %s", reply)
+            elif isinstance(reply, ReadOnlyError):
+                self._read_only = reply
             elif is_rejection(reply):
                 for call in callers:
                     call.load_denied = True
@@ -136,6 +139,8 @@ class Pipeline:
 
     def _accept(self, call: Call, reply: Any) -> None:
         """Resolve a call, unless its reply reports a write that must be confirmed first."""
+        if self._read_only and call.writes and isinstance(reply, ResponseError):
+            reply = self._read_only  # "Function not found" would switch to EVALSHA, instead of to the new primary
         if self._durability and call.writes and not isinstance(reply, Exception):
             effect = Effect(reply[0])
             if effect is not Effect.UNCHANGED:

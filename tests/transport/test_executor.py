@@ -112,6 +112,12 @@ def test_failure_to_connect_keeps_the_earlier_outcome(simulator: Simulator, sent
     assert raised.value.outcome_unknown == sent_before
 
 
+def test_former_primary_without_the_library_does_not_cause_a_switch_to_evalsha(simulator: Simulator) -> None:
+    read_only = exceptions.ReadOnlyError("You can't write against a read only replica.")
+    assert simulator.run(write(), NOT_LOADED, read_only, NOT_LOADED, b"library", OK) == OK
+    assert (simulator.recoveries, simulator.names.count("FCALL")) == (1, 3)
+
+
 def test_retry_seconds_zero_fails_fast_but_updates_the_route(simulator: Simulator) -> None:
     with pytest.raises(Unavailable):
         simulator.run(write(), exceptions.MovedError("1 host:1"), OK, retry_seconds=0)
