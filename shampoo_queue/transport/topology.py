@@ -306,6 +306,16 @@ class ClientRoute(Route):
     def create_pool(self, node: Node) -> Any:
         return self._pool
 
+    def start(self) -> None:
+        if getattr(self._pool, "cache", None) is None:
+            return
+        try:
+            self._pool.release(self._pool.get_connection(*GET_CONNECTION_ARGS))
+        except AttributeError:
+            raise redis.ConnectionError(
+                f"redis-py {redis.__version__} lacks client-side caching with hiredis"
+            ) from None
+
 
 @dataclass(frozen=True)
 class _Report:
