@@ -27,14 +27,14 @@ class RateLimiter:
         self._burst = max(1.0, burst)
         self._buckets: LRUCache[Hashable, tuple[float, float]] = LRUCache(_MAX_LIMITER_KEYS)
 
-    def allow(self, key: Hashable = None) -> bool:
-        """Count one use and return True, or return False if the key has none left."""
+    def allow(self, key: Hashable = None, cost: int = 1) -> bool:
+        """Count ``cost`` uses and return True, or return False if the key has too few left."""
         timestamp = now()
         left, used_at = self._buckets.get(key, (self._burst, timestamp))
         left = min(self._burst, left + (timestamp - used_at) * self._per_second)
-        if left < 1:
+        if left < cost:
             return False
-        self._buckets[key] = (left - 1, timestamp)
+        self._buckets[key] = (left - cost, timestamp)
         return True
 
 

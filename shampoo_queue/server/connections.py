@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import resource
+import socket
 import ssl
 from collections import defaultdict
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, cast
 
@@ -27,6 +29,8 @@ MAX_ANONYMOUS_CONNECTIONS = 1_500
 MAX_ANONYMOUS_TLS_CONNECTIONS = 400  # each has a buffer of 256 KiB
 MAX_UNREAD_BYTES = 64 * 1024 * 1024  # per owner
 _MAX_PIPELINED_BYTES = 64 * 1024
+_ACCEPT_BATCH = 64
+_ACCEPT_RETRY_SECONDS = 0.1
 _READ_BYTES = 64 * 1024
 _ANONYMOUS_READ_BYTES = 4 * 1024
 
@@ -37,6 +41,33 @@ def share_of_open_files(wanted: int, divisor: int) -> int:
     if limit == resource.RLIM_INFINITY:
         return wanted
     return min(wanted, limit // divisor)
+
+
+async def accept_connections(listener: socket.socket, create_protocol: Callable[[], Connection]) -> None:
+    """Accept connections in small batches until cancelled.
+
+    uvloop's own server accepts one per iteration of the event loop, so a valid caller would wait long behind a flood.
+    asyncio's accepts thousands at once, which uses up the open files before any is closed.
+    """
+    loop = asyncio.get_running_loop()
+
+    async def attach(client: socket.socket) -> None:
+        try:
+            await loop.connect_accepted_socket(create_protocol, client)
+        except OSError:
+            client.close()
+
+    while True:
+        try:
+            client, _ = await loop.sock_accept(listener)
+        except OSError:  # for example, no file is left
+            await asyncio.sleep(_ACCEPT_RETRY_SECONDS)
+            continue
+        clients = [client]
+        with suppress(OSError):  # usually, no more are waiting
+            while len(clients) < _ACCEPT_BATCH:
+                clients.append(listener.accept()[0])
+        await asyncio.gather(*map(attach, clients))
 
 
 class Connections:
@@ -176,8 +207,10 @@ class Connection(asyncio.BufferedProtocol):
     async def _start_tls(self, context: ssl.SSLContext) -> None:
         transport = None
         if not self._socket.is_closing():
-            with suppress(OSError):
+            try:
                 transport = await asyncio.get_running_loop().start_tls(self._socket, self, context, server_side=True)
+            except OSError as error:
+                error.__traceback__ = None  # a reference cycle would keep the TLS buffer
         if transport is None or self._socket.is_closing():
             self.abort()
             return
@@ -192,6 +225,7 @@ class Connection(asyncio.BufferedProtocol):
         self._connections.remove(self)
         if not self._handshake:
             self._http.connection_lost(exc)
+            self._http.transport.close()  # releases the TLS buffer
         self._http.app_state.clear()  # breaks a reference cycle, so that the buffers are freed at once
 
     def get_buffer(self, sizehint: int) -> memoryview:

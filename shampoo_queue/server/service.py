@@ -123,23 +123,26 @@ class ToolService:
             await self.limit_rate(context)
         return context
 
-    async def admit_public(self, request: Request, identify: Callable[[Request], Awaitable[RequestContext]]) -> None:
+    async def admit_public(
+        self, request: Request, identify: Callable[[Request], Awaitable[RequestContext]], cost: int = 1
+    ) -> None:
         """Admit a request for something that needs no credential. Raises `RateLimited` or `Unavailable`.
 
-        If ``identify`` finds a valid credential anyway, its principal has a budget apart from the anonymous one.
+        If ``identify`` finds a valid credential anyway, its principal has a budget apart from the anonymous one. An
+        expensive page counts as ``cost`` requests.
         """
         principal = None
         if "authorization" in request.headers or "cookie" in request.headers:
             with suppress(CallError, TimeoutError):  # public routes work without Redis
                 async with asyncio.timeout(_OPTIONAL_AUTH_SECONDS):
                     principal = (await identify(request)).identity.principal
-        self.limit_public_rate(principal)
+        self.limit_public_rate(principal, cost)
         if principal:
             request.state.ticket.admit(principal)
 
-    def limit_public_rate(self, budget: Hashable) -> None:
+    def limit_public_rate(self, budget: Hashable, cost: int = 1) -> None:
         """Count a request that needs no credential against a budget. Raises `RateLimited`."""
-        if not self._public_limiter.allow(budget):
+        if not self._public_limiter.allow(budget, cost):
             raise RateLimited("too many requests for public resources")
 
     async def limit_rate(self, context: RequestContext, tool: str = "") -> None:

@@ -20,7 +20,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
     action = login.protect_action
     return [
         Route("/", lambda request: redirect(request, "/ui")),
-        Route("/tools", login.limit_public(show_catalogue)),
+        Route("/tools", login.limit_public(show_catalogue, cost=10)),
         Route("/ui", view(views.show_overview)),
         Route("/ui/failures", view(views.show_failures)),
         Route("/ui/kinds", view(views.show_kinds)),

@@ -76,11 +76,11 @@ class Login:
         await self._end_session(page.request)
         return _redirect_to_sign_in(page.request)
 
-    def limit_public(self, view: Endpoint) -> Endpoint:
-        """Apply the rate limit to a page that needs no session."""
+    def limit_public(self, view: Endpoint, cost: int = 1) -> Endpoint:
+        """Apply the rate limit to a page that needs no session, and that counts as ``cost`` requests."""
 
         async def endpoint(request: Request) -> Response:
-            await self._service.admit_public(request, self._identify)
+            await self._service.admit_public(request, self._identify, cost)
             return await view(request)
 
         return endpoint
