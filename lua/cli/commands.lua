@@ -109,10 +109,11 @@ function Commands.job(ctx, input)
 end
 
 function Commands.explain(ctx, input)
-  local _, _, reason, ends_at, others, ready_at, ahead, _, _, _, _, group_delay_end =
+  local _, _, reason, ends_at, others, ready_at, ahead, _, _, _, _, group_delay_end, unserved =
     run(ctx, require('queries.job_explain'), 'operator', input.id)
   show(ctx, 'status', Views.job(ctx, input.id).status)
   show(ctx, 'reason', table.concat({ reason, unpack(others) }, ', '))
+  show(ctx, 'warning', unserved > 0 and 'no worker serves this kind in this project')
   show(ctx, 'ends', ends_at ~= '' and Text.relative_time(ctx, ends_at))
   if group_delay_end ~= '' then
     show(ctx, 'group delay ends', Text.relative_time(ctx, group_delay_end))

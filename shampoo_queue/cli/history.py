@@ -20,6 +20,7 @@ from shampoo_queue.cli.base import Command
 from shampoo_queue.cli.options import inspect
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.events import label_event
 from shampoo_queue.operations.queries.history import list_events
 from shampoo_queue.storage.commands import T
 
@@ -27,10 +28,10 @@ PAGE_SIZE = contract.limit("history_page")
 DEFAULT_LIMIT = 100
 POLL_SECONDS = 1.0
 DETAILS = ("project", "attempts", "fence", "delay_ms", "group", "group_delay_ms", "reason", "missed")
+# Any other event has the color of the state that it leads to.
 EVENT_COLORS = {
     **dict.fromkeys(("created", "requeued", "resumed", "group_resumed"), "cyan"),
     **dict.fromkeys(("claimed", "reclaimed", "released", "deferred"), "yellow"),
-    **dict.fromkeys(("completed", "merged", "reviewed"), "green"),
     **dict.fromkeys(("failed", "disabled", "paused", "drained", "revoked"), "red"),
 }
 
@@ -218,11 +219,13 @@ def _newest_event(queue: Shampoo) -> int:
 
 
 def _describe_event(event: Event) -> Text:
-    parts = [f"{event.id} {event.at} {event.event} {event.entity_id}"]
+    label = label_event(event)
+    parts = [f"{event.id} {event.at} {label} {event.entity_id}"]
     if event.to:
         parts.append(f"{event.from_ or ''} -> {event.to}".lstrip())
     parts.append(f"by {render.format_caller(event.actor, event.holder)}")
     parts += [f"{name} {event[name]}" for name in DETAILS if event.get(name)]
     line = Text(streams.escape(" ".join(parts)))
-    line.highlight_words([event.event], EVENT_COLORS.get(event.event.partition(".")[2], "bold"))
+    color = EVENT_COLORS.get(event.event.partition(".")[2]) or render.STATE_COLORS.get(event.to or "", "bold")
+    line.highlight_words([label], color)
     return line

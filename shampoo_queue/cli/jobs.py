@@ -94,6 +94,7 @@ def job_show(job_id: str, payload: bool) -> None:
     """Show a job, its result, its attempts and the tracebacks of those that failed.
 
     'state' is the stored value. 'status' also reflects time and attempts, for example 'expired' or 'exhausted'.
+    An exhausted job has no attempts left, but nobody reported an outcome, so unlike a failed job it is unfinished.
     """
     queue = connect()
     info = queue.ops.job(job_id, payload=payload)
@@ -348,12 +349,14 @@ def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:
         yield render.line(f"attempt {attempt['attempt']} started at {attempt['started_at']} by {caller}")
     for error in record.get("errors", ()):
         heading = f"attempt {error['attempt']} failed at {error['at']}"
+        if error["deferred"]:
+            heading = f"deferred without using an attempt at {error['at']}"
         if error["duration_ms"] is not None:
             heading += f" after {error['duration_ms']:,} ms"
         if error["status"] is not None:
             heading += f" with status {error['status']}"
         yield ""
-        yield render.line(heading, "bold red")
+        yield render.line(heading, "bold yellow" if error["deferred"] else "bold red")
         for line in f"{error['type']}: {error['message']}\n{error['detail']}".expandtabs().splitlines():
             yield render.line(f"  {line}")
 

@@ -1,5 +1,8 @@
 """The events in the history and their fields."""
 
+from collections.abc import Mapping
+from typing import Any
+
 from shampoo_queue.contract.results import EventEntry
 
 # For checks and metrics: the entity's previous event, the change in a job's size in bytes, and the end of its delay.
@@ -59,3 +62,41 @@ FIELDS_BY_EVENT: dict[str, tuple[str, ...]] = {
     "token.replaced": ("from", "to", "reason"),
     "token.revoked": ("from", "to", "reason"),
 }
+
+# Labels for the events whose names would mislead: by name and `to` where that decides what happened, or else by name.
+_LABELS_BY_OUTCOME = {
+    ("lane.reviewed", "pending"): "lane submitted for review",
+    ("lane.reviewed", "approved"): "lane approved",
+    ("lane.reviewed", "changes_requested"): "changes requested",
+    ("lane.merged", "conflicted"): "merge conflict",
+    ("lane.merged", "skipped"): "merge skipped",
+    ("kind.limited", ""): "concurrency limit removed",
+    ("kind.rate_limited", ""): "rate limit removed",
+    ("project.limited", ""): "quota removed",
+    ("profile.set", ""): "setting reset",
+    ("principal.conductor_set", "0"): "conductor role removed",
+}
+_LABELS = {
+    "job.reclaimed": "expired lease taken over",
+    "job.requeued": "job retried",
+    "job.expedited": "job made due now",
+    "kind.limited": "concurrency limit set",
+    "kind.rate_limited": "rate limit set",
+    "project.limited": "quota set",
+    "profile.set": "setting changed",
+    "profile.scheduled": "schedule set",
+    "profile.unscheduled": "schedule removed",
+    "profile.group_resumed": "group delay ended",
+    "principal.granted": "grant added",
+    "principal.revoked": "grant revoked",
+    "principal.conductor_set": "conductor role given",
+}
+
+
+def label_event(event: Mapping[str, Any]) -> str:
+    """Say what happened, for people. The name alone cannot: ``lane.merged`` also records a conflict, for example."""
+    name: str = event["event"]
+    if event.get("cancelled"):
+        return "job cancelled"
+    label = _LABELS_BY_OUTCOME.get((name, event.get("to", ""))) or _LABELS.get(name)
+    return label or name.replace(".", " ").replace("_", " ")

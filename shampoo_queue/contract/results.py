@@ -253,10 +253,12 @@ class FailedAttempt(AttemptError):
     Attributes:
         attempt: The attempt's number, which starts from 1 again after an operator's retry.
         at: When the error was stored, by the server's clock.
+        deferred: The job was deferred with this error, so the run did not use the attempt.
     """
 
     attempt: int
     at: Timestamp
+    deferred: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -388,6 +390,7 @@ class EventEntry(_Model):
     delay_ms: int | None = None
     group: str | None = None
     group_delay_ms: int | None = None
+    cancelled: bool | None = None
 
 
 class Counts(TypedDict):

@@ -25,7 +25,8 @@ JOB_REASONS = {
     "delayed": "The job is not due yet. An operator can run it now.",
     "retrying": "An attempt failed, and the next one is not due yet. An operator can run it now.",
     "blocked": "The job is waiting for other jobs to complete.",
-    "exhausted": "The job has no attempts left. An operator can retry it.",
+    "exhausted": "The job has no attempts left. Unlike a failed job it is unfinished, because its last attempt was "
+    "released or its lease expired. An operator can retry or cancel it.",
     "terminal": "The job has already finished.",
     "group_full": "The job's group is at its concurrency limit.",
     "group_delayed": "A worker has delayed the job's whole group. An operator can end that with "

@@ -63,9 +63,9 @@ def test_terminal_shows_one_line_per_event(cli: Cli) -> None:
     cli.queue.create(cli.queue.shampoo.client("c", holder="h"), project="p")
     cli.done("call", "job_claim", "--as", "w", "--holder", "h 2")
     lines = plain(on_terminal(cli, "history", columns=250)).splitlines()
-    assert re.fullmatch(r"5 \S+Z job\.created \S+ -> queued by c \(h\) project p", lines[4])
+    assert re.fullmatch(r"5 \S+Z job created \S+ -> queued by c \(h\) project p", lines[4])
     assert re.fullmatch(
-        r"6 \S+Z job\.claimed \S+ queued -> claimed by w \(h 2\) project p attempts 1 fence \d+", lines[5]
+        r"6 \S+Z job claimed \S+ queued -> claimed by w \(h 2\) project p attempts 1 fence \d+", lines[5]
     )
 
 

@@ -76,6 +76,18 @@ def test_job_list_previews_and_searches_payloads(cli: Cli) -> None:
     assert cli.done("job", "list", "--search", "hunter")["jobs"] == []
 
 
+def test_job_show_does_not_call_a_deferral_a_failure(cli: Cli) -> None:
+    (job_id,) = add_jobs(cli)
+    worker = cli.queue.shampoo.client("w")
+    worker.finish_many([JobOutcome(worker.job_claim(), "deferred", error=AttemptError("Busy", "later"))])
+    worker.release(worker.job_claim(), error=AttemptError("Broken", "now"))
+    text = plain(on_terminal(cli, "job", "show", job_id))
+    assert re.findall(r"^(deferred without using an attempt|attempt \d failed) at", text, re.MULTILINE) == [
+        "deferred without using an attempt",
+        "attempt 1 failed",
+    ]
+
+
 def test_job_show(cli: Cli) -> None:
     job_id = add_jobs(cli, payload="päy\nload")[0]
     cli.queue.shampoo.client("w").job_claim()

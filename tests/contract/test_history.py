@@ -87,7 +87,7 @@ def test_every_operation_records_its_event(queue: Queue, clock: Clock) -> None:
     first, second = {"attempts": 1, "fence": start}, {"attempts": 2, "fence": start + 10_000}
     third, again = {"attempts": 3, "fence": start + 10_001}, {"attempts": 1, "fence": start + 10_002}
     last = {"attempts": 1, "fence": start + 10_003}
-    cancelled = {"attempts": 0, "reason": "enough"}
+    cancelled = {"attempts": 0, "reason": "enough", "cancelled": True}
     claim, end = {"from": "queued", "to": "claimed"}, {"from": "claimed"}
     events = queue.shampoo.history(limit=1000)
     assert [summarize(event) for event in events] == [
@@ -162,7 +162,7 @@ def test_events_have_only_their_declared_fields(queue: Queue, clock: Clock) -> N
     for number, event in enumerate(queue.shampoo.history(limit=1000), 1):
         assert event.id == number
         fields = {"event", "entity_id", "actor", "at", *FIELDS_BY_EVENT[event.event]}
-        assert fields <= event.keys() - {"id"} <= {*FIELDS, "reason"}
+        assert fields <= event.keys() - {"id"} <= {*FIELDS, "reason", "cancelled"}
         assert all(value != "" for name, value in event.items() if name not in fields)
         operators = event.event.startswith(("principal", "quorum", "task", "kind")) or event.actor == "operator"
         assert operators or event.holder == f"{event.actor}/1"

@@ -111,6 +111,7 @@ def test_cancel_fails_a_queued_job(queue: Queue, clock: Clock) -> None:
         "to": "failed",
         "attempts": 0,
         "reason": "no longer\nneeded",
+        "cancelled": True,
     }
     assert not conductor.job_claim()
 
@@ -129,6 +130,7 @@ def test_cancel_fails_a_claimed_job(queue: Queue, clock: Clock) -> None:
         "attempts": 1,
         "fence": fence,
         "reason": "enough",
+        "cancelled": True,
     }
     rejected(queue, "job_already_terminal", worker.job_complete, job_id=job_id, outcome="completed", fence=fence)
     rejected(queue, "job_not_claimed", worker.job_release, job_id=job_id)

@@ -196,3 +196,11 @@ def test_promtool_accepts_the_output(server: RunningServer, queue: Queue, conduc
     command = [require("promtool"), "check", "metrics"]
     result = subprocess.run(command, input=scrape(server, queue), capture_output=True, check=False)
     assert (result.returncode, result.stdout, result.stderr) == (0, b"", b"")
+
+
+def test_unserved_kinds_have_a_series(queue: Queue, server: RunningServer) -> None:
+    boss = queue.principal("boss", "", conductor=True)
+    queue.create(boss, 2, kind="served")
+    queue.create(boss, 3, kind="forgotten")
+    boss.job_claim(kind="served")
+    assert read_metric(scrape(server, queue), "shampoo_unserved_jobs", "kind") == {"forgotten": 3}

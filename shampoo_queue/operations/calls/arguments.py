@@ -140,13 +140,15 @@ def check_name(label: str, value: Any, empty: bool = False, max_length: int = li
     return value
 
 
-def encode_error(error: object) -> str:
+def encode_error(error: object, *, deferred: bool = False) -> str:
     """Return an error as JSON of bounded size. A value of the wrong type never prevents recording the outcome."""
     if not isinstance(error, AttemptError):
         error = AttemptError(type(error).__name__, str(error))
     texts = {name: _shorten(getattr(error, name), limit(f"error_{name}")) for name in ("type", "message", "detail")}
     numbers = {"status": error.status, "duration_ms": error.duration_ms}
     valid = {name: round(value) for name, value in numbers.items() if is_number(value) and abs(value) < 2**53}
+    if deferred:
+        return orjson.dumps(texts | valid | {"deferred": True}).decode()
     return orjson.dumps(texts | valid).decode()
 
 

@@ -146,7 +146,7 @@ def outcome_options(item: JobOutcome) -> Fields:
     if reason:
         options["reason"] = reason
     if item.error is not None:
-        options["error"] = encode_error(item.error)
+        options["error"] = encode_error(item.error, deferred=item.outcome == "deferred")
     return options
 
 

@@ -67,6 +67,7 @@ class Event(dict[str, Any]):
     delay_ms: int | None
     group: str | None
     group_delay_ms: int | None
+    cancelled: bool | None
     missed: int | None
 
     if not TYPE_CHECKING:  # A type checker that sees this method accepts any attribute.
@@ -104,6 +105,8 @@ def read_event(entry: Any) -> Event:
     for name, value in stored.items():
         if name not in INTERNAL_FIELDS and (value or name in required):
             event[name] = decode_int(value) if name in _INTEGER_FIELDS else value
+    if "cancelled" in event:
+        event["cancelled"] = True
     event["at"] = decode_timestamp(event["at"])
     return event
 

@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 from markupsafe import Markup, escape
 
+from shampoo_queue.contract.events import label_event
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.operations.queries.triage import describe_action
 
@@ -161,5 +162,6 @@ FILTERS: dict[str, Callable[..., object]] = {
     "age": format_age,
     "humanize": lambda name: name.replace("_", " "),
     "applied_to": describe_action,
+    "label": label_event,
     "tone": get_event_tone,
 }

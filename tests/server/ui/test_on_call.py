@@ -169,3 +169,23 @@ def test_overview_flags_only_the_users_unserved_kinds(queue: Queue, boss: Client
     boss.enqueue(kind="mail", project="p")
     assert "No worker serves mail in project p: 1 job waiting" in check_page(sign_in("ada", "p").get("/ui")).text
     assert "mail" not in check_page(sign_in("bob", "q").get("/ui")).text
+
+
+def test_events_are_labeled_by_what_happened(queue: Queue, boss: Client, sign_in: SignIn) -> None:
+    ada, registry, ops = sign_in("ada", "*"), queue.shampoo.registry, queue.shampoo.ops
+    lane_id = boss.lane_create(quorum_id=registry.quorum_open("p")).lane_id
+    boss.lane_set_state(lane_id=lane_id, state="in_progress")
+    boss.lane_review(lane_id=lane_id, decision="submit")
+    boss.lane_merge(lane_id=lane_id, outcome="conflicted")
+    boss.cancel(boss.enqueue(kind="k", project="p").job_id)
+    ops.limit_kind("k", 1)
+    ops.limit_kind("k", None)
+    ops.rate_limit_kind("k", "1/s")
+    ops.rate_limit_kind("k", None)
+    registry.set_conductor("boss", False)
+    history = check_page(ada.get("/ui/history")).text
+    labels = ("submitted for review", "merge conflict", "job cancelled", "conductor role removed")
+    limits = ("concurrency limit set", "concurrency limit removed", "rate limit set", "rate limit removed")
+    assert [label for label in labels + limits if label not in history] == []
+    for text in (history, check_page(ada.get(f"/ui/lanes/{lane_id}")).text.partition("Details")[0]):
+        assert "merged" not in text and "reviewed" not in text

@@ -244,6 +244,7 @@ class Jobs(ClaimOrder):
             self.stopping.append((job, job.lease_until))
         self._finish(job, "failed", reason)
         self._record_job_event(job, "job.failed", previous, actor, reason)
+        self.events[-1]["cancelled"] = True
 
     def limit_kind(self, kind: str, limit: int | None) -> bool:
         previous = self.limits.get(kind)
