@@ -38,7 +38,7 @@ def test_stuck_handler_is_logged_and_replaced(
         worker_clock.advance(100 if cause == "time limit" else 300)
         assert harness.wait(harness.create()).state == "completed"
         assert worker.stats().abandoned == 1
-        assert ", in handle" in caplog.text
+        wait_until(lambda: ", in handle" in caplog.text, "the log thread has written the stack")
         gate.open()
         wait_until(lambda: not worker.stats().abandoned, "the handler has returned")
 
