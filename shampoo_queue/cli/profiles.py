@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, as_completed, wait
+from contextlib import suppress
 from typing import TypeVar, cast
 
 from shampoo_queue.cli.base import current
@@ -15,6 +16,8 @@ from shampoo_queue.storage.commands import Operation
 from shampoo_queue.transport.base import run_blocking
 
 T = TypeVar("T")
+
+STRAGGLER_SECONDS = 1.0  # once a profile has connected, for the others to report a wrong setting
 
 
 class LazyShampoo(Shampoo):
@@ -67,12 +70,10 @@ def call_each(function: Callable[[LazyShampoo], T], queues: Sequence[LazyShampoo
 def connect_all() -> list[LazyShampoo]:
     """Connect to the selected profiles. Raises `Unavailable` only if none of them can be reached."""
     queues = select_profiles()
-    outages = []
-    for future in call_each(LazyShampoo.open, queues):
-        try:
+    futures = call_each(LazyShampoo.open, queues)
+    if all(future.exception() for future in as_completed(futures)):
+        futures[0].result()
+    for future in wait(futures, STRAGGLER_SECONDS).done:
+        with suppress(Unavailable):  # the worker logs it, and keeps trying
             future.result()
-        except Unavailable as error:
-            outages.append(error)
-    if len(outages) == len(queues):
-        raise outages[0]
     return queues
