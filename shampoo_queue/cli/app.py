@@ -47,7 +47,7 @@ SECTIONS = {
         Entry("status", "status", "Show job counts, throughput and server health."),
         Entry("top", "status", "Watch the queue live."),
         Entry("who", "status", "List live workers and other lease holders."),
-        Entry("failures", "jobs", "Group failed and exhausted jobs by kind and error."),
+        Entry("failures", "jobs", "Group retrying, exhausted and failed jobs by kind and error."),
         Entry("job", "jobs", "List, show, retry and cancel jobs."),
         Entry("lane", "jobs", "List and show lanes."),
         Entry("explain", "jobs", "Explain why a job is not claimable or a claim finds nothing."),
