@@ -176,7 +176,14 @@ def _report(error: BaseException, invocation: Invocation, logged_errors: list[st
 
 def _describe_failure(error: BaseException, invocation: Invocation, logged_errors: list[str]) -> tuple[int, str]:
     """Return the exit status and the message for an error that a command raised."""
-    from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError, InvalidArgument, Unavailable
+    from shampoo_queue.contract.errors import (
+        CallError,
+        ConfigurationError,
+        EngineError,
+        InvalidArgument,
+        MismatchError,
+        Unavailable,
+    )
 
     match error:
         case streams.OutputError():
@@ -190,7 +197,7 @@ def _describe_failure(error: BaseException, invocation: Invocation, logged_error
             if error.code == "unavailable":
                 return ExitStatus.UNAVAILABLE, line
             return ExitStatus.FAILED, line
-        case EngineError():
+        case EngineError() if not isinstance(error, MismatchError):
             return ExitStatus.UNAVAILABLE, f"unavailable: {_join_lines(str(error))}"
         case ConfigurationError():
             return ExitStatus.USAGE, f"configuration: {_join_lines(str(error))}"

@@ -359,6 +359,10 @@ class EngineError(ConfigurationError):
     """The server rejects the credentials, is not supported or cannot be started. An outage is `Unavailable`."""
 
 
+class MismatchError(EngineError):
+    """A connection setting does not fit the server, such as its scheme or database number."""
+
+
 TOOL_ERRORS: dict[str, type[CallError]] = {error.code: error for error in ToolError.__subclasses__()}
 OPERATOR_ERRORS: dict[str, type[CallError]] = {error.code: error for error in OperatorError.__subclasses__()}
 REQUEST_ERRORS: dict[str, type[CallError]] = {error.code: error for error in RequestError.__subclasses__()}

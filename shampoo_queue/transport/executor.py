@@ -17,7 +17,7 @@ from typing import Any
 from redis.exceptions import MovedError, RedisError, ResponseError
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import ConfigurationError, EngineError, Unavailable
+from shampoo_queue.contract.errors import ConfigurationError, EngineError, MismatchError, Unavailable
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_server
 from shampoo_queue.storage.commands import (
@@ -223,9 +223,9 @@ class RedisTransport(Transport):
                 raise reply
         info = decode_server(info, hello)
         if isinstance(schema, MovedError) and not self.route.in_cluster:
-            raise EngineError(f"{self.url} is a node of a cluster: use the scheme redis+cluster://")
+            raise MismatchError(f"{self.url} is a node of a cluster: use the scheme redis+cluster://")
         if "sentinel_masters" in info:
-            raise EngineError(f"{self.url} is a sentinel: use redis+sentinel://HOST:PORT/SERVICE")
+            raise MismatchError(f"{self.url} is a sentinel: use redis+sentinel://HOST:PORT/SERVICE")
         warnings = check_server(self.url, info, decode_hash(config))
         self.schema = decode_int(schema[0]) if isinstance(schema, list) else 0
         if self.schema not in (0, keys.SCHEMA):

@@ -19,7 +19,7 @@ from redis.crc import key_slot
 from redis.exceptions import AuthenticationError, ClusterDownError, MovedError, RedisError, ResponseError
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import ConfigurationError, EngineError, Unavailable, connection_failed
+from shampoo_queue.contract.errors import ConfigurationError, EngineError, MismatchError, Unavailable, connection_failed
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash
 from shampoo_queue.transport.embedded import EmbeddedServer, default_path
@@ -204,13 +204,13 @@ class Route:
         if isinstance(error, AuthenticationError) or re.search(r"NOAUTH|WRONGPASS|invalid username|NOPERM", text):
             return EngineError(f"{self.name} rejected the user name or password ({text}): correct it in the URL")
         if "client-side caching" in text:
-            return EngineError(f"{self.name}: remove cache_config and cache from this redis-py client ({text})")
+            return MismatchError(f"{self.name}: remove cache_config and cache from this redis-py client ({text})")
         if re.search("DB index|SELECT is not allowed", text):
-            return EngineError(f"{self.name} has no such db ({text}): correct the database number")
+            return MismatchError(f"{self.name} has no such db ({text}): correct the database number")
         if re.search("NOPROTO|unknown command .HELLO", text):
-            return EngineError(f"{self.name} does not support protocol 3 ({text}): remove that option")
+            return MismatchError(f"{self.name} does not support protocol 3 ({text}): remove that option")
         if isinstance(error, WrongDeploymentError):
-            return EngineError(f"{self.name}: {text}")
+            return MismatchError(f"{self.name}: {text}")
         return connection_failed(f"cannot reach {self.name}: {text}")
 
 

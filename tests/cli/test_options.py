@@ -215,6 +215,10 @@ def test_errors_never_reveal_url_secrets(cli: Cli, unsafe: Server, url: str) -> 
         assert "Traceback" not in output
 
 
+def test_missing_database_is_a_configuration_error(cli: Cli, unsafe: Server) -> None:
+    assert cli.run("task", "list", "--url", f"{unsafe.url}?db=99").error == "2 configuration"
+
+
 def test_errors_keep_harmless_url_options(cli: Cli) -> None:
     result = cli.run("task", "list", "--url", "redis://h/0?password=s3cret&socket_timeout=soon")
     assert "redis://h/0?password=***&socket_timeout=soon" in result.err
