@@ -32,7 +32,8 @@ _MAX_PIPELINED_BYTES = 64 * 1024
 _ACCEPT_BATCH = 64
 _ACCEPT_RETRY_SECONDS = 0.1
 _READ_BYTES = 64 * 1024
-_ANONYMOUS_READ_BYTES = 4 * 1024
+_ANONYMOUS_READ_BYTES = 1024
+_MAX_HEADER_LINES = 200  # beyond the number that still gets an error response
 
 
 def share_of_open_files(wanted: int, divisor: int) -> int:
@@ -137,6 +138,7 @@ class Connection(asyncio.BufferedProtocol):
         self._socket: asyncio.Transport
         self._handshake: asyncio.Task[None] | None = None  # None again once it has succeeded
         self._early_data = b""
+        self._header_lines = 0
         self._blocked_on: object = None
         self._blocked_since = 0.0
 
@@ -247,7 +249,14 @@ class Connection(asyncio.BufferedProtocol):
             http.cycle.keep_alive = False
             http.flow.pause_reading()
             return
+        is_new_request = http.conn.their_state is h11.IDLE
         http.data_received(data)
+        if is_new_request and http.conn.their_state is h11.IDLE:  # thousands of headers would be slow to parse
+            self._header_lines += data.count(b"\n")
+            if self._header_lines > _MAX_HEADER_LINES:
+                self.abort()
+            return
+        self._header_lines = 0
         if self.owner is None and http.conn.our_state is h11.SEND_RESPONSE and http.cycle.more_body:
             http.flow.pause_reading()  # until the application asks for the body
 

@@ -65,7 +65,7 @@ async def read_body(request: Request, max_bytes: int) -> bytes:
     Starlette's own limit is not used because it replies in plain text and overrides a 401.
 
     Raises:
-        TooLarge: The body exceeds ``max_bytes``.
+        TooLarge: The body exceeds ``max_bytes``, or an anonymous caller did not declare its size.
         RateLimited: The principal's other requests leave no room for it.
         ClientDisconnect: The client disconnected.
     """
@@ -77,13 +77,14 @@ async def read_body(request: Request, max_bytes: int) -> bytes:
         if ticket.principal and "expect" not in request.headers:  # with Expect: 100-continue, nothing was sent yet
             await _discard(chunks)
         raise TooLarge(too_large)
+    if ticket.principal is None and "transfer-encoding" in request.headers:  # tiny chunks are slow to parse
+        raise TooLarge(f"send a Content-Length of at most {max_bytes:,} bytes")
     ticket.reserve(declared_bytes)  # all at once, so that concurrent uploads cannot all fail halfway
     body = bytearray()
     async for chunk in chunks:
         body += chunk
         if len(body) > max_bytes:
-            if ticket.principal:
-                await _discard(chunks)
+            await _discard(chunks)
             raise TooLarge(too_large)
         ticket.reserve(len(body))
     return bytes(body)

@@ -57,6 +57,7 @@ def test_token_that_was_revoked_since_its_last_call_cannot_upload(
 
 def test_dashboard_checks_size_and_scope_before_the_form(server: RunningServer, queue: Queue) -> None:
     assert server.send(announce_body(server, "/ui/sign-in", 4_097, None)).status == 413
+    assert server.request("POST", "/ui/sign-in", b"", {"Transfer-Encoding": "chunked"}).status == 413
     cookie = sign_in(server, issue_token(queue, "viewer", scope="ops:read"))
     assert server.send(announce_body(server, "/ui/kinds", 2, None, **cookie)).status == 403
 
@@ -133,6 +134,12 @@ def test_unfinished_tls_handshakes_are_limited(
         assert read_response(secure).status == 200
         silent.setblocking(False)
         assert silent.recv(1) == b""
+
+
+def test_thousands_of_headers_are_not_parsed(server: RunningServer) -> None:
+    with server.connect() as connection:
+        connection.sendall(server.encode("GET", "/livez", headers=[("A", "")] * 2_000))
+        assert wait_for_close(connection) == 0
 
 
 def test_long_pipeline_is_cut_short(server: RunningServer, worker: str) -> None:

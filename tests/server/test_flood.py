@@ -28,6 +28,7 @@ CALLS = 1_000
 ATTACKS = (
     b"",
     b"GET / HTTP/1.1\r\nHost: localhost\r\nX-Slow: " + b"x" * 60_000,
+    b"GET / HTTP/1.1\r\nHost: localhost\r\n" + b"A:\r\n" * 15_000 + b"\r\n",
     b"POST /ui/sign-in HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4000\r\n\r\ntoken=",
     b"POST /mcp HTTP/1.1\r\nHost: localhost\r\nContent-Length: 8000000\r\n\r\n" + b" " * 300_000,
     b"POST /ui/sign-in HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * 2_000,
