@@ -21,8 +21,9 @@ from shampoo_queue.cli.base import Command, Group
 from shampoo_queue.cli.options import connect, inspect
 from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.cli.render import format_project, format_relative
-from shampoo_queue.contract.errors import InvalidArgument, ShampooError
+from shampoo_queue.contract.errors import InvalidArgument, JobNotRetryable, ShampooError
 from shampoo_queue.contract.states import JobStatus
+from shampoo_queue.contract.text import parse_id_prefix
 from shampoo_queue.operations.admin.controls import BulkResult, check_reason
 from shampoo_queue.operations.queries import triage
 from shampoo_queue.operations.queries.records import STATUSES, Page, get_lane, read_snippets
@@ -31,6 +32,7 @@ from shampoo_queue.operations.reports.explain import ClaimExplanation, JobExplan
 PAGE_SIZE = 100
 DEFAULT_LIMIT = 50
 ERROR_PREVIEW_LENGTH = 200
+FULL_ID_LENGTH = 36
 
 # A terminal narrower than WIDE_TERMINAL shows only the first four columns, so that ids are never truncated.
 WIDE_TERMINAL = 100
@@ -38,6 +40,15 @@ COLUMNS = {
     "job": ("job_id", "status", "kind", "project", "attempts", "owner", "changed_at"),
     "lane": ("lane_id", "state", "review_state", "merge_state", "project", "assignee", "created_at"),
 }
+
+
+def _reject_short_id(_context: click.Context, _parameter: click.Parameter, job_id: str | None) -> str | None:
+    """The dashboard shows shortened IDs, and "job not found" would suggest that such a job is gone."""
+    prefix = parse_id_prefix(job_id or "")
+    if prefix and len(prefix) < FULL_ID_LENGTH:
+        raise InvalidArgument(f"JOB_ID must be a full ID; find it with 'shampoo job list --search {prefix}'")
+    return job_id
+
 
 _KIND = click.Option(["--kind"], help="Filter by kind.")
 _PROJECT = click.Option(["--project"], help="Filter by project ('' for untagged work).")
@@ -55,7 +66,7 @@ _PAGING = (
     click.Option(["--all", "stream"], is_flag=True, help="Print every entry, one JSON object per line."),
 )
 _BULK = (
-    click.Argument(["job_id"], required=False),
+    click.Argument(["job_id"], required=False, callback=_reject_short_id),
     click.Option(["--cause"], help="Filter by a cause that 'shampoo failures' lists."),
     click.Option(["--error"], help="Filter by text in the last error, ignoring case."),
     click.Option(["--yes", "-y"], is_flag=True, help="Do not ask to confirm the number of matching jobs."),
@@ -64,7 +75,7 @@ _BULK = (
 
 @click.group(cls=Group)
 def job() -> None:
-    """List, show, retry and cancel jobs."""
+    """List, show, retry and cancel jobs, or run them now."""
 
 
 @job.command("list", params=[*_FILTERS, *_PAGING])
@@ -88,7 +99,7 @@ def _fetch_jobs(queue: Shampoo, **arguments: Any) -> Page[dict[str, Any]]:
 
 
 @job.command("show")
-@click.argument("job_id")
+@click.argument("job_id", callback=_reject_short_id)
 @click.option("--payload", is_flag=True, help="Include the payload.")
 def job_show(job_id: str, payload: bool) -> None:
     """Show a job, its result, its attempts and the tracebacks of those that failed.
@@ -178,7 +189,11 @@ def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
     if job_id is None:
         _apply_in_bulk("retried", queue.ops.retry_many, _confirm(queue, "retry", where, yes))
     else:
-        queue.ops.retry(job_id)
+        try:
+            queue.ops.retry(job_id)
+        except JobNotRetryable as error:
+            error.message += "; if it is retrying or delayed, use 'shampoo job run-now'"
+            raise
         result = {"job_id": job_id, "state": "queued"}
         with suppress(ShampooError):  # the retry is committed, even if the job cannot be read now
             result["status"] = queue.ops.job(job_id).status
@@ -362,7 +377,7 @@ def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:
 
 
 @click.command(cls=Command)
-@click.argument("job_id", required=False)
+@click.argument("job_id", required=False, callback=_reject_short_id)
 @click.option("--claim", "principal", metavar="PRINCIPAL", help="Explain a claim by this principal instead of a job.")
 @click.option("--kind", help="Kind that the claim requests. Default: any.")
 @click.option("--holder", help="Process that makes the claim.")

@@ -176,6 +176,21 @@ def test_cancel_and_requeue_one_job(cli: Cli) -> None:
     assert cli.queue.events(job_id) == ["job.created", "job.failed", "job.requeued"]
 
 
+@pytest.mark.parametrize("command", ["job show", "job retry", "job run-now", "job cancel", "explain"])
+def test_shortened_id_is_not_reported_as_a_missing_job(cli: Cli, command: str) -> None:
+    short_id = add_jobs(cli)[0][:8]
+    result = cli.run(*command.split(), short_id)
+    assert result.error == "2 invalid_argument"
+    assert f"shampoo job list --search {short_id}" in result.err
+
+
+def test_retry_of_a_retrying_job_points_to_run_now(cli: Cli) -> None:
+    client = cli.queue.principal("c", "p", conductor=True)
+    job_id = client.enqueue(kind="k", project="p").job_id
+    client.release(client.job_claim(), delay_seconds=600)
+    assert "shampoo job run-now" in cli.run("job", "retry", job_id).err
+
+
 def test_retry_shows_that_a_job_is_still_delayed(cli: Cli) -> None:
     job_id = cli.queue.principal("c", "p", conductor=True).enqueue(kind="k", project="p", delay_seconds=600).job_id
     cli.done("job", "cancel", job_id)
