@@ -143,6 +143,7 @@ def test_overview_shows_counts(queue: Queue, sign_in: SignIn) -> None:
     for expected in ("Queued 4", "Claimed 1", "Retrying 1", "Exhausted 0", "Expired 0", "created 7", "completed 1"):
         assert expected in content
     assert "worker h/7" in content
+    assert "· primary" in content, "the same term as in shampoo status"
     assert "7 jobs were created, 1 completed, 0 failed" in content, "the chart has a text alternative"
 
 
