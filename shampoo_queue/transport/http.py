@@ -33,6 +33,9 @@ MAX_CONCURRENT_CALLS = 16  # per event loop, so that gathering many calls does n
 _TOKEN = re.compile("[!-~]{1,8192}")
 _RETRYABLE_STATUSES = (429, 502, 503, 504)
 _UNRELATED_TO_BODY = (401, 407, 408, 425, 429)  # a proxy wants credentials, or patience
+_DROPPED = (httpx2.ReadError, httpx2.WriteError, httpx2.RemoteProtocolError)
+_SMALLEST_PROXY_LIMIT = 8 * 1024  # bytes of a body
+_LOSSES_BY_CHANCE = 3  # retries of a large request before its size is suspected
 _NEVER_SENT = (httpx2.ConnectError, httpx2.ConnectTimeout)
 # Long polls must never make a renewal wait for a connection.
 _LIMITS = httpx2.Limits(max_connections=None, max_keepalive_connections=32, keepalive_expiry=4.0)
@@ -92,7 +95,12 @@ class HttpTransport(Transport):
                 break
             await self._sleep(delay)
             if now() <= deadline:  # After a suspension, the request ID may have been forgotten.
-                reply, retry_after = await self._attempt(step, self._timeout)
+                # Some proxies close the connection instead of answering 413.
+                is_suspect = (
+                    failures >= _LOSSES_BY_CHANCE and step.unanswered and len(step.body) > _SMALLEST_PROXY_LIMIT
+                )
+                blame_size = is_suspect and await self._reaches_server(step.operation, self._timeout)
+                reply, retry_after = await self._attempt(step, self._timeout, blame_size=blame_size)
         if isinstance(reply, ShampooError):
             raise reply
         return reply
@@ -113,7 +121,10 @@ class HttpTransport(Transport):
                 self.url, _ = _parse_url(url)
                 self._target = url
 
-    async def _attempt(self, call: RemoteCall, timeout: float, may_queue: bool = False) -> tuple[Any, float | None]:
+    async def _attempt(
+        self, call: RemoteCall, timeout: float, *, may_queue: bool = False, blame_size: bool = False
+    ) -> tuple[Any, float | None]:
+        """Send a call once. With ``blame_size``, a dropped connection is a rejection and not an outage."""
         self._reload_files()
         try:
             response = await self._post(call, timeout, may_queue)
@@ -123,6 +134,11 @@ class HttpTransport(Transport):
                     return RequestRejected(f"a proxy rejected the request with status {response.status_code}"), None
             reply, retry_after = _read(response)
         except (httpx2.RequestError, OSError) as error:
+            if blame_size and isinstance(error, _DROPPED):
+                problem = (
+                    f"a proxy closed the connection on each request of {len(call.body):,} bytes; raise its size limit"
+                )
+                return RequestRejected(problem), None
             reply, retry_after = _classify(error)
         call.unanswered |= isinstance(reply, CallError) and reply.outcome_unknown
         return reply, retry_after
@@ -133,7 +149,8 @@ class HttpTransport(Transport):
             response = await self._post(RemoteCall(operation), timeout)  # without a request ID, nothing is run
         except (httpx2.RequestError, OSError):
             return False
-        return _is_from_server(response)
+        # A server that is overloaded, or rejects the token, also closes connections without reading the body.
+        return response.status_code not in (401, *_RETRYABLE_STATUSES) and _is_from_server(response)
 
     async def _post(self, call: RemoteCall, timeout: float, may_queue: bool = False) -> httpx2.Response:
         extensions = {"timeout": httpx2.Timeout(timeout, read=timeout + call.wait_seconds).as_dict()}

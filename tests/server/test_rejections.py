@@ -139,3 +139,46 @@ def test_rejected_progress_does_not_hold_up_other_reports(remote: Shampoo, firew
     worker.run(remote, burst=True, signals=False)
     assert "half" in seen["good"]
     assert "status 413" in seen["bad"]
+
+
+@pytest.fixture
+def size_limit(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The largest body that a proxy forwards. It closes the connection on any other."""
+    limit = [10_000]
+    send = httpx2.HTTPTransport.handle_request
+
+    def intercept(transport: httpx2.HTTPTransport, request: httpx2.Request) -> httpx2.Response:
+        if len(request.content) > limit[0]:
+            raise httpx2.ReadError("reset by peer")
+        return send(transport, request)
+
+    monkeypatch.setattr(httpx2.HTTPTransport, "handle_request", intercept)
+    monkeypatch.setattr("shampoo_queue.transport.http.backoff_seconds", lambda _failures: 0.01)
+    return limit
+
+
+def test_proxy_that_drops_large_requests_is_no_outage(remote: Shampoo, size_limit: list[int]) -> None:
+    client = remote.client()
+    with pytest.raises(errors.RequestRejected, match="closed the connection") as raised:
+        client.enqueue(kind="k", payload="x" * 20_000)
+    assert raised.value.outcome_unknown
+
+    worker = Worker()
+
+    @worker.handles("k")
+    def handle(job: Job) -> object:
+        return {"text": "x" * int(job.payload)}
+
+    large, small = (client.enqueue(kind="k", payload=size).job_id for size in ("20000", "1"))
+    worker.run(remote, burst=True, signals=False)
+    assert "closed the connection" in (client.job(large).reason or "")
+    assert client.job(small).status == "completed"
+
+
+def test_proxy_that_drops_every_request_is_an_outage(
+    server: RunningServer, conductor: str, size_limit: list[int]
+) -> None:
+    with Shampoo.connect(server.url, token=conductor, project="p", retry_seconds=0.3) as remote:
+        size_limit[0] = -1
+        with pytest.raises(errors.Unavailable):
+            remote.client().enqueue(kind="k", payload="x" * 20_000)
