@@ -6,7 +6,7 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.queries import triage
+from shampoo_queue.operations.queries import records, triage
 from shampoo_queue.operations.queries.records import list_jobs, read_snippets
 from shampoo_queue.operations.queries.short_ids import find_ids
 from tests.support.queue import Queue
@@ -76,6 +76,20 @@ def test_steps_are_bounded_in_jobs_and_bytes(
         pages.append(unaudited.shampoo.ops.jobs(search="needle", brief=True, cursor=pages[-1].cursor))
     assert [page.searched for page in pages] == steps
     assert [job.job_id for page in pages for job in page.entries] == [oldest]
+
+
+def test_search_pauses_between_payloads(queue: Queue, boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    for _ in range(3):
+        create(boss, "text")
+    pauses = []
+
+    async def sleep(seconds: float) -> None:
+        pauses.append(seconds)
+
+    monkeypatch.setattr(records, "MASK_SECONDS", 0)
+    monkeypatch.setattr(queue.shampoo.transport, "_sleep", sleep)
+    assert len(search(boss, "text")) == 3
+    assert len(pauses) == 3
 
 
 def test_shortened_ids_are_found_within_the_grants(unaudited: Queue) -> None:

@@ -31,7 +31,7 @@ from shampoo_queue.operations.calls.caller import Caller, CallHeader, Operator
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.queries.job_rows import decode_job, decode_progress
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
-from shampoo_queue.storage.commands import Operation, ScriptCall
+from shampoo_queue.storage.commands import Operation, ScriptCall, Sleep
 
 T = TypeVar("T")
 Scope = Caller | Operator
@@ -47,6 +47,10 @@ PAGE_SECONDS = 1.0
 MAX_QUEUE_PAGES = 20
 """Queries read 250 combinations of project and kind per call, and stop after this many calls unless thorough."""
 
+MASK_SECONDS = 0.01
+"""How long payloads are masked without a pause, in which a server's event loop serves other callers."""
+
+_PAUSE_SECONDS = 0.002
 _MAX_PAGE_SIZE = 100
 _SEARCH_STEP = 200
 _MAX_SEARCH_LENGTH = 1_000
@@ -267,7 +271,11 @@ def _read_masked(scope: Scope, jobs: Sequence[JobInfo], payload_bytes: int) -> O
         return []
     rows = yield from run_query(scope, "job_previews", str(payload_bytes), *(job.job_id for job in jobs))
     snippets = []
+    pause_at = clock.now() + MASK_SECONDS
     for progress, start, size in rows:
+        if clock.now() >= pause_at:
+            yield Sleep(_PAUSE_SECONDS)
+            pause_at = clock.now() + MASK_SECONDS
         truncated = len(start) < size
         payload = mask_credentials(start.decode("utf-8", "ignore"), truncated=truncated)
         if truncated:
