@@ -52,6 +52,7 @@ class DurabilityCheck:
     """Confirms a level other than ``memory``. The handshake sends ``probe``, for `check_server`."""
 
     def __init__(self, level: DurabilityLevel, profile: str, max_block_seconds: float) -> None:
+        self.seconds = level.seconds
         self._level = level
         self._no_op_write = ("HINCRBY", keys.build_key(profile, "profile"), "schema", "0")
         if level.replicas:

@@ -132,7 +132,7 @@ class RedisTransport(Transport):
 
     def _is_expired(self, pipeline: Pipeline) -> bool:
         # While other calls get replies, this one is waiting in a backlog and not for a silent server.
-        if pipeline.confirming or now() < self._replied_at + MIN_WAIT_SECONDS:
+        if now() < max(self._replied_at, pipeline.confirming_until) + MIN_WAIT_SECONDS:
             return False
         return all(now() > call.expires_at for call in pipeline.calls)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any
@@ -42,7 +43,7 @@ class Pipeline:
         self.endpoint = endpoint
         self.started_at = now()
         self.connected = False
-        self.confirming = False  # whether it has reached the durability check, which has its own time limit
+        self.confirming_until = -math.inf  # the server may hold back its reply to a durability check until then
         # Further batches, taken one by one while the server keeps accepting calls.
         self.more: Iterator[list[Call]] | None = None
         self.handshake = False  # whether to run the rollback check although no call writes
@@ -151,7 +152,7 @@ class Pipeline:
         call.resolve(reply)
 
     async def _confirm(self, durability: DurabilityCheck) -> None:
-        self.confirming = True
+        self.confirming_until = now() + durability.seconds
         known = self._detector.position
         commands = [self._detector.read_newest, *durability.commands(self._replayed)]
         newest, *replies = await self._round_trip(commands)

@@ -99,6 +99,23 @@ def test_retry_seconds_limits_the_wait_for_a_frozen_server(server: Server, mode:
     assert shampoo.client("c").lane_list().count == 0
 
 
+def test_server_that_freezes_during_a_durability_check(server: Server, mode: ClientMode) -> None:
+    run_one_job(mode.connect(server.url))
+    shampoo = mode.connect(f"{server.url}?{PATIENT}", retry_seconds=1, durability="replicated:1", durability_seconds=1)
+
+    def freeze() -> None:
+        with server.client() as client:
+            wait_until(lambda: client.info("clients")["blocked_clients"], "it waits for a replica")
+        server.pause()
+
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(freeze)
+        with pytest.raises(Unavailable, match="timed out") as raised:
+            shampoo.client("c").job_create(kind="k")
+    server.resume()
+    assert raised.value.outcome_unknown
+
+
 @pytest.mark.parametrize("template", ["redis://{}", "redis+sentinel://{}/service", "redis+cluster://{}"])
 def test_concurrent_first_calls_share_the_wait(template: str, silent_ports: list[int]) -> None:
     async def call() -> list[object]:
