@@ -6,6 +6,7 @@
 -- Cost:      O(1)
 -- Retry:     returns the first result
 local Lanes = require('lib.lanes')
+local Notes = require('lib.notes')
 local Script = require('lib.script')
 
 -- Returns the first condition for this outcome that the lane does not meet, if any.
@@ -28,5 +29,6 @@ return Script.tool(function(ctx, lane_id, outcome, commit)
 
   local reply = Lanes.change(ctx, lane, 'lane.merged', 'merge_state', outcome)
   if commit ~= '' then redis.call('HSET', lane.key, 'result_commit', commit) end
+  if outcome == 'merged' then Notes.expire(ctx, lane_id) end
   return reply
 end)

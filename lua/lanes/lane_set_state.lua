@@ -6,6 +6,7 @@
 -- Cost:      O(log N)
 -- Retry:     returns the first result
 local Lanes = require('lib.lanes')
+local Notes = require('lib.notes')
 local Script = require('lib.script')
 local ALLOWED_FROM = {
   open = {},
@@ -24,5 +25,6 @@ return Script.tool(function(ctx, lane_id, state)
 
   local reply = Lanes.change(ctx, lane, 'lane.state_changed', 'state', state)
   Lanes.index(ctx, lane, state)
+  if state == 'failed' or state == 'cancelled' then Notes.expire(ctx, lane_id) end
   return reply
 end)

@@ -22,12 +22,15 @@ end
 -- Conductors and star principals see every lane. Others need a grant for its project and must be in its quorum.
 function Lanes.sees_all(ctx) return ctx.conductor or ctx.star end
 
+-- Whether the caller is a participant of the quorum.
+function Lanes.joined(ctx, quorum_id) return call('HEXISTS', ctx.prefix .. 'joined:' .. ctx.actor, quorum_id) == 1 end
+
 -- Like `read`, but also returns nil for a lane that the caller may not see.
 function Lanes.read_visible(ctx, lane_id)
   local lane = Lanes.read(ctx, lane_id)
   if Lanes.sees_all(ctx) then return lane end
   local granted = Auth.granted(ctx, lane and lane.project or '')
-  local joined = call('HEXISTS', ctx.prefix .. 'joined:' .. ctx.actor, lane and lane.quorum_id or '') == 1
+  local joined = Lanes.joined(ctx, lane and lane.quorum_id or '')
   return granted and joined and lane or nil
 end
 

@@ -18,8 +18,8 @@ from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownT
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
 from shampoo_queue.contract.validation import describe_limits, non_null_schema
 
-# The potentially large arguments, for which "-" means stdin.
-STDIN_ARGUMENTS = ("payload", "result", "result_ref")
+# The potentially large arguments, for which "-" means stdin, and the names of their limits.
+STDIN_LIMITS = {"payload": "payload", "result": "result", "result_ref": "result_ref", "text": "note"}
 JOB_CREATORS = ("job_create", "job_enqueue")
 METAVARS = {"string": "TEXT", "integer": "NUMBER", "number": "NUMBER", "boolean": "true|false"}
 # JSON escaping can turn one payload byte into six.
@@ -99,7 +99,7 @@ class ToolGroup(Group):
 def build_option(tool: contract.Tool, name: str) -> click.Option:
     """Return the option for one of a tool's arguments. Its value is text, for `parse_value`."""
     description = _describe_argument(tool, name)
-    if name in STDIN_ARGUMENTS:
+    if name in STDIN_LIMITS:
         description += " ('-' reads stdin)"
     return click.Option(
         [f"--{name.replace('_', '-')}", name],
@@ -190,8 +190,8 @@ def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str
 
 def parse_value(tool: contract.Tool, name: str, text: str) -> Any:
     """Parse an option's value, which is JSON unless the argument is text or an integer."""
-    if text == "-" and name in STDIN_ARGUMENTS:
-        text = read_stdin(name, contract.limit(name))
+    if text == "-" and name in STDIN_LIMITS:
+        text = read_stdin(name, contract.limit(STDIN_LIMITS[name]))
     json_type = non_null_schema(tool, name).get("type")
     if json_type == "string":
         return text

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
 from shampoo_queue.contract.states import JobStatus
@@ -70,6 +70,7 @@ class _ClientMethods(Generic[Execute]):
 
     # Lanes and quorums
     lane = Method(lanes.get_lane)
+    lane_note = Method(lanes.lane_note)
     quorum_open = Method(tools.quorum_open)
     quorum_close = Method(tools.quorum_close)
     quorum_set_participant = Method(tools.quorum_set_participant)
@@ -126,9 +127,9 @@ class AsyncClient(_ClientMethods[AsyncExecute], Async):
 class _Queries(ProfileOperations):
     """The queries whose public form differs from their operation."""
 
-    def lane(self, lane_id: str) -> Operation[dict[str, str]]:
-        """Return a lane. Raises `UnknownLane` if it does not exist."""
-        return records.get_lane(self._operator, lane_id)
+    def lane(self, lane_id: str, *, notes_after: int = 0) -> Operation[dict[str, Any]]:
+        """Return a lane, with `note_count` and `notes` as in `Client.lane`. Raises `UnknownLane` if it is missing."""
+        return records.get_lane(self._operator, lane_id, notes_after=notes_after)
 
     def failures(
         self, *, status: JobStatus | None = None, kind: str | None = None, project: str | None = None

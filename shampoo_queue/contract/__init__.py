@@ -19,6 +19,7 @@ from shampoo_queue.contract.results import LaneCreateResult as LaneCreateResult
 from shampoo_queue.contract.results import LaneEntry as LaneEntry
 from shampoo_queue.contract.results import LaneListResult as LaneListResult
 from shampoo_queue.contract.results import LaneMergeResult as LaneMergeResult
+from shampoo_queue.contract.results import LaneNoteResult as LaneNoteResult
 from shampoo_queue.contract.results import LaneReviewResult as LaneReviewResult
 from shampoo_queue.contract.results import LaneSetStateResult as LaneSetStateResult
 from shampoo_queue.contract.results import Meta as Meta

@@ -120,6 +120,8 @@ class LaneSetStateArguments(LaneArguments):
 # Extension tools
 
 ClientIds = Annotated[list[Link], Field(max_length=limit("participants"))]
+NoteText = Annotated[str, Field(min_length=1, max_length=limit("note")), _limit_bytes("note")]
+NoteKey = Annotated[str, Field(min_length=1, max_length=limit("note_key"), pattern=NO_CONTROLS)]
 JsonContainer = dict[str, Any] | list[Any]
 
 # The outcome of a claim can change these job options.
@@ -191,6 +193,15 @@ class JobListArguments(Arguments):
 class JobHistoryArguments(JobArguments):
     limit: ListLimit | None = Field(None, description="page size, clamped to 1..100; default 50")
     cursor: Text | None = Field(None, description="the cursor returned with the previous page")
+
+
+class LaneGetArguments(LaneArguments):
+    notes_after: int | None = Field(None, ge=0, description="return only notes with a higher number; default 0")
+
+
+class LaneNoteArguments(LaneArguments):
+    text: NoteText = Field(description="the note, stored unchanged")
+    key: NoteKey | None = Field(None, description="conductors only: a name that at most one note of the lane has")
 
 
 class QuorumOpenArguments(Arguments):

@@ -89,6 +89,8 @@ class Denied(ToolError, code="denied", message="outside client scope", http=403)
             "For a new job, name a project that you have a grant for"
         ),
         "assignee": "only the lane's assignee or a conductor can submit it",
+        "key": "only a conductor can give a note a key",
+        "note": "a note needs an explicit grant for the project, and the conductor role or a place in its quorum",
     }
 
 
@@ -285,6 +287,10 @@ class UniqueKeyInUse(OperatorError, code="unique_key_in_use", message="another u
 
 class LimitReached(OperatorError, code="limit_reached", message="limit reached"):
     """A fixed limit was reached, such as 1,000 grants per principal or participants per quorum."""
+
+    details: ClassVar[dict[str, str]] = {
+        "notes": "a lane holds 200 notes, of which the last 100 are for conductors; continue in a new lane"
+    }
 
 
 class UnknownToken(OperatorError, code="unknown_token", message="unknown token", http=404):

@@ -288,10 +288,42 @@ class LaneRecord(LaneEntry):
     worktree: str
 
 
+class Note(_Model):
+    """A note on a lane.
+
+    Attributes:
+        number: Its position among the lane's notes, from 1.
+        author: The principal that wrote it.
+        key: The name that a conductor gave it, or an empty string.
+    """
+
+    number: int
+    author: str
+    at: str
+    key: str
+    text: str
+
+
+class LaneNoteResult(Result):
+    """A new note or, if `duplicate` is set, the note that already has the `key`."""
+
+    lane_id: str
+    number: int
+    duplicate: bool
+
+
 class LaneInfo(LaneRecord, Result):
-    """A lane. `jobs` counts its stored jobs by status, if they are within the caller's grants."""
+    """A lane. It shows jobs and notes only if the caller's grants cover its project.
+
+    Attributes:
+        jobs: The number of its stored jobs by status.
+        note_count: The number of all its notes.
+        notes: The notes after `notes_after`, oldest first, up to 128 KiB.
+    """
 
     jobs: dict[JobStatus, int]
+    note_count: int
+    notes: list[Note]
 
     @field_validator("jobs", mode="before")
     @classmethod

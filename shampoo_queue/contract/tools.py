@@ -112,6 +112,8 @@ _EXPLICIT_GRANT = (
     "An entry outside the caller's grants is reported as missing."
 )
 
+_NOTE = {"note_count": 1, "number": 1, "author": "worker-1", "at": _TIMESTAMP, "text": "The index is missing."}
+
 TOOLS: tuple[Tool, ...] = (
     Tool(
         name="job_claim",
@@ -382,14 +384,30 @@ EXTENSIONS: tuple[Tool, ...] = (
     Tool(
         name="lane_get",
         access="Read · Basic",
-        summary="Return a lane with its repo, branch and worktree, and its job counts by status.",
-        arguments=arguments.LaneArguments,
+        summary="Return a lane with its repo, branch and worktree, its job counts by status, and its notes.",
+        arguments=arguments.LaneGetArguments,
         result=results.LaneInfo,
         boundaries="For callers that see the lane in lane_list, or hold a live lease on one of its jobs. Others get "
-        "unknown_lane. Only jobs within the caller's grants are counted.",
+        "unknown_lane. Jobs and notes are shown only within the caller's grants. A call returns up to 128 KiB of "
+        "notes, oldest first: if the last number is below note_count, pass it as notes_after.",
         errors=("unknown_lane",),
         example={"lane_id": _UUID},
-        returns={"state": "open", "repo": "website", "branch": "new-search", "jobs": {"claimed": 1}},
+        returns={"state": "open", "repo": "website", "branch": "new-search", "jobs": {"claimed": 1}, **_NOTE},
+    ),
+    Tool(
+        name="lane_note",
+        access="Write · Advanced",
+        summary="Add a note to a lane, such as a review comment or a handover. lane_get returns the notes.",
+        arguments=arguments.LaneNoteArguments,
+        result=results.LaneNoteResult,
+        boundaries="For conductors and the quorum's participants, with an explicit grant for the project. Only "
+        "conductors may set key. A lane holds 200 notes; once it has 100, only conductors can add more.",
+        lifecycle="Notes can be added in any state and never change. If the lane has a note with the key, that note "
+        "is returned with duplicate:true instead. No event is recorded. Notes expire 30 days after the lane is "
+        "merged, failed or cancelled.",
+        errors=("denied", "unknown_lane", "limit_reached"),
+        example={"lane_id": _UUID, "text": _NOTE["text"]},
+        returns={"number": 1},
     ),
     Tool(
         name="quorum_open",

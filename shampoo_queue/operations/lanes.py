@@ -11,6 +11,7 @@ from shampoo_queue.contract import (
     LaneCreateResult,
     LaneListResult,
     LaneMergeResult,
+    LaneNoteResult,
     LaneReviewResult,
     LaneSetStateResult,
     limit,
@@ -99,12 +100,22 @@ class _Merge(_Change[LaneMergeResult]):
         return (encode_id(arguments["lane_id"]), arguments["outcome"], arguments.get("result_commit", ""))
 
 
+class _Note(ToolScript[LaneNoteResult]):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return (encode_id(arguments["lane_id"]), arguments["text"], arguments.get("key", ""))
+
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        _effect, number, duplicate = reply
+        return {"lane_id": arguments["lane_id"], "number": number, "duplicate": bool(duplicate)}
+
+
 CREATE = _Create("lane_create", LaneCreateResult)
 LIST = _List("lane_list", LaneListResult)
 SET_STATE = _SetState("lane_set_state", LaneSetStateResult)
 REVIEW = _Review("lane_review", LaneReviewResult)
 MERGE = _Merge("lane_merge", LaneMergeResult)
-SCRIPTS: tuple[ToolScript[Any], ...] = (CREATE, LIST, SET_STATE, REVIEW, MERGE)
+NOTE = _Note("lane_note", LaneNoteResult)
+SCRIPTS: tuple[ToolScript[Any], ...] = (CREATE, LIST, SET_STATE, REVIEW, MERGE, NOTE)
 
 
 def lane_create(
@@ -228,9 +239,32 @@ def lane_merge(
     return MERGE.run(caller, arguments, request_id=request_id)
 
 
+def lane_note(
+    caller: Caller, *, lane_id: str, text: str, key: str | None = None, request_id: str | None = None
+) -> Operation[LaneNoteResult]:
+    """Add a note to a lane, in any state. Notes expire 30 days after the lane is merged, failed or cancelled.
+
+    Args:
+        text: The note, of 1 to 16,384 UTF-8 bytes.
+        key: A name of up to 128 characters, which only conductors may set. If the lane already has a note with this
+            key, nothing is added and the result has that note's number and `duplicate` set.
+
+    Raises:
+        Denied: The caller set `key` without being a conductor, has no explicit grant for the project, or is neither a
+            conductor nor a participant of the quorum.
+        UnknownLane: The lane is missing or not visible to the caller.
+        LimitReached: The lane has 200 notes, or 100 if the caller is not a conductor.
+    """
+    return NOTE.run(caller, {"lane_id": lane_id, "text": text, "key": key}, request_id=request_id)
+
+
 @remote("lane.get.v1", "lane_get")
-def get_lane(caller: Caller, lane_id: str) -> Operation[LaneInfo]:
-    """Return a lane with its job counts. This reads every job of the lane; `job(job_id).lane` does not.
+def get_lane(caller: Caller, lane_id: str, *, notes_after: int = 0) -> Operation[LaneInfo]:
+    """Return a lane with its job counts and notes. This reads every job of the lane; `job(job_id).lane` does not.
+
+    Args:
+        notes_after: Return only notes with a higher number. A call returns up to 128 KiB of notes, so repeat it with
+            the last note's number until that reaches `note_count`.
 
     Raises:
         UnknownLane: The lane is missing, or the caller neither sees it nor holds a live lease on one of its jobs.
@@ -243,6 +277,6 @@ def get_lane(caller: Caller, lane_id: str) -> Operation[LaneInfo]:
         counts.update(map(decode_text, statuses))
         if held and not lane:  # a lease gives the caller access to the lane
             with suppress(UnknownLane):
-                lane = yield from records.get_lane(caller, lane_id, held.decode())
-    lane = lane or (yield from records.get_lane(caller, lane_id))
+                lane = yield from records.get_lane(caller, lane_id, held.decode(), notes_after=notes_after)
+    lane = lane or (yield from records.get_lane(caller, lane_id, notes_after=notes_after))
     return LaneInfo.model_validate({**lane, "jobs": counts})

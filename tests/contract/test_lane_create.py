@@ -37,6 +37,8 @@ def test_new_lane_is_open_and_inherits_the_project(queue: Queue, clock: Clock) -
     assert result == {"lane_id": lane_id, "state": "open", "project": PROJECT}
     assert re.fullmatch(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}", lane_id)
     assert queue.shampoo.ops.lane(lane_id) == {
+        "note_count": 0,
+        "notes": [],
         "lane_id": lane_id,
         "quorum_id": quorum_id,
         "project": PROJECT,

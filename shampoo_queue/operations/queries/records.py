@@ -365,15 +365,33 @@ def list_claims(scope: Scope, *, limit: int | None = 100, **filters: str | None)
 # Lanes
 
 
-def get_lane(scope: Scope, lane_id: str, job_id: str = "") -> Operation[dict[str, str]]:
+def get_lane(
+    scope: Scope, lane_id: str, job_id: str = "", *, notes_after: int | None = None
+) -> Operation[dict[str, Any]]:
     """Return a lane. A live lease on its job ``job_id`` gives access to a caller who is not in its quorum.
+
+    With ``notes_after``, the lane also has ``note_count`` and a page of the ``notes`` that follow that number.
 
     Raises:
         UnknownLane: The lane is missing or outside the scope.
     """
     _, *fields = LaneRecord.model_fields
-    _now, row = yield from run_query(scope, "lane_get", encode_id(lane_id), job_id, *fields)
-    return decode_lane(LaneRecord, (lane_id, *row))
+    after = ""
+    if notes_after is not None:
+        if not is_integer(notes_after) or notes_after < 0:
+            raise InvalidArgument("notes_after must be a note's number, or 0 to start with the first note")
+        after = str(min(notes_after, contract.limit("notes")))
+    _now, row, count, entries = yield from run_query(scope, "lane_get", encode_id(lane_id), job_id, after, *fields)
+    lane = decode_lane(LaneRecord, (lane_id, *row))
+    if notes_after is None:
+        return lane
+    notes = [_decode_note(number, entry) for number, entry in enumerate(entries, notes_after + 1)]
+    return {**lane, "note_count": count, "notes": notes}
+
+
+def _decode_note(number: int, entry: bytes) -> dict[str, Any]:
+    at, author, key, text = decode_text(entry).split("\n", 3)
+    return {"number": number, "author": author, "at": decode_timestamp(at), "key": key, "text": text}
 
 
 def list_lanes(

@@ -43,6 +43,7 @@ PROBES: dict[str, dict[str, Any]] = {
     "job_enqueue": {"kind": "k", "lane_id": MISSING},
     "job_list": {"lane_id": MISSING},
     "lane_get": {"lane_id": MISSING},
+    "lane_note": {"lane_id": MISSING, "text": "x"},
     "queue_status": {},
     "quorum_open": {"project": "p"},
     "quorum_close": _QUORUM,
@@ -137,7 +138,8 @@ def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> di
         "quorum_open": {"project": project, **sometimes(0.5, participants=["member"])},
         "quorum_close": {"quorum_id": quorum},
         "quorum_set_participant": {"quorum_id": quorum, "principal": pick(*WORKERS), "participant": pick(True, False)},
-        "lane_get": {"lane_id": lane},
+        "lane_get": {"lane_id": lane, **sometimes(0.3, notes_after=1)},
+        "lane_note": {"lane_id": lane, "text": "visible", **sometimes(0.3, key=pick("k", "task"))},
         "lane_create": {
             "quorum_id": quorum,
             **sometimes(0.5, assignee_client_id=pick("member", "w", "nobody"), task_id="t", branch="b"),

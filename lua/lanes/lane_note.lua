@@ -1,0 +1,32 @@
+-- Adds a note to a lane, in any state. It records no event and leaves the lane's hash as it is.
+-- Flags:     none
+-- Arguments: lane ID, text, key or ''
+-- Reply:     effect, the note's number, 1 if the lane already had a note with the key or else 0
+-- Errors:    DENIED, UNKNOWN_LANE, LIMIT_REACHED
+-- Cost:      O(1); with a key, O(size of the lane's notes), which is at most Limits.notes * Limits.note
+-- Retry:     returns the first result
+local Auth = require('lib.auth')
+local Idempotency = require('lib.idempotency')
+local Lanes = require('lib.lanes')
+local Limits = require('limits')
+local Notes = require('lib.notes')
+local Script = require('lib.script')
+local int = require('lib.codec').int
+
+return Script.tool(function(ctx, lane_id, text, key)
+  if ctx.replay then return { 'replayed', tonumber(ctx.replay), 0 } end
+  if key ~= '' and not ctx.conductor then return nil, 'DENIED key' end
+  local lane = Lanes.read_visible(ctx, lane_id)
+  if not lane then return nil, 'UNKNOWN_LANE' end
+  if not Auth.granted(ctx, lane.project) then return nil, 'DENIED note' end
+  if not (ctx.conductor or Lanes.joined(ctx, lane.quorum_id)) then return nil, 'DENIED note' end
+  local existing = key ~= '' and Notes.find(ctx, lane_id, key)
+  if existing then return { 'unchanged', existing, 1 } end
+  -- Participants stop earlier, so that they cannot leave a conductor without room.
+  local capacity = ctx.conductor and Limits.notes or Limits.participant_notes
+  if Notes.count(ctx, lane_id) >= capacity then return nil, 'LIMIT_REACHED notes' end
+
+  local number = Notes.append(ctx, lane, key, text)
+  Idempotency.store(ctx, int(number))
+  return { 'written', number, 0 }
+end)

@@ -1,0 +1,48 @@
+-- A lane's notes: the list `notes:<lane ID>`, oldest first. A note's number is its position, from 1.
+--
+-- An entry is `<time>\n<author>\n<key>\n<text>`. Only the text can contain a line break.
+local Limits = require('limits')
+local int = require('lib.codec').int
+local call = redis.call
+local CHUNK = 8 -- the longest notes that fit in about one page
+local Notes = {}
+
+local function list_key(ctx, lane_id) return ctx.prefix .. 'notes:' .. lane_id end
+
+function Notes.count(ctx, lane_id) return call('LLEN', list_key(ctx, lane_id)) end
+
+-- Returns the number of the note with this key, if there is one.
+function Notes.find(ctx, lane_id, key)
+  for number, entry in ipairs(call('LRANGE', list_key(ctx, lane_id), '0', int(Limits.notes - 1))) do
+    if entry:match('^%d+\n[^\n]*\n([^\n]*)\n') == key then return number end
+  end
+end
+
+-- Returns the entries that follow note number `after`, as many as fit in a page.
+function Notes.page(ctx, lane_id, after)
+  local entries, bytes = {}, 0
+  for first = after, Limits.notes - 1, CHUNK do
+    local chunk = call('LRANGE', list_key(ctx, lane_id), int(first), int(first + CHUNK - 1))
+    for _, entry in ipairs(chunk) do
+      bytes = bytes + #entry
+      if bytes > Limits.note_page then return entries end
+      entries[#entries + 1] = entry
+    end
+    if #chunk < CHUNK then break end
+  end
+  return entries
+end
+
+-- Starts the retention period of a lane that has ended.
+function Notes.expire(ctx, lane_id) call('PEXPIRE', list_key(ctx, lane_id), int(Limits.keep_notes_seconds * 1000)) end
+
+-- Adds a note by the caller, and returns its number.
+function Notes.append(ctx, lane, key, text)
+  local number = call('RPUSH', list_key(ctx, lane.id), table.concat({ ctx.now_text, ctx.actor, key, text }, '\n'))
+  local has_ended = lane.merge_state == 'merged' or lane.state == 'failed' or lane.state == 'cancelled'
+  -- If the list existed when the lane ended, it already has its TTL.
+  if has_ended and number == 1 then Notes.expire(ctx, lane.id) end
+  return number
+end
+
+return Notes
