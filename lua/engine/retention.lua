@@ -16,6 +16,7 @@ local Finished = require('engine.finished')
 local History = require('lib.history')
 local Index = require('engine.index')
 local Limits = require('limits')
+local Logs = require('engine.logs')
 local Metrics = require('engine.metrics')
 local Queues = require('engine.queues')
 local Records = require('engine.records')
@@ -62,16 +63,19 @@ end
 -- Decides about the oldest job that is left. Returns false if it is within the limits.
 local function select_job(ctx, selection, excess, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
-  local reply = try_call('HMGET', key, 'state', 'project', 'kind', 'bytes', 'changed_at', 'lane_id', 'has_dependents')
-  local state, project, kind, bytes, changed_at, lane_id, has_dependents = unpack(Records.checked(reply))
+  local reply =
+    try_call('HMGET', key, 'state', 'project', 'kind', 'bytes', 'changed_at', 'lane_id', 'has_dependents', 'log')
+  local state, project, kind, bytes, changed_at, lane_id, has_dependents, log = unpack(Records.checked(reply))
   -- The hash must confirm the index, so a wrong entry is dropped and never deletes an unfinished job.
   if state ~= selection.state or not (project and kind) then return true end
   local is_too_old = (tonumber(changed_at) or 0) <= excess.before
   if excess.jobs <= 0 and excess.bytes <= 0 and not is_too_old then return false end
   bytes = NUMBER[bytes] or 0
   excess.bytes = excess.bytes - bytes
-  local job =
-    { id = job_id, project = project, kind = kind, bytes = bytes, lane_id = lane_id, is_parent = has_dependents }
+  local job = {
+    id = job_id, project = project, kind = kind, bytes = bytes, lane_id = lane_id, is_parent = has_dependents,
+    has_log = log,
+  }
   if state == 'failed' then job.blocked_by = call('HGET', key, 'blocked_by') end
   local is_read = has_dependents and state == 'completed' and Finished.has_readers(ctx, job_id)
   table.insert(is_read and selection.to_hold or selection.to_delete, job)
@@ -100,6 +104,7 @@ local function unlink(ctx, jobs)
     keys[4 * n - 2] = prefix .. 'payload:' .. job.id
     keys[4 * n - 1] = prefix .. 'errors:' .. job.id
     keys[4 * n] = prefix .. 'result:' .. job.id
+    if job.has_log then Logs.delete(ctx, job.project, job.id) end
   end
   call('UNLINK', unpack(keys))
 end

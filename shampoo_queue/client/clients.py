@@ -12,7 +12,7 @@ from shampoo_queue.operations.admin.controls import Controls, ProfileOperations
 from shampoo_queue.operations.admin.registry import RegistryOperations
 from shampoo_queue.operations.admin.settings import Settings
 from shampoo_queue.operations.calls.caller import Caller, Operator
-from shampoo_queue.operations.jobs import batches, claims, creation, waiting
+from shampoo_queue.operations.jobs import batches, claims, creation, logs, waiting
 from shampoo_queue.operations.jobs.workers import list_workers
 from shampoo_queue.operations.queries import records, triage
 from shampoo_queue.operations.queries.history import event_before
@@ -63,6 +63,7 @@ class _ClientMethods(Generic[Execute]):
     # Jobs
     enqueue = Method(creation.enqueue)
     job = Method(records.get_job)
+    job_log = Method(logs.job_log)
     wait = Method(waiting.wait)
     result = Method(waiting.result)
     cancel = Method(tools.cancel)
@@ -79,6 +80,7 @@ class _ClientMethods(Generic[Execute]):
     claim_wait = Method(waiting.claim_wait)
     renew = Method(claims.renew)
     progress = Method(claims.progress)
+    append_log = Method(logs.append_log)
     complete = Method(claims.complete)
     fail = Method(claims.fail)
     release = Method(claims.release)
@@ -189,6 +191,7 @@ class _RegistryMethods(Namespace[Execute]):
 
 class _OpsMethods(Namespace[Execute]):
     job = Method(records.get_job)
+    job_log = Method(logs.job_log)
     lane = Method(_Queries.lane, _Queries)
     jobs = Method(records.list_jobs)
     lanes = Method(records.list_lanes)

@@ -13,6 +13,7 @@ from shampoo_queue.contract.results import JobClaimResult as JobClaimResult
 from shampoo_queue.contract.results import JobCompleteResult as JobCompleteResult
 from shampoo_queue.contract.results import JobCreateResult as JobCreateResult
 from shampoo_queue.contract.results import JobInfo as JobInfo
+from shampoo_queue.contract.results import JobLogResult as JobLogResult
 from shampoo_queue.contract.results import JobReleaseResult as JobReleaseResult
 from shampoo_queue.contract.results import JobRenewResult as JobRenewResult
 from shampoo_queue.contract.results import LaneCreateResult as LaneCreateResult
@@ -22,6 +23,7 @@ from shampoo_queue.contract.results import LaneMergeResult as LaneMergeResult
 from shampoo_queue.contract.results import LaneNoteResult as LaneNoteResult
 from shampoo_queue.contract.results import LaneReviewResult as LaneReviewResult
 from shampoo_queue.contract.results import LaneSetStateResult as LaneSetStateResult
+from shampoo_queue.contract.results import LogEntry as LogEntry
 from shampoo_queue.contract.results import Meta as Meta
 from shampoo_queue.contract.results import Progress as Progress
 from shampoo_queue.contract.results import Result as Result

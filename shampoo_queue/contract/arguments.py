@@ -180,6 +180,13 @@ class JobGetArguments(JobArguments):
     wait_seconds: float | None = Field(None, ge=0, le=limit("wait_max"), description="how long to wait for it to end")
 
 
+class JobLogArguments(JobArguments):
+    cursor: Text | None = Field(None, description="from the previous result, or 0 for the start; default: last 16 KiB")
+    wait_seconds: float | None = Field(
+        None, ge=0, le=limit("wait_max"), description="how long to wait for an entry or for the job to end"
+    )
+
+
 class JobListArguments(Arguments):
     status: JobStatus | None = Field(None, description="only jobs with this status")
     kind: Kind | None = Field(None, description="only this kind")

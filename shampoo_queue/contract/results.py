@@ -21,6 +21,8 @@ def format_time(moment: datetime) -> str:
 
 Timestamp = Annotated[datetime, PlainSerializer(format_time, when_used="json")]
 
+_ENDED = ("completed", "failed", "exhausted", "damaged")
+
 
 class Meta(NamedTuple):
     """Metadata about a call, returned alongside its result.
@@ -400,7 +402,46 @@ class JobInfo(Result):
     @property
     def ended(self) -> bool:
         """Whether the job can no longer be claimed, unless an operator retries or repairs it."""
-        return self.status in ("completed", "failed", "exhausted", "damaged")
+        return self.status in _ENDED
+
+
+@dataclass(frozen=True, slots=True)
+class LogEntry:
+    """A piece of a job's output. It need not be a whole line, and may contain control characters.
+
+    Attributes:
+        attempt: The number of the attempt that wrote it.
+        at: When it was stored, by the server's clock.
+    """
+
+    attempt: int
+    at: Timestamp
+    text: str
+
+
+class JobLogResult(Result):
+    """A page of a job's log, oldest entry first.
+
+    Attributes:
+        cursor: Continues after these entries. It is never empty.
+        dropped: The entry at the given cursor is gone, so output before this page may be missing.
+    """
+
+    job_id: str
+    status: JobStatus
+    entries: list[LogEntry]
+    cursor: str
+    dropped: bool
+
+    @property
+    def text(self) -> str:
+        """The text of all entries."""
+        return "".join(entry.text for entry in self.entries)
+
+    @property
+    def ended(self) -> bool:
+        """Whether the job has ended, as for `JobInfo.ended`. Its log may still have further pages."""
+        return self.status in _ENDED
 
 
 class EventEntry(_Model):

@@ -338,6 +338,23 @@ EXTENSIONS: tuple[Tool, ...] = (
         returns={"errors": [], "attempt_log": [], **_JOB_TIMES},
     ),
     Tool(
+        name="job_log",
+        access="Read · Basic",
+        summary="Return up to 64 KiB of a job's output, oldest first. Can wait for more.",
+        arguments=arguments.JobLogArguments,
+        result=results.JobLogResult,
+        boundaries="A job keeps its newest 256 KiB; dropped means that the cursor's entry is gone. " + _WITHIN_GRANTS,
+        errors=("job_not_found",),
+        example={"job_id": _UUID, "cursor": "0"},
+        returns={
+            "status": "claimed",
+            "attempt": 1,
+            "at": _JOB_TIMES["created_at"],
+            "text": "12 tests passed\n",
+            "cursor": "1800000000000-1",
+        },
+    ),
+    Tool(
         name="job_list",
         access="Read · Basic",
         summary="List jobs, newest first; delayed and retrying jobs by due time.",

@@ -30,7 +30,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import CALL_TOOL, AnyOperation, remote
 from shampoo_queue.operations.calls.request_ids import check_request_id
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, convert_result
-from shampoo_queue.operations.jobs import creation, leases, outcomes, waiting
+from shampoo_queue.operations.jobs import creation, leases, logs, outcomes, waiting
 from shampoo_queue.operations.queries import history, records
 from shampoo_queue.operations.reports import explain, stats
 from shampoo_queue.storage.commands import Operation
@@ -186,6 +186,7 @@ def _list_jobs(caller: Caller, **arguments: Any) -> Operation[Fields]:
 QUERIES: dict[str, Callable[..., Operation[Result | Fields]]] = {
     "job_get": lambda caller, job_id, wait_seconds=0: waiting.watch_job(caller, job_id, wait_seconds),
     "lane_get": lanes.get_lane,
+    "job_log": logs.job_log,
     "job_list": _list_jobs,
     "job_history": partial(_read_page, "events", history.job_history),
     "queue_status": stats.count_jobs,

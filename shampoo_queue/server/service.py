@@ -15,8 +15,9 @@ from shampoo_queue.client.environment import Environment
 from shampoo_queue.clock import now
 from shampoo_queue.contract import BY_NAME, Result, ToolResult, validate_arguments
 from shampoo_queue.contract.errors import CallError, InvalidArgument, RateLimited, Unavailable
-from shampoo_queue.operations.calls.remote import IDENTIFY, AnyOperation, RemoteOperation, find_all
+from shampoo_queue.operations.calls.remote import APPEND_LOG, IDENTIFY, AnyOperation, RemoteOperation, find_all
 from shampoo_queue.operations.jobs.leases import CLAIM
+from shampoo_queue.operations.jobs.logs import watch_log
 from shampoo_queue.operations.jobs.waiting import (
     add_poll_jitter,
     new_waiter,
@@ -38,6 +39,11 @@ _DECLINED_PAUSE_SECONDS = 1.0
 _DECLINED_CHECK_SECONDS = 0.01
 _MIN_PUBLIC_BURST = 20  # enough for a page and its static files
 _OPTIONAL_AUTH_SECONDS = 1.0
+# For each tool that has `wait_seconds`: the operation that waits for it, and the arguments that this takes.
+_WATCHES: dict[str, tuple[AnyOperation, tuple[str, ...]]] = {
+    "job_get": (watch_job, ("job_id",)),
+    "job_log": (watch_log, ("job_id", "cursor")),
+}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -150,7 +156,8 @@ class ToolService:
         if self._call_limiter is None or context.counted:
             return
         context.counted = True
-        bucket = tool if tool in ("job_renew", IDENTIFY) else ""  # other calls must not cost a worker its leases
+        # Other calls must not cost a worker its leases, and its jobs' output must not cost it anything.
+        bucket = tool if tool in ("job_renew", IDENTIFY, APPEND_LOG) else ""
         if not self._call_limiter.allow((context.identity.principal, bucket)):
             await context.verify()  # an invalid token takes precedence
             raise RateLimited("too many calls by this principal")
@@ -188,15 +195,17 @@ class ToolService:
                 span(f"shampoo.call {label}", interface=interface, profile=profile, token=context.token_id),
             ):
                 await context.require_scope("ops:write" if interface == "ui" else get_scope(tool))
-                await self.limit_rate(context, tool)
+                await self.limit_rate(context, APPEND_LOG if label == APPEND_LOG else tool)
                 if operation:
                     return await self._run_operation(context, operation.function, arguments)
                 if wait_seconds and tool == "job_claim":
                     return await self._claim_until(context, arguments, options, started_at + wait_seconds)
-                if tool == "job_get" and isinstance(arguments, dict) and arguments.get("wait_seconds"):
+                if tool in _WATCHES and isinstance(arguments, dict) and arguments.get("wait_seconds"):
                     with suppress(InvalidArgument):  # the call below reports it
                         validate_arguments(BY_NAME[tool], arguments)
-                        await self._wait(context, watch_job, arguments["wait_seconds"], job_id=arguments["job_id"])
+                        watch, names = _WATCHES[tool]
+                        watched = {name: arguments.get(name) for name in names}
+                        await self._wait(context, watch, arguments["wait_seconds"], **watched)
                         arguments = arguments | {"wait_seconds": 0}
                 return await context.run(call_tool, tool, arguments, **options)
         except CallError as error:

@@ -76,6 +76,7 @@ SETTINGS = {
         Setting("keep_failed_bytes", "bytes", limit("keep_failed_bytes"), _MAX_BYTES, "total size of failed jobs"),
         Setting("keep_history_seconds", "seconds", limit("keep_history_seconds"), _MAX_SECONDS, "age of job events"),
         Setting("keep_history", "events", limit("keep_history"), _MAX_COUNT, "how many events to keep", minimum=1),
+        Setting("keep_log_bytes", "bytes", limit("keep_log_bytes"), _MAX_BYTES, "total size of job logs per project"),
         Setting(
             "replay_seconds",
             "seconds",

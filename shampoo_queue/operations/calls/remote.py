@@ -31,6 +31,7 @@ MAX_WAIT_SECONDS = 25.0  # below the idle timeout of common proxies
 
 IDENTIFY = "token.identify.v1"  # answered by the server itself
 CALL_TOOL = "tool.call.v1"
+APPEND_LOG = "log.append.v1"
 _CLOSE_REQUEST = "request.close.v1"
 
 
@@ -131,7 +132,7 @@ class RemoteRequest:
         caller = {"principal": self._caller.client_id, "holder": self._caller.holder, "trace": self._trace}
         named = {name: _name_fields(value) for name, value in arguments.items()}
         body = dump_json({**caller, "request_id": reservation.request_id, "arguments": named})
-        if arguments.get("name") == "job_get":  # the only tool that can wait
+        if arguments.get("name") in ("job_get", "job_log"):  # the only tools that can wait
             return RemoteCall(operation, body, wait_seconds=30.0)
         return RemoteCall(operation, body, wait_seconds=arguments.get("timeout", 0.0))
 

@@ -1,0 +1,24 @@
+-- Adds an entry to the log of a job under a live lease (see engine.logs). Writes no event. A full server rejects it.
+-- Flags:     none
+-- Arguments: job ID, fence, sequence number, text
+-- Reply:     'unchanged', because output is not worth the wait for a durability check
+-- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
+-- Cost:      O(log N), plus the entries and up to 32 logs that it displaces
+-- Retry:     ignored, like any entry that is not the newest
+local Limits = require('limits')
+local Logs = require('engine.logs')
+local Records = require('engine.records')
+local Script = require('lib.script')
+local MAX_DIGITS = 15
+
+return Script.tool(function(ctx, job_id, fence, sequence, text)
+  if fence == '' then return nil, 'INVALID_ARGUMENT fence' end
+  if #sequence > MAX_DIGITS or not sequence:find('^%d+$') then return nil, 'INVALID_ARGUMENT sequence' end
+  if #text > Limits.log_entry then return nil, 'INVALID_ARGUMENT text' end
+  local job = Records.read_visible(ctx, job_id)
+  if not job then return nil, 'JOB_NOT_FOUND' end
+  local problem = Records.check_lease(ctx, job, fence)
+  if problem then return nil, problem end
+  if text ~= '' then Logs.append(ctx, job, sequence, text) end
+  return { 'unchanged' }
+end)

@@ -1,0 +1,48 @@
+-- Returns a page of a job's log (see engine.logs).
+-- Flags:     no-writes
+-- Arguments: job ID; the ID of the last entry read, '0' to start at the oldest, or '' for the newest entries
+-- Reply:     the job's status; 1 if the cursor's entry is gone, else 0; the next cursor; per entry: attempt, time, text
+-- Errors:    JOB_NOT_FOUND
+-- Cost:      O(bytes returned)
+local Limits = require('limits')
+local Logs = require('engine.logs')
+local Script = require('lib.script')
+local Views = require('engine.views')
+
+local function take(entries, max_bytes)
+  local taken = {}
+  for entry in entries do
+    max_bytes = max_bytes - entry.size
+    if max_bytes < 0 then break end
+    taken[#taken + 1] = entry
+  end
+  return taken
+end
+
+local function read_tail(key)
+  local newest_first, entries = take(Logs.entries(key, nil, true), Limits.log_entry), {}
+  for n = #newest_first, 1, -1 do entries[#entries + 1] = newest_first[n] end
+  return entries
+end
+
+return Script.query(function(ctx, job_id, cursor)
+  local job = Views.job(ctx, job_id)
+  if not job then return nil, 'JOB_NOT_FOUND' end
+  local key, entries, dropped = Logs.key(ctx, job_id), nil, false
+  if cursor == '' then
+    entries = read_tail(key)
+    cursor = '0'
+  elseif cursor == '0' then
+    entries = take(Logs.entries(key), Limits.log_page)
+    dropped = redis.call('HGET', ctx.prefix .. 'job:' .. job_id, 'log') == 'trimmed'
+  else
+    entries = take(Logs.entries(key, cursor), Limits.log_page)
+    dropped = not redis.call('XRANGE', key, cursor, cursor)[1]
+  end
+  local rows = {}
+  for n, entry in ipairs(entries) do
+    rows[n] = { entry.attempt, entry.at, entry.text }
+    cursor = entry.id
+  end
+  return { job.status, dropped and 1 or 0, cursor, rows }
+end)
