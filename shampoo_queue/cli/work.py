@@ -31,7 +31,8 @@ GC_THRESHOLD = 50_000
 @click.option("--concurrency", type=click.IntRange(min=1), help="Maximum running jobs per process, across all kinds.")
 @click.option("--exec", "command", metavar="COMMAND", help="Run this shell command for each job. Needs --kind.")
 @click.option("--lease-seconds", type=int, help="With --exec: lease duration, renewed automatically. Default: 300.")
-@click.option("--time-limit", type=float, metavar="SECONDS", help="With --exec: kill and retry a slower command.")
+@click.option("--time-limit", type=float, metavar="SECONDS", help="With --exec: stop and retry a slower command.")
+@click.option("--idle-limit", type=float, metavar="SECONDS", help="With --exec: stop and retry a silent command.")
 @click.option("--attempts", type=int, help="With --exec: give up sooner than the job's max_attempts.")
 def work(
     target: str | None, command: str | None, kinds: tuple[str, ...], concurrency: int | None, **options: Any
@@ -42,8 +43,9 @@ def work(
     to 'worker', then 'app'. A terminal shows a live view; otherwise each job is logged to stderr.
 
     With --exec, COMMAND gets the payload on stdin and the variables SHAMPOO_PROFILE, SHAMPOO_JOB_* and SHAMPOO_LANE_*,
-    but not the worker's credentials. Exit status 0 completes the job with stdout as its result; any other retries it.
-    One job runs at a time unless --concurrency is given.
+    but not the worker's credentials. Exit status 0 completes the job with stdout as its result, 65 fails it, 75
+    defers it for five minutes, and any other retries it. Both output streams go to the job's log. After a limit, the
+    command gets SIGTERM, and SIGKILL 10 seconds later. One job runs at a time unless --concurrency is given.
 
     Repeat --profile to serve several profiles, which share the concurrency limits.
 
@@ -52,14 +54,16 @@ def work(
     without waiting for them.
     """
     limits = {}
-    for name in ("lease_seconds", "time_limit", "attempts"):
+    for name in ("lease_seconds", "time_limit", "idle_limit", "attempts"):
         value = options.pop(name)
         if value is not None:
             limits[name] = value
     if (target is None) == (command is None) or (target is None and not kinds):
         raise click.UsageError("give either MODULE:APP, or --kind KIND and --exec COMMAND")
     if limits and command is None:
-        raise click.UsageError("--lease-seconds, --time-limit and --attempts need --exec; a module sets them in code")
+        raise click.UsageError(
+            "--lease-seconds, --time-limit, --idle-limit and --attempts need --exec; a module sets its limits in code"
+        )
 
     def load() -> tuple[Worker, Callable[..., Stats]]:
         if command is None:

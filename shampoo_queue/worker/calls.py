@@ -21,14 +21,16 @@ from shampoo_queue.operations.jobs.waiting import POLL_SECONDS, unregister_waite
 from shampoo_queue.operations.reports.stats import has_due_jobs
 from shampoo_queue.worker.background import SerialThread
 from shampoo_queue.worker.outage import OutageBackoff
-from shampoo_queue.worker.state.commands import CheckBacklog, Exchange, Leave, Listen, Renew, SendProgress
+from shampoo_queue.worker.state.commands import CheckBacklog, Exchange, Leave, Listen, Renew, SendLog, SendProgress
+from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.state.machine import Machine
 from shampoo_queue.worker.telemetry import lifecycle_log, log
 
 LISTEN_RETRY_SECONDS = 1.0
+LOG_THREADS = 4
 WARNING_INTERVAL_SECONDS = 30.0
 
-QueueCommand = Exchange | Listen | Leave | CheckBacklog | Renew | SendProgress
+QueueCommand = Exchange | Listen | Leave | CheckBacklog | Renew | SendProgress | SendLog
 
 
 class Post(Protocol):
@@ -91,6 +93,21 @@ class QueueCalls:
                 self._threads["renew"].submit(self._renew, command)
             case SendProgress():
                 self._threads["progress"].submit(self._send_progress, command)
+            case SendLog():
+                self._choose_log_thread(command.lease).submit(self._send_log, command.lease)
+
+    def _choose_log_thread(self, lease: Lease) -> SerialThread:
+        """These threads start on demand, because most workers never log."""
+        name = f"job-log-{hash(lease.claim.job_id) % LOG_THREADS}"
+        if name not in self._threads:
+            thread = SerialThread(name, on_error=self._abort)
+            thread.start()
+            self._threads[name] = thread
+        return self._threads[name]
+
+    def _send_log(self, lease: Lease) -> None:
+        assert lease.log is not None
+        self._post(self._machine.jobs.logs.sent, lease, lease.log.send(self._client))
 
     def _abort(self, error: BaseException) -> None:
         log.error("a call to the queue failed unexpectedly", exc_info=error)

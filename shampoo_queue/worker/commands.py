@@ -6,46 +6,67 @@ is dead or frozen.
 
 from __future__ import annotations
 
+import json
 import os
 import re
-import select
-import selectors
-import signal
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import asdict, dataclass
 from functools import cache
-from math import inf
 from typing import Any
 
 import orjson
-import psutil
 
 from shampoo_queue.client import Client, Shampoo
-from shampoo_queue.clock import now
 from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
-from shampoo_queue.worker.job import Defer, Job, Release, Result
+from shampoo_queue.worker.job import Defer, Fail, Job, Release, Result
 from shampoo_queue.worker.pools.processes import describe_exit
+from shampoo_queue.worker.subprocesses import Run, supervise
 from shampoo_queue.worker.telemetry import log
 from shampoo_queue.worker.worker import Worker
 
 SHELL = "/bin/sh"
-COMMAND_VARIABLE = "_SHAMPOO_EXEC"  # passes the command to the handler processes
+SETTINGS_VARIABLE = "_SHAMPOO_EXEC"  # passes the `Settings` to the handler processes
 PRIVATE_PREFIXES = ("SHAMPOO_", "_SHAMPOO_", "REDISCLI_AUTH", "CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")
 # The first word after any simple assignments, unless it needs expansion or defines a function.
 PROGRAM = re.compile(r"\s*(?:(?!PATH=)\w+=[\w./:-]*\s+)*([\w./~+-]+)(?:$|;|\s+(?![\s(]))")
 NOT_RUNNABLE_STATUSES = (126, 127)
 DEFER_SECONDS = 10.0
-LINGER_SECONDS = 0.5  # how long background processes may hold the pipes after the command has exited
+TEMPFAIL_SECONDS = 300.0
+MAX_LIMIT_SECONDS = 10_000_000
+# The handler applies the time limit, so that the command can clean up. The pool's own limit catches a stuck handler.
+BACKSTOP_SECONDS = 3600.0
 TRUNCATED_RESULT_CHARS = 100_000  # fits in a result even if JSON escapes every character
 
 
-def build_worker(command: str, kinds: Sequence[str], **options: Any) -> Worker:
+@dataclass(frozen=True)
+class Settings:
+    """The command and its limits, in seconds."""
+
+    command: str
+    time_limit: float | None
+    idle_limit: float | None
+
+
+def build_worker(
+    command: str,
+    kinds: Sequence[str],
+    *,
+    time_limit: float | None = None,
+    idle_limit: float | None = None,
+    **options: Any,
+) -> Worker:
     """Return a worker that runs a command. ``options`` are those of `Worker.handles`."""
     _check_command(command)
-    os.environ[COMMAND_VARIABLE] = command
+    for name, seconds in (("--time-limit", time_limit), ("--idle-limit", idle_limit)):
+        if seconds is not None and not 0 < seconds <= MAX_LIMIT_SECONDS:
+            raise ConfigurationError(f"{name} must be a positive number of seconds, up to {MAX_LIMIT_SECONDS:,}")
+    if time_limit is not None:
+        options["time_limit"] = time_limit + BACKSTOP_SECONDS
+    os.environ[SETTINGS_VARIABLE] = json.dumps(asdict(Settings(command, time_limit, idle_limit)))
     worker = Worker(concurrency=options["concurrency"])
     for kind in dict.fromkeys(kinds):
         worker.handles(kind, runs_in="process", **options)(handle)
@@ -54,20 +75,34 @@ def build_worker(command: str, kinds: Sequence[str], **options: Any) -> Worker:
 
 def handle(job: Job) -> Result:
     """Run the command for one job."""
-    command = os.environ[COMMAND_VARIABLE]
+    settings = Settings(**json.loads(os.environ[SETTINGS_VARIABLE]))
     try:
-        status, stdout, stderr = _run(command, job)
-        if status in NOT_RUNNABLE_STATUSES:
-            _check_command(command)
+        run = _run(settings, job)
+        if run.status in NOT_RUNNABLE_STATUSES and not run.exceeded:
+            _check_command(settings.command)
     except (ShampooError, OSError) as error:
         log.error("could not start job %s: %s", job.job_id, error)
         raise Defer("not started", delay_seconds=DEFER_SECONDS) from None
-    if status == 0:
-        return _encode_result(stdout)
-    detail = stderr.decode(errors="replace").rstrip()
-    reason = ": ".join([f"the command {describe_exit(status)}", *detail.splitlines()[-1:]])
-    cause = AttemptError("CommandFailed", reason, detail, status)
-    raise Release(reason, delay_seconds=backoff_seconds(DEFAULT_BACKOFF, job.attempts), error=cause)
+    _raise_unless_succeeded(run, job)
+    return _encode_result(run.output.stdout)
+
+
+def _raise_unless_succeeded(run: Run, job: Job) -> None:
+    """Raise the decision that a limit or an exit status stands for."""
+    detail = run.output.decode_tail()
+    retry_seconds = backoff_seconds(DEFAULT_BACKOFF, job.attempts)
+    if run.exceeded:
+        cause = AttemptError(run.exceeded.type, run.exceeded.message, detail)
+        raise Release(cause.message, delay_seconds=retry_seconds, error=cause)
+    if run.status == 0:
+        return
+    reason = ": ".join([f"the command {describe_exit(run.status)}", *run.output.stderr.rstrip().splitlines()[-1:]])
+    cause = AttemptError("CommandFailed", reason, detail, run.status)
+    if run.status == os.EX_DATAERR:
+        raise Fail(reason, error=cause)
+    if run.status == os.EX_TEMPFAIL:
+        raise Defer(reason, delay_seconds=TEMPFAIL_SECONDS, error=cause)
+    raise Release(reason, delay_seconds=retry_seconds, error=cause)
 
 
 def _check_command(command: str) -> None:
@@ -126,82 +161,20 @@ def _to_variables(entity: str, fields: dict[str, Any]) -> dict[str, str]:
     return variables
 
 
-def _run(command: str, job: Job) -> tuple[int, bytes, bytes]:
-    """Run the command, logging its stderr. Return its exit status and the ends of its stdout and stderr."""
-    stdout = bytearray()
-    stderr = b""
+def _run(settings: Settings, job: Job) -> Run:
     pipe = subprocess.PIPE
-    environment = _build_environment(job)
-    with subprocess.Popen([SHELL, "-c", command], env=environment, stdin=pipe, stdout=pipe, stderr=pipe) as process:
-        try:
-            for stream, chunk in _communicate(process, memoryview(job.payload.encode())):
-                if stream is process.stdout:
-                    stdout += chunk
-                    del stdout[: -limit("result") - 1]  # one byte too many marks it as truncated
-                else:
-                    stderr = (stderr + chunk)[-limit("error_detail") // 2 :]  # leaves room for JSON escapes
-                    text = chunk.decode(errors="replace").rstrip()
-                    log.info("job %s: %s", job.job_id, text, extra={"job_id": job.job_id})
-            return process.wait(), bytes(stdout), stderr
-        finally:
-            _kill_leftovers()
+    arguments = [SHELL, "-c", settings.command]
+    with subprocess.Popen(arguments, env=_build_environment(job), stdin=pipe, stdout=pipe, stderr=pipe) as process:
+        return supervise(process, job, settings.time_limit, settings.idle_limit)
 
 
-def _communicate(process: subprocess.Popen[bytes], payload: memoryview) -> Iterator[tuple[object, bytes]]:
-    """Write the payload, and yield each chunk of output with its stream. `Popen.communicate` would buffer it all."""
-    stdin: Any = process.stdin
-    deadline = inf
-    with selectors.DefaultSelector() as selector:
-        selector.register(stdin, selectors.EVENT_WRITE)
-        for stream in filter(None, (process.stdout, process.stderr)):
-            selector.register(stream, selectors.EVENT_READ)
-        while selector.get_map() and now() < deadline:
-            if process.poll() is not None:
-                deadline = min(deadline, now() + LINGER_SECONDS)
-            for key, _ in selector.select(LINGER_SECONDS):
-                if key.events == selectors.EVENT_WRITE:
-                    payload = _write_some(key.fd, payload)
-                    if not payload:
-                        selector.unregister(stdin)
-                        stdin.close()
-                    continue
-                chunk = os.read(key.fd, limit("result"))
-                if chunk:
-                    yield key.fileobj, chunk
-                else:
-                    selector.unregister(key.fileobj)
-
-
-def _write_some(descriptor: int, payload: memoryview) -> memoryview:
-    """Write as much as a ready pipe takes without blocking, and return the rest."""
-    try:
-        written = os.write(descriptor, payload[: select.PIPE_BUF])
-    except BrokenPipeError:  # the command need not read its input
-        return memoryview(b"")
-    return payload[written:]
-
-
-def _kill_leftovers() -> None:
-    """Kill the rest of this process's session, including whatever is forked meanwhile."""
-    seen = {os.getpid()}
-    killed = True
-    while killed:
-        killed = False
-        for pid in set(psutil.pids()) - seen - {0}:  # macOS lists 0, which would mean this process
-            seen.add(pid)
-            with suppress(ProcessLookupError, PermissionError):
-                if os.getsid(pid) == os.getpid():
-                    os.kill(pid, signal.SIGKILL)
-                    killed = True
-
-
-def _encode_result(stdout: bytes) -> Result:
+def _encode_result(stdout: bytearray) -> Result:
     """Keep a JSON object or array as it is. Anything else is text, so that a hash like 12e3456 is never a number."""
     text = stdout.decode(errors="replace").rstrip("\n")
     encoded = orjson.dumps(text)
     with suppress(ValueError):
         if isinstance(orjson.loads(stdout), dict | list):
-            encoded = stdout.strip()
+            encoded = bytes(stdout.strip())
     if max(len(stdout), len(encoded)) > limit("result"):
         encoded = orjson.dumps(f"[truncated] {text[-TRUNCATED_RESULT_CHARS:]}")
     return Result(encoded.decode())

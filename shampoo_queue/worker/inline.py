@@ -32,6 +32,7 @@ from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.invoke import invoke, invoke_async
 from shampoo_queue.worker.job import Job, Lost, WorkerLink
 from shampoo_queue.worker.link import find_running_loop, require_no_loop
+from shampoo_queue.worker.logs import LogBuffer
 from shampoo_queue.worker.pools.tasks import event_loop
 from shampoo_queue.worker.reports import call_hook
 from shampoo_queue.worker.results import HandlerResult
@@ -231,6 +232,7 @@ class InlineWorker:
         outcome = result.to_outcome(claim, self._handlers[claim.kind])
         if result.cause:
             log_failure(claim, result, logging.ERROR if outcome.outcome == "failed" else logging.WARNING)
+        link.flush_log()
         self._client.finish_many([outcome])
         report = JobResult(outcome.outcome, link.elapsed_seconds(), outcome.result_ref, outcome.reason)
         for on_done in self._hooks.on_done:
@@ -297,6 +299,7 @@ class _InlineLink(WorkerLink):
         self._client = client
         self._handler = handler
         self._started_at = time.monotonic()
+        self._log = LogBuffer(claim)
 
     @property
     def client(self) -> Client:
@@ -323,6 +326,14 @@ class _InlineLink(WorkerLink):
 
     def report(self, progress: Progress) -> None:
         self._client.progress(self._claim, progress.fraction, progress.message)
+
+    def write_log(self, data: bytes) -> None:
+        self._log.write(data)
+
+    def flush_log(self) -> None:
+        while self._log.has_unsent:
+            if self._log.send(self._client):
+                return
 
     def check(self) -> None:
         require_no_loop()

@@ -143,6 +143,9 @@ class WorkerLink:
     def report(self, progress: Progress) -> None:
         return
 
+    def write_log(self, data: bytes) -> None:
+        return
+
     def check(self) -> None:
         return
 
@@ -230,6 +233,25 @@ class Job:
         if self.lost:
             raise Lost("this attempt has ended")
         self._link.report(check_progress(fraction, message))
+
+    def log(self, text: str, *, newline: bool = True) -> None:
+        """Add text to the job's log, which everyone who can see the job can read.
+
+        It is sent in the background, up to 64 KiB a second, and the rest before the job finishes. Only the newest
+        256 KiB wait. Text that cannot be stored, as after a lost lease, is dropped without an error.
+
+        Args:
+            text: Any amount of text.
+            newline: Whether to add a newline if the text does not end with one.
+
+        Raises:
+            TypeError: ``text`` is not a string.
+        """
+        if not isinstance(text, str):
+            raise TypeError(f"job.log() takes a str, not {type(text).__name__}")
+        if newline and not text.endswith("\n"):
+            text += "\n"
+        self._link.write_log(text.encode(errors="replace"))
 
     def check(self) -> None:
         """Confirm with Redis that this worker still owns the job, and renew the lease. Call it before a side effect.

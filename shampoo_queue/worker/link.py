@@ -12,7 +12,10 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
 from shampoo_queue.worker.job import Job, Lost, WorkerLink
+from shampoo_queue.worker.logs import LogBuffer
 from shampoo_queue.worker.state.leases import EXPIRED, Lease
+
+_first_log_lock = threading.Lock()  # shared, so that a job that never logs needs no lock
 
 
 def begin(lease: Lease) -> Job:
@@ -23,6 +26,16 @@ def begin(lease: Lease) -> Job:
     lease.thread_id = threading.get_ident()
     lease.begin(now())
     return job
+
+
+def write_log(lease: Lease, data: bytes) -> None:
+    """Add UTF-8 to the log of an attempt, unless that has ended."""
+    if lease.settled:
+        return
+    if lease.log is None:
+        with _first_log_lock:
+            lease.log = lease.log or LogBuffer(lease.claim)
+    lease.log.write(data)
 
 
 def find_running_loop() -> asyncio.AbstractEventLoop | None:
@@ -58,6 +71,9 @@ class LeaseLink(WorkerLink):
 
     def report(self, progress: Progress) -> None:
         self._lease.progress = progress
+
+    def write_log(self, data: bytes) -> None:
+        write_log(self._lease, data)
 
     def check(self) -> None:
         require_no_loop()

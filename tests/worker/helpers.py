@@ -57,9 +57,17 @@ class WorkerClock:
 
     def __init__(self) -> None:
         self._offset = 0.0
+        self._frozen_at: float | None = None
 
     def now(self) -> float:
-        return now() + self._offset
+        return (self._frozen_at or now()) + self._offset
+
+    def freeze(self) -> None:
+        """Move only by `advance`, until `thaw`."""
+        self._frozen_at = now()
+
+    def thaw(self) -> None:
+        self._frozen_at = None
 
     def advance(self, seconds: float) -> None:
         self._offset += seconds
@@ -153,6 +161,18 @@ class Harness:
 
     def last_reason(self, job_id: str) -> str:
         return str(self.queue.shampoo.history(job_id)[-1]["reason"])
+
+    def log_entries(self, job_id: str) -> list[str]:
+        """Return the text of every entry in a job's log."""
+        texts: list[str] = []
+        page = self.conductor.job_log(job_id=job_id, cursor="0")
+        while page.entries:
+            texts += [entry.text for entry in page.entries]
+            page = self.conductor.job_log(job_id=job_id, cursor=page.cursor)
+        return texts
+
+    def log(self, job_id: str) -> str:
+        return "".join(self.log_entries(job_id))
 
     def delay_seconds(self, job_id: str) -> float:
         """Return the delay with which a job was released."""

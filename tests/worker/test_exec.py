@@ -7,6 +7,7 @@ import shlex
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -108,6 +109,8 @@ def test_background_process_that_holds_the_pipes_is_killed_before_the_next_job(h
         ("--kind k --exec 'if true'", "valid shell command"),
         ("--kind k --exec ''", "it is empty"),
         ("--kind k --exec true --attempts 0", "attempts must be"),
+        ("--kind k --exec true --idle-limit 0", "--idle-limit must be a positive"),
+        ("--kind k --exec true --time-limit nan", "--time-limit must be a positive"),
         ("--exec true", "--kind KIND"),
         ("module --kind k --exec true", "either"),
         ("module --time-limit 1", "need --exec"),
@@ -140,10 +143,52 @@ def test_reason_names_an_attempt_limit_below_that_of_the_job(harness: Harness) -
     assert str(harness.job(job_id).reason).startswith("no attempts left (the handler allows 1): the command exited")
 
 
+def test_both_streams_reach_the_log_and_the_error(harness: Harness) -> None:
+    # The pause lets the worker read each part by itself, so that the é is split between two reads.
+    writes = [(1, b"x" * 5000 + b"caf\xc3"), (2, b"<err\xff>"), (1, b"\xa9 \xe2\x82")]
+    job_id = enqueue(harness, f"[(os.write(*each), time.sleep(0.05)) for each in {writes}]; sys.exit(1)")
+    burst(harness, "--attempts", "1")
+    log = harness.log(job_id)
+    assert "<err\ufffd>" in log
+    assert log.replace("<err\ufffd>", "") == "x" * 5000 + "café \ufffd"
+    assert harness.job(job_id).errors[0].detail.encode() == log.encode()[-4096:]
+
+
+def test_exit_status_65_fails_and_75_defers(harness: Harness) -> None:
+    failed, deferred = (enqueue(harness, f"print('why'); sys.exit({status})") for status in (65, 75))
+    burst(harness)
+    assert (harness.events(failed), harness.job(failed).errors[0].detail) == (["created", "claimed", "failed"], "why")
+    assert (harness.events(deferred)[-1], harness.job(deferred).attempts) == ("deferred", 0)
+    assert (harness.delay_seconds(deferred), harness.log(deferred)) == (300, "why\n")
+
+
 def test_time_limit_and_attempts_apply(harness: Harness) -> None:
-    job_id = enqueue(harness, "time.sleep(300)")
+    job_id = enqueue(harness, "os.closerange(0, 3); time.sleep(300)")
     burst(harness, "--time-limit", "0.2", "--attempts", "1")
-    assert (harness.job(job_id).state, harness.last_reason(job_id)) == ("failed", "time limit of 0.2 s exceeded")
+    job = harness.job(job_id)
+    assert (job.state, job.errors[0].type) == ("failed", "TimeLimitExceeded")
+    assert harness.last_reason(job_id).endswith("time limit of 0.2 s exceeded")
+
+
+def test_idle_limit_lets_the_command_clean_up_and_ignores_its_exit_status(harness: Harness) -> None:
+    # The outer shell dies at once, and the inner one takes longer than a background process would be given.
+    Path("agent.sh").write_text("trap 'sleep 0.7; echo cleaned up; exit 0' TERM; echo started; sleep 300 & wait")
+    job_id = harness.create()
+    burst(harness, "--exec", "trap 'exit 0' TERM; sh agent.sh & wait", "--idle-limit", "1", "--attempts", "1")
+    (error,) = harness.job(job_id).errors
+    assert (error.type, error.message, error.detail) == (
+        "IdleLimitExceeded",
+        "no output for 1 s",
+        "started\ncleaned up",
+    )
+    assert harness.log(job_id) == "started\ncleaned up\n"
+
+
+@pytest.mark.slow
+def test_output_on_either_stream_resets_the_idle_limit(harness: Harness) -> None:
+    job_id = enqueue(harness, "[(os.write(fd, b'.'), time.sleep(0.1)) for fd in [1] * 25 + [2] * 25]")
+    burst(harness, "--idle-limit", "2")
+    assert harness.events(job_id) == ["created", "claimed", "completed"]
 
 
 @contextmanager
@@ -189,11 +234,62 @@ def test_stop_signal_to_the_process_group_lets_concurrent_commands_finish(harnes
     assert [harness.job(job_id).state for job_id in jobs] == ["completed"] * 2
 
 
+IGNORE_SIGTERM = (
+    "signal.signal(signal.SIGTERM, lambda *_: open('terminated', 'w')); os.fork() or os.setsid(); "
+    "open(f'{os.getpid()}.pid', 'w'); time.sleep(300)"
+)
+
+
 @pytest.mark.slow
-@pytest.mark.direct_only
-def test_memory_does_not_grow_with_the_output(harness: Harness) -> None:
-    flood = f"[os.write(fd, b'x' * {MIB}) for fd in (1, 2) * 500]"
-    enqueue(harness, f"{flood}; open(f'{{os.getppid()}}.pid', 'w'); time.sleep(300)")
-    with spawn(harness, "--log-level", "warning"):
-        (handler_pid,) = await_pids(1)
-        assert psutil.Process(handler_pid).memory_info().rss < 250 * MIB
+def test_command_that_ignores_sigterm_is_killed_while_its_lease_is_renewed(harness: Harness) -> None:
+    job_id = enqueue(harness, IGNORE_SIGTERM)
+    with spawn(harness, "--time-limit", "2", "--lease-seconds", "5", "--attempts", "1"):
+        pids = await_pids(2)
+        assert harness.wait(job_id).errors[0].type == "TimeLimitExceeded"
+        wait_until(lambda: not any(map(is_alive, pids)), "all processes are dead")
+    assert Path("terminated").exists()
+    assert "expired" not in harness.events(job_id)
+
+
+@pytest.mark.slow
+def test_frozen_worker_cannot_log_after_its_job_has_moved_on(harness: Harness) -> None:
+    wait = "[time.sleep(0.05) for _ in iter(lambda: os.path.exists('go'), True)]"
+    late = "print('late', flush=True); open(f'{os.getpid()}.pid', 'w')"
+    job_id = enqueue(harness, f"print('early', flush=True); {wait}; {late}")
+    with spawn(harness, "--lease-seconds", "5") as worker:
+        wait_until(lambda: harness.log(job_id) == "early\n", "the running command's output is stored")
+        worker.send_signal(signal.SIGSTOP)
+        Path("go").touch()
+        await_pids(1)
+        wait_until(lambda: harness.job(job_id).status != "claimed", "the lease has expired")
+        claim = harness.client.job_claim(kind="k")
+        harness.client.append_log(claim, 1, "second\n")
+        worker.send_signal(signal.SIGCONT)
+        worker.terminate()
+        assert worker.wait(TIMEOUT) == 0
+    assert (harness.log(job_id), harness.job(job_id).state) == ("early\nsecond\n", "claimed")
+
+
+@pytest.mark.slow
+def test_a_gigabyte_of_output_leaves_memory_level(harness: Harness) -> None:
+    def flood(mebibytes: int) -> str:
+        return enqueue(harness, f"[os.write(fd, 'é.\\n'.encode() * {MIB // 4}) for fd in (1, 2) * {mebibytes // 2}]")
+
+    def measure() -> tuple[int, int]:
+        worker_bytes = sum(process.memory_info().rss for process in processes)
+        return worker_bytes, int(harness.queue.command("INFO", "memory").split(b"used_memory:")[1].split()[0])
+
+    with spawn(harness, "--log-level", "warning") as worker:
+        harness.wait(flood(4))
+        processes = [psutil.Process(worker.pid), *psutil.Process(worker.pid).children(recursive=True)]
+        samples = [measure()]
+        job_id = flood(1024)
+        while not harness.job(job_id).ended:
+            samples.append(measure())
+            time.sleep(0.1)
+    workers, servers = zip(*samples, strict=True)
+    print(f"bytes at first and at most: worker {workers[0]:,} {max(workers):,}; server {servers[0]:,} {max(servers):,}")
+    assert max(workers) - workers[0] < 32 * MIB
+    assert max(servers) - servers[0] < 8 * MIB
+    assert harness.job(job_id).state == "completed"
+    assert harness.log(job_id).endswith("é.\n" * 1000)

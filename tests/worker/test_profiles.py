@@ -53,6 +53,14 @@ def test_profiles_share_the_limits(both: tuple[Harness, Harness], total: int | N
     assert (stats.completed, max(counts), len(startups)) == (30, 2, 1)
 
 
+def test_each_job_logs_to_its_own_profile(both: tuple[Harness, Harness]) -> None:
+    worker = Worker()
+    worker.handles("k")(lambda job: job.log(job.profile))
+    jobs = {each: each.create() for each in both}
+    worker.run([each.shampoo for each in both], "w", burst=True)
+    assert [each.log(job_id) for each, job_id in jobs.items()] == [f"{each.queue.profile}\n" for each in both]
+
+
 def test_endless_backlog_does_not_starve_another_profile(both: tuple[Harness, Harness]) -> None:
     busy, quiet = both
     worker = Worker(concurrency=1)

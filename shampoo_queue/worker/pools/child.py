@@ -5,7 +5,7 @@ The protocol on the pipe to the parent:
 1. The parent sends the `Hooks`. The child replies ``"ready"``, or a `HandlerResult` if an import or a hook fails.
 2. For each job the parent sends the `Job` and the trace context, and the child replies with a `HandlerResult`.
 3. During a job the child may send ``"check"``. The parent replies with None or with an exception to raise.
-4. During a job the child may send a `Progress`, which gets no reply.
+4. During a job the child may send a `Progress`, or bytes for the job's log. Neither gets a reply.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ PROGRESS_SECONDS = 0.1
 
 
 class _ParentLink(WorkerLink):
-    """Forwards `Job.check` and `Job.progress` to the parent process."""
+    """Forwards `Job.check`, `Job.progress` and `Job.log` to the parent process."""
 
     def __init__(self, pipe: Connection[Any, Any]) -> None:
         self._pipe = pipe
@@ -67,6 +67,11 @@ class _ParentLink(WorkerLink):
             if not self._lost:
                 self._pipe.send(self._unsent)
             self._unsent = None
+
+    def write_log(self, data: bytes) -> None:
+        with self._lock:
+            if not self._lost:
+                self._pipe.send(data)  # at once, so that it survives a crash of this process
 
     def check(self) -> None:
         with self._lock:

@@ -61,6 +61,13 @@ class SendProgress:
 
 
 @dataclass(slots=True)
+class SendLog:
+    """Append some of a job's waiting output to its log. Ends with `Logs.sent`."""
+
+    lease: Lease
+
+
+@dataclass(slots=True)
 class Start:
     """Call the handlers. Each ends with `handler_returned`."""
 
@@ -120,6 +127,7 @@ Command = (
     | CheckBacklog
     | Renew
     | SendProgress
+    | SendLog
     | Start
     | Refuse
     | Interrupt

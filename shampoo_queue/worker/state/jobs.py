@@ -13,6 +13,7 @@ from shampoo_queue.worker.state import isolation
 from shampoo_queue.worker.state.commands import Command, Interrupt, Log, Refuse, Renew, SendProgress, Start
 from shampoo_queue.worker.state.isolation import Isolation
 from shampoo_queue.worker.state.leases import EXPIRED, Lease, Leases
+from shampoo_queue.worker.state.logs import Logs
 from shampoo_queue.worker.state.outbox import DRAINED, Outbox
 from shampoo_queue.worker.state.shared import Shared
 from shampoo_queue.worker.state.shutdown import Phase, Shutdown
@@ -46,6 +47,7 @@ class Jobs:
         self.slots = shared.slots
         self.leases = Leases()
         self.outbox = Outbox(emit)
+        self.logs = Logs(self.outbox, emit)
         self.isolation = shared.isolations[profile] = Isolation()
         self.failure: str | None = None
         self._shared = shared
@@ -200,6 +202,8 @@ class Jobs:
             self._emit(Renew(review.to_renew))
         if review.to_report:
             self._emit(SendProgress(review.to_report))
+        for lease in review.to_log:
+            self.logs.send(lease, now)
 
     def _abandon(self, lease: Lease) -> None:
         message = f"abandoning the handler of job {lease.claim.job_id}, which did not stop ({lease.stop_reason})"

@@ -11,6 +11,7 @@ from shampoo_queue.contract import JobClaimResult, Progress
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Middleware
 from shampoo_queue.worker.job import Job, Lost
+from shampoo_queue.worker.logs import LogBuffer
 
 REVIEW_SECONDS = 0.25  # bounds how long a progress report waits
 CHECK_SECONDS = 2.0  # bounds how long a cancelled job goes unnoticed
@@ -19,10 +20,14 @@ EXPIRED = "the lease expired before it could be renewed"
 
 
 class Lease:
-    """The worker's state for one claim. The handler's thread calls `begin`, and sets ``progress``.
+    """The worker's state for one claim. The handler's thread calls `begin`, and sets ``progress`` and ``log``.
 
     The handler, its time limit and lease expiry race to decide the job's outcome. `Leases.settle` picks one.
     """
+
+    # Class attributes, so that a job that never logs does not pay for them.
+    log: LogBuffer | None = None
+    log_at = -inf  # when more of the log may be sent
 
     def __init__(self, claim: JobClaimResult, handler: Handler, sent_at: float) -> None:
         self.claim = claim
@@ -89,6 +94,7 @@ class Review(NamedTuple):
     timed_out: list[Lease]
     to_renew: list[Lease]
     to_report: list[tuple[Lease, Progress | None]]
+    to_log: list[Lease]
 
 
 class Leases:
@@ -118,7 +124,7 @@ class Leases:
 
     def review(self, now: float) -> Review:
         """Return what is due, and set ``review_at`` to when more will be."""
-        review = Review([], [], [], [])
+        review = Review([], [], [], [], [])
         check_all = not self.reporting and now >= self._check_at
         self.review_at = now + REVIEW_SECONDS if self._open else inf
         for lease in self._open:
@@ -140,6 +146,8 @@ class Leases:
             self.review_at = min(self.review_at, lease.renew_at)
         elif not self.renewing:
             review.to_renew.append(lease)
+        if lease.log and lease.log_at <= now:
+            review.to_log.append(lease)
         if self.reporting:
             return
         if lease.progress != lease.sent_progress:

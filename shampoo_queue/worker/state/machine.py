@@ -21,7 +21,7 @@ from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import WorkerFailed
 from shampoo_queue.worker.state.commands import CheckBacklog, Command, Exchange, Leave, Listen, Log
 from shampoo_queue.worker.state.jobs import Jobs
-from shampoo_queue.worker.state.leases import Lease
+from shampoo_queue.worker.state.leases import REVIEW_SECONDS, Lease
 from shampoo_queue.worker.state.outbox import Pending, is_suspect
 from shampoo_queue.worker.state.polling import Polling
 from shampoo_queue.worker.state.shared import Shared
@@ -217,6 +217,9 @@ class Machine:
             self.shutdown.request(False, now)
         if self.shutdown.phase is not Phase.WORKING:
             self._advance_shutdown(now)
+        if self.jobs.outbox.held:
+            self.jobs.logs.flush(now)
+            self.wake_at = now + REVIEW_SECONDS
         has_room = self._has_room(now)
         if self._call is None and self.shutdown.phase is not Phase.STOPPED:
             self._send(has_room, now)
@@ -238,7 +241,8 @@ class Machine:
     def _has_room(self, now: float) -> bool:
         if self.shutdown.phase is not Phase.WORKING or self.jobs.postponed:
             return False
-        return self.slots.free > 0 and not self._shared.blocks_claims(now)
+        # Held outcomes count as running jobs, so that claims cannot outpace the logs.
+        return self.slots.free > len(self.jobs.outbox.held) and not self._shared.blocks_claims(now)
 
     def _send(self, has_room: bool, now: float) -> None:
         """Start the next exchange if one is due: whatever has accumulated during the last."""

@@ -39,15 +39,17 @@ class Outbox:
 
     Attributes:
         counts: Totals, keyed by `Stats` field.
+        held: The outcomes that wait for the rest of their job's log, until `release`.
     """
 
     def __init__(self, emit: Callable[[Command], None]) -> None:
         self.counts = Counter[str]()
+        self.held: dict[Lease, JobOutcome] = {}
         self._emit = emit
         self._pending: deque[Pending] = deque()
 
     def __len__(self) -> int:
-        return len(self._pending)
+        return len(self._pending) + len(self.held)
 
     def add(self, lease: Lease, result: HandlerResult) -> None:
         """Queue a handler's result.
@@ -69,11 +71,22 @@ class Outbox:
                 return
         if outcome.outcome == "failed" or result.action == "retry" or result.cause:
             self._emit(ReportFailure(lease, result, final=outcome.outcome == "failed"))
-        self._pending.append((lease, outcome))
+        if lease.log:
+            self.held[lease] = outcome
+        else:
+            self._pending.append((lease, outcome))
 
     def defer(self, lease: Lease, reason: str, delay_seconds: float = 0.0) -> None:
         """Queue a job's return, which refunds its attempt."""
-        self._pending.append((lease, JobOutcome(lease.claim, "deferred", reason=reason, delay_seconds=delay_seconds)))
+        outcome = JobOutcome(lease.claim, "deferred", reason=reason, delay_seconds=delay_seconds)
+        if lease.log:
+            self.held[lease] = outcome
+        else:
+            self._pending.append((lease, outcome))
+
+    def release(self, lease: Lease) -> None:
+        """Let a held outcome be sent."""
+        self._pending.append((lease, self.held.pop(lease)))
 
     def confirm_stop(self, lease: Lease) -> None:
         """Free the group slot that a cancelled job has kept while its handler ran."""

@@ -1,0 +1,65 @@
+"""When to send what handlers have logged, and how long an outcome waits for the rest of it."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from math import inf
+
+from shampoo_queue.contract.errors import ToolError
+from shampoo_queue.worker.state.commands import Command, Log, SendLog
+from shampoo_queue.worker.state.leases import Lease
+from shampoo_queue.worker.state.outbox import MAYBE_CANCELLED, Outbox
+
+SEND_SECONDS = 1.0
+SILENCE_SECONDS = 2.0  # how long outcomes wait while no append succeeds
+MAX_HOLD_SECONDS = 10.0
+WARNING_INTERVAL_SECONDS = 30.0
+
+
+class Logs:
+    """Each job has at most one `SendLog` in flight."""
+
+    def __init__(self, outbox: Outbox, emit: Callable[[Command], None]) -> None:
+        self._outbox = outbox
+        self._emit = emit
+        self._sending: dict[Lease, float] = {}  # since when
+        self._succeeded_at = -inf
+        self._warn_at = -inf
+
+    def send(self, lease: Lease, now: float) -> None:
+        """Send a job's waiting output, unless some is on its way or appends get no reply."""
+        if lease.log and lease.log.has_unsent and lease not in self._sending and not self._is_silent(now):
+            self._sending[lease] = now
+            self._emit(SendLog(lease))
+
+    def sent(self, lease: Lease, error: ToolError | None, now: float) -> None:
+        """Record the end of a `SendLog`. Renewals, not appends, decide whether a job is lost."""
+        lease.log_at = self._sending.pop(lease) + SEND_SECONDS
+        if error is None:
+            self._succeeded_at = now
+            return
+        if now >= self._warn_at and not isinstance(error, MAYBE_CANCELLED):
+            self._warn_at = now + WARNING_INTERVAL_SECONDS
+            self._emit(Log(logging.WARNING, f"cannot store the log of job {lease.claim.job_id}: {error.message}"))
+        if lease in self._outbox.held:
+            self._release(lease)
+
+    def flush(self, now: float) -> None:
+        """Send the rest for the jobs that have ended, and release each outcome that should wait no longer."""
+        for lease in list(self._outbox.held):
+            self.send(lease, now)
+            # A settled lease is not renewed, so its outcome must leave in good time.
+            deadline = min(lease.settled_at + MAX_HOLD_SECONDS, lease.expires_at - lease.handler.lease_seconds / 3)
+            if lease not in self._sending or now >= deadline or self._is_silent(now):
+                self._release(lease)
+
+    def _is_silent(self, now: float) -> bool:
+        """Return whether appends are stuck, as opposed to queued behind others that succeed."""
+        oldest_sent_at = next(iter(self._sending.values()), inf)
+        return now >= max(oldest_sent_at, self._succeeded_at) + SILENCE_SECONDS
+
+    def _release(self, lease: Lease) -> None:
+        assert lease.log is not None
+        lease.log.close()
+        self._outbox.release(lease)

@@ -1,0 +1,205 @@
+"""Feed a running `--exec` command, collect its output and apply its limits. This runs in a handler process."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import select
+import selectors
+import signal
+import subprocess
+from contextlib import suppress
+from math import inf
+from typing import NamedTuple
+
+import psutil
+
+from shampoo_queue.clock import now
+from shampoo_queue.contract import AttemptError, limit
+from shampoo_queue.worker.job import Job
+from shampoo_queue.worker.telemetry import log
+
+POLL_SECONDS = 0.1
+LINGER_SECONDS = 0.5  # how long background processes may hold the pipes after the command has exited
+TERMINATE_SECONDS = 10.0  # between SIGTERM and SIGKILL
+TAIL_BYTES = 4096
+
+
+class Output:
+    """Passes a command's output on to the job's log, and keeps its end.
+
+    Attributes:
+        stdout: The end of stdout, with one byte more than a result may have if there was more.
+        stderr: The end of stderr.
+        written_at: When the command last wrote to either.
+    """
+
+    def __init__(self, job: Job) -> None:
+        self.stdout = bytearray()
+        self.stderr = ""
+        self.written_at = now()
+        self._job = job
+        self._tail = ""
+        # A read can end in the middle of a character.
+        self._decoders = {name: codecs.getincrementaldecoder("utf-8")("replace") for name in ("stdout", "stderr")}
+
+    def add(self, stream: str, chunk: bytes) -> None:
+        """Record a chunk of ``"stdout"`` or ``"stderr"``. An empty one marks the end of the stream."""
+        text = self._decoders[stream].decode(chunk, final=not chunk)
+        if stream == "stdout":
+            self.stdout += chunk
+            del self.stdout[: -limit("result") - 1]
+        elif text:
+            self.stderr = (self.stderr + text)[-TAIL_BYTES:]
+            log.info("job %s: %s", self._job.job_id, text.rstrip(), extra={"job_id": self._job.job_id})
+        if text:
+            self._tail = (self._tail + text)[-TAIL_BYTES:]
+            self._job.log(text, newline=False)
+        if chunk:
+            self.written_at = now()  # last, because time spent passing the output on is not the command's silence
+
+    def decode_tail(self) -> str:
+        """Return the last `TAIL_BYTES` of both streams, in the order in which they were read."""
+        return self._tail.encode()[-TAIL_BYTES:].decode(errors="ignore").rstrip()
+
+
+class Run(NamedTuple):
+    """How a command ended. ``exceeded`` describes the limit that stopped it, if one did."""
+
+    status: int
+    output: Output
+    exceeded: AttemptError | None
+
+
+def supervise(process: subprocess.Popen[bytes], job: Job, time_limit: float | None, idle_limit: float | None) -> Run:
+    """Wait for a command whose three standard streams are pipes, then kill what it has left behind.
+
+    The limits are in seconds.
+    """
+    output = Output(job)
+    timeout_at = now() + (time_limit or inf)
+    exceeded = None
+    try:
+        with selectors.DefaultSelector() as selector:
+            pipes = _Pipes(process, selector, job.payload, output)
+            while not exceeded and process.poll() is None:
+                if now() >= timeout_at:
+                    exceeded = AttemptError("TimeLimitExceeded", f"time limit of {time_limit:g} s exceeded")
+                elif now() >= output.written_at + (idle_limit or inf):
+                    exceeded = AttemptError("IdleLimitExceeded", f"no output for {idle_limit:g} s")
+                else:
+                    pipes.transfer()
+            if exceeded:
+                _terminate(pipes)
+            pipes.drain()
+    finally:
+        _kill_leftovers()
+    return Run(process.wait(), output, exceeded)
+
+
+class _Pipes:
+    """Writes the payload and reads the output, a little at a time. `Popen.communicate` would buffer it all."""
+
+    def __init__(
+        self, process: subprocess.Popen[bytes], selector: selectors.BaseSelector, payload: str, output: Output
+    ) -> None:
+        assert process.stdin
+        assert process.stdout
+        assert process.stderr
+        self._process = process
+        self._stdin = process.stdin
+        self._selector = selector
+        self._payload = memoryview(payload.encode())
+        self._output = output
+        selector.register(process.stdin, selectors.EVENT_WRITE)
+        selector.register(process.stdout, selectors.EVENT_READ, "stdout")
+        selector.register(process.stderr, selectors.EVENT_READ, "stderr")
+
+    def transfer(self) -> None:
+        """Serve the pipes that are ready, waiting up to `POLL_SECONDS` for one, or for the command to exit."""
+        if not self._selector.get_map() and self._process.returncode is None:
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(POLL_SECONDS)
+            return
+        for key, _ in self._selector.select(POLL_SECONDS):
+            if key.events == selectors.EVENT_WRITE:
+                self._write_some(key.fd)
+                continue
+            chunk = os.read(key.fd, limit("result"))
+            self._output.add(key.data, chunk)
+            if not chunk:
+                self._selector.unregister(key.fileobj)
+
+    def drain(self) -> None:
+        """Read what is left after the command has exited."""
+        deadline = now() + LINGER_SECONDS
+        while self._selector.get_map() and now() < deadline:
+            self.transfer()
+
+    def _write_some(self, descriptor: int) -> None:
+        """Write as much as a ready pipe takes without blocking."""
+        try:
+            written = os.write(descriptor, self._payload[: select.PIPE_BUF])
+        except BrokenPipeError:  # the command need not read its input
+            written = len(self._payload)
+        self._payload = self._payload[written:]
+        if not self._payload:
+            self._selector.unregister(self._stdin)
+            self._stdin.close()
+
+
+def _terminate(pipes: _Pipes) -> None:
+    """Send SIGTERM to the command's processes, and SIGKILL to those that remain after `TERMINATE_SECONDS`.
+
+    Waiting for the shell alone would not do: it dies at once, while the program that it started is cleaning up.
+    """
+    processes = _list_processes()
+    _send_signal(processes, signal.SIGTERM)
+    deadline = now() + TERMINATE_SECONDS
+    while now() < deadline and any(map(_is_running, processes)):
+        pipes.transfer()
+    _send_signal(processes | _list_processes(), signal.SIGKILL)
+
+
+def _list_processes() -> set[psutil.Process]:
+    """Return this process's descendants, even those with a session of their own, and the orphans in its session."""
+    processes = set(psutil.Process().children(recursive=True))
+    for pid in _list_session():
+        with suppress(psutil.Error):
+            processes.add(psutil.Process(pid))
+    return processes
+
+
+def _list_session() -> set[int]:
+    """Return the IDs of the other processes in the session that this one leads."""
+    members = set()
+    for pid in set(psutil.pids()) - {os.getpid(), 0}:  # macOS lists 0, which would mean this process
+        with suppress(ProcessLookupError, PermissionError):
+            if os.getsid(pid) == os.getpid():
+                members.add(pid)
+    return members
+
+
+def _send_signal(processes: set[psutil.Process], signum: signal.Signals) -> None:
+    for process in processes:
+        with suppress(psutil.Error):
+            process.send_signal(signum)
+
+
+def _is_running(process: psutil.Process) -> bool:
+    try:
+        return bool(process.is_running() and process.status() != psutil.STATUS_ZOMBIE)
+    except psutil.Error:
+        return False
+
+
+def _kill_leftovers() -> None:
+    """Kill the rest of this process's session, including whatever is forked meanwhile."""
+    killed: set[int] = set()
+    remaining = _list_session()
+    while remaining:
+        for pid in remaining:
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(pid, signal.SIGKILL)
+        killed |= remaining
+        remaining = _list_session() - killed
