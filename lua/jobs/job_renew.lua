@@ -1,6 +1,7 @@
 -- Sets the end of a live lease to a time from now. Writes no event.
 -- Flags:     allow-oom
--- Arguments: job ID, fence or '', lease in ms; optionally progress, as for job_progress
+-- Arguments: job ID, fence or '', lease in ms or '' (the default lease, unless more than that is left); optionally
+--            progress, as for job_progress, where an empty fraction keeps the attempt's last one
 -- Reply:     effect, lease_until
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
 -- Cost:      O(log N)
@@ -14,7 +15,17 @@ local Records = require('engine.records')
 local Script = require('lib.script')
 local int = require('lib.codec').int
 
+local function store_progress(job, progress)
+  if progress:sub(1, 1) == ' ' then
+    local fence, fraction = (redis.call('HGET', job.key, 'progress') or ''):match('^(%d+) (%S+)')
+    progress = (fence == job.fence and fraction or '0') .. progress
+  end
+  redis.call('HSET', job.key, 'progress', job.fence .. ' ' .. progress)
+end
+
 return Script.tool(Index.buffered(function(ctx, job_id, fence, lease_ms, progress)
+  local may_shorten = lease_ms ~= ''
+  if not may_shorten then lease_ms = Limits.lease_default * 1000 end
   if not Options.in_range(tonumber(lease_ms), 1, Limits.lease_max * 1000) then return nil, 'INVALID_ARGUMENT lease' end
   if progress and #progress > Limits.progress then return nil, 'INVALID_ARGUMENT progress' end
   local job = Records.read_visible(ctx, job_id)
@@ -24,11 +35,12 @@ return Script.tool(Index.buffered(function(ctx, job_id, fence, lease_ms, progres
   if ctx.replay then return { 'replayed', job.lease_until } end
 
   local queue, lease_until = Queues.get(ctx, job.project, job.kind), ctx.now + lease_ms
+  if not may_shorten then lease_until = math.max(lease_until, tonumber(job.lease_until)) end
   local text = int(lease_until)
   redis.call('ZADD', Queues.key(ctx, Index.for_lease(job.attempts, job.max_attempts), queue), text, job_id)
   redis.call('HSET', job.key, 'lease_until', text)
   if lease_until < tonumber(job.lease_until) then Index.set_timer(ctx, queue, lease_until, text) end
-  if progress then redis.call('HSET', job.key, 'progress', job.fence .. ' ' .. progress) end
+  if progress then store_progress(job, progress) end
   Idempotency.store(ctx, '')
   return { 'written', text }
 end))

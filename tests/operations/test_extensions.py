@@ -5,13 +5,14 @@ from __future__ import annotations
 import copy
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta
 from typing import Any
 
 import jsonschema  # type: ignore[import-untyped]
 import pytest
 
 from shampoo_queue import contract
-from shampoo_queue.contract import EXTENSIONS, argument_schema, errors, result_schema
+from shampoo_queue.contract import EXTENSIONS, Progress, argument_schema, errors, result_schema
 from shampoo_queue.contract.errors import (
     InvalidArgument,
     LeaseExpired,
@@ -70,6 +71,30 @@ def test_results_match_the_schemas(queue: Queue, clock: Clock) -> None:
     assert renewed == {"job_id": claimed["job_id"], "lease_until": format_timestamp(clock.now + 60_000)}
 
 
+def test_job_renew_shortens_a_lease_only_on_request(queue: Queue, clock: Clock) -> None:
+    job = {"job_id": queue.principal("boss", "a", conductor=True).job_create(kind="k", project="a").job_id}
+    agent = queue.principal("agent", "a")
+    claim = agent.job_claim(lease_seconds=3_600)
+    clock.advance(1_000)
+    assert agent.call("job_renew", job | {"progress": 0.1})["lease_until"] == claim.lease_until
+    shortened = agent.call("job_renew", job | {"lease_seconds": 10})["lease_until"]
+    extended = agent.call("job_renew", job)["lease_until"]
+    assert datetime.fromisoformat(extended) - datetime.fromisoformat(shortened) == timedelta(seconds=290)
+
+
+def test_message_alone_keeps_the_fraction_of_the_same_attempt(queue: Queue) -> None:
+    job_id = queue.principal("boss", "a", conductor=True).job_create(kind="k", project="a").job_id
+    agent = queue.principal("agent", "a")
+    claim = agent.job_claim()
+    agent.progress(claim, 0.5, "half")
+    agent.call("job_renew", {"job_id": job_id, "message": "testing"})
+    assert agent.job(job_id).progress == Progress(0.5, "testing")
+    agent.release(claim)
+    assert agent.job_claim()
+    agent.call("job_renew", {"job_id": job_id, "message": "again"})
+    assert agent.job(job_id).progress == Progress(0.0, "again")
+
+
 def test_job_renew_checks_a_given_fence(queue: Queue, clock: Clock) -> None:
     clients = add_principals(queue)
     queue.create(clients["boss"], project="a")
@@ -107,7 +132,6 @@ def test_job_renew_checks_a_given_fence(queue: Queue, clock: Clock) -> None:
         ("job_renew", {"job_id": "x", "lease_seconds": 0}),
         ("job_renew", {"job_id": "x", "lease_seconds": 3_601}),
         ("job_renew", {"job_id": "x", "progress": float("nan")}),
-        ("job_renew", {"job_id": "x", "message": "xxx"}),
         ("job_get", {"job_id": "x", "wait_seconds": 31}),
         ("job_enqueue", {"kind": "k", "run_at": "2030-01-01T00:00:00"}),
         ("job_enqueue", {"kind": "k", "after": [None]}),

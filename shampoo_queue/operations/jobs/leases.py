@@ -140,17 +140,12 @@ class _Claim(ToolScript[JobClaimResult]):
 class _Renew(ToolScript[JobRenewResult]):
     idempotent_with_fence = True
 
-    def validate(self, arguments: Any) -> dict[str, Any]:
-        fields = {"lease_seconds": limit("lease_default"), **super().validate(arguments)}
-        if fields.get("message") and "progress" not in fields:
-            raise InvalidArgument("message needs progress, a number from 0 to 1")
-        return fields
-
     def encode(self, arguments: Fields) -> ScriptArgs:
-        lease = (encode_id(arguments["job_id"]), arguments.get("fence", ""), str(arguments["lease_seconds"] * 1000))
-        if "progress" not in arguments:
+        lease_ms = str(arguments["lease_seconds"] * 1000) if "lease_seconds" in arguments else ""
+        lease = (encode_id(arguments["job_id"]), arguments.get("fence", ""), lease_ms)
+        if "progress" not in arguments and not arguments.get("message"):
             return lease
-        return (*lease, f"{arguments['progress']} {encode_reason(arguments.get('message'))}")
+        return (*lease, f"{arguments.get('progress', '')} {encode_reason(arguments.get('message'))}")
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
         _effect, lease_until_ms = reply
