@@ -99,13 +99,17 @@ class ToolGroup(Group):
 def build_option(tool: contract.Tool, name: str) -> click.Option:
     """Return the option for one of a tool's arguments. Its value is text, for `parse_value`."""
     description = _describe_argument(tool, name)
-    if name in STDIN_LIMITS:
+    if _reads_stdin(tool, name):
         description += " ('-' reads stdin)"
     return click.Option(
         [f"--{name.replace('_', '-')}", name],
         metavar=METAVARS.get(non_null_schema(tool, name).get("type", ""), "JSON"),
         help=description,
     )
+
+
+def _reads_stdin(tool: contract.Tool, name: str) -> bool:
+    return name in STDIN_LIMITS and non_null_schema(tool, name).get("type") != "boolean"  # job_get's payload is a flag
 
 
 def _call_options() -> list[click.Parameter]:
@@ -190,7 +194,7 @@ def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str
 
 def parse_value(tool: contract.Tool, name: str, text: str) -> Any:
     """Parse an option's value, which is JSON unless the argument is text or an integer."""
-    if text == "-" and name in STDIN_LIMITS:
+    if text == "-" and _reads_stdin(tool, name):
         text = read_stdin(name, contract.limit(STDIN_LIMITS[name]))
     json_type = non_null_schema(tool, name).get("type")
     if json_type == "string":

@@ -180,6 +180,7 @@ class JobCancelArguments(JobArguments):
 
 class JobGetArguments(JobArguments):
     wait_seconds: float | None = Field(None, ge=0, le=limit("wait_max"), description="how long to wait for it to end")
+    payload: bool | None = Field(None, description="also return the payload; default false")
 
 
 class JobLogArguments(JobArguments):

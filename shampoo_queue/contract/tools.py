@@ -330,7 +330,8 @@ EXTENSIONS: tuple[Tool, ...] = (
     Tool(
         name="job_get",
         access="Read · Basic",
-        summary="Return a job's state, options, fence, lane, attempts, errors and result (as JSON text). Can wait.",
+        summary="Return a job's state, options, fence, lane, attempts, errors and result (as JSON text), and "
+        "its payload on request. Can wait.",
         arguments=arguments.JobGetArguments,
         result=results.JobInfo,
         boundaries=_WITHIN_GRANTS,

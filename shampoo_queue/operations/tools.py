@@ -177,6 +177,14 @@ def _read_page(field: str, query: AnyOperation, caller: Caller, **arguments: Any
     return {field: list(page.entries), "cursor": page.cursor, "now": page.now}
 
 
+def _get_job(caller: Caller, job_id: str, wait_seconds: float = 0, payload: bool = False) -> Operation[Result]:
+    if wait_seconds:
+        job = yield from waiting.watch_job(caller, job_id, wait_seconds)
+        if not payload:  # which is read only once, after the wait
+            return job
+    return (yield from records.get_job(caller, job_id, payload=payload))
+
+
 def _list_jobs(caller: Caller, **arguments: Any) -> Operation[Fields]:
     page = yield from _read_page("jobs", records.list_jobs, caller, brief=True, **arguments)
     return {**page, "jobs": [job.model_dump(mode="json", exclude_unset=True) for job in page["jobs"]]}
@@ -184,7 +192,7 @@ def _list_jobs(caller: Caller, **arguments: Any) -> Operation[Fields]:
 
 # A query takes the caller and the validated arguments as keywords, and returns the result or its fields.
 QUERIES: dict[str, Callable[..., Operation[Result | Fields]]] = {
-    "job_get": lambda caller, job_id, wait_seconds=0: waiting.watch_job(caller, job_id, wait_seconds),
+    "job_get": _get_job,
     "lane_get": lanes.get_lane,
     "job_log": logs.job_log,
     "job_list": _list_jobs,

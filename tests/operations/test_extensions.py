@@ -95,6 +95,16 @@ def test_message_alone_keeps_the_fraction_of_the_same_attempt(queue: Queue) -> N
     assert agent.job(job_id).progress == Progress(0.0, "again")
 
 
+@pytest.mark.parametrize("wait_seconds", [None, 0.01])
+def test_job_get_returns_the_payload_on_request(queue: Queue, wait_seconds: float | None) -> None:
+    boss = queue.principal("boss", "a", conductor=True)
+    request = {"job_id": boss.job_create(kind="k", project="a", payload="é\n").job_id, "wait_seconds": wait_seconds}
+    assert boss.call("job_get", request)["payload"] is None
+    assert boss.call("job_get", request | {"payload": True})["payload"] == "é\n"
+    with pytest.raises(JobNotFound):
+        queue.principal("foreign", "b").call("job_get", request | {"payload": True})
+
+
 def test_job_renew_checks_a_given_fence(queue: Queue, clock: Clock) -> None:
     clients = add_principals(queue)
     queue.create(clients["boss"], project="a")
