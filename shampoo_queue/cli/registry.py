@@ -45,11 +45,12 @@ def _emit_change(changed: bool, **identity: str) -> None:
 @click.command(cls=Command, params=caller_options()[:1])
 @click.option("--project", metavar="NAME", help="Project to grant. Default: SHAMPOO_PROJECT, or else 'default'.")
 @click.option("--worker-only", is_flag=True, help="Do not add the right to create and cancel jobs.")
-def init(project: str | None, worker_only: bool) -> None:
+@click.option("--issue-token", is_flag=True, help="Print a new token for the principal, as 'token issue' does.")
+def init(project: str | None, worker_only: bool, issue_token: bool) -> None:
     """Set up a principal that can create and run a project's jobs.
 
     Applications and workers with the same environment then need no further configuration. It is safe to repeat, and
-    only ever adds rights.
+    only ever adds rights. With --issue-token, each run issues another token.
     """
     current().project = project
     queue = connect()
@@ -58,6 +59,9 @@ def init(project: str | None, worker_only: bool) -> None:
         queue.client(queue.principal).grants()
     except Unauthenticated:
         raise Unauthenticated("the principal is disabled; see 'shampoo principal enable --help'") from None
+    if issue_token:
+        _print_token(queue, queue.registry.issue_token(queue.principal))
+        return
     _emit_change(changed, url=queue.url, profile=queue.profile, principal=queue.principal, project=queue.project)
 
 

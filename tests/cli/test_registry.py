@@ -102,6 +102,17 @@ def test_issue_prints_only_the_token_to_stdout(cli: Cli) -> None:
     assert result.err == f"token_id: {token[4:16]}\nprincipal: w\nscope: tools\nexpires_at: never\n"
 
 
+def test_init_issues_a_new_token_each_time(cli: Cli) -> None:
+    command = ("init", "--as", "box-1", "--project", "shop", "--worker-only", "--issue-token")
+    result = cli.run(*command)
+    token = result.out.decode()
+    assert re.fullmatch(TOKEN + "\n", token)
+    assert result.err == f"token_id: {token[4:16]}\nprincipal: box-1\nscope: tools\nexpires_at: never\n"
+    second = cli.done(*command, "--json")["token"]
+    assert second != token.strip()
+    assert is_valid(cli, token.strip()) and is_valid(cli, second)
+
+
 def test_issue_with_json(cli: Cli) -> None:
     result = cli.run("token", "issue", "w", "--json", "--scope", "ops:read", "--expires", "90d")
     assert result.err == ""
