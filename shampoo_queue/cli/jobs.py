@@ -26,7 +26,7 @@ from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.contract.text import parse_id_prefix
 from shampoo_queue.operations.admin.controls import BulkResult, check_reason
 from shampoo_queue.operations.queries import triage
-from shampoo_queue.operations.queries.records import STATUSES, Page, get_lane, read_snippets
+from shampoo_queue.operations.queries.records import STATUSES, Page, read_snippets
 from shampoo_queue.operations.reports.explain import ClaimExplanation, JobExplanation
 
 PAGE_SIZE = 100
@@ -274,9 +274,14 @@ def lane_list(**options: Any) -> None:
 @lane.command("show")
 @click.argument("lane_id")
 def lane_show(lane_id: str) -> None:
-    """Show a lane."""
-    queue = connect()
-    record = queue.execute(get_lane(queue.operator, lane_id))
+    """Show a lane with all its notes."""
+    ops = connect().ops
+    record = ops.lane(lane_id)
+    while len(record["notes"]) < record["note_count"]:
+        page = ops.lane(lane_id, notes_after=len(record["notes"]))
+        if not page["notes"]:  # they have just expired
+            break
+        record["notes"] += page["notes"]
     emit(record, _describe_record(record))
 
 
@@ -358,7 +363,14 @@ def _describe_snippet(entry: Mapping[str, Any], now: str) -> str:
 
 def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:
     shown = {name: value for name, value in record.items() if value not in ("", None, [])}
-    yield render.fields({name: value for name, value in shown.items() if name not in ("errors", "attempt_log", "lane")})
+    nested = ("errors", "attempt_log", "lane", "notes")
+    yield render.fields({name: value for name, value in shown.items() if name not in nested})
+    for note in record.get("notes", ()):
+        label = f" ({note['key']})" if note["key"] else ""
+        yield ""
+        yield render.line(f"note {note['number']}{label} by {note['author']} at {note['at']}", "bold")
+        for line in note["text"].expandtabs().splitlines():
+            yield render.line(f"  {line}")
     for attempt in record.get("attempt_log", ()):
         caller = render.format_caller(attempt["owner"], attempt["holder"])
         yield render.line(f"attempt {attempt['attempt']} started at {attempt['started_at']} by {caller}")

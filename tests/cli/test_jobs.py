@@ -149,6 +149,19 @@ def test_job_show_tolerates_corrupt_fields(cli: Cli, field: str, value: bytes) -
     assert (result.json["job_id"], result.json["project"]) == (job_id, "p")
 
 
+def test_lane_show_prints_every_note(cli: Cli) -> None:
+    conductor = cli.queue.shampoo.client("c")
+    lane_id = conductor.lane_create(quorum_id=cli.queue.shampoo.registry.quorum_open("p")).lane_id
+    for _ in range(8):  # more than one page
+        conductor.lane_note(lane_id=lane_id, text="x" * 16_384)
+    note = ("--as", "c", "--lane-id", lane_id, "--key", "review", "--text", "-")
+    assert cli.done("call", "lane_note", *note, input=b"first\nsecond\x1b[2J")["number"] == 9
+    assert [note["number"] for note in cli.done("lane", "show", lane_id)["notes"]] == list(range(1, 10))
+    output = on_terminal(cli, "lane", "show", lane_id)
+    assert "note 9 (review) by c at " in plain(output)
+    assert "  first\n  second" in output and "\x1b[2J" not in output
+
+
 def test_lane_list_and_show(cli: Cli) -> None:
     quorum_id = cli.queue.shampoo.registry.quorum_open("p")
     conductor = cli.queue.shampoo.client("c")
