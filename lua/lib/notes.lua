@@ -5,7 +5,7 @@ local Limits = require('limits')
 local int = require('lib.codec').int
 local call = redis.call
 local CHUNK = 8 -- the longest notes that fit in about one page
-local Notes = {}
+local Notes = { TTL_MS = int(Limits.keep_notes_seconds * 1000) }
 
 local function list_key(ctx, lane_id) return ctx.prefix .. 'notes:' .. lane_id end
 
@@ -33,15 +33,19 @@ function Notes.page(ctx, lane_id, after)
   return entries
 end
 
+-- Whether the lane's notes are meant to expire.
+function Notes.has_ended(lane)
+  return lane.merge_state == 'merged' or lane.state == 'failed' or lane.state == 'cancelled'
+end
+
 -- Starts the retention period of a lane that has ended.
-function Notes.expire(ctx, lane_id) call('PEXPIRE', list_key(ctx, lane_id), int(Limits.keep_notes_seconds * 1000)) end
+function Notes.expire(ctx, lane_id) call('PEXPIRE', list_key(ctx, lane_id), Notes.TTL_MS) end
 
 -- Adds a note by the caller, and returns its number.
 function Notes.append(ctx, lane, key, text)
   local number = call('RPUSH', list_key(ctx, lane.id), table.concat({ ctx.now_text, ctx.actor, key, text }, '\n'))
-  local has_ended = lane.merge_state == 'merged' or lane.state == 'failed' or lane.state == 'cancelled'
   -- If the list existed when the lane ended, it already has its TTL.
-  if has_ended and number == 1 then Notes.expire(ctx, lane.id) end
+  if number == 1 and Notes.has_ended(lane) then Notes.expire(ctx, lane.id) end
   return number
 end
 

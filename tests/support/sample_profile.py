@@ -89,6 +89,8 @@ class SampleProfile:
         ids["open_lane"] = boss.lane_create(
             quorum_id=ids["quorum"], assignee_client_id="worker", task_id=ids["task"], depends_on=done, branch="b"
         ).lane_id
+        for lane_id in (done, ids["open_lane"]):
+            boss.lane_note(lane_id=lane_id, text="über\n", key="task")
         for state in ("in_progress", "done"):
             boss.lane_set_state(lane_id=done, state=state)
         for decision in ("submit", "request-changes", "submit", "approve"):

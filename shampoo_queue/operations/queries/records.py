@@ -390,7 +390,8 @@ def get_lane(
 
 
 def _decode_note(number: int, entry: bytes) -> dict[str, Any]:
-    at, author, key, text = decode_text(entry).split("\n", 3)
+    parts = decode_text(entry).split("\n", 3)
+    at, author, key, text = parts if len(parts) == 4 else ("", "", "", decode_text(entry))  # damaged, but readable
     return {"number": number, "author": author, "at": decode_timestamp(at), "key": key, "text": text}
 
 
