@@ -11,22 +11,28 @@ local Lanes = require('lib.lanes')
 local Limits = require('limits')
 local Notes = require('lib.notes')
 local Script = require('lib.script')
-local int = require('lib.codec').int
+
+local function store_result(ctx, number, duplicate)
+  Idempotency.store(ctx, string.format('%d %d', number, duplicate))
+  return { 'written', number, duplicate }
+end
 
 return Script.tool(function(ctx, lane_id, text, key)
-  if ctx.replay then return { 'replayed', tonumber(ctx.replay), 0 } end
+  if ctx.replay then
+    local number, duplicate = ctx.replay:match('^(%d+) (%d)$')
+    return { 'replayed', tonumber(number), tonumber(duplicate) }
+  end
   if key ~= '' and not ctx.conductor then return nil, 'DENIED key' end
   local lane = Lanes.read_visible(ctx, lane_id)
   if not lane then return nil, 'UNKNOWN_LANE' end
   if not Auth.granted(ctx, lane.project) then return nil, 'DENIED note' end
   if not (ctx.conductor or Lanes.joined(ctx, lane.quorum_id)) then return nil, 'DENIED note' end
   local existing = key ~= '' and Notes.find(ctx, lane_id, key)
-  if existing then return { 'unchanged', existing, 1 } end
+  -- Storing the result makes this a write, so a caller that asks for durability also waits for the existing note.
+  if existing then return store_result(ctx, existing, 1) end
   -- Participants stop earlier, so that they cannot leave a conductor without room.
   local capacity = ctx.conductor and Limits.notes or Limits.participant_notes
   if Notes.count(ctx, lane_id) >= capacity then return nil, 'LIMIT_REACHED notes' end
 
-  local number = Notes.append(ctx, lane, key, text)
-  Idempotency.store(ctx, int(number))
-  return { 'written', number, 0 }
+  return store_result(ctx, Notes.append(ctx, lane, key, text), 0)
 end)

@@ -52,8 +52,9 @@ def test_known_key_returns_its_note_whatever_the_text(boss: Client, member: Clie
     member.lane_note(lane_id=lane_id, text="1\nboss\ntask\nlooks like an entry")
     assert not boss.lane_note(lane_id=lane_id, text="first", key="task:1").duplicate
     assert not boss.lane_note(lane_id=lane_id, text="second", key="task").duplicate
-    again = boss.lane_note(lane_id=lane_id, text="third", key="task")
-    assert (again.number, again.duplicate) == (3, True)
+    for replayed in (False, True):
+        again = boss.lane_note(lane_id=lane_id, text="third", key="task", request_id="r")
+        assert (again.number, again.duplicate, again.replayed) == (3, True, replayed)
     assert [note.text for note in boss.lane(lane_id, notes_after=1).notes] == ["first", "second"]
 
 
@@ -141,6 +142,14 @@ def test_long_notes_are_read_in_pages(boss: Client, lane_id: str) -> None:
 def test_invalid_note_is_rejected(boss: Client, lane_id: str, name: str, value: str) -> None:
     with pytest.raises(InvalidArgument, match=name):
         boss.call("lane_note", {"lane_id": lane_id, "text": "x", name: value})
+
+
+def test_damaged_note_does_not_hide_the_others(unaudited: Queue) -> None:
+    boss = unaudited.principal("boss", "a", conductor=True)
+    lane_id = boss.lane_create(quorum_id=boss.quorum_open("a").quorum_id).lane_id
+    unaudited.command("RPUSH", unaudited.key("notes", lane_id), "edited")
+    boss.lane_note(lane_id=lane_id, text="intact", key="k")
+    assert [(note.author, note.text) for note in boss.lane(lane_id).notes] == [("", "edited"), ("boss", "intact")]
 
 
 def end_lane(boss: Client, lane_id: str, ending: str) -> None:
