@@ -191,6 +191,10 @@ def _manage_lanes(record: Callable[..., Any], shampoo: Any, clock: Clock) -> Non
     record(c.lane_create, quorum_id=quorums[2])
     record(c.lane_create, quorum_id=quorums[1])
     clock.advance(1)
+    for client in (w, c, c):
+        record(client.lane_note, lane_id=lane.lane_id, text="keyed", key="task")
+    record(w.lane_note, lane_id=lane.lane_id, text="plain")
+    record(w.lane, lane.lane_id, notes_after=1)
     record(w.lane_review, lane_id=lane.lane_id, decision="submit")
     record(w.lane_review, lane_id=lane.lane_id, decision="approve")
     for decision in ("request-changes", "approve", "submit", "submit", "approve"):

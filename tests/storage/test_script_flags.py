@@ -36,7 +36,11 @@ def test_full_server_rejects_new_work_but_can_be_drained(queue: Queue, server: S
     with queue.connect(retry_seconds=0) as shampoo:
         client, registry = shampoo.client("c"), shampoo.registry
         quorum_id, task_id, token = quorum_with(queue, "c"), registry.add_task(), registry.issue_token("c")
+        lane_id = client.lane_create(quorum_id=quorum_id).lane_id
         server.call("CONFIG", "SET", "maxmemory", 1)
+        with pytest.raises(Unavailable):
+            client.lane_note(lane_id=lane_id, text="x")
+        assert client.lane(lane_id).note_count == 0
         with pytest.raises(Unavailable):
             client.job_create(kind="k", project=PROJECT)
         with pytest.raises(Unavailable):

@@ -259,6 +259,13 @@ def _claim_write(name: str, event: str | None, follow_up: Action = noop, **optio
 
 CLIENT_WRITES = [
     Write(
+        "lane_note",
+        Scenario.start_lane,
+        lambda session, scenario: session.conductor.lane_note(lane_id=scenario.lane, text="x").number,
+        lambda _: 1,
+        [],
+    ),
+    Write(
         "job_create-delayed",
         noop,
         lambda session, _: session.conductor.job_create(**JOB, payload="x", delay_seconds=5).state,

@@ -60,7 +60,7 @@ SAMPLE_KEYS = PROFILE_KEYS | {
 DIRECTORIES = words("token-directory profile-directory")
 
 CLIENT_WRITES = words(
-    "joined quorum quorums "
+    "joined notes quorum quorums "
     "blocked dependents ended_parents "
     "finished held jobs journal metrics metrics_recent rates readers "
     "profile history job jobs_of payload queues ready kinds rotation delayed retrying leases last_leases timers "
@@ -71,7 +71,7 @@ CLIENT_WRITES = words(
     "errors result waiting waiter wake sleepers heartbeats workers lane lanes newest replay schedule schedules"
 )
 CLIENT_COMMANDS = words(
-    "exists get getrange hexists hget hgetall hkeys hlen hmget hrandfield lrange scard srandmember strlen type "
+    "exists get getrange hexists hget hgetall hkeys hlen hmget hrandfield llen lrange scard srandmember strlen type "
     "xlen xrange xrevrange zcard zcount zinter zmscore zrange zrank zscore "
     "blpop del hdel hincrby hset lpop pexpire rpush sadd set setnx srem unlink xadd xtrim zadd zrem zremrangebyrank "
     "evalsha fcall info script|load time"
@@ -278,6 +278,7 @@ SCRIPT_CASES = {
     "waiter_leave": ScriptCase("client", "waiter|interrupt"),
     "lane_create": ScriptCase("client", "{new_id}|{quorum}|||||||", caller="c"),
     "lane_merge": ScriptCase("client", "{lane}|conflicted|", Scenario.start_lane, caller="c"),
+    "lane_note": ScriptCase("client", "{lane}|text|key", Scenario.create_lane, caller="c"),
     "lane_review": ScriptCase("client", "{lane}|submit", Scenario.start_lane),
     "lane_set_state": ScriptCase("client", "{lane}|in_progress", Scenario.create_lane, caller="c"),
     "quorum_change": ScriptCase("client", "|{quorum}|add|w2", open_quorum, caller="c"),

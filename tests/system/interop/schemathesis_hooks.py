@@ -13,7 +13,7 @@ EXISTING = {
     **dict.fromkeys(("lane_create", "quorum_set_participant"), "quorum_id"),
     **dict.fromkeys(("job_get", "job_history", "job_explain", "job_cancel", "job_retry"), "job_id"),
     **dict.fromkeys(("job_renew", "job_defer", "job_finish"), "job_id"),
-    "lane_get": "lane_id",
+    **dict.fromkeys(("lane_get", "lane_note"), "lane_id"),
 }
 
 

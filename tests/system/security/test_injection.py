@@ -41,6 +41,7 @@ def use_everywhere(queue: Queue, name: str, text: str) -> dict[str, str]:
     location = dict.fromkeys(("repo", "branch", "base_ref", "worktree"), name)
     quorum_id, task_id = registry.quorum_open(project, [name]), registry.add_task(name)
     lane_id = client.lane_create(quorum_id=quorum_id, assignee_client_id=name, task_id=task_id, **location).lane_id
+    client.lane_note(lane_id=lane_id, text=text, key=name)
     client.lane_set_state(lane_id=lane_id, state="in_progress")
     client.lane_merge(lane_id=lane_id, outcome="conflicted", result_commit=name)
     queue.create(client, 4, name, project=project, lane_id=lane_id, payload=text)

@@ -190,6 +190,7 @@ def test_missing_entry_is_padded_with_a_dummy_read(worlds: Worlds) -> None:
     for call in (
         Call("w", "job_release", {"job_id": "$hidden job 1"}),
         Call("w", "lane_review", {"lane_id": "$hidden lane 1", "decision": "submit"}),
+        Call("w", "lane_note", {"lane_id": "$hidden lane 1", "text": "x"}),
     ):
         hidden, missing = (measure_cost(world, call)["hmget"] for world in worlds)
         assert missing == hidden + 1, call

@@ -278,6 +278,7 @@ def _add_hidden_entries(world: World, lanes: bool) -> None:
         for state in ("in_progress", "cancelled") if lanes else ():
             lane_id = boss.lane_create(quorum_id=quorum_id, repo="hidden").lane_id
             world.add_label("hidden lane", lane_id)
+            boss.lane_note(lane_id=lane_id, text="hidden", key="task")
             boss.lane_set_state(lane_id=lane_id, state=state)
     registry.quorum_close(world.ids["hidden quorum 1"])
 
