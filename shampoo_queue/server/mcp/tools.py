@@ -54,7 +54,8 @@ late call cannot affect a newer claim. After lease_expired, stop working on the 
 
 Call job_renew before lease_until to keep the job and report progress. End with job_finish: completed with a result, \
 failed with an error, or released for another attempt. job_defer postpones the job without using an attempt. \
-A lane's assignee submits it with lane_review.
+lane_get returns a lane's notes, such as review comments, and lane_note adds one. Its assignee submits it with \
+lane_review.
 
 A conductor calls quorum_open with the executors as participants, then lane_create and job_enqueue, and waits for \
 results with job_get and wait_seconds."""
