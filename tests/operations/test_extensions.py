@@ -15,6 +15,7 @@ from shampoo_queue import contract
 from shampoo_queue.contract import EXTENSIONS, Progress, argument_schema, errors, result_schema
 from shampoo_queue.contract.errors import (
     InvalidArgument,
+    JobNotFound,
     LeaseExpired,
 )
 from shampoo_queue.operations.calls.caller import Caller
