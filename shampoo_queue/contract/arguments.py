@@ -206,11 +206,13 @@ class JobHistoryArguments(JobArguments):
 
 
 class LaneGetArguments(LaneArguments):
-    notes_after: int | None = Field(None, ge=0, description="return only notes with a higher number; default 0")
+    notes_after: int | None = Field(
+        None, ge=0, le=limit("notes"), description="return only notes with a higher number; default 0"
+    )
 
 
 class LaneNoteArguments(LaneArguments):
-    text: NoteText = Field(description="the note, stored unchanged")
+    text: NoteText = Field(description="the note, of at most 16 KiB in UTF-8; stored unchanged")
     key: NoteKey | None = Field(None, description="conductors only: a name that at most one note of the lane has")
 
 

@@ -53,6 +53,8 @@ def result_schema(tool: Tool | str) -> dict[str, Any]:
 
 def describe_limits(name: str, schema: dict[str, Any]) -> str:
     """Describe the values that a field's schema allows, or return an empty string if it has no limits."""
+    if schema.get("type") == "boolean":  # such as job_get's payload, which only shares the name of a limit
+        return ""
     if "enum" in schema:
         return " or ".join(schema["enum"])
     if "minimum" in schema:

@@ -39,6 +39,13 @@ def test_description_and_help_cover_every_argument(cli: Cli, tool: contract.Tool
         assert f"--{name.replace('_', '-')} " in usage
 
 
+def test_payload_of_job_get_is_a_flag(cli: Cli) -> None:
+    job_id = create(cli, "--payload", "the task")
+    assert cli.done("call", "job_get", "--as", "c", "--job-id", job_id, "--payload", "true")["payload"] == "the task"
+    usage = cli.run("call", "job_get", "--help").out.decode()
+    assert "UTF-8 bytes" not in usage and "reads stdin" not in usage.partition("--args")[0]
+
+
 def test_tools_text_shows_limits(cli: Cli) -> None:
     output = " ".join(cli.run("tools", "--text").out.decode().split())
     for expected in (

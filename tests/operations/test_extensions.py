@@ -214,6 +214,7 @@ def test_every_write_is_applied_once_per_request_id(queue: Queue, clock: Clock) 
 
     quorum_id = call_twice("quorum_open", project="a", participants=["a", "a"])["quorum_id"]
     call_twice("quorum_set_participant", quorum_id=quorum_id, principal="a", participant=False)
+    call_twice("lane_note", lane_id=boss.lane_create(quorum_id=quorum_id).lane_id, text="x")
     call_twice("quorum_close", quorum_id=quorum_id)
     job_id = call_twice("job_enqueue", kind="k", project="a")["job_id"]
     boss.job_claim()

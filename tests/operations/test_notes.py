@@ -128,12 +128,15 @@ def test_last_hundred_notes_are_kept_for_conductors(boss: Client, member: Client
 def test_long_notes_are_read_in_pages(boss: Client, lane_id: str) -> None:
     for letter in "abcdefghi":
         boss.lane_note(lane_id=lane_id, text=letter * 16_384)
-    for notes_after, letters in ((0, "abcdefg"), (7, "hi"), (9, ""), (10**30, "")):
+    for notes_after, letters in ((0, "abcdefg"), (7, "hi"), (9, ""), (200, "")):
         lane = boss.call("lane_get", {"lane_id": lane_id, "notes_after": notes_after})
         assert lane["note_count"] == 9
         assert [note["text"] for note in lane["notes"]] == [letter * 16_384 for letter in letters]
-    with pytest.raises(InvalidArgument, match="notes_after"):
-        boss.lane(lane_id, notes_after=-1)
+    for notes_after in (-1, 201):
+        with pytest.raises(InvalidArgument, match="notes_after must be from 0 to 200"):
+            boss.lane(lane_id, notes_after=notes_after)
+        with pytest.raises(InvalidArgument, match="notes_after must be from 0 to 200"):
+            boss.call("lane_get", {"lane_id": lane_id, "notes_after": notes_after})
 
 
 @pytest.mark.parametrize(

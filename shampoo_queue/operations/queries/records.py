@@ -378,9 +378,9 @@ def get_lane(
     _, *fields = LaneRecord.model_fields
     after = ""
     if notes_after is not None:
-        if not is_integer(notes_after) or notes_after < 0:
-            raise InvalidArgument("notes_after must be a note's number, or 0 to start with the first note")
-        after = str(min(notes_after, contract.limit("notes")))
+        if not is_integer(notes_after) or not 0 <= notes_after <= contract.limit("notes"):
+            raise InvalidArgument(f"notes_after must be from 0 to {contract.limit('notes')}")
+        after = str(notes_after)
     _now, row, count, entries = yield from run_query(scope, "lane_get", encode_id(lane_id), job_id, after, *fields)
     lane = decode_lane(LaneRecord, (lane_id, *row))
     if notes_after is None:
