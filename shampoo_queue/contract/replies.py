@@ -26,6 +26,7 @@ RESULT_TYPES: dict[str, type[Result]] = {
     "creation": results.JobCreateResult,
     "job": results.JobInfo,
     "lane": results.LaneInfo,
+    "log": results.JobLogResult,
     "release": results.JobReleaseResult,
     "renewal": results.JobRenewResult,
 }

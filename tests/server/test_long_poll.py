@@ -10,6 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from shampoo_queue import CallError, Shampoo
 from tests.client.helpers import count_commands
 from tests.server.helpers import (
     CLAIM,
@@ -161,3 +162,50 @@ def test_waiting_for_a_job_counts_as_a_long_poll(queue: Queue, conductor: str) -
         assert server.call("job_get", watch, conductor).json["state"] == "queued"
         queue.shampoo.client("boss").cancel(job_id)
         assert read_response(first).json["state"] == "failed"
+
+
+@pytest.mark.parametrize("route", ["tool", "method"])
+def test_waiting_for_a_log_counts_as_a_long_poll(queue: Queue, conductor: str, route: str) -> None:
+    with (
+        RunningServer(queue.engine.url, concurrency=1, max_long_polls=1) as server,
+        Shampoo.connect(server.url, token=conductor) as remote,
+        ThreadPoolExecutor() as pool,
+    ):
+        client = remote.client()
+        job_id = client.job_create(kind="k").job_id
+        claim = client.job_claim()
+
+        def wait() -> str:
+            if route == "method":
+                return client.job_log(job_id, wait_seconds=30).text
+            return str(client.call("job_log", {"job_id": job_id, "wait_seconds": 30})["entries"][0]["text"])
+
+        waiting = pool.submit(wait)
+        wait_until(server.service.long_polls.locked, "the call is waiting")
+        client.append_log(claim, 1, "new")
+        assert waiting.result() == "new"
+
+
+def test_shutdown_ends_the_wait_for_a_log(queue: Queue, conductor: str) -> None:
+    with RunningServer(queue.engine.url, max_long_polls=1) as server, ThreadPoolExecutor() as pool:
+        job_id = server.call("job_create", {"kind": "k"}, conductor).json["job_id"]
+        response = pool.submit(server.call, "job_log", {"job_id": job_id, "wait_seconds": 30}, conductor)
+        wait_until(server.service.long_polls.locked, "the call is waiting")
+        server.stop()
+        assert response.result().json["entries"] == []
+
+
+def test_appending_to_a_log_has_its_own_rate_limit(queue: Queue, conductor: str) -> None:
+    boss = queue.shampoo.client("boss")
+    boss.job_create(kind="k")
+    claim = boss.job_claim()
+    with (
+        RunningServer(queue.engine.url, calls_per_second=0.001) as server,
+        Shampoo.connect(server.url, token=conductor, retry_seconds=0) as remote,
+    ):
+        client = remote.client()
+        client.append_log(claim, 1, "text")
+        with pytest.raises(CallError, match="too many calls"):
+            client.append_log(claim, 2, "more")
+        client.renew(claim)
+        assert client.complete(claim).state == "completed"
