@@ -17,11 +17,12 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo, contract
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.base import Command, Group
+from shampoo_queue.cli.base import Command, Group, current
 from shampoo_queue.cli.options import connect, inspect
-from shampoo_queue.cli.output import emit, is_interactive, progress
+from shampoo_queue.cli.output import emit, is_interactive, progress, retry_during_outage
 from shampoo_queue.cli.render import format_project, format_relative
 from shampoo_queue.contract.errors import InvalidArgument, JobNotRetryable, ShampooError
+from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.contract.text import parse_id_prefix
 from shampoo_queue.operations.admin.controls import BulkResult, check_reason
@@ -33,6 +34,7 @@ PAGE_SIZE = 100
 DEFAULT_LIMIT = 50
 ERROR_PREVIEW_LENGTH = 200
 FULL_ID_LENGTH = 36
+LOG_WAIT_SECONDS = 5  # also how long it takes to notice that stdout was closed
 
 # A terminal narrower than WIDE_TERMINAL shows only the first four columns, so that ids are never truncated.
 WIDE_TERMINAL = 100
@@ -75,7 +77,7 @@ _BULK = (
 
 @click.group(cls=Group)
 def job() -> None:
-    """List, show, retry and cancel jobs, or run them now."""
+    """List, show, retry and cancel jobs, run them now, or read their logs."""
 
 
 @job.command("list", params=[*_FILTERS, *_PAGING])
@@ -115,6 +117,50 @@ def job_show(job_id: str, payload: bool) -> None:
     if info.group:
         record["group_delayed_until"] = queue.ops.explain(job_id).group_delayed_until
     emit(record, _describe_record(record))
+
+
+@job.command("log")
+@click.argument("job_id", callback=_reject_short_id)
+@click.option("--follow", "-f", is_flag=True, help="Keep printing new output until the job ends.")
+def job_log(job_id: str, follow: bool) -> None:
+    """Print a job's output, with control characters escaped.
+
+    This is text even in a pipe; --json prints one entry per line. Notices of a new attempt and of dropped output go to
+    stderr. It also works with a token.
+    """
+    entries = _read_log(job_id, follow)
+    if current().json:
+        for entry in entries:
+            streams.write_json({"attempt": entry.attempt, "at": format_time(entry.at), "text": entry.text})
+        return
+    attempt = 1
+    line_ending = ""  # what the last line lacks
+    for entry in entries:
+        if entry.attempt != attempt:
+            attempt = entry.attempt
+            streams.write_text(line_ending)
+            streams.log(f"[attempt {attempt}]")
+        streams.write_text(streams.escape_lines(entry.text))
+        line_ending = "" if entry.text.endswith("\n") else "\n"
+    streams.write_text(line_ending)
+
+
+def _read_log(job_id: str, follow: bool) -> Iterator[contract.LogEntry]:
+    """Yield a log's entries from the start, until there are no more or, with `follow`, the job has ended."""
+    queue = connect()
+    read = queue.client().job_log if queue.remote else queue.ops.job_log
+    page = read(job_id, cursor="0")
+    while True:
+        is_last = not page.entries and (page.ended or not follow)
+        if page.dropped and (page.entries or is_last):  # an evicted log reports it on every read
+            streams.log("[earlier output was dropped]")
+        yield from page.entries
+        if is_last or streams.wait_for_hangup(0):
+            return
+        if follow:
+            page = retry_during_outage(partial(read, job_id, cursor=page.cursor, wait_seconds=LOG_WAIT_SECONDS))
+        else:
+            page = read(job_id, cursor=page.cursor)
 
 
 @click.command(cls=Command, params=[_KIND, _PROJECT])

@@ -65,6 +65,11 @@ def escape(text: str) -> str:
     return _UNSAFE.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
 
 
+def escape_lines(text: str) -> str:
+    """Like `escape`, but keep newlines and tabs."""
+    return re.sub(r"[^\n\t]+", lambda match: escape(match[0]), text)
+
+
 def write_json(value: Any) -> None:
     """Write one line of JSON to stdout. See `write_text` for the errors."""
     text = json.dumps(value, ensure_ascii=sys.stdout.isatty() and not supports_unicode())
