@@ -172,6 +172,7 @@ class Scanner:
         for check in dict.fromkeys(checks):
             batch.append(check)
             large = check.record.startswith(("quorum:", "principal:"))  # up to 1,000 participants or grants each
+            large |= check.request[0] in ("log", "log_total")
             if len(batch) >= CHECKS_PER_CALL or (large and len(batch) >= _LARGE_CHECKS_PER_CALL):
                 self.check_batch(batch)
                 batch = []

@@ -111,7 +111,10 @@ class SampleProfile:
         for _ in range(4):
             worker.release(worker.job_claim(kind="exhausted"))
         for name in ("claimed", "completed", "failed", "requeued", "reclaimed", "exhausted"):
-            assert worker.job_claim(kind=name, lease_seconds=3600).job_id == ids[name]
+            claim = worker.job_claim(kind=name, lease_seconds=3600)
+            assert claim.job_id == ids[name]
+            if name in ("claimed", "completed"):
+                worker.append_log(claim, 1, "output\n")
         self.queue.use_scripts(None)
         self.command("DEL", self.key("test-clock"))
         for name, outcome in (("completed", "completed"), ("failed", "failed"), ("requeued", "failed")):
