@@ -4,9 +4,9 @@
 --   logs:<project>         the jobs that have a log, by when it was last written
 --   log_sizes:<project>    job ID to the size of its entries, and `*` to what all its logs are charged
 --
--- The field `log` of a job's hash is `whole`, or `trimmed` once an entry is gone. Retention reads it with the job's other
--- fields, so a job without a log costs no command. Entries and logs have a minimum charge, which bounds how many of
--- them one append can displace.
+-- The field `log` of a job's hash is `whole`, or `trimmed` once an entry is gone. Retention reads it with the job's
+-- other fields, so a job without a log costs no command. Entries and logs have a minimum charge, which bounds how many
+-- of them one append can displace.
 local Codec = require('lib.codec')
 local Limits = require('limits')
 local call, try_call, int, max = redis.call, redis.pcall, Codec.int, math.max

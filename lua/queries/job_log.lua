@@ -28,7 +28,8 @@ end
 return Script.query(function(ctx, job_id, cursor)
   local job = Views.job(ctx, job_id)
   if not job then return nil, 'JOB_NOT_FOUND' end
-  local key, entries, dropped = Logs.key(ctx, job_id), nil, false
+  local key, dropped = Logs.key(ctx, job_id), false
+  local entries
   if cursor == '' then
     entries = read_tail(key)
     cursor = '0'

@@ -14,6 +14,7 @@ from shampoo_queue.operations.jobs import logs
 from shampoo_queue.storage.commands import Sleep, run_step
 from tests.contract.helpers import MISSING, result_code
 from tests.support.queue import Clock, Queue
+from tests.support.retention import prune_jobs, set_retention
 
 KIB = 1024
 both_engines = pytest.mark.parametrize("engine", ["embedded", "memory"], indirect=True)
@@ -216,3 +217,27 @@ def test_logs_are_outside_quotas(queue: Queue, client: Client) -> None:
     claim = start(client, "x" * KIB)
     assert read(client, claim).text == "x" * KIB
     assert client.job_create(kind="k", project="p", payload="0123456789").state == "queued"
+
+
+@both_engines
+def test_log_is_deleted_with_its_job(queue: Queue, client: Client) -> None:
+    running = start(client, "running")
+    client.complete(start(client, "completed"))
+    client.fail(start(client, "failed"))
+    client.cancel(start(client, "cancelled", project="other").job_id)
+    set_retention(queue, keep_jobs=0, keep_failed=0)
+    prune_jobs(queue)
+    remaining = {key for key in queue.snapshot() if key.startswith(queue.key("log"))}
+    assert remaining == {queue.key("log", running.job_id), queue.key("logs", "p"), queue.key("log_sizes", "p")}
+
+
+def test_corrupt_bookkeeping_does_not_stop_retention(queue: Queue, client: Client) -> None:
+    claim = start(client, "text")
+    client.complete(claim)
+    bookkeeping = queue.key("logs", "p"), queue.key("log_sizes", "p")
+    for key in bookkeeping:
+        queue.command("SET", key, "x")
+    set_retention(queue, keep_jobs=0)
+    prune_jobs(queue)
+    assert queue.command("EXISTS", queue.key("job", claim.job_id), queue.key("log", claim.job_id)) == 0
+    queue.command("DEL", *bookkeeping)

@@ -51,6 +51,9 @@ def test_full_server_rejects_new_work_but_can_be_drained(queue: Queue, server: S
         shampoo.ops.expire()
         claim = client.job_claim()
         client.renew(claim)
+        with pytest.raises(Unavailable, match="out of memory"):
+            client.append_log(claim, 1, "text")
+        assert client.job_log(claim.job_id).entries == []
         client.release(claim)
         client.complete(client.job_claim())
         client.finish_many([JobOutcome(claim, "completed") for claim in client.claim_many(2)])

@@ -68,6 +68,7 @@ CLIENT_WRITES = words(
     "exhausted failed damaged grouped group_leases group_slots group_kinds group_delays unblocking counts running "
     "unique rate_log ring ring_cursors rechecks turn group_stopping "
     "subscription kind_subscribers project_subscribers idle "
+    "log logs log_sizes "
     "errors result waiting waiter wake sleepers heartbeats workers lane lanes newest replay schedule schedules"
 )
 CLIENT_COMMANDS = words(
@@ -274,6 +275,7 @@ SCRIPT_CASES = {
     "job_progress": ScriptCase("client", "{job}|{claim.fence}|0.5 half", Scenario.claim_job),
     "job_renew": ScriptCase("client", "{job}|{claim.fence}|90000", Scenario.claim_job),
     "job_watch": ScriptCase("client", "{job}|listener", Scenario.claim_job),
+    "log_append": ScriptCase("client", "{job}|{claim.fence}|1|text", Scenario.claim_job),
     "worker_heartbeat": ScriptCase("client", "worker|4|0|k"),
     "waiter_leave": ScriptCase("client", "waiter|interrupt"),
     "lane_create": ScriptCase("client", "{new_id}|{quorum}|||||||", caller="c"),

@@ -11,7 +11,7 @@ import schemathesis
 # The tools that no link leads to, and the argument that names an existing entry.
 EXISTING = {
     **dict.fromkeys(("lane_create", "quorum_set_participant"), "quorum_id"),
-    **dict.fromkeys(("job_get", "job_history", "job_explain", "job_cancel", "job_retry"), "job_id"),
+    **dict.fromkeys(("job_get", "job_log", "job_history", "job_explain", "job_cancel", "job_retry"), "job_id"),
     **dict.fromkeys(("job_renew", "job_defer", "job_finish"), "job_id"),
     **dict.fromkeys(("lane_get", "lane_note"), "lane_id"),
 }

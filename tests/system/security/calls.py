@@ -33,11 +33,13 @@ _TOOLS = [*(tool.name for tool in ALL_TOOLS), *METHODS, "enqueue"]
 _CONDUCTOR_TOOLS = _TOOLS + ["job_create", "enqueue", "enqueue", "add_schedule", "cancel"] * 3
 _WORKER_TOOLS = _TOOLS + [*_JOB_TOOLS, *["job_claim"] * 4, "lane_list", "lane_review", *CLAIM_METHODS] * 2
 
+_CLAIM_ARGUMENTS: dict[str, dict[str, Any]] = {"progress": {"fraction": 1}, "append_log": {"sequence": 9, "text": "x"}}
 _JOB, _QUORUM = {"job_id": MISSING}, {"quorum_id": MISSING}
 # Valid arguments for every tool. Each ID is replaced by hidden ones.
 PROBES: dict[str, dict[str, Any]] = {
     **REQUIRED,
     **dict.fromkeys(("job_get", "job_history", "job_explain", "job_defer", "job_cancel", "job_retry"), _JOB),
+    "job_log": _JOB | {"cursor": "0"},
     "job_renew": _JOB | {"progress": 0.5},
     "job_finish": _JOB | {"outcome": "completed", "result": [1]},
     "job_enqueue": {"kind": "k", "lane_id": MISSING},
@@ -56,7 +58,7 @@ def probe_hidden_entries(world: World) -> Iterator[Call]:
     for n in range(1, 5):
         job = f"$hidden job {n}"
         for method in CLAIM_METHODS:
-            yield Call("w", method, {"job_id": job, **({"fraction": 1} if method == "progress" else {})}, None, 0)
+            yield Call("w", method, {"job_id": job, **_CLAIM_ARGUMENTS.get(method, {})}, None, 0)
         for method in ("job", "cancel"):
             yield from (Call(client_id, method, {"job_id": job}) for client_id in ("w", "boss"))
         for project in ("p", HIDDEN_PROJECTS[0]):
@@ -116,6 +118,8 @@ def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> di
         "defer": {"job_id": job, **sometimes(0.5, delay_seconds=2, group="g")},
         "enqueue": {"kind": pick(*KINDS), "project": project, **random_options(rng), **sometimes(0.5, after=[job])},
         "progress": {"job_id": job, "fraction": 0.5},
+        "append_log": {"job_id": job, "sequence": pick(1, 2, 3), "text": "visible"},
+        "job_log": {"job_id": job, **sometimes(0.5, cursor=pick("0", "1-1"))},
         "complete": {"job_id": job, "result": [1]},
         "release": {"job_id": job, "error": AttemptError("ValueError", "visible")},
         "job": {"job_id": job},

@@ -17,7 +17,15 @@ from tests.support.http_server import Response, RunningServer
 from tests.support.interfaces import iter_stored
 from tests.support.queue import Queue
 
-READS = {"job.get.v1", "lane.get.v1", "job.watch.v1", "queue.has_due_jobs.v1", "grant.list.v1", "schedule.list.v1"}
+READS = {
+    "log.watch.v1",
+    "job.get.v1",
+    "lane.get.v1",
+    "job.watch.v1",
+    "queue.has_due_jobs.v1",
+    "grant.list.v1",
+    "schedule.list.v1",
+}
 HOSTILE_VALUES: list[Any] = [None, True, -1, 10**30, 1e300, "", "\ud800", "a\t\n\0 ;,", "x" * 5000, [[]], {"\ud800": 1}]
 
 _numbers = count(1)
@@ -71,6 +79,8 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
         "worker.heartbeat.v1": {"worker_id": "w", "kinds": ["k"], "concurrency": 1, "running": 0},
         "waiter.remove.v1": {"waiter": "other", "interrupt": True},
         "waiter.wait.v1": {"waiter": "w", "timeout": 0.01},
+        "log.append.v1": {"claim": claim, "sequence": 1, "text": "x"},
+        "log.watch.v1": {"job_id": job_id, "cursor": "0", "timeout": 0.01},
         "job.watch.v1": {"job_id": job_id, "timeout": 0.01},
     }
 

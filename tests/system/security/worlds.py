@@ -31,7 +31,7 @@ PROJECTS = ("", "p", "q")
 KINDS = ("k", "l", "k:l")
 HIDDEN_PROJECTS = ("hidden", "hidden:p", "hidden-q")
 CONDUCTOR_ONLY_QUORUM = "hidden quorum 3"  # in a granted project, but no caller participates
-CLAIM_METHODS = ("defer", "progress", "complete", "release")
+CLAIM_METHODS = ("defer", "progress", "append_log", "complete", "release")
 METHODS = (*CLAIM_METHODS, "job", "cancel", "add_schedule", "remove_schedule", "schedules", "fire_schedules")
 CRON = "*/2 * * * * *"
 # "boss" is the conductor.
@@ -268,7 +268,9 @@ def _add_hidden_entries(world: World, lanes: bool) -> None:
             for job_id in queue.create(boss, 4, kind, project=project, payload="hidden"):
                 world.add_label("hidden job", job_id)
             worker.complete(worker.job_claim(kind=kind), result_ref="hidden", result="hidden")
-            worker.progress(worker.job_claim(kind=kind, lease_seconds=3_600), 0.5, "hidden")
+            running = worker.job_claim(kind=kind, lease_seconds=3_600)
+            worker.progress(running, 0.5, "hidden")
+            worker.append_log(running, 1, "hidden")
             worker.release(worker.job_claim(kind=kind), reason="hidden", error=AttemptError("hidden", "hidden"))
             boss.enqueue(kind=kind, project=project, unique_key="u", after=[job_id])
         boss.add_schedule("s", CRON, kind="k", project=project)
