@@ -1,0 +1,121 @@
+"""What the rules can decide for a task, and the writes that they can ask for."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from shampoo_queue.contract.states import LaneState, MergeOutcome, ReviewDecision
+
+
+@dataclass(frozen=True)
+class CreateLane:
+    """Create a lane on the task's branch."""
+
+    depends_on: str | None
+
+
+@dataclass(frozen=True)
+class SetState:
+    """Change a lane's execution state."""
+
+    lane_id: str
+    state: LaneState
+
+
+@dataclass(frozen=True)
+class Review:
+    """Submit a lane, or record the verdict."""
+
+    lane_id: str
+    decision: ReviewDecision
+
+
+@dataclass(frozen=True)
+class RecordMerge:
+    """Record a lane's merge state."""
+
+    lane_id: str
+    outcome: MergeOutcome
+    commit: str | None = None
+
+
+@dataclass(frozen=True)
+class AddNote:
+    """Add a note, unless the lane has its key."""
+
+    lane_id: str
+    key: str
+    text: str
+
+
+@dataclass(frozen=True)
+class Enqueue:
+    """Create a job in a lane."""
+
+    lane_id: str
+    kind: str
+    key: str
+    max_attempts: int
+    payload: str
+
+
+@dataclass(frozen=True)
+class CancelJob:
+    """Cancel a job whose result is no longer needed."""
+
+    job_id: str
+
+
+@dataclass(frozen=True)
+class StartBranch:
+    """Create the task's branch at a commit."""
+
+    commit: str
+
+
+@dataclass(frozen=True)
+class MergeCommits:
+    """Merge commits into the task's branch, in order, up to the first one that conflicts."""
+
+    tip: str
+    commits: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class Land:
+    """Push the tip's tree to the target, as one commit on top of `parent`."""
+
+    lane_id: str
+    tip: str
+    parent: str
+
+
+@dataclass(frozen=True)
+class DeleteRefs:
+    """Delete the task's branch, and the refs that workers pushed for its lanes."""
+
+    lane_ids: tuple[str, ...]
+
+
+QueueWrite = CreateLane | SetState | Review | RecordMerge | AddNote | Enqueue | CancelJob
+GitWrite = StartBranch | MergeCommits | Land | DeleteRefs
+Write = QueueWrite | GitWrite
+
+
+@dataclass(frozen=True)
+class Decision:
+    """A task's next action. Without writes, the task waits, is stuck or is merged.
+
+    Attributes:
+        step: `waiting`, `start`, `code`, `check`, `review`, `problem`, `merge`, `merged` or `stuck`.
+        detail: One line for a person.
+        writes: To apply in order. The conductor may stop after any of them.
+        job_id: The job that the task waits for, or that made it stuck.
+        remedy: How to continue a stuck task.
+    """
+
+    step: str
+    detail: str
+    writes: tuple[Write, ...] = ()
+    job_id: str | None = None
+    remedy: str | None = None

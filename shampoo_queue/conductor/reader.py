@@ -1,0 +1,179 @@
+"""Build snapshots from the queue and the repository, reading only what may have changed."""
+
+from __future__ import annotations
+
+import json
+import logging
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime
+
+from shampoo_queue.client import Client
+from shampoo_queue.conductor.plan import Plan, Task
+from shampoo_queue.conductor.repository import Repository
+from shampoo_queue.conductor.state import Branch, Job, Lane, Snapshot, TaskState
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.errors import ConfigurationError, JobNotFound
+from shampoo_queue.contract.results import JobInfo, LaneEntry
+
+UNCLAIMED_WARNING_SECONDS = 60
+
+log = logging.getLogger("shampoo_queue.conductor")
+
+
+class Reader:
+    """Reads one plan's lanes, notes, jobs and refs."""
+
+    def __init__(self, client: Client, repository: Repository, plan: Plan, quorum_id: str) -> None:
+        self._client = client
+        self._repository = repository
+        self._plan = plan
+        self._quorum_id = quorum_id
+        self._entries: dict[str, LaneEntry] = {}
+        self._lanes: dict[str, Lane] = {}
+        self._branches: dict[str, str] = {}  # by lane ID, oldest lane first
+        self._outdated: set[str] = set()
+        self._warned: set[str] = set()
+        self._first_target: dict[str, str] = {}
+        self.errors: dict[str, str] = {}  # see `TaskState.error`
+
+    def invalidate(self, task: Task) -> None:
+        """Read a task's lanes again next time."""
+        self._outdated.update(lane.lane_id for lane in self.lanes_of(task)[-2:])
+
+    def lanes_of(self, task: Task) -> tuple[Lane, ...]:
+        """Return a task's lanes as they were last read, oldest first."""
+        branch = self._plan.branch(task)
+        return tuple(self._lanes[lane_id] for lane_id, name in self._branches.items() if name == branch)
+
+    def read(self, *, poll: bool) -> Snapshot:
+        """Return the current state. Without `poll`, skip the lanes that only a job or a note can have changed."""
+        self.read_queue(poll=poll)
+        self._repository.fetch()  # second, so that it includes the commit of every job that was seen to complete
+        target = self._repository.find_tip(self._plan.target)
+        if not target:
+            raise ConfigurationError(f"target: the branch {self._plan.target!r} was deleted; push it again")
+        tasks = {task.name: self._read_task(task, target) for task in self._plan.tasks}
+        return Snapshot(target, tasks, len(self._entries))
+
+    def read_queue(self, *, poll: bool) -> None:
+        """Update the lanes."""
+        for entry in reversed(self._client.lane_list(quorum_id=self._quorum_id, limit=limit("list_max")).lanes):
+            if entry != self._entries.get(entry.lane_id) or entry.lane_id in self._outdated:
+                self._read_lane(entry)
+        if not poll:
+            return
+        for task in self._plan.tasks:
+            for lane in self.lanes_of(task)[-1:]:
+                if self._has_news(lane):
+                    self._read_lane(self._entries[lane.lane_id])
+
+    def _has_news(self, lane: Lane) -> bool:
+        """Poll for what `lane_list` does not show."""
+        if lane.merge_state == "merged":
+            return False
+        if lane.review_state == "changes_requested" and lane.submitted:  # a person's note is due
+            return True
+        if all(job.status == "completed" for job in lane.jobs):
+            return False
+        return self._read_jobs(lane) != lane.jobs
+
+    def _read_lane(self, entry: LaneEntry) -> None:
+        lane = self._lanes.get(entry.lane_id, Lane(entry.lane_id))
+        if entry.merge_state != "merged":
+            lane = replace(lane, jobs=self._read_jobs(lane))
+        notes = lane.notes
+        while True:
+            info = self._client.lane(entry.lane_id, notes_after=len(notes))
+            notes += tuple(info.notes)
+            if len(notes) >= info.note_count or not info.notes:
+                break
+        is_ours = info.branch.startswith(self._plan.branch_prefix)
+        if is_ours and info.base_ref != self._plan.target:
+            raise ConfigurationError(f"target: this plan's lanes were started for {info.base_ref!r}; change it back")
+        self._lanes[entry.lane_id] = Lane(
+            entry.lane_id,
+            info.state,
+            info.review_state,
+            info.merge_state,
+            info.result_commit,
+            info.changed_at,
+            notes,
+            lane.jobs,
+        )
+        self._branches[entry.lane_id] = info.branch
+        self._entries[entry.lane_id] = entry
+        self._outdated.discard(entry.lane_id)
+
+    def _read_jobs(self, lane: Lane) -> tuple[Job, ...]:
+        # A completed job never changes. Keeping it means that retention cannot cause its step to be run again.
+        jobs = {job.job_id: job for job in lane.jobs if job.status == "completed"}
+        failed = {job.job_id: job for job in lane.jobs if job.status == "failed"}
+        listed: list[JobInfo] = []
+        arguments = {"lane_id": lane.lane_id, "limit": limit("list_max"), "cursor": None}
+        while arguments["cursor"] != "":
+            page = self._client.call("job_list", arguments)
+            listed += map(JobInfo.model_validate, page["jobs"])
+            arguments["cursor"] = page["cursor"]
+        for info in reversed(listed):
+            key = info.unique_key or ""
+            if info.job_id in jobs or not key.startswith(f"{lane.lane_id}:"):
+                continue
+            self._warn_if_unclaimed(info, datetime.fromisoformat(page["now"]))
+            job = Job(info.job_id, key, info.status, info.cancelled, info.result_ref, event=info.last_event)
+            known = failed.get(info.job_id)
+            if known and known.event == job.event:
+                jobs[job.job_id] = known
+            elif job.is_finished:
+                with suppress(JobNotFound):  # deleted since it was listed
+                    jobs[job.job_id] = replace(job, output=self._read_output(job.job_id))
+            else:
+                jobs[job.job_id] = job
+        return tuple(sorted(jobs.values(), key=lambda job: job.event))
+
+    def _read_output(self, job_id: str) -> str:
+        job = self._client.job(job_id)
+        if job.status == "completed":
+            result = job.result or '""'
+            return str(json.loads(result)) if result.startswith('"') else result
+        entries = self._client.job_log(job_id=job_id).entries
+        output = "".join(entry.text for entry in entries if entry.attempt == job.attempts)
+        if not output and job.errors:  # logs may be disabled or evicted
+            output = job.errors[-1].detail
+        return output or job.reason or ""
+
+    def _warn_if_unclaimed(self, job: JobInfo, now: datetime) -> None:
+        since = max(job.changed_at, job.due_at or job.changed_at)
+        is_late = job.status == "queued" and (now - since).total_seconds() >= UNCLAIMED_WARNING_SECONDS
+        if is_late and job.job_id not in self._warned:
+            self._warned.add(job.job_id)
+            log.warning("job %s has waited a minute for a worker of the kind %r", job.job_id, job.kind)
+
+    def _read_task(self, task: Task, target: str) -> TaskState:
+        lanes = self.lanes_of(task)
+        state = TaskState(lanes, error=self.errors.get(task.name, ""))
+        if not lanes or lanes[-1].merge_state == "merged":
+            return state
+        lane = lanes[-1]
+        if lane.state == "done":
+            state = replace(state, landed=self._repository.find_landing(lane.lane_id, target))
+        tip = self._repository.find_tip(self._plan.branch(task))
+        if not tip:
+            return state
+        if lane.find_note(f"answer:{lane.round}"):
+            return replace(state, branch=self._read_branch(lane, tip, target))
+        results = [job.result_ref for job in lane.find_jobs("code")[-1:] if job.result_ref]
+        has_result = any(self._repository.can_merge(tip, result) for result in results)
+        return replace(state, branch=Branch(tip), has_result=has_result)
+
+    def _read_branch(self, lane: Lane, tip: str, target: str) -> Branch:
+        repository = self._repository
+        # The target's later commits are not part of this tip, so using the first one keeps the cached answers valid.
+        first_target = self._first_target.setdefault(tip, target)
+        return Branch(
+            tip,
+            conflict=repository.read_conflict(tip),
+            markers=repository.find_markers(tip, first_target),
+            contains_target=repository.contains(tip, target),
+            matches_submission=not lane.submitted or repository.is_clean_merge(tip, lane.submitted, first_target),
+        )

@@ -1,0 +1,362 @@
+"""The conductor's rules: a pure function from a plan and a snapshot to each task's next action.
+
+A rule returns None if it does not apply. The conductor can stop after any write, so a rule asks only for writes that
+the snapshot shows to be missing, or that are harmless to repeat.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+
+from shampoo_queue.conductor import texts
+from shampoo_queue.conductor.decisions import (
+    AddNote,
+    CancelJob,
+    CreateLane,
+    Decision,
+    DeleteRefs,
+    Enqueue,
+    Land,
+    MergeCommits,
+    RecordMerge,
+    Review,
+    SetState,
+    StartBranch,
+    Write,
+)
+from shampoo_queue.conductor.plan import MAX_ROUNDS, Plan, Task
+from shampoo_queue.conductor.state import Branch, Job, Lane, Snapshot, TaskState
+from shampoo_queue.contract import limit
+
+MAX_LANES = limit("list_max")  # `lane_list` has no cursor
+ATTEMPTS = {"code": 3, "check": 2, "review": 3}
+MAX_RUNS_PER_TIP = 2  # a check or review that always commits would otherwise run for ever
+START_OVER = "rename the task in the plan to start it again, or remove it"
+
+
+@dataclass(frozen=True)
+class Context:
+    """What a rule sees: one task, and the decisions for the tasks before it in the plan."""
+
+    plan: Plan
+    snapshot: Snapshot
+    task: Task
+    decided: Mapping[str, Decision]
+
+    @property
+    def state(self) -> TaskState:
+        """What has been read about the task."""
+        return self.snapshot.tasks[self.task.name]
+
+    @property
+    def lane(self) -> Lane:
+        """The task's newest lane, which exists after `create_lane`."""
+        return self.state.lanes[-1]
+
+    @property
+    def branch(self) -> Branch:
+        """The task's branch, which exists after `require_branch`."""
+        assert self.state.branch
+        return self.state.branch
+
+
+def decide(plan: Plan, snapshot: Snapshot) -> dict[str, Decision]:
+    """Return the next action of each task, by name. The actions of different tasks can all be applied."""
+    decided: dict[str, Decision] = {}
+    line = []
+    for task in plan.tasks:
+        context = Context(plan, snapshot, task, decided)
+        decision = next(filter(None, (rule(context) for rule in RULES)), None)
+        decided[task.name] = decision or Decision("merge", "approved; waiting for its turn")
+        is_approved = context.state.lanes and context.lane.review_state == "approved"
+        if is_approved and decided[task.name].step not in ("stuck", "merged"):
+            line.append((context, decision))
+    if line:
+        # Nothing else changes an approved lane until it is done, so `changed_at` is the time of its approval.
+        first, decision = min(line, key=lambda entry: (entry[0].lane.state != "done", entry[0].lane.changed_at))
+        decided[first.task.name] = decision or land(first)
+    return decided
+
+
+def report_end(context: Context) -> Decision | None:
+    """Leave a task alone if it is merged, or if its writes keep failing."""
+    if context.state.lanes and context.lane.merge_state == "merged":
+        return Decision("merged", f"as {context.lane.result_commit}")
+    if context.state.error:
+        return _stuck(context.state.error, "fix the cause of that error")
+    return None
+
+
+def create_lane(context: Context) -> Decision | None:
+    """Rule 1, first part: give the task a lane, which points at that of its last dependency."""
+    if context.state.lanes:
+        return None
+    if not context.task.after:
+        return _add_lane(context, "creating its lane", None)
+    lanes = context.snapshot.tasks[context.task.after[-1]].lanes
+    if not lanes:
+        return _wait_for_dependencies(context)
+    return _add_lane(context, "creating its lane", lanes[-1].lane_id)
+
+
+def start_lane(context: Context) -> Decision | None:
+    """Rule 1, second part: give an open lane its notes, and start it once the tasks before it are merged."""
+    lane = context.lane
+    if lane.state != "open" or lane.is_abandoned:
+        return None
+    if len(context.state.lanes) > 1:
+        return _finish_replacement(context.state.lanes[-2], lane)
+    if not lane.find_note("task"):
+        return Decision("start", "noting the task", (AddNote(lane.lane_id, "task", context.task.prompt),))
+    waiting = _wait_for_dependencies(context)
+    if waiting:
+        return waiting
+    writes: list[Write] = []
+    if not context.state.branch:
+        writes.append(StartBranch(context.snapshot.target))
+    writes.append(SetState(lane.lane_id, "in_progress"))
+    return Decision("start", f"starting {context.plan.branch(context.task)}", tuple(writes))
+
+
+def stop_abandoned(context: Context) -> Decision | None:
+    """Rule 2: cancel the jobs of a lane that is failed, cancelled or skipped."""
+    lane = context.lane
+    if not lane.is_abandoned:
+        return None
+    ending = "skipped" if lane.merge_state == "skipped" else lane.state
+    return replace(_stuck(f"its lane is {ending}", START_OVER), writes=_cancel_jobs(lane))
+
+
+def record_landing(context: Context) -> Decision | None:
+    """Rule 3: clean up after a lane whose commit is on the target."""
+    lane = context.lane
+    if lane.state != "done" or not context.state.landed:
+        return None
+    delete = DeleteRefs(tuple(each.lane_id for each in context.state.lanes))
+    record = RecordMerge(lane.lane_id, "merged", context.state.landed)
+    return Decision("merge", "recording the merge", (*_cancel_jobs(lane), delete, record))
+
+
+def require_branch(context: Context) -> Decision | None:
+    """Stop if somebody deleted the branch. Starting it again would silently drop its commits."""
+    if context.state.branch:
+        return None
+    return _stuck("its branch is missing", f"push {context.plan.branch(context.task)} again, or {START_OVER}")
+
+
+def report_conflict(context: Context) -> Decision | None:
+    """Rule 4: a merge that was committed with conflicts is a problem, once."""
+    lane = context.lane
+    branch = context.branch
+    if not branch.conflict or any(branch.tip in note.text for note in lane.problems):
+        return None
+    if not lane.find_note(f"answer:{lane.round}"):  # the conductor stopped between the two writes of rule 5
+        return None
+    advice = f"Commit {branch.tip} has the conflicts and their markers. Resolve them, keeping the work of both sides."
+    return _problem(lane, "A merge has conflicts.", f"{advice}\n\n{branch.conflict}")
+
+
+def run_code(context: Context) -> Decision | None:
+    """Rule 5: get the task, or its latest problem, answered by a code job."""
+    lane = context.lane
+    answer = f"answer:{lane.round}"
+    if lane.find_note(answer):
+        return None
+    if lane.round >= context.plan.rounds:
+        remedy = START_OVER
+        if lane.round < MAX_ROUNDS:
+            remedy = f"raise rounds in the plan above {lane.round}, after reading: shampoo lane show {lane.lane_id}"
+        return _stuck(f"no rounds left: {lane.problems[-1].text.splitlines()[0]}", remedy)
+    if lane.review_state == "approved":
+        return _add_lane(context, "replacing its approved lane, which needs more work", lane.lane_id)
+    if lane.review_state == "pending":
+        return Decision("review", "requesting changes", (Review(lane.lane_id, "request-changes"),))
+    jobs = lane.find_jobs("code")
+    if not jobs:
+        return _enqueue(context, "code", context.task.code)
+    job = jobs[-1]
+    if job.status != "completed":
+        return _wait_for_job(lane, "code", job)
+    if not job.result_ref or not context.state.has_result:
+        advice = (
+            f"The result_ref of job {job.job_id} must be the full ID of a commit that is based on the branch and was "
+            f"pushed to refs/shampoo/{lane.lane_id}/<commit>. `shampoo work --checkout` does that."
+        )
+        return _problem(lane, "The code job delivered no commit.", advice)
+    merge = MergeCommits(context.branch.tip, (job.result_ref, context.snapshot.target))
+    note = AddNote(lane.lane_id, answer, texts.keep_end(job.output))
+    return Decision("code", "merging the result into its branch", (merge, note), job.job_id)
+
+
+def run_check(context: Context) -> Decision | None:
+    """Rule 6: the tip must be free of conflict markers and pass the check."""
+    lane = context.lane
+    branch = context.branch
+    if branch.markers:
+        return _problem(lane, "Conflict markers remain.", "\n".join(["Resolve them in:", *branch.markers]))
+    if context.task.check is None:
+        return None
+    job = _find_job_on_tip(context, "check")
+    if not job:
+        return _enqueue(context, "check", context.task.check, branch.tip)
+    if job.status == "completed":
+        return None
+    if job.status == "failed" and not job.cancelled:
+        return _problem(lane, "The check failed.", texts.keep_end(job.output))
+    return _wait_for_job(lane, "check", job)
+
+
+def submit(context: Context) -> Decision | None:
+    """Rule 7: submit the lane, and note which commit that was."""
+    lane = context.lane
+    if lane.submitted:
+        return None
+    writes: list[Write] = []
+    if lane.review_state in ("", "changes_requested"):
+        writes.append(Review(lane.lane_id, "submit"))
+    writes.append(AddNote(lane.lane_id, f"submit:{lane.round}", f"Submitted {context.branch.tip}"))
+    return Decision("review", "submitting", tuple(writes))
+
+
+def report_change(context: Context) -> Decision | None:
+    """Rule 8: a review covers the submitted commit and clean merges of the target, and nothing else."""
+    if context.branch.matches_submission:
+        return None
+    advice = f"Commit {context.lane.submitted} was submitted, but the tip is {context.branch.tip}. Check the change."
+    return _problem(context.lane, "The branch changed after it was submitted.", advice)
+
+
+def run_review(context: Context) -> Decision | None:
+    """Rule 9: get a verdict from a review job or a person."""
+    lane = context.lane
+    if lane.review_state == "approved":
+        return None
+    if lane.review_state == "changes_requested":
+        return _report_rejection(lane)
+    if context.task.review is None:
+        return Decision("review", f"waiting for a person to review lane {lane.lane_id}")
+    job = _find_job_on_tip(context, "review")
+    if not job:
+        return _enqueue(context, "review", context.task.review, context.branch.tip)
+    if job.status != "completed":
+        return _wait_for_job(lane, "review", job)
+    if job.output.rstrip().rpartition("\n")[2].strip() == texts.APPROVED:
+        return Decision("review", "approving", (Review(lane.lane_id, "approve"),), job.job_id)
+    return _problem(lane, "The review asks for changes.", texts.keep_end(job.output, limit("note") - 100))
+
+
+def land(context: Context) -> Decision:
+    """Rule 10, for the first lane in line: bring its branch up to date, or else push its tree to the target."""
+    lane = context.lane
+    tip = context.branch.tip
+    target = context.snapshot.target
+    if not context.branch.contains_target:
+        return Decision("merge", f"merging {context.plan.target} into its branch", (MergeCommits(tip, (target,)),))
+    writes: list[Write] = []
+    if lane.state != "done":  # before the push, because it fails if the lane has been cancelled
+        writes.append(SetState(lane.lane_id, "done"))
+    writes.append(Land(lane.lane_id, tip, target))
+    return Decision("merge", f"pushing to {context.plan.target}", tuple(writes))
+
+
+RULES: tuple[Callable[[Context], Decision | None], ...] = (
+    report_end,
+    create_lane,
+    start_lane,
+    stop_abandoned,
+    record_landing,
+    require_branch,
+    report_conflict,
+    run_code,
+    run_check,
+    submit,
+    report_change,
+    run_review,
+)
+
+
+def _add_lane(context: Context, detail: str, depends_on: str | None) -> Decision:
+    writes = (write for decision in context.decided.values() for write in decision.writes)
+    if context.snapshot.lane_count + sum(isinstance(write, CreateLane) for write in writes) >= MAX_LANES:
+        return _stuck(
+            f"the quorum has {MAX_LANES} lanes", "move the remaining tasks to a new plan with the same target"
+        )
+    return Decision("start", detail, (CreateLane(depends_on),))
+
+
+def _wait_for_dependencies(context: Context) -> Decision | None:
+    unmerged = [name for name in context.task.after if context.decided[name].step != "merged"]
+    for name in unmerged:
+        if context.decided[name].step == "stuck":
+            return _stuck(f"it comes after {name}, which is stuck", f"apply the remedy for {name}")
+    if unmerged:
+        return Decision("waiting", f"for {', '.join(unmerged)}")
+    return None
+
+
+def _finish_replacement(old: Lane, new: Lane) -> Decision:
+    if old.is_abandoned and old.merge_state != "conflicted":  # by somebody else, who meant to stop the task
+        return Decision("start", "cancelling the replacement", (SetState(new.lane_id, "cancelled"),))
+    writes: list[Write] = []
+    for note in old.notes:
+        key = note.key or f"copy:{old.lane_id}:{note.number}"
+        if not new.find_note(key):
+            writes.append(AddNote(new.lane_id, key, note.text if note.key else texts.quote(note)))
+    writes += _cancel_jobs(old)
+    if old.merge_state != "conflicted":
+        writes.append(RecordMerge(old.lane_id, "conflicted"))
+    if old.state == "in_progress":
+        writes.append(SetState(old.lane_id, "cancelled"))
+    writes.append(SetState(new.lane_id, "in_progress"))
+    return Decision("start", f"taking over from lane {old.lane_id}", tuple(writes))
+
+
+def _report_rejection(lane: Lane) -> Decision:
+    submission = lane.find_note(f"submit:{lane.round}")
+    comments = [texts.quote(note) for note in lane.notes if submission and note.number > submission.number]
+    if not comments:
+        return Decision("review", f"rejected; waiting for a note on lane {lane.lane_id} that says what to change")
+    return _problem(lane, "A reviewer asks for changes.", "\n\n".join(comments))
+
+
+def _find_job_on_tip(context: Context, step: str) -> Job | None:
+    """Return the newest job of a step, unless it reports another commit than the tip."""
+    tip = context.branch.tip
+    jobs = [
+        job for job in context.lane.find_jobs(step, tip) if job.status != "completed" or job.result_ref in (None, tip)
+    ]
+    return jobs[-1] if jobs else None
+
+
+def _enqueue(context: Context, step: str, kind: str, key_tip: str = "") -> Decision:
+    lane = context.lane
+    if len(lane.find_jobs(step, key_tip)) >= MAX_RUNS_PER_TIP:
+        remedy = f"stop the {step} from committing, then push a commit to {context.plan.branch(context.task)}"
+        return _stuck(f"the result_ref of its {step} jobs is not the branch's tip", remedy)
+    tip = context.branch.tip
+    payload = texts.build_payload(context.plan, context.task, lane, step, tip=tip, target=context.snapshot.target)
+    enqueue = Enqueue(lane.lane_id, kind, lane.job_key(step, key_tip), ATTEMPTS[step], payload)
+    return Decision(step, "creating its job", (*_cancel_jobs(lane), enqueue))
+
+
+def _wait_for_job(lane: Lane, step: str, job: Job) -> Decision:
+    if job.status in ("failed", "exhausted", "damaged"):
+        ending = "cancelled" if job.cancelled else job.status
+        remedy = "shampoo doctor --repair" if job.status == "damaged" else f"shampoo job retry {job.job_id}"
+        return Decision("stuck", f"its {step} job is {ending}", job_id=job.job_id, remedy=remedy)
+    status = "running" if job.status == "claimed" else job.status
+    return Decision(step, f"round {lane.round + 1}, {status}", job_id=job.job_id)
+
+
+def _cancel_jobs(lane: Lane) -> tuple[Write, ...]:
+    return tuple(CancelJob(job.job_id) for job in lane.jobs if not job.is_finished)
+
+
+def _problem(lane: Lane, summary: str, body: str) -> Decision:
+    note = AddNote(lane.lane_id, f"problem:{lane.round + 1}", texts.keep_start(f"{summary}\n\n{body}"))
+    return Decision("problem", summary, (note,))
+
+
+def _stuck(reason: str, remedy: str) -> Decision:
+    return Decision("stuck", reason, remedy=remedy)

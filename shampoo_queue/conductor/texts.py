@@ -1,0 +1,72 @@
+"""The text that agents read: the payloads of jobs, and notes."""
+
+from __future__ import annotations
+
+from shampoo_queue.conductor.plan import Plan, Task
+from shampoo_queue.conductor.state import Lane
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.results import Note
+
+OUTPUT_BYTES = 8_192
+NOTES_BYTES = 65_536
+APPROVED = "APPROVED"
+
+INSTRUCTIONS = {
+    "code": (
+        "Do the task in a checkout of the branch, and fix the latest problem in the notes if there is one. "
+        "Commit your work, and do not move any branch of the repository. End with a short summary of what you did.\n"
+        "If no worker made the checkout for you, push your commit to refs/shampoo/{lane_id}/<commit>, and complete "
+        "the job with the commit's full ID as its result_ref."
+    ),
+    "check": "Run the project's checks on commit {tip}, without committing anything. Fail the job if they fail.",
+    "review": (
+        "Review commit {tip}, without committing anything. Its changes are: git diff {start}...{tip}\n"
+        f"If they do the task and can be merged, end your output with a line that says only {APPROVED}. "
+        "Otherwise say what must change."
+    ),
+}
+
+
+def build_payload(plan: Plan, task: Task, lane: Lane, step: str, *, tip: str, target: str) -> str:
+    """Return a job's payload: where the code is, the task, the latest notes and the step's instruction."""
+    parts = [f"Repo: {plan.repo}\nBranch: {plan.branch(task)}", f"# Task: {task.name}", task.prompt]
+    notes = _format_latest_notes(lane)
+    if notes:
+        parts += ["# Notes, oldest first", *notes]
+    parts += ["# Instruction", INSTRUCTIONS[step].format(lane_id=lane.lane_id, tip=tip, start=target)]
+    return "\n\n".join(parts) + "\n"
+
+
+def _format_latest_notes(lane: Lane) -> list[str]:
+    sections: list[str] = []
+    size = 0
+    for note in reversed(lane.notes):
+        if note.key == "task" or note.key.startswith("submit:"):
+            continue
+        section = f"## {_format_title(note)}\n\n{note.text}"
+        size += len(section.encode())
+        if size > NOTES_BYTES:
+            break
+        sections.insert(0, section)
+    return sections
+
+
+def _format_title(note: Note) -> str:
+    if note.key.startswith("copy:"):  # its text names the author
+        return "Note"
+    return note.key or f"Note from {note.author}"
+
+
+def quote(note: Note) -> str:
+    """Return a note's text with its author, for use in a note of the conductor."""
+    return keep_start(f"{note.author} wrote:\n{note.text}")
+
+
+def keep_start(text: str) -> str:
+    """Return as much of the text as fits in a note."""
+    return text.encode()[: limit("note")].decode(errors="ignore")
+
+
+def keep_end(output: str, max_bytes: int = OUTPUT_BYTES) -> str:
+    """Return the end of a job's output. It is never empty, as a note cannot be."""
+    return output.strip().encode(errors="replace")[-max_bytes:].decode(errors="ignore") or "(no output)"
