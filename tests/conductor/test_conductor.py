@@ -1,0 +1,283 @@
+"""The conductor with real Git, over Redis and HTTP."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from shampoo_queue import Shampoo
+from shampoo_queue.conductor import conductor as loop
+from shampoo_queue.conductor.decisions import CreateLane, Enqueue, Review, SetState, Write
+from shampoo_queue.contract.errors import ConfigurationError
+from tests.conductor.helpers import Scene, git
+from tests.support.cli import Cli, plain
+from tests.support.http_server import RunningServer
+from tests.support.queue import Clock, Queue
+
+pytestmark = pytest.mark.integration
+both = pytest.mark.parametrize("scene", ["direct", pytest.param("http", marks=pytest.mark.extras)], indirect=True)
+
+
+@pytest.fixture
+def scene(request: pytest.FixtureRequest, queue: Queue, tmp_path: Path) -> Iterator[Scene]:
+    client = queue.principal("lead", "shop", conductor=True)
+    worker = queue.principal("box", "shop")
+    if getattr(request, "param", "direct") == "direct":
+        yield Scene(client, worker, tmp_path)
+        return
+    token = queue.shampoo.registry.issue_token("lead").token
+    with RunningServer(queue.engine.url) as server, Shampoo.connect(server.url, token=token) as remote:
+        yield Scene(remote.client(), worker, tmp_path)
+
+
+@pytest.fixture
+def cli(queue: Queue, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cli:
+    monkeypatch.setattr(loop, "POLL_SECONDS", 0.01)
+    runner = Cli(queue)
+    runner.env |= {"XDG_DATA_HOME": str(tmp_path / "home"), "SHAMPOO_PRINCIPAL": "lead"}
+    return runner
+
+
+def is_approval(write: Write) -> bool:
+    return isinstance(write, Review) and write.decision == "approve"
+
+
+def is_done(write: Write) -> bool:
+    return isinstance(write, SetState) and write.state == "done"
+
+
+def problems(scene: Scene) -> list[str]:
+    return [note.text for note in scene.lanes()[-1].notes if note.key.startswith("problem:")]
+
+
+@both
+def test_a_conductor_that_stops_after_every_write_lands_each_task_once(scene: Scene) -> None:
+    def code(task: str, payload: str) -> None:
+        scene.write(f"{task}.txt", task)
+        if task in ("api", "ui"):
+            scene.write("routes.txt", "api\nui" if "Shampoo-Conflict: routes.txt" in payload else task)
+
+    scene.code = code
+    scene.review = lambda _task: "Add an index." if scene.runs[-1:] == scene.runs[2:] else "APPROVED"
+    scene.set_plan("schema", "api schema", "ui schema", "docs api ui")
+    seen: list[Write] = []
+
+    def is_new(write: Write) -> bool:
+        """A harmless write may be repeated after a restart. Stopping there again would never get past it."""
+        if write in seen and not isinstance(write, CreateLane):
+            return False
+        seen.append(write)
+        return True
+
+    while scene.conduct(stop_after=is_new) is None:
+        assert len(seen) < 200
+
+    subjects = scene.subjects()
+    assert sorted(subjects[1:3]) == ["api: Write api.", "ui: Write ui."]
+    assert [subjects[0], *subjects[3:]] == ["schema: Write schema.", "docs: Write docs."]
+    assert git(scene.repo, "show", "plan:routes.txt") == "api\nui"
+    assert Counter(kind for _, kind in scene.runs) == {"code": 6, "check": 6, "review": 6}
+    assert len(scene.client.call("job_list")["jobs"]) == 18
+    merged = {lane.result_commit for lane in scene.lanes() if lane.merge_state == "merged"}
+    assert merged == set(git(scene.repo, "rev-list", "main..plan").split())
+    assert git(scene.repo, "for-each-ref", "--format=%(refname)").split() == ["refs/heads/main", "refs/heads/plan"]
+
+
+@both
+def test_two_lanes_that_pass_alone_and_fail_together_are_reworked(scene: Scene) -> None:
+    scene.code = lambda task, payload: scene.write("fix.txt" if "1 test failed" in payload else f"{task}.txt", task)
+    scene.check = lambda: {path.name for path in scene.work.glob("*.txt")} != {"a.txt", "b.txt"}
+    scene.set_plan("a", "b")
+
+    assert scene.finish() == {"a": "merged", "b": "merged"}
+    assert scene.files() == ["a.txt", "b.txt", "fix.txt"]
+    assert len(scene.subjects()) == 2
+    _, old, new = scene.lanes()
+    assert (old.state, old.merge_state, new.depends_on) == ("cancelled", "conflicted", old.lane_id)
+    assert scene.runs[-1] == ("b", "review")
+
+
+@both
+def test_an_agent_that_leaves_markers_is_stuck_until_it_gets_more_rounds(scene: Scene) -> None:
+    scene.code = lambda task, payload: "problem:" in payload or scene.write("same.txt", task)
+    scene.set_plan("a", "b", "c b", settings="rounds = 3")
+
+    assert scene.finish() == {"a": "merged", "b": "stuck", "c": "stuck"}
+    assert scene.runs.count(("b", "code")) == 3
+    assert problems(scene)[1:] == ["Conflict markers remain.\n\nResolve them in:\nsame.txt"] * 2
+    assert git(scene.repo, "show", "plan:same.txt") == "a"
+
+    scene.code = lambda task, _payload: scene.write("same.txt", task)
+    scene.set_plan("a", "b", "c b", settings="rounds = 4")
+    assert set(scene.finish().values()) == {"merged"}
+
+
+@both
+def test_a_push_to_the_branch_after_approval_is_reviewed_again(scene: Scene) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=is_approval)
+    scene.push("lanes/plan/a", "late.txt", "late")
+    reviewed = []
+
+    def review(_task: str) -> str:
+        reviewed.append(((scene.work / "late.txt").exists(), scene.subjects()))
+        return "APPROVED"
+
+    scene.review = review
+
+    assert scene.finish() == {"a": "merged"}
+    assert reviewed == [(True, [])]
+    assert scene.files() == ["a.txt", "late.txt"]
+
+
+@both
+@pytest.mark.parametrize("name, later_runs", [("other.txt", ["check"]), ("a.txt", ["code", "check", "review"])])
+def test_a_push_to_the_target_after_done_is_kept_and_checked(scene: Scene, name: str, later_runs: list[str]) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=is_approval)
+    with scene.open() as conductor:
+        decided = conductor.decide()
+        scene.push("plan", name, "other")
+        assert not conductor.apply(decided)
+    assert scene.lanes()[0].state == "done"
+
+    assert scene.finish() == {"a": "merged"}
+    assert scene.subjects() == ["Work 3", "a: Write a."]
+    assert scene.files() == sorted({"a.txt", name})
+    assert [kind for _, kind in scene.runs[3:]] == later_runs
+
+
+@both
+def test_a_lane_that_is_cancelled_just_before_its_push_never_lands(scene: Scene) -> None:
+    scene.set_plan("a", "b a")
+    scene.conduct(stop_after=is_approval)
+    with scene.open() as conductor:
+        decided = conductor.decide()
+        assert is_done(decided["a"].writes[0])
+        scene.client.lane_set_state(lane_id=scene.lanes()[0].lane_id, state="cancelled")
+        conductor.apply(decided)
+
+    assert scene.finish() == {"a": "stuck", "b": "stuck"}
+    assert scene.subjects() == []
+
+
+@both
+def test_a_manual_rejection_waits_for_its_note_which_reaches_the_agent(scene: Scene) -> None:
+    scene.set_plan("a", settings='review = "manual"\ncheck = false')
+    assert scene.finish() == {"a": "review"}
+    lane_id = scene.lanes()[0].lane_id
+    scene.client.lane_review(lane_id=lane_id, decision="request-changes")
+    with scene.open() as conductor:
+        assert not conductor.apply(conductor.decide())
+        scene.client.lane_note(lane_id=lane_id, text="Use tabs.")
+        assert conductor.decide()["a"].step == "problem"
+
+    assert scene.finish() == {"a": "review"}
+    assert "Use tabs." in scene.payloads[1]
+    scene.client.lane_review(lane_id=lane_id, decision="approve")
+    assert scene.finish() == {"a": "merged"}
+    assert scene.runs == [("a", "code")] * 2
+
+
+@pytest.mark.parametrize("result_ref", ["--output=x", "main", "f" * 40])
+def test_a_result_ref_that_is_not_a_known_commit_is_a_problem(scene: Scene, result_ref: str) -> None:
+    scene.set_plan("a", settings="rounds = 1")
+    scene.conduct(stop_after=lambda write: isinstance(write, Enqueue))
+    scene.worker.job_complete(job_id=scene.worker.job_claim().job_id, outcome="completed", result_ref=result_ref)
+
+    assert scene.finish() == {"a": "stuck"}
+    assert problems(scene)[0].startswith("The code job delivered no commit.")
+
+
+def test_a_check_that_retention_has_deleted_is_not_run_again(scene: Scene, queue: Queue, cli: Cli) -> None:
+    scene.set_plan("a", settings='review = "manual"')
+    scene.finish()
+    with scene.open() as conductor:
+        queue.shampoo.ops.change_setting("keep_jobs", 0)
+        cli.done("prune")
+        assert scene.client.call("job_list")["jobs"] == []
+        scene.client.lane_review(lane_id=scene.lanes()[0].lane_id, decision="approve")
+        assert conductor.decide()["a"].detail == "pushing to plan"
+
+
+def test_a_job_that_no_worker_claims_is_reported_once(
+    scene: Scene, clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=lambda write: isinstance(write, Enqueue))
+    with scene.open() as conductor:
+        clock.advance(59)
+        job_id = conductor.decide()["a"].job_id
+        assert caplog.messages == []
+        clock.advance(1)
+        conductor.decide()
+        conductor.decide()
+    assert caplog.messages == [f"job {job_id} has waited a minute for a worker of the kind 'code'"]
+
+
+def test_a_restart_picks_up_new_tasks_and_rejects_a_changed_prompt(scene: Scene) -> None:
+    scene.set_plan("a")
+    scene.finish()
+    scene.set_plan("a", "b a")
+    text = scene.plan.read_text()
+    scene.plan.write_text(text.replace("Write a.", "Write more."))
+    with pytest.raises(ConfigurationError, match=r"task 'a': prompt has changed .* add a note"):
+        scene.finish()
+    assert len(scene.lanes()) == 1
+
+    scene.plan.write_text(text)
+    assert scene.finish() == {"a": "merged", "b": "merged"}
+
+
+def test_a_second_conductor_of_a_plan_is_rejected(scene: Scene) -> None:
+    scene.set_plan("a")
+    with scene.open(), pytest.raises(ConfigurationError, match="another conductor"):
+        scene.finish()
+
+
+@pytest.mark.parametrize(
+    "old, new, message",
+    [
+        ('"repo.git"', '"missing"', "repo: git ls-remote failed"),
+        ('"repo.git"', '"repo.git"\nbase = "trunk"', "base: the repo has no branch 'trunk'"),
+        ('"repo.git"', '"repo.git"\ntarget = "busy"', "target: 'busy' is checked out"),
+    ],
+)
+def test_a_plan_that_does_not_suit_its_repo_writes_nothing(
+    scene: Scene, queue: Queue, cli: Cli, old: str, new: str, message: str
+) -> None:
+    git(scene.work, "checkout", "-q", "-b", "busy")
+    scene.set_plan("a")
+    scene.plan.write_text(scene.plan.read_text().replace(old, new))
+    before = (queue.events(), git(scene.repo, "for-each-ref"))
+
+    result = cli.run("conduct", str(scene.plan))
+
+    assert result.status == 2 and message in result.err
+    assert (queue.events(), git(scene.repo, "for-each-ref")) == before
+
+
+def test_the_command_resumes_a_quorum_and_prints_a_remedy_for_a_rejected_push(scene: Scene, cli: Cli) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=is_approval)
+    quorum_id = scene.lanes()[0].quorum_id
+    hook = scene.repo / "hooks" / "update"
+    hook.parent.mkdir()
+    hook.write_text("#!/bin/sh\necho protected branch; exit 1\n")
+    hook.chmod(0o755)
+
+    stuck = cli.run("conduct", str(scene.plan), "--quorum", quorum_id)
+    lines = [json.loads(line) for line in stuck.out.splitlines()]
+    assert stuck.status == 1
+    assert lines[0] == {"plan": "plan", "target": "plan", "quorum_id": quorum_id}
+    assert [(line["task"], line["step"]) for line in lines[1:]] == [("a", "merge"), ("a", "stuck")]
+    assert "protected branch" in stuck.err and "remedy: fix the cause" in stuck.err
+
+    hook.unlink()
+    merged = cli.run("conduct", str(scene.plan), tty=True)
+    assert merged.status == 0
+    assert f"a  merged   as {git(scene.repo, 'rev-parse', 'plan')}" in plain(merged.out.decode())
