@@ -18,6 +18,7 @@ from shampoo_queue.cli.output import exit_now
 from shampoo_queue.cli.runner import EPILOG, Runner, worker_options
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker import Stats, Worker
+from shampoo_queue.worker.checkouts import Checkouts
 from shampoo_queue.worker.commands import build_worker
 from shampoo_queue.worker.telemetry import log
 
@@ -34,6 +35,17 @@ GC_THRESHOLD = 50_000
 @click.option("--time-limit", type=float, metavar="SECONDS", help="With --exec: stop and retry a slower command.")
 @click.option("--idle-limit", type=float, metavar="SECONDS", help="With --exec: stop and retry a silent command.")
 @click.option("--attempts", type=int, help="With --exec: give up sooner than the job's max_attempts.")
+@click.option(
+    "--checkout", is_flag=True, help="With --exec: run it in a clone of the job's lane, and push its commits."
+)
+@click.option("--checkout-dir", metavar="DIRECTORY", help="Where clones are kept. Default: under the data directory.")
+@click.option(
+    "--allow-repo",
+    "allowed_repos",
+    metavar="REPO",
+    multiple=True,
+    help="Path or URL that --checkout may fetch from. Can be repeated. Default: the current directory's repository.",
+)
 def work(
     target: str | None, command: str | None, kinds: tuple[str, ...], concurrency: int | None, **options: Any
 ) -> int:
@@ -46,6 +58,9 @@ def work(
     but not the worker's credentials. Exit status 0 completes the job with stdout as its result, 65 fails it, 75
     defers it for five minutes, and any other retries it. Both output streams go to the job's log. After a limit, the
     command gets SIGTERM, and SIGKILL 10 seconds later. One job runs at a time unless --concurrency is given.
+
+    With --checkout, the job's result_ref is the clone's HEAD. New commits are pushed to refs/shampoo/LANE/COMMIT, and
+    no branch moves.
 
     Repeat --profile to serve several profiles, which share the concurrency limits.
 
@@ -64,16 +79,29 @@ def work(
         raise click.UsageError(
             "--lease-seconds, --time-limit, --idle-limit and --attempts need --exec; a module sets its limits in code"
         )
+    checkouts = _configure_checkouts(command, *map(options.pop, ("checkout", "checkout_dir", "allowed_repos")))
 
     def load() -> tuple[Worker, Callable[..., Stats]]:
         if command is None:
             worker = _configure(load_worker(target or "")).only(kinds)
         else:
-            worker = build_worker(command, kinds, concurrency=concurrency or 1, **limits)
+            worker = build_worker(command, kinds, concurrency=concurrency or 1, checkouts=checkouts, **limits)
         return worker, partial(worker.run, concurrency=concurrency, on_stuck=_exit_stuck)
 
     _export_options()
     return Runner(target or "", live_view=command is None, **options).run(load)
+
+
+def _configure_checkouts(
+    command: str | None, checkout: bool, folder: str | None, allowed_repos: tuple[str, ...]
+) -> Checkouts | None:
+    if checkout and command is None:
+        raise click.UsageError("--checkout needs --exec")
+    if checkout:
+        return Checkouts.configure(folder, allowed_repos)
+    if folder is not None or allowed_repos:
+        raise click.UsageError("--checkout-dir and --allow-repo need --checkout")
+    return None
 
 
 def _export_options() -> None:

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from functools import cache
+from pathlib import Path
 from typing import Any
 
 import orjson
@@ -21,6 +22,8 @@ import orjson
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
+from shampoo_queue.contract.results import LaneRecord
+from shampoo_queue.worker.checkouts import Checkouts, resolve_program
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Fail, Job, Release, Result
 from shampoo_queue.worker.pools.processes import describe_exit
@@ -49,6 +52,7 @@ class Settings:
     command: str
     time_limit: float | None
     idle_limit: float | None
+    checkouts: dict[str, Any] | None  # the fields of `Checkouts`
 
 
 def build_worker(
@@ -57,6 +61,7 @@ def build_worker(
     *,
     time_limit: float | None = None,
     idle_limit: float | None = None,
+    checkouts: Checkouts | None = None,
     **options: Any,
 ) -> Worker:
     """Return a worker that runs a command. ``options`` are those of `Worker.handles`."""
@@ -66,7 +71,10 @@ def build_worker(
             raise ConfigurationError(f"{name} must be a positive number of seconds, up to {MAX_LIMIT_SECONDS:,}")
     if time_limit is not None:
         options["time_limit"] = time_limit + BACKSTOP_SECONDS
-    os.environ[SETTINGS_VARIABLE] = json.dumps(asdict(Settings(command, time_limit, idle_limit)))
+    settings = Settings(command, time_limit, idle_limit, None)
+    if checkouts:
+        settings = Settings(resolve_program(command), time_limit, idle_limit, asdict(checkouts))
+    os.environ[SETTINGS_VARIABLE] = json.dumps(asdict(settings))
     worker = Worker(concurrency=options["concurrency"])
     for kind in dict.fromkeys(kinds):
         worker.handles(kind, runs_in="process", **options)(handle)
@@ -77,14 +85,16 @@ def handle(job: Job) -> Result:
     """Run the command for one job."""
     settings = Settings(**json.loads(os.environ[SETTINGS_VARIABLE]))
     try:
-        run = _run(settings, job)
-        if run.status in NOT_RUNNABLE_STATUSES and not run.exceeded:
-            _check_command(settings.command)
+        lane = _connect(job.profile).job(job.job_id).lane
+        environment = _build_environment(job, lane)
+        if not settings.checkouts:
+            return _run(settings, job, environment)
+        with Checkouts(**settings.checkouts).open(job, lane, environment) as clone:
+            result = _run(settings, job, clone.environment, clone.directory)
+            return Result(result.json_text, result_ref=clone.publish())
     except (ShampooError, OSError) as error:
         log.error("could not start job %s: %s", job.job_id, error)
         raise Defer("not started", delay_seconds=DEFER_SECONDS) from None
-    _raise_unless_succeeded(run, job)
-    return _encode_result(run.output.stdout)
 
 
 def _raise_unless_succeeded(run: Run, job: Job) -> None:
@@ -127,7 +137,7 @@ def _connect(profile: str) -> Client:
     return Shampoo.connect(profile=profile).client()
 
 
-def _build_environment(job: Job) -> dict[str, str]:
+def _build_environment(job: Job, lane: LaneRecord | None) -> dict[str, str]:
     """Return the worker's environment without its settings and credentials, plus the fields of the job and lane."""
     secrets = _find_secrets()
     environment = {
@@ -137,7 +147,6 @@ def _build_environment(job: Job) -> dict[str, str]:
     }
     fields = {"id": job.job_id, "kind": job.kind, "project": job.project, "attempt": job.attempts, "fence": job.fence}
     environment["SHAMPOO_PROFILE"] = job.profile
-    lane = _connect(job.profile).job(job.job_id).lane
     return environment | _to_variables("job", fields) | _to_variables("lane", dict(lane or {}))
 
 
@@ -161,11 +170,15 @@ def _to_variables(entity: str, fields: dict[str, Any]) -> dict[str, str]:
     return variables
 
 
-def _run(settings: Settings, job: Job) -> Run:
+def _run(settings: Settings, job: Job, environment: dict[str, str], directory: Path | None = None) -> Result:
     pipe = subprocess.PIPE
     arguments = [SHELL, "-c", settings.command]
-    with subprocess.Popen(arguments, env=_build_environment(job), stdin=pipe, stdout=pipe, stderr=pipe) as process:
-        return supervise(process, job, settings.time_limit, settings.idle_limit)
+    with subprocess.Popen(arguments, cwd=directory, env=environment, stdin=pipe, stdout=pipe, stderr=pipe) as process:
+        run = supervise(process, job, settings.time_limit, settings.idle_limit)
+    if run.status in NOT_RUNNABLE_STATUSES and not run.exceeded:
+        _check_command(settings.command)
+    _raise_unless_succeeded(run, job)
+    return _encode_result(run.output.stdout)
 
 
 def _encode_result(stdout: bytearray) -> Result:

@@ -16,9 +16,15 @@ MAX_DELAY = limit("delay")  # seconds
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """Return from a handler to store text that is already JSON as the job's result."""
+    """Return from a handler to store text that is already JSON as the job's result.
+
+    Attributes:
+        json_text: The result, up to 1 MiB.
+        result_ref: A reference to store with it, such as a commit's ID, of up to 2,048 UTF-8 bytes.
+    """
 
     json_text: str
+    result_ref: str | None = None
 
 
 class Decision(Exception):

@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple
 from shampoo_queue.contract import AttemptError, JobClaimResult, limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.arguments import encode_json
-from shampoo_queue.operations.jobs.outcomes import JobOutcome, check_result
+from shampoo_queue.operations.jobs.outcomes import COMPLETE, JobOutcome, check_result
 from shampoo_queue.worker.handlers import Handler, backoff_seconds
 from shampoo_queue.worker.job import Decision, Result
 
@@ -43,7 +43,9 @@ class HandlerResult(NamedTuple):
             value.close()
         try:
             if isinstance(value, Result):
-                return cls("complete", result=check_result(value.json_text))
+                if value.result_ref is not None:
+                    COMPLETE.validate({"job_id": "", "outcome": "completed", "result_ref": value.result_ref})
+                return cls("complete", value.result_ref, check_result(value.json_text))
             if not isinstance(value, str):
                 return cls("complete", result=check_result(encode_json(value)))
             size = len(value.encode())

@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue import JobFailed
 from shampoo_queue.contract import limit
-from shampoo_queue.worker import Fail, Job, Release, Worker
+from shampoo_queue.worker import Fail, Job, Release, Result, Worker
 from tests.worker.handlers import ERRORS, Gate
 from tests.worker.helpers import Harness, each_pool, make_worker
 
@@ -82,8 +82,9 @@ def test_release_on_the_last_attempt_fails_the_job(harness: Harness) -> None:
         (["é" * 2**19], "result has 1,048,580 bytes; the limit is 1,048,576"),
         ("é" * 1025, "up to 2,048 bytes, not 2,050"),
         ("\udcff", "surrogates not allowed"),
+        (Result("1", result_ref="é" * 1025), "result_ref"),
     ],
-    ids=["set", "nan", "too large", "too long", "surrogate"],
+    ids=["set", "nan", "too large", "too long", "surrogate", "long result_ref"],
 )
 def test_invalid_return_value_fails_the_job(harness: Harness, value: Any, reason: str) -> None:
     job_id, worker = harness.create(), Worker()

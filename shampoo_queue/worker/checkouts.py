@@ -1,0 +1,336 @@
+"""`shampoo work --checkout`: run a command in a reused clone of its lane's repository, and publish its commits.
+
+Git gets the operator's spelling of a repository, never the lane's. A clone keeps its objects, refs and ignored files
+between jobs, but not its configuration, with which one job could redirect the fetches and pushes of the next.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import itertools
+import os
+import re
+import shlex
+import shutil
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import psutil
+
+from shampoo_queue.contract import AttemptError
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.contract.results import LaneRecord
+from shampoo_queue.git import Git, GitError, check_branch, check_ref, check_repo, is_commit_id, without_location
+from shampoo_queue.transport.embedded import default_path
+from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
+from shampoo_queue.worker.job import Defer, Fail, Job, Release
+
+FETCH_DELAY_SECONDS = 10.0
+PUSH_DELAYS_SECONDS = (0.5, 2.0)
+PUBLISHED_REF = "refs/shampoo/published"  # the clone's last commit that the repository is known to have
+LEFTOVERS_REF = "refs/shampoo/leftovers"  # its reflog keeps earlier leftovers until `git gc` expires them
+KEPT_IN_GIT_DIRECTORY = ("HEAD", "index", "objects", "refs", "packed-refs", "logs", "shallow", "lfs", "modules")
+BRANCHES_REFSPEC = "+refs/heads/*:refs/remotes/origin/*"
+SHA256_ID_CHARS = 64
+
+_WORD = r"""(?:[^\s;&|<>()'"$`\\]|\\.|'[^']*'|"[^"$`]*")++"""  # a shell word without variables or substitutions
+_ASSIGNMENT = r"""\w+=(?:[^\s;&|<>()'"`\\]|\\.|'[^']*'|"[^"]*")*+"""
+_PROGRAM = re.compile(rf"\s*(?:(?:{_ASSIGNMENT}|exec|env)\s+)*+({_WORD})(?![$`\"'])")
+
+
+@dataclass(frozen=True)
+class Checkouts:
+    """A folder of clones, and the repositories that may be cloned into it, as `check_repo` returns them."""
+
+    folder: str
+    allowed_repos: Sequence[str]
+
+    @classmethod
+    def configure(cls, folder: str | None, allowed_repos: Sequence[str]) -> Checkouts:
+        """Validate the worker's options, apply their defaults and create the folder. Raises `ConfigurationError`."""
+        if not shutil.which("git"):
+            raise ConfigurationError("--checkout needs Git: install it, or add it to PATH")
+        repos = [check_repo(repo) for repo in allowed_repos] or _find_enclosing_repo()
+        path = Path(folder or default_path() / "checkouts").resolve()
+        try:
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)  # the embedded server needs a private folder
+            path.mkdir(mode=0o700, exist_ok=True)
+        except OSError as error:
+            raise ConfigurationError(f"cannot create {path}: {error.strerror}; give another --checkout-dir") from None
+        return cls(str(path), repos)
+
+    @contextmanager
+    def open(self, job: Job, lane: LaneRecord | None, environment: Mapping[str, str]) -> Iterator[Clone]:
+        """Yield a clean clone at the tip of the lane's branch, which no other job uses meanwhile.
+
+        Raises:
+            Fail: The lane lacks a repository or branch, a name is invalid, or the repository is not allowed.
+            Defer: The repository could not be fetched.
+        """
+        try:
+            lane = _check_lane(lane)
+            repo = self._find_allowed(lane.repo)
+        except ConfigurationError as error:
+            raise Fail(str(error), error=AttemptError("CheckoutRefused", str(error))) from None
+        with _hold_slot(Path(self.folder, _folder_name(job, repo))) as directory:
+            clone = Clone(directory, repo, job, lane, environment)
+            try:
+                clone.prepare()
+            except GitError as error:
+                job.log(f"{error}\n")
+                cause = AttemptError("FetchFailed", str(error))
+                raise Defer("could not check out the lane", delay_seconds=FETCH_DELAY_SECONDS, error=cause) from None
+            yield clone
+
+    def _find_allowed(self, repo: str) -> str:
+        location = check_repo(repo)
+        if location in self.allowed_repos:
+            return location
+        for allowed in self.allowed_repos:
+            if _identify(allowed) == _identify(location):
+                return allowed
+        raise ConfigurationError(f"this worker may not fetch from {repo!r}: to allow it, start it with --allow-repo")
+
+
+class Clone:
+    """A clone in use by one job.
+
+    Attributes:
+        directory: Where the command runs.
+        environment: The command's environment.
+    """
+
+    def __init__(self, directory: Path, repo: str, job: Job, lane: LaneRecord, environment: Mapping[str, str]) -> None:
+        self.directory = directory
+        self.environment = without_location(environment)
+        self.environment |= {"SHAMPOO_LANE_WORKTREE": str(directory), "PWD": str(directory)}
+        self._repo = repo
+        self._job = job
+        self._lane = lane
+        # Another format would be recorded only in the configuration, which is not kept.
+        self._git = Git(directory, environment=self.environment | {"GIT_DEFAULT_REF_FORMAT": "files"})
+        self._start = ""
+
+    def prepare(self) -> None:
+        """Save what the last job left, and check out the lane. A damaged clone is replaced. Raises `GitError`."""
+        self._remove_metadata()
+        source, self._start = self._find_start()
+        if not self._try_locally(self._initialize, self._save_leftovers):
+            self._replace()
+        try:
+            self._fetch(source)
+        except GitError:
+            if self._try_locally(lambda: self._git.run("fsck", "--connectivity-only")):
+                raise
+            self._replace()
+            self._fetch(source)
+        if not self._try_locally(self._check_out):
+            self._replace()
+            self._fetch(source)
+            self._check_out()
+
+    def publish(self) -> str:
+        """Return the ID of HEAD, after pushing it to a ref of its own if it has moved. Raises `Release`."""
+        try:
+            self._remove_metadata()
+            self._initialize()
+            head = self._git.run("rev-parse", "--verify", "HEAD^{commit}")
+            if head != self._start:
+                self._push(head)
+                self._git.run("update-ref", "--no-deref", PUBLISHED_REF, head)
+        except (GitError, OSError) as error:
+            self._job.log(f"{error}\n")
+            delay = backoff_seconds(DEFAULT_BACKOFF, self._job.attempts)
+            cause = AttemptError("PushFailed", str(error))
+            raise Release("could not push the command's commits", delay_seconds=delay, error=cause) from None
+        return head
+
+    def _remove_metadata(self) -> None:
+        """Remove configuration, hooks, unfinished merges and rebases, stale locks, and links to other repositories."""
+        git_directory = self.directory / ".git"
+        for path in (self.directory, git_directory):
+            if path.is_symlink() or not path.is_dir():
+                _remove(path)
+                path.mkdir()
+        for path in list(git_directory.iterdir()):
+            if path.is_symlink() or path.name not in KEPT_IN_GIT_DIRECTORY:
+                _remove(path)
+        for path in [*git_directory.rglob("*.lock"), git_directory / "objects/info/alternates"]:
+            _remove(path)
+
+    def _find_start(self) -> tuple[str, str]:
+        """Return the ref or commit in the repository that the job starts from, and its ID."""
+        base = self._lane.base_ref or "HEAD"
+        names = [f"refs/heads/{self._lane.branch}", base, f"refs/heads/{base}", f"refs/tags/{base}"]
+        names += [f"refs/remotes/{base}", f"refs/heads/{base.removeprefix('origin/')}"]
+        ids = {base: base} if is_commit_id(base) else {}
+        for line in self._git.run("ls-remote", "--", self._repo, *names).splitlines():
+            object_id, _, name = line.partition("\t")
+            ids[name] = object_id
+        for name in names:
+            if name in ids:
+                return name, ids[name]
+        raise GitError(f"{self._repo} has neither the branch {self._lane.branch} nor the base_ref {base}")
+
+    def _initialize(self) -> None:
+        object_format = "sha256" if len(self._start) == SHA256_ID_CHARS else "sha1"
+        self._git.run("init", "--quiet", f"--object-format={object_format}")
+        # The command can fetch and commit. A push of its own would bypass the fence, so `origin` accepts none.
+        remote = {"url": self._repo, "fetch": BRANCHES_REFSPEC, "pushurl": os.devnull}
+        settings = {f"remote.origin.{key}": value for key, value in remote.items()} | self._git.missing_identity()
+        for key, value in settings.items():
+            self._git.run("config", "--file=.git/config", key, value)
+        if self._git.run("rev-parse", "--git-dir") != ".git":
+            raise GitError(f"{self.directory} is not a repository of its own")
+
+    def _save_leftovers(self) -> None:
+        git = self._git
+        head = git.find_commit("HEAD")
+        _remove(self.directory / ".git/index")  # it can mark changed files as unchanged
+        git.run("read-tree", head or "--empty")
+        git.call("add", "--all", "--ignore-errors")  # such as a nested repository without commits
+        if not head:
+            return
+        commit = head
+        tree = git.run("write-tree")
+        if tree != git.run("rev-parse", f"{head}^{{tree}}"):
+            commit = git.run("commit-tree", "-p", head, "-m", "Save the leftovers of an earlier job", tree)
+        if commit != git.find_commit(PUBLISHED_REF):
+            git.run("update-ref", "--no-deref", "--create-reflog", LEFTOVERS_REF, commit)
+            self._job.log(f"saved an earlier job's leftovers as commit {commit} in {self.directory}\n")
+
+    def _fetch(self, source: str) -> None:
+        refspecs = (f"+{source}:{PUBLISHED_REF}", BRANCHES_REFSPEC, "+refs/tags/*:refs/tags/*")
+        self._git.run("fetch", "--quiet", "--prune", "--update-shallow", "--", self._repo, *refspecs)
+
+    def _check_out(self) -> None:
+        git = self._git
+        self._start = git.run("rev-parse", "--verify", f"{PUBLISHED_REF}^{{commit}}")
+        git.run("checkout", "--quiet", "--force", "--detach", self._start)
+        # An earlier lane's branch `a` would block this lane's `a/b`.
+        deletions = git.run("for-each-ref", "--format=delete %(refname)", "refs/heads", "refs/replace", "refs/stash")
+        if deletions:
+            git.run("update-ref", "--no-deref", "--stdin", stdin=f"{deletions}\n")
+        git.run("checkout", "--quiet", "-b", self._lane.branch)
+        git.run("clean", "--quiet", "--force", "--force", "-d")
+
+    def _push(self, commit: str) -> None:
+        arguments = ("push", "--quiet", "--", self._repo, f"{commit}:refs/shampoo/{self._lane.lane_id}/{commit}")
+        for delay in PUSH_DELAYS_SECONDS:
+            with suppress(GitError):
+                self._git.run(*arguments)
+                return
+            time.sleep(delay)
+        self._git.run(*arguments)
+
+    def _try_locally(self, *steps: Callable[[], object]) -> bool:
+        """Run steps that fail only in a damaged clone, and return whether they succeeded."""
+        try:
+            for step in steps:
+                step()
+        except GitError as error:
+            self._job.log(f"replacing the damaged clone {self.directory}: {error}\n")
+            return False
+        return True
+
+    def _replace(self) -> None:
+        _remove(self.directory)
+        self.directory.mkdir()
+        self._initialize()
+
+
+def resolve_program(command: str) -> str:
+    """Make a shell command's relative program absolute, so that a lane cannot supply its own ``./agent.sh``."""
+    match = _PROGRAM.match(command)
+    if not match or match[1].startswith("~"):
+        return command
+    (program,) = shlex.split(match[1])
+    if "/" not in program:
+        program = shutil.which(program) or ""  # PATH can have relative entries
+    if not program or os.path.isabs(program):
+        return command
+    return command[: match.start(1)] + shlex.quote(str(Path.cwd() / program)) + command[match.end(1) :]
+
+
+def _find_enclosing_repo() -> list[str]:
+    """Return the working tree around the working directory, and the repository that it belongs to."""
+    directory = Path.cwd()
+    for candidate in (directory, *directory.parents):
+        if (candidate / ".git").exists() or (candidate / "HEAD").is_file():
+            with suppress(GitError):
+                common = Git(candidate).run("rev-parse", "--git-common-dir")
+                return [str(candidate), str((candidate / common).resolve())]
+    raise ConfigurationError(
+        f"--checkout: {directory} is not in a Git repository; start the worker in one, or give --allow-repo"
+    )
+
+
+def _check_lane(lane: LaneRecord | None) -> LaneRecord:
+    if not (lane and lane.repo and lane.branch):
+        raise ConfigurationError("--checkout needs a job whose lane has a repo and a branch")
+    check_branch(lane.branch)
+    check_ref(lane.base_ref or "HEAD", "base_ref")
+    return lane
+
+
+def _identify(location: str) -> str:
+    """Return the same text for the usual spellings of one repository."""
+    if not os.path.isabs(location):
+        return location.rstrip("/").removesuffix(".git")
+    if not os.path.exists(location):  # as Git does; but if both exist, `app` and `app.git` are two repositories
+        location = os.path.realpath(f"{location}.git")
+    return location.removesuffix("/.git")
+
+
+def _folder_name(job: Job, repo: str) -> str:
+    label = re.sub(r"[^A-Za-z0-9]+", "-", f"{job.project}-{job.kind}")[:40].strip("-")
+    digest = hashlib.sha256(repr((job.project, job.kind, _identify(repo))).encode()).hexdigest()
+    return f"{label or 'clone'}-{digest[:16]}"
+
+
+@contextmanager
+def _hold_slot(folder: Path) -> Iterator[Path]:
+    """Lock the folder's first free clone, and yield its path. The lock file names the holder's session."""
+    folder.mkdir(parents=True, exist_ok=True)
+    for slot in itertools.count():
+        with open(folder / f"{slot}.lock", "a+") as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                continue
+            lock.seek(0)
+            holder = lock.read()
+            if holder.isdigit() and _is_session_alive(int(holder)):
+                continue  # its handler was killed, but its command still works in the clone
+            lock.truncate(0)
+            lock.write(str(os.getsid(0)))
+            lock.flush()
+            try:
+                yield folder / str(slot)
+            finally:
+                lock.truncate(0)
+            return
+
+
+def _is_session_alive(session_id: int) -> bool:
+    for pid in psutil.pids():
+        with suppress(OSError, psutil.Error):
+            if os.getsid(pid) == session_id and psutil.Process(pid).status() != psutil.STATUS_ZOMBIE:
+                return True
+    return False
+
+
+def _remove(path: Path) -> None:
+    """Remove a file, link or directory if it exists. Some build tools leave read-only directories."""
+    if path.is_symlink() or not path.is_dir():
+        with suppress(FileNotFoundError, NotADirectoryError):
+            path.unlink()
+        return
+    path.chmod(0o700)
+    for child in list(path.iterdir()):
+        _remove(child)
+    path.rmdir()
