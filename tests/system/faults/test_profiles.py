@@ -108,7 +108,8 @@ def test_node_that_is_down_at_startup_stops_only_its_profile(binary: str, tmp_pa
     assert (status.returncode, status.stdout.count('"throughput"')) == (3, 2)
     assert "unavailable: profile shard-1: " in status.stderr
 
+    log = tmp_path / "log"
+    wait_until(lambda: "profile shard-1: queue unavailable" in log.read_text(), "the outage is logged", 60)
     victim.start()
     assert worker.wait(120) == 0
     assert fleet.count_completed(0) == JOBS
-    assert "profile shard-1: queue unavailable" in (tmp_path / "log").read_text()
