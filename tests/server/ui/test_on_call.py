@@ -137,7 +137,7 @@ def test_run_now_ends_a_group_delay(boss: Client, sign_in: SignIn) -> None:
     assert "Run now" in text
     assert ada.submit(f"/ui/jobs/{job_id}/run-now") == "The job is due now."
     assert boss.job_claim().job_id == job_id
-    assert "group resumed" in check_page(sign_in("root", "*").get("/ui/history")).text
+    assert "group delay ended" in check_page(sign_in("root", "*").get("/ui/history")).text
 
 
 def test_retry_over_the_quota_is_reported(queue: Queue, boss: Client, sign_in: SignIn) -> None:
