@@ -25,6 +25,8 @@ TARGETS = [target for panel in DASHBOARD["panels"] for target in panel["targets"
 
 def test_queries_match_the_exported_metrics(queue: Queue, clock: Clock) -> None:
     create_sample_jobs(queue, clock)
+    queue.create(queue.principal("producer", "a", conductor=True), kind="unserved", project="a")
+    clock.advance(600)
     with RunningServer(queue.engine.url) as server:
         server.call("job_claim", {"kind": "none"}, issue_token(queue, "caller"))
         metrics = scrape(server, queue).decode()
