@@ -18,7 +18,8 @@ end
 
 return Script.query(function(ctx, lane_id, cursor)
   local project = redis.pcall('HMGET', ctx.prefix .. 'lane:' .. lane_id, 'project')[1]
-  if not (Auth.covers(ctx, project or '') and project) then return { {}, '', '' } end
+  -- Read the index of an impossible ID, so that a missing lane costs as much as a hidden one of the caller's project.
+  if not (Auth.covers(ctx, project or '') and project) then lane_id = '-' end
   local key, statuses, held = ctx.prefix .. 'jobs_of:' .. lane_id, {}, ''
   local job_ids = call('ZRANGE', key, '(' .. cursor, '+inf', 'BYSCORE', 'LIMIT', '0', PAGE_SIZE)
   for _, job_id in ipairs(job_ids) do

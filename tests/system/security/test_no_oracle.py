@@ -185,6 +185,12 @@ def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds) ->
     compare_costs(*worlds, exempt=(*scans, "job_claim", "job_create", "job_enqueue", "enqueue", "job_explain"))
 
 
+def test_lane_of_another_quorum_costs_as_much_as_a_missing_one(worlds: Worlds) -> None:
+    call = Call("member", "lane_get", {"lane_id": "$hidden lane 5"})  # in a project that the caller has a grant for
+    hidden, missing = (measure_cost(world, call)["zrange"] for world in worlds)
+    assert missing == hidden == 1
+
+
 def test_missing_entry_is_padded_with_a_dummy_read(worlds: Worlds) -> None:
     """Reading a missing hash is faster than reading a hidden one, so the scripts make up the difference."""
     for call in (
