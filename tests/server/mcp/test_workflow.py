@@ -51,7 +51,9 @@ async def test_official_client_uses_every_tool_without_meta(queue: Queue, clock:
                 await executor("job_finish", job_id=job_id, outcome="completed", result={"commit": f"by-{name}"})
                 await executor("lane_review", lane_id=job["lane"]["lane_id"], decision="submit")
                 await review_and_merge(boss, lane_id, job_id)
-                assert (await executor("lane_get", lane_id=lane_id))["result_commit"] == f"by-{name}"
+                await boss("lane_note", lane_id=lane_id, text="Merged.")
+                lane = await executor("lane_get", lane_id=lane_id)
+                assert (lane["result_commit"], lane["notes"][0]["text"]) == (f"by-{name}", "Merged.")
             await boss("quorum_close", quorum_id=quorum_id)
             assert [lane["merge_state"] for lane in (await boss("lane_list"))["lanes"]] == ["merged"] * 2
             await troubleshoot(boss, ada)

@@ -16,7 +16,7 @@ from tests.system.faults.helpers import OpenScenario, StartServer, both_servers,
 pytestmark = pytest.mark.integration
 
 MIB = 2**20
-CREATING = {"job_create", "enqueue", "lane_create"}
+CREATING = {"job_create", "enqueue", "lane_create", "lane_note"}
 REGISTERING = {"add_principal", "grant", "quorum_open", "add_task"}
 DRAINING = {"job_claim", "job_complete", "job_release", "renew", "release", "defer", "fail", "complete", "cancel"}
 REVOKING = {"revoke", "set_conductor", "disable_principal", "quorum_close", "remove_participant", "close_task"}
