@@ -103,7 +103,7 @@ def test_two_lanes_that_pass_alone_and_fail_together_are_reworked(scene: Scene) 
 
 @both
 def test_an_agent_that_leaves_markers_is_stuck_until_it_gets_more_rounds(scene: Scene) -> None:
-    scene.code = lambda task, payload: "problem:" in payload or scene.write("same.txt", task)
+    scene.code = lambda task, payload: scene.write("other.txt" if "problem:" in payload else "same.txt", task)
     scene.set_plan("a", "b", "c b", settings="rounds = 3")
 
     assert scene.finish() == {"a": "merged", "b": "stuck", "c": "stuck"}
