@@ -132,13 +132,14 @@ class Reader:
         return tuple(sorted(jobs.values(), key=lambda job: job.event))
 
     def _read_output(self, job_id: str) -> str:
+        """Return the end of a job's result or, if it has none, of its last attempt's log."""
         job = self._client.job(job_id)
-        if job.status == "completed":
-            result = job.result or '""'
-            return str(json.loads(result)) if result.startswith('"') else result
+        if job.result is not None:
+            result = str(json.loads(job.result)) if job.result.startswith('"') else job.result
+            return result[-limit("note") :]
         entries = self._client.job_log(job_id=job_id).entries
         output = "".join(entry.text for entry in entries if entry.attempt == job.attempts)
-        if not output and job.errors:  # logs may be disabled or evicted
+        if not output and job.status == "failed" and job.errors:  # logs may be disabled or evicted
             output = job.errors[-1].detail
         return output or job.reason or ""
 

@@ -71,7 +71,7 @@ class Repository:
 
     def _download(self) -> None:
         refspecs = [f"+{pattern}:{pattern}" for pattern in self._patterns]
-        self._git.run("fetch", "--quiet", "--prune", "--no-tags", "--", self._plan.repo, *refspecs)
+        self._git.run("fetch", "--quiet", "--prune", "--no-tags", "--update-shallow", "--", self._plan.repo, *refspecs)
         self._refs = _parse_refs(self._git.run("for-each-ref", "--format=%(objectname) %(refname)"))
         self._tips_containing.clear()
 

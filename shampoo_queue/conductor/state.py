@@ -15,7 +15,7 @@ class Job:
 
     Attributes:
         key: Its `unique_key`.
-        output: The result of a completed job, or the end of a failed job's log.
+        output: The end of a finished job's result, or else of its log.
         event: The ID of its latest event.
     """
 

@@ -193,6 +193,25 @@ def test_a_result_ref_that_is_not_a_known_commit_is_a_problem(scene: Scene, resu
     assert problems(scene)[0].startswith("The code job delivered no commit.")
 
 
+def test_the_log_is_the_output_of_a_job_without_a_result(scene: Scene) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=lambda write: isinstance(write, Enqueue) and write.kind == "review")
+    claim = scene.worker.job_claim()
+    scene.worker.append_log(claim, 1, "APPROVED\n")
+    scene.worker.complete(claim)
+
+    assert scene.finish() == {"a": "merged"}
+    assert scene.runs == [("a", "code"), ("a", "check")]
+
+
+def test_a_shallow_clone_can_be_the_repo(scene: Scene) -> None:
+    scene.push("main", "old.txt", "old")
+    (scene.repo / "shallow").write_text(git(scene.repo, "rev-parse", "main") + "\n")
+    scene.set_plan("a")
+
+    assert scene.finish() == {"a": "merged"}
+
+
 def test_a_check_that_retention_has_deleted_is_not_run_again(scene: Scene, queue: Queue, cli: Cli) -> None:
     scene.set_plan("a", settings='review = "manual"')
     scene.finish()
