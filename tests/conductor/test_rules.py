@@ -1,0 +1,277 @@
+"""The rules, as a function from a snapshot to decisions."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from shampoo_queue.conductor.decisions import (
+    AddNote,
+    CancelJob,
+    CreateLane,
+    Decision,
+    DeleteRefs,
+    Enqueue,
+    Land,
+    MergeCommits,
+    RecordMerge,
+    Review,
+    SetState,
+    StartBranch,
+)
+from shampoo_queue.conductor.plan import Plan, Task
+from shampoo_queue.conductor.rules import decide
+from shampoo_queue.conductor.state import Branch, Job, Lane, Snapshot, TaskState
+from shampoo_queue.contract.results import Note
+
+A = Task("a", "Do a.")
+B = Task("b", "Do b.")
+B_AFTER_A = replace(B, after=("a",))
+BRANCH = Branch("TIP")
+ANSWERED = ("task", "answer:0")
+SUBMITTED = (*ANSWERED, "submit:0=Submitted TIP")
+PASSED = Job("checker", "L:check:0:TIP", "completed")
+
+
+def lane(*notes: str, lane_id: str = "L", state: str = "in_progress", **fields: Any) -> Lane:
+    """Build a lane. A note is `key` or `key=text`."""
+    built = []
+    for number, note in enumerate(notes, 1):
+        key, _, text = note.partition("=")
+        built.append(Note(number=number, author="ann", at="", key=key, text=text or "text"))
+    return Lane(lane_id, state, notes=tuple(built), **fields)
+
+
+def decide_all(states: dict[Task, TaskState], lane_count: int = 1, rounds: int = 5) -> dict[str, Decision]:
+    plan = Plan("plan", "/repo", "main", "plan", rounds, tuple(states))
+    return decide(plan, Snapshot("TARGET", {task.name: state for task, state in states.items()}, lane_count))
+
+
+def decide_one(*lanes: Lane, task: Task = A, branch: Branch | None = BRANCH, **fields: Any) -> Decision:
+    return decide_all({task: TaskState(lanes, branch, **fields)})["a"]
+
+
+def problem(decision: Decision, number: int = 1) -> str:
+    (note,) = decision.writes
+    assert isinstance(note, AddNote) and note.key == f"problem:{number}"
+    return note.text
+
+
+def enqueued(decision: Decision) -> Enqueue:
+    job = decision.writes[-1]
+    assert isinstance(job, Enqueue)
+    return job
+
+
+def approved(lane_id: str = "L", **fields: Any) -> Lane:
+    fields.setdefault("jobs", (replace(PASSED, key=f"{lane_id}:check:0:TIP"),))
+    return lane(*SUBMITTED, lane_id=lane_id, review_state="approved", **fields)
+
+
+def test_a_task_gets_a_lane_then_its_note_then_its_branch() -> None:
+    start = SetState("L", "in_progress")
+    assert decide_one(branch=None).writes == (CreateLane(None),)
+    assert decide_one(lane(state="open"), branch=None).writes == (AddNote("L", "task", "Do a."),)
+    assert decide_one(lane("task", state="open"), branch=None).writes == (StartBranch("TARGET"), start)
+    assert decide_one(lane("task", state="open")).writes == (start,)
+
+
+def test_a_lane_points_at_its_dependency() -> None:
+    assert decide_all({A: TaskState(), B_AFTER_A: TaskState()})["b"].writes == ()
+    assert decide_all({A: TaskState((lane(),)), B_AFTER_A: TaskState()})["b"].writes == (CreateLane("L"),)
+
+
+@pytest.mark.parametrize(
+    "first, step", [({}, "waiting"), ({"state": "failed"}, "stuck"), ({"merge_state": "merged"}, "start")]
+)
+def test_a_task_starts_when_its_dependencies_are_merged(first: dict[str, Any], step: str) -> None:
+    second = TaskState((lane("task", lane_id="M", state="open"),))
+    assert decide_all({A: TaskState((lane("task", **first),), BRANCH), B_AFTER_A: second})["b"].step == step
+
+
+def test_the_quorum_never_gets_more_lanes_than_can_be_listed() -> None:
+    decided = decide_all({A: TaskState(), B: TaskState()}, lane_count=99)
+    assert [decision.step for decision in decided.values()] == ["start", "stuck"]
+
+
+@pytest.mark.parametrize(
+    "fields", [{"state": "failed"}, {"state": "cancelled"}, {"state": "open", "merge_state": "skipped"}]
+)
+def test_an_abandoned_lane_is_stuck_and_loses_its_unfinished_jobs(fields: dict[str, Any]) -> None:
+    decision = decide_one(lane("task", jobs=(PASSED, Job("J", "L:code:0", "claimed")), **fields))
+    assert (decision.step, decision.writes) == ("stuck", (CancelJob("J"),))
+
+
+def test_a_landed_lane_is_recorded_even_if_its_branch_is_already_deleted() -> None:
+    decision = decide_one(lane(lane_id="K"), approved(state="done"), branch=None, landed="SQUASH")
+    assert decision.writes == (DeleteRefs(("K", "L")), RecordMerge("L", "merged", "SQUASH"))
+
+
+def test_a_missing_branch_is_not_started_again() -> None:
+    decision = decide_one(lane(*ANSWERED), branch=None)
+    assert (decision.step, decision.writes) == ("stuck", ())
+
+
+def test_a_conflict_is_a_problem_once() -> None:
+    branch = Branch("TIP", conflict="Shampoo-Conflict: x.py")
+    text = problem(decide_one(lane(*ANSWERED), branch=branch))
+    assert "x.py" in text
+    assert decide_one(lane(*ANSWERED, f"problem:1={text}", "answer:1"), branch=branch).step == "check"
+
+
+def test_a_code_job_gets_the_task_the_latest_notes_and_last_the_instruction() -> None:
+    notes = ["=forgotten", *["=" + "x" * 16_384] * 4, "=Use tabs.", "problem:1=It is slow."]
+    job = enqueued(decide_one(lane(*SUBMITTED, *notes), task=replace(A, code="code.gpu")))
+
+    assert (job.kind, job.key, job.max_attempts) == ("code.gpu", "L:code:1", 3)
+    expected = ["/repo", "lanes/plan/a", "Do a.", "Use tabs.", "It is slow.", "# Instruction"]
+    assert sorted(expected, key=job.payload.index) == expected
+    assert job.payload.count("x" * 16_384) == 3 and "forgotten" not in job.payload
+
+
+def test_a_code_result_is_merged_before_the_end_of_its_output_is_noted() -> None:
+    job = Job("J", "L:code:0", "completed", result_ref="RESULT", output="start" + "é" * 4096)
+    decision = decide_one(lane("task", jobs=(job,)), branch=Branch("TIP", conflict="from before a restart"))
+    assert decision.writes == (MergeCommits("TIP", ("RESULT", "TARGET")), AddNote("L", "answer:0", "é" * 4096))
+
+
+def test_a_code_job_without_a_commit_is_a_problem() -> None:
+    assert "no commit" in problem(decide_one(lane("task", jobs=(Job("J", "L:code:0", "completed"),))))
+
+
+def test_a_problem_ends_a_pending_review() -> None:
+    decision = decide_one(lane(*SUBMITTED, "problem:1", review_state="pending"))
+    assert decision.writes == (Review("L", "request-changes"),)
+
+
+def test_a_task_is_stuck_when_its_problems_reach_the_rounds() -> None:
+    states = {A: TaskState((lane("task", "problem:1", "problem:2"),), BRANCH)}
+    assert "raise rounds in the plan above 2" in str(decide_all(states, rounds=2)["a"].remedy)
+    assert decide_all(states, rounds=3)["a"].step == "code"
+
+
+@pytest.mark.parametrize("state, closing", [("in_progress", [SetState("K", "cancelled")]), ("done", [])])
+def test_an_approved_lane_with_a_problem_is_replaced(state: str, closing: list[SetState]) -> None:
+    old = lane("task", "=Use tabs.", "problem:1=Slow.", lane_id="K", state=state, review_state="approved")
+    assert decide_one(old).writes == (CreateLane("K"),)
+    assert decide_one(old, lane("task", state="open")).writes == (
+        AddNote("L", "copy:K:2", "ann wrote:\nUse tabs."),
+        AddNote("L", "problem:1", "Slow."),
+        RecordMerge("K", "conflicted"),
+        *closing,
+        SetState("L", "in_progress"),
+    )
+
+
+@pytest.mark.parametrize("merge_state, state", [("", "cancelled"), ("conflicted", "in_progress")])
+def test_a_replacement_stops_only_if_somebody_else_cancelled_the_old_lane(merge_state: str, state: Any) -> None:
+    old = lane("task", lane_id="K", state="cancelled", merge_state=merge_state)
+    assert decide_one(old, lane("task", state="open")).writes == (SetState("L", state),)
+
+
+def test_markers_are_a_problem_even_without_checks() -> None:
+    decision = decide_one(lane(*ANSWERED), task=replace(A, check=None), branch=Branch("TIP", markers=("x.py",)))
+    assert "x.py" in problem(decision)
+
+
+def test_a_check_of_an_earlier_tip_is_replaced() -> None:
+    jobs = (replace(PASSED, key="L:check:0:OLDER"), Job("J", "L:check:0:OLD", "queued"))
+    decision = decide_one(lane(*ANSWERED, jobs=jobs))
+    job = enqueued(decision)
+    assert (decision.writes[0], job.key, job.max_attempts) == (CancelJob("J"), "L:check:0:TIP", 2)
+
+
+def test_a_failed_check_is_a_problem_with_its_log() -> None:
+    failed = replace(PASSED, status="failed", output="1 test failed")
+    assert "1 test failed" in problem(decide_one(lane(*ANSWERED, jobs=(failed,))))
+
+
+@pytest.mark.parametrize("step", ["check", "review"])
+def test_a_job_that_reports_another_commit_does_not_count_and_is_repeated_once(step: str) -> None:
+    task = replace(A, check="check" if step == "check" else None)
+    job = Job("J", f"L:{step}:0:TIP", "completed", result_ref="OTHER", output="APPROVED")
+    assert enqueued(decide_one(lane(*SUBMITTED, jobs=(job,)), task=task)).kind == step
+    assert decide_one(lane(*SUBMITTED, jobs=(job, job)), task=task).step == "stuck"
+
+
+@pytest.mark.parametrize(
+    "notes, job",
+    [
+        (("task",), Job("J", "L:code:0", "failed")),
+        (("task",), Job("J", "L:code:0", "exhausted")),
+        (ANSWERED, Job("J", "L:check:0:TIP", "exhausted")),
+        (ANSWERED, Job("J", "L:check:0:TIP", "failed", cancelled=True)),
+        (SUBMITTED, Job("J", "L:review:0:TIP", "failed")),
+    ],
+)
+def test_a_job_that_ends_badly_makes_its_task_stuck_until_it_is_retried(notes: tuple[str, ...], job: Job) -> None:
+    stuck = decide_one(lane(*notes, jobs=(PASSED, job)))
+    retried = decide_one(lane(*notes, jobs=(PASSED, replace(job, status="queued", cancelled=False))))
+    assert (stuck.step, stuck.remedy, stuck.writes) == ("stuck", "shampoo job retry J", ())
+    assert (retried.remedy, retried.job_id, retried.writes) == (None, "J", ())
+
+
+def test_a_checked_tip_is_submitted_and_noted() -> None:
+    note = AddNote("L", "submit:0", "Submitted TIP")
+    assert decide_one(lane(*ANSWERED, jobs=(PASSED,))).writes == (Review("L", "submit"), note)
+    assert decide_one(lane(*ANSWERED, jobs=(PASSED,), review_state="pending")).writes == (note,)
+
+
+def test_a_change_after_submission_is_a_problem() -> None:
+    assert "changed after" in problem(decide_one(approved(), branch=Branch("TIP", matches_submission=False)))
+
+
+def reviewed(output: str) -> Decision:
+    job = Job("J", "L:review:0:TIP", "completed", result_ref="TIP", output=output)
+    return decide_one(lane(*SUBMITTED, jobs=(PASSED, job), review_state="pending"))
+
+
+@pytest.mark.parametrize("output", ["APPROVED", "Good.\r\nAPPROVED\r\n\n"])
+def test_a_review_approves_with_its_last_line(output: str) -> None:
+    assert reviewed(output).writes == (Review("L", "approve"),)
+
+
+@pytest.mark.parametrize("output", ["NOT APPROVED", "APPROVED\nif you fix it", "x" * 20_000 + "end"], ids=len)
+def test_any_other_review_is_a_problem_that_fits_in_a_note(output: str) -> None:
+    text = problem(reviewed(output))
+    assert text.endswith(output[-100:]) and len(text.encode()) <= 16_384
+
+
+def test_a_manual_review_creates_no_job() -> None:
+    decision = decide_one(lane(*SUBMITTED, jobs=(PASSED,), review_state="pending"), task=replace(A, review=None))
+    assert (decision.step, decision.writes) == ("review", ())
+
+
+def test_a_rejection_by_a_person_needs_a_note_from_after_the_submission() -> None:
+    fields: dict[str, Any] = {"jobs": (PASSED,), "review_state": "changes_requested"}
+    assert decide_one(lane("=Earlier.", *SUBMITTED, **fields)).writes == ()
+    assert "ann wrote:\nUse tabs." in problem(decide_one(lane(*SUBMITTED, "=Use tabs.", **fields)))
+
+
+def test_a_lane_is_done_before_it_is_pushed() -> None:
+    assert decide_one(approved()).writes == (SetState("L", "done"), Land("L", "TIP", "TARGET"))
+    assert decide_one(approved(state="done")).writes == (Land("L", "TIP", "TARGET"),)
+
+
+def test_a_target_that_has_moved_is_merged_in_first() -> None:
+    decision = decide_one(approved(), branch=Branch("TIP", contains_target=False))
+    assert decision.writes == (MergeCommits("TIP", ("TARGET",)),)
+
+
+@pytest.mark.parametrize(
+    "fields, landing",
+    [
+        ({"changed_at": "1"}, ["b"]),
+        ({"changed_at": "3"}, ["a"]),
+        ({"changed_at": "3", "state": "done"}, ["b"]),
+        ({"changed_at": "1", "jobs": (Job("J", "M:check:0:TIP", "claimed"),)}, []),
+        ({"changed_at": "1", "jobs": (Job("J", "M:check:0:TIP", "exhausted"),)}, ["a"]),
+    ],
+    ids=["approved earlier", "approved later", "done", "being checked", "stuck"],
+)
+def test_only_the_first_lane_in_line_lands(fields: dict[str, Any], landing: list[str]) -> None:
+    first = TaskState((approved(changed_at="2"),), BRANCH)
+    decided = decide_all({A: first, B: TaskState((approved("M", **fields),), BRANCH)})
+    assert [name for name, decision in decided.items() if decision.writes] == landing
