@@ -111,6 +111,7 @@ nav:
       - reference/python-api.md
       - reference/cli.md
       - reference/http.md
+      - reference/plan.md
       - reference/pump.md
       - reference/errors.md
       - reference/configuration.md
