@@ -33,6 +33,7 @@ JobHook = TypeVar("JobHook", bound=Callable[[Job], Any])
 ResultHook = TypeVar("ResultHook", bound=Callable[[Job, JobResult], Any])
 
 CLOSE_SECONDS = 2.0
+SIGNAL_SECONDS = 0.5
 
 
 class Worker:
@@ -228,7 +229,9 @@ class Worker:
         exited = threading.Event()
         with self._hooks.lifespan(), self._running(queues, options, signals, None, exited.set) as dispatcher:
             try:
-                exited.wait()
+                # A signal that reaches another thread, as after a suspension, is handled only when this one wakes.
+                while not exited.wait(SIGNAL_SECONDS):
+                    pass
             except BaseException:
                 dispatcher.stop(force=True)
                 exited.wait(CLOSE_SECONDS)
