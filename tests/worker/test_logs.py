@@ -58,6 +58,7 @@ def test_log_is_stored_while_the_job_runs_and_complete_when_it_ends(harness: Har
         assert harness.log(job_id) == "before\nafter ?"
 
 
+@pytest.mark.slow
 def test_log_survives_the_crash_of_a_handler_process(harness: Harness) -> None:
     job_id = harness.create()
     harness.burst(make_logging_worker(log_and_crash, runs_in="process", attempts=1))
