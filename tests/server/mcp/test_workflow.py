@@ -48,6 +48,7 @@ async def test_official_client_uses_every_tool_without_meta(queue: Queue, clock:
                 job = await executor("job_get", job_id=job_id)
                 assert git.items() <= job["lane"].items()
                 await work(executor, job, clock)
+                assert (await boss("job_log", job_id=job_id))["entries"] == []
                 await executor("job_finish", job_id=job_id, outcome="completed", result={"commit": f"by-{name}"})
                 await executor("lane_review", lane_id=job["lane"]["lane_id"], decision="submit")
                 await review_and_merge(boss, lane_id, job_id)
