@@ -76,6 +76,15 @@ def probe_hidden_entries(world: World) -> Iterator[Call]:
                     yield Call("boss", tool, arguments | {name: f"${label}"})
 
 
+def use_live_claims(world: World) -> Iterator[Call]:
+    """Call each claim method on a new claim, which random calls do only by luck. Observe each call before the next."""
+    for method in CLAIM_METHODS:
+        yield Call("boss", "job_create", {"kind": method, "project": "p"})
+        yield Call("w", "job_claim", {"kind": method})
+        job = f"${list(world.claims)[-1]}"
+        yield Call("w", method, {"job_id": job, **_CLAIM_ARGUMENTS.get(method, {})}, None, 0)
+
+
 def generate_call(world: World, rng: random.Random) -> Call:
     """Return a call whose outcome must not depend on hidden entries."""
     if rng.random() < 0.03:

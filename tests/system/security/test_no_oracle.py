@@ -19,7 +19,14 @@ from shampoo_queue.operations.jobs.demand import Demand
 from tests.support.interfaces import Http, OpenInterface, Python
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server, valkey
-from tests.system.security.calls import PROBES, WORKERS, generate_call, generate_demand, probe_hidden_entries
+from tests.system.security.calls import (
+    PROBES,
+    WORKERS,
+    generate_call,
+    generate_demand,
+    probe_hidden_entries,
+    use_live_claims,
+)
 from tests.system.security.worlds import (
     METHODS,
     Call,
@@ -71,6 +78,8 @@ def compare_behavior(full: World, empty: World, steps: int, seed: str = "") -> N
     hidden = full.hidden_data()
     for _ in range(steps // 4):
         compare_step(full, empty, rng)
+    for call in use_live_claims(full):
+        assert full.observe(call) == empty.observe(call), f"response differs: {call}"
     assert full.hidden_data() == hidden, "write to a hidden entry"
     assert full.visible_data() == empty.visible_data()
 
