@@ -6,6 +6,7 @@ import json
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -19,7 +20,8 @@ from tests.support.http_server import RunningServer
 from tests.support.queue import Clock, Queue
 
 pytestmark = pytest.mark.integration
-both = pytest.mark.parametrize("scene", ["direct", pytest.param("http", marks=pytest.mark.extras)], indirect=True)
+SLOW_HTTP = pytest.param("http", marks=[pytest.mark.extras, pytest.mark.slow])
+both = pytest.mark.parametrize("scene", ["direct", SLOW_HTTP], indirect=True)
 
 
 @pytest.fixture
@@ -165,7 +167,7 @@ def test_a_lane_that_is_cancelled_just_before_its_push_never_lands(scene: Scene)
     assert scene.subjects() == []
 
 
-@both
+@pytest.mark.parametrize("scene", ["direct", pytest.param("http", marks=pytest.mark.extras)], indirect=True)
 def test_a_manual_rejection_waits_for_its_note_which_reaches_the_agent(scene: Scene) -> None:
     scene.set_plan("a", settings='review = "manual"\ncheck = false')
     assert scene.finish() == {"a": "review"}
@@ -250,6 +252,28 @@ def test_a_restart_picks_up_new_tasks_and_rejects_a_changed_prompt(scene: Scene)
 
     scene.plan.write_text(text)
     assert scene.finish() == {"a": "merged", "b": "merged"}
+
+
+def test_an_outage_of_the_git_server_is_reported_once_and_waited_out(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=is_approval)
+    away = scene.folder / "away"
+    pauses = []
+
+    def sleep(seconds: float) -> None:
+        pauses.append(seconds)
+        if len(pauses) == 10:
+            away.rename(scene.repo)
+
+    monkeypatch.setattr(loop, "time", SimpleNamespace(sleep=sleep))
+    with scene.open() as conductor:
+        scene.repo.rename(away)
+        assert conductor.run(lambda _decided: None)["a"].step == "merged"
+
+    assert len(pauses) == 10  # and none between the steps that followed
+    assert len(caplog.messages) == 1 and "git ls-remote failed" in caplog.text
 
 
 def test_a_second_conductor_of_a_plan_is_rejected(scene: Scene) -> None:
