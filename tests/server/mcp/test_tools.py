@@ -3,49 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-import json
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import Any
 
-import httpx2
 import jsonschema  # type: ignore[import-untyped]
 import pytest
 from mcp.client import Client
 from mcp.client.stdio import StdioServerParameters, stdio_client
-from mcp.client.streamable_http import streamable_http_client
 from mcp.shared.exceptions import MCPError
-from mcp_types import CallToolResult, TextContent
 
 from shampoo_queue import contract
 from shampoo_queue.server.mcp.tools import create_server
 from tests.server.helpers import (
     revoke,
 )
+from tests.server.mcp.helpers import connect, parse
 from tests.support.cli import PROGRAM, Cli
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 
 pytestmark = pytest.mark.anyio
-
-
-@asynccontextmanager
-async def connect(server: RunningServer, token: str, mode: str = "auto") -> AsyncIterator[Client]:
-    async with (
-        httpx2.AsyncClient(headers={"Authorization": f"Bearer {token}"}, timeout=60, trust_env=False) as http,
-        Client(streamable_http_client(f"{server.url}/mcp", http_client=http), mode=mode) as client,
-    ):
-        yield client
-
-
-def parse(result: CallToolResult) -> Any:
-    """Return a result's JSON text, checking that only successes repeat it as structured content."""
-    (block,) = result.content
-    assert isinstance(block, TextContent)
-    document = json.loads(block.text)
-    assert result.is_error == ("error" in document)
-    assert result.structured_content == (None if result.is_error else document)
-    return document
 
 
 async def call(client: Client, tool: str, arguments: dict[str, Any], **options: Any) -> tuple[Any, dict[str, Any]]:

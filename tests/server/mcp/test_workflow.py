@@ -11,7 +11,7 @@ import pytest
 
 from shampoo_queue.contract import ALL_TOOLS
 from tests.server.helpers import issue_token
-from tests.server.mcp.test_tools import connect, parse
+from tests.server.mcp.helpers import connect, parse
 from tests.support.http_server import RunningServer
 from tests.support.queue import Clock, Queue
 
