@@ -22,7 +22,8 @@ INSTRUCTIONS = {
     "review": (
         "Review commit {tip}, without committing anything. Its changes are: git diff {start}...{tip}\n"
         f"If they do the task and can be merged, end your output with a line that says only {APPROVED}. "
-        "Otherwise say what must change."
+        "Otherwise say what must change.\n"
+        "If you claimed this job yourself, give that output as the result of job_finish, with the outcome completed."
     ),
 }
 
