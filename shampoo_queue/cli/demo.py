@@ -19,10 +19,12 @@ from typing import Any
 from urllib.parse import quote
 
 import click
+from click.core import ParameterSource
 
 from shampoo_queue import Event, Shampoo, ToolError
 from shampoo_queue.cli import render
 from shampoo_queue.cli.base import Command, ExitStatus, current
+from shampoo_queue.cli.demo_fleet import run_fleet
 from shampoo_queue.cli.history import iter_events
 from shampoo_queue.cli.output import progress
 from shampoo_queue.cli.render import pluralize
@@ -45,11 +47,15 @@ Record = Mapping[str, Any]
 
 @click.command(cls=Command)
 @click.option("--workers", type=click.IntRange(min=2), default=4, show_default=True, help="Number of worker processes.")
-def demo(workers: int) -> ExitStatus:
+@click.option("--fleet", is_flag=True, help="Instead, let scripted agents work through a plan. Needs Git.")
+def demo(workers: int, fleet: bool) -> ExitStatus:
     """Run a self-checking demo.
 
     Worker processes hash the Python standard library. One is killed while it holds jobs, the others take over, and the
     results are checked.
+
+    With --fleet, `shampoo conduct` merges four tasks in a temporary repository, despite a rejected review, a conflict,
+    a hung agent and its own crash.
 
     It uses a temporary server, unless --url or the environment names one. There it creates a new profile, which it
     leaves for you to inspect.
@@ -57,15 +63,18 @@ def demo(workers: int) -> ExitStatus:
     url = current().resolve_url()
     if url.startswith("memory:"):
         raise ConfigurationError("the demo's processes cannot share an in-memory queue: use a server")
-    files = list_source_files()
+    if fleet and click.get_current_context().get_parameter_source("workers") is ParameterSource.COMMANDLINE:
+        raise click.UsageError("--fleet always runs one worker with three slots: omit --workers")
     profile = f"demo-{datetime.now():%Y%m%d-%H%M%S}-{os.urandom(3).hex()}"
     with stop_on_signals(_interrupt, exiting=True), tempfile.TemporaryDirectory(prefix="shampoo-demo-") as directory:
         if url == DEFAULT_URL and current().url is None:
             url = f"embedded://{quote(directory)}"
-        _print(f"Hashing {len(files):,} files with {workers} workers", "bold")
         with Shampoo.connect(url, profile=profile, durability="memory") as queue:
             _print(f"Queue {queue.url}, profile {profile}", "dim")
-            checks = _run(queue, url, files, workers)
+            if fleet:
+                checks = run_fleet(queue, url, Path(directory))
+            else:
+                checks = _run(queue, url, list_source_files(), workers)
     _print("")
     for description, violations in checks.items():
         if violations:
@@ -99,6 +108,7 @@ def _interrupt(_force: bool) -> None:
 
 def _run(queue: Shampoo, url: str, files: list[Path], workers: int) -> dict[str, list[str]]:
     """Hash the files in an empty profile, and return the outcome of `check_results`."""
+    _print(f"Hashing {len(files):,} files with {workers} workers", "bold")
     names = [f"worker-{number}" for number in range(1, workers + 1)]
     lane_id = _open_lane(queue, names)
     payloads = _create_jobs(queue, lane_id, [json.dumps({"path": str(path)}) for path in files])

@@ -1,0 +1,1 @@
+"""Plans, agents and the conductor together, through the real commands."""
