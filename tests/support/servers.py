@@ -60,6 +60,12 @@ def free_port() -> int:
     raise RuntimeError("no free port found")
 
 
+def is_listening(port: int) -> bool:
+    """Return whether a local port accepts connections."""
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
 def wait_until(done: Callable[[], bool], what: str, timeout: float = STARTUP) -> None:
     """Poll until `done` returns true, ignoring connection and server errors. Raises `TimeoutError`."""
     deadline = time.monotonic() + timeout

@@ -17,7 +17,6 @@ import psutil
 import pytest
 
 from shampoo_queue import ToolError
-from tests.project.docs.pages import find_commands
 from tests.support.cli import PROGRAM, Cli
 from tests.support.servers import wait_until
 from tests.worker.helpers import TIMEOUT, Harness, is_alive
@@ -129,10 +128,7 @@ def test_program_that_disappears_costs_no_attempt(harness: Harness) -> None:
     Path("agent.sh").write_text(f"#!/bin/sh\n{PYTHON}")
     Path("agent.sh").chmod(0o700)
     first, second = (enqueue(harness, "os.remove('agent.sh')") for _ in range(2))
-    (documented_options,) = (
-        options for name, *options in find_commands("docs/how-to/agents.md", "shampoo") if name == "work"
-    )
-    burst(harness, *documented_options)
+    burst(harness, "--exec", "./agent.sh")
     assert harness.job(first).state == "completed"
     assert (harness.events(second)[-1], harness.job(second).attempts) == ("deferred", 0)
 

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -15,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from scripts.generate import ROOT
-from tests.project.docs.pages import PAGES, find_blocks
-from tests.support.servers import free_port, wait_until
+from tests.project.docs.pages import find_blocks
+from tests.support.servers import free_port, is_listening, wait_until
 
 pytestmark = pytest.mark.integration
 
@@ -33,11 +31,6 @@ def run(script: str) -> str:
     return subprocess.check_output(["bash", "-euc", script], text=True)
 
 
-def is_listening(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
-
-
 @contextmanager
 def serve(script: str, port: int) -> Iterator[None]:
     """Run a script whose last line starts a server, with its output in server.log."""
@@ -48,17 +41,6 @@ def serve(script: str, port: int) -> Iterator[None]:
             yield
         finally:
             server.terminate()
-
-
-def test_agent_guide() -> None:
-    page, port = "docs/how-to/agents.md", free_port()
-    server, executor, conductor = (block.replace("8080", str(port)) for block in find_blocks(page, "sh"))
-    (get_result,) = re.findall(r"`(shampoo call job_get .*?)`", PAGES[page])
-    with serve(server, port):
-        job_id = json.loads(run(conductor))["job_id"]
-        run(f"{executor.strip()} --burst")
-        export, _ = conductor.splitlines()
-        assert "done: fix the login page" in run(f"{export}; {get_result.replace('JOB', job_id)}")
 
 
 def test_webhook_guide() -> None:

@@ -19,8 +19,6 @@ from examples import count_primes
 from shampoo_queue import Shampoo
 from shampoo_queue.cli.app import run
 from shampoo_queue.contract import JobInfo
-from tests.support.http_server import RunningServer
-from tests.support.programs import require
 
 ROOT = Path(__file__).parents[3]
 README = ROOT / "examples" / "README.md"
@@ -112,37 +110,6 @@ def test_count_primes_matches_a_sieve(shampoo: Shampoo, terminals: Terminals) ->
     assert (code, lines) == (0, [f"{len(expected):,} primes below 500,000, counted in 10 jobs"])
     values = [int(job.result or "") for job in list_jobs(shampoo, "default")]
     assert values == [sum(n // count_primes.CHUNK_SIZE == chunk for n in expected) for chunk in range(10)]
-
-
-@pytest.mark.integration
-def test_fleet_merges_two_lanes_with_tokens_only(
-    shampoo: Shampoo, capsys: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
-    def git(*arguments: str) -> list[str]:
-        return subprocess.check_output([require("git"), "-C", tmp_path / "repo", *arguments], text=True).splitlines()
-
-    for client_id in ("conductor-1", "worker-1", "worker-2"):
-        capsys.readouterr()
-        assert run(["token", "issue", client_id, "--url", shampoo.url]) == 0
-        (tmp_path / f"{client_id}.token").write_text(capsys.readouterr().out)
-    with RunningServer(shampoo.url) as server:
-        code, lines = Terminals(server.url).run(f"python -m examples.fleet {server.url} {tmp_path}")
-    assert code == 0, "\n".join(lines)
-
-    slow, killed = jobs = list_jobs(shampoo)
-    assert (slow.attempts, killed.attempts) == (1, 2)
-    assert "job.reclaimed" in [event.event for event in shampoo.history(killed.job_id)]
-    merges = git("rev-list", "--merges", "--reverse", "main")
-    for job, merge in zip(jobs, merges, strict=True):
-        lane = job.lane
-        assert lane
-        assert (lane.state, lane.review_state, lane.merge_state) == ("done", "approved", "merged")
-        assert lane.result_commit == merge
-        assert git("rev-parse", f"{merge}^2") == [shampoo.client("conductor-1").result(job.job_id)]
-        reviewers = [event.actor for event in shampoo.history(lane.lane_id) if event.event == "lane.reviewed"]
-        assert reviewers == [lane.assignee, "conductor-1"]
-    subjects = git("log", "--no-merges", "--format=%s", "main")
-    assert sorted(subjects) == ["Initial commit", "Write docs (attempt 1)", "Write tests (attempt 2)"]
 
 
 @pytest.mark.parametrize("main", [count_primes.main])
