@@ -115,6 +115,7 @@ class SampleProfile:
             assert claim.job_id == ids[name]
             if name in ("claimed", "completed"):
                 worker.append_log(claim, 1, "output\n")
+                worker.append_log(claim, 2, "more output\n")
         self.queue.use_scripts(None)
         self.command("DEL", self.key("test-clock"))
         for name, outcome in (("completed", "completed"), ("failed", "failed"), ("requeued", "failed")):

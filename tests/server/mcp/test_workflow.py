@@ -88,6 +88,6 @@ async def troubleshoot(boss: Any, executor: Any) -> None:
         await executor("job_claim")
         await executor(tool, job_id=job_id, **arguments)
     assert [job["job_id"] for job in (await boss("job_list", status="failed"))["jobs"]] == [job_id]
-    for tool in ("job_history", "job_retry", "job_explain", "job_cancel"):
+    for tool in ("job_history", "job_log", "job_retry", "job_explain", "job_cancel"):
         await boss(tool, job_id=job_id)
     await boss("queue_status")
