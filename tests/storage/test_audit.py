@@ -23,6 +23,7 @@ TRANSIENT = {
     "group_delays",
     "metrics",  # counts of jobs that may be gone, so nothing can confirm them
     "metrics_recent",
+    "notes",  # they record no event, so nothing can confirm them
     "operators",
     "rate_log",
     "rechecks",
