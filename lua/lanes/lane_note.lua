@@ -5,10 +5,8 @@
 -- Errors:    DENIED, UNKNOWN_LANE, LIMIT_REACHED
 -- Cost:      O(1); with a key, O(size of the lane's notes), which is at most Limits.notes * Limits.note
 -- Retry:     returns the first result
-local Auth = require('lib.auth')
 local Idempotency = require('lib.idempotency')
 local Lanes = require('lib.lanes')
-local Limits = require('limits')
 local Notes = require('lib.notes')
 local Script = require('lib.script')
 
@@ -25,14 +23,11 @@ return Script.tool(function(ctx, lane_id, text, key)
   if key ~= '' and not ctx.conductor then return nil, 'DENIED key' end
   local lane = Lanes.read_visible(ctx, lane_id)
   if not lane then return nil, 'UNKNOWN_LANE' end
-  if not Auth.granted(ctx, lane.project) then return nil, 'DENIED note' end
-  if not (ctx.conductor or Lanes.joined(ctx, lane.quorum_id)) then return nil, 'DENIED note' end
+  if not Notes.may_write(ctx, lane) then return nil, 'DENIED note' end
   local existing = key ~= '' and Notes.find(ctx, lane_id, key)
   -- Storing the result makes this a write, so a caller that asks for durability also waits for the existing note.
   if existing then return store_result(ctx, existing, 1) end
-  -- Participants stop earlier, so that they cannot leave a conductor without room.
-  local capacity = ctx.conductor and Limits.notes or Limits.participant_notes
-  if Notes.count(ctx, lane_id) >= capacity then return nil, 'LIMIT_REACHED notes' end
+  if Notes.is_full(ctx, lane_id) then return nil, 'LIMIT_REACHED notes' end
 
   return store_result(ctx, Notes.append(ctx, lane, key, text), 0)
 end)

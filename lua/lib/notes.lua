@@ -1,6 +1,8 @@
 -- A lane's notes: the list `notes:<lane ID>`, oldest first. A note's number is its position, from 1.
 --
 -- An entry is `<time>\n<author>\n<key>\n<text>`. Only the text can contain a line break.
+local Auth = require('lib.auth')
+local Lanes = require('lib.lanes')
 local Limits = require('limits')
 local int = require('lib.codec').int
 local call = redis.call
@@ -10,6 +12,16 @@ local Notes = { TTL_MS = int(Limits.keep_notes_seconds * 1000) }
 local function list_key(ctx, lane_id) return ctx.prefix .. 'notes:' .. lane_id end
 
 function Notes.count(ctx, lane_id) return call('LLEN', list_key(ctx, lane_id)) end
+
+-- Whether the caller may add notes to the lane.
+function Notes.may_write(ctx, lane)
+  return Auth.granted(ctx, lane.project) and (ctx.conductor or Lanes.joined(ctx, lane.quorum_id))
+end
+
+-- Participants stop earlier, so that they cannot leave a conductor without room.
+function Notes.is_full(ctx, lane_id)
+  return Notes.count(ctx, lane_id) >= (ctx.conductor and Limits.notes or Limits.participant_notes)
+end
 
 -- Returns the number of the note with this key, if there is one.
 function Notes.find(ctx, lane_id, key)

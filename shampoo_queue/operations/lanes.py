@@ -90,7 +90,10 @@ class _Review(_Change[LaneReviewResult]):
     field = "review_state"
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return (encode_id(arguments["lane_id"]), arguments["decision"])
+        review = (encode_id(arguments["lane_id"]), arguments["decision"])
+        if "comment" in arguments:
+            return (*review, arguments["comment"])
+        return review
 
 
 class _Merge(_Change[LaneMergeResult]):
@@ -213,6 +216,12 @@ def lane_review(
         NothingUnderReview: There is no pending review to decide.
     """
     return REVIEW.run(caller, {"lane_id": lane_id, "decision": decision}, request_id=request_id)
+
+
+def review_with_comment(caller: Caller, lane_id: str, decision: str, comment: str) -> Operation[LaneReviewResult]:
+    """Do `lane_review` and `lane_note` in one script, so that an error of either leaves the lane unchanged."""
+    NOTE.validate({"lane_id": lane_id, "text": comment})
+    return (yield from REVIEW.run(caller, {"lane_id": lane_id, "decision": decision}, extra={"comment": comment}))
 
 
 def lane_merge(
