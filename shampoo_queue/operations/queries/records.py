@@ -385,11 +385,12 @@ def get_lane(
     lane = decode_lane(LaneRecord, (lane_id, *row))
     if notes_after is None:
         return lane
-    notes = [_decode_note(number, entry) for number, entry in enumerate(entries, notes_after + 1)]
+    notes = [decode_note(number, entry) for number, entry in enumerate(entries, notes_after + 1)]
     return {**lane, "note_count": count, "notes": notes}
 
 
-def _decode_note(number: int, entry: bytes) -> dict[str, Any]:
+def decode_note(number: int, entry: bytes) -> dict[str, Any]:
+    """Decode an entry of a lane's list of notes."""
     parts = decode_text(entry).split("\n", 3)
     at, author, key, text = parts if len(parts) == 4 else ("", "", "", decode_text(entry))  # damaged, but readable
     return {"number": number, "author": author, "at": decode_timestamp(at), "key": key, "text": text}

@@ -11,7 +11,9 @@ from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_TRANSITIONS, JobInfo
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgument, NotFound, QuotaExceeded
+from shampoo_queue.operations import lanes
 from shampoo_queue.operations.admin.registry import RegistryOperations, Token
+from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.triage import ACTION_STATUSES, CANCEL_REASON, Selection
 from shampoo_queue.server.auth import RequestContext, Role
 from shampoo_queue.server.service import ToolService
@@ -24,6 +26,7 @@ _LANE_ACTIONS = {
     "state": ("lane_set_state", ["state"]),
     "review": ("lane_review", ["decision"]),
     "merge": ("lane_merge", ["outcome", "result_commit"]),
+    "note": ("lane_note", ["text"]),
 }
 _WAITING_STATUSES = ("queued", "delayed", "retrying", "blocked", "expired")
 _REVIEW_DECISIONS = {"": ("submit",), "changes_requested": ("submit",), "pending": ("approve", "request-changes")}
@@ -86,9 +89,14 @@ async def update_kind(page: Page, form: Form) -> Response:
 
 
 async def update_lane(service: ToolService, page: Page, form: Form, lane_id: str, action: str) -> Response:
-    """Change a lane's execution, review or merge state."""
+    """Change a lane's execution, review or merge state, or add a note. A review's ``text`` becomes a note too."""
     if action not in _LANE_ACTIONS:
         raise NotFound
+    text = form.get("text", "").replace("\r\n", "\n").rstrip()  # browsers send every line break as CRLF
+    if action == "review" and text:
+        review = page.user.run(lanes.review_with_comment, lane_id, form.get("decision", ""), text)
+        return await _apply(page, review, build_lane_url(lane_id), "comment")
+    form = {**form, "text": text}
     tool, fields = _LANE_ACTIONS[action]
     arguments = {"lane_id": lane_id} | {field: form.get(field, "") for field in fields}
     return await _apply(page, service.call(page.user, tool, arguments, interface="ui"), build_lane_url(lane_id), action)
@@ -143,6 +151,11 @@ def list_lane_choices(user: RequestContext, role: Role, lane: Mapping[str, Any])
     }
     outcomes = tuple(outcome for outcome in allowed if allowed[outcome] and lane["merge_state"] != "merged")
     return {"states": LANE_TRANSITIONS.get(lane["state"], ()), "decisions": decisions, "outcomes": outcomes}
+
+
+async def can_add_note(user: RequestContext, lane: Mapping[str, Any]) -> bool:
+    """Return whether the user has the scope and the explicit grant that a note on this lane needs."""
+    return user.has_scope("ops:write") and lane["project"] in await user.run(records.list_grants)
 
 
 async def can_operate(user: RequestContext) -> bool:

@@ -19,6 +19,7 @@ _INVISIBLE = frozenset(
     "\u034f\u115f\u1160\u17b4\u17b5\u180b\u180c\u180d\u180f\u2800\u3164\uffa0\ufffc\U00016fe4\U0001d159"
     + "".join(map(chr, (*range(0xFE00, 0xFE10), *range(0xE0100, 0xE01F0))))
 )
+_UNUSUAL_RUN = re.compile(r"[^ -~\t\n]+")  # logs and notes are long, and nearly all plain ASCII
 _MAX_COMBINING_MARKS = 3  # per letter; more would overlap the neighboring lines
 _EVENT_TONES = {
     "job.created": "queued",
@@ -57,14 +58,18 @@ def format_untrusted_block(text: str) -> Markup:
 
 def _reveal_invisible(text: str) -> str:
     """Replace control characters, invisible characters and excess combining marks with their code points."""
+    return _UNUSUAL_RUN.sub(_reveal_run, text)
+
+
+def _reveal_run(run: re.Match[str]) -> str:
     result = []
-    marks = _MAX_COMBINING_MARKS  # a leading mark would attach to the surrounding text
-    for character in text:
+    marks = 0 if run.start() else _MAX_COMBINING_MARKS  # a leading mark would attach to the surrounding text
+    for character in run[0]:
         if unicodedata.category(character).startswith("M"):
             marks += 1
         else:
             marks = 0
-        visible = character in "\t\n" or (character.isprintable() and character not in _INVISIBLE)
+        visible = character.isprintable() and character not in _INVISIBLE
         if visible and marks <= _MAX_COMBINING_MARKS:
             result.append(character)
         else:

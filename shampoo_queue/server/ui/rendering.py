@@ -36,6 +36,8 @@ _FLASH_MESSAGES = {
     "resume": "Kind resumed.",
     "state": "Execution state updated.",
     "review": "Review state updated.",
+    "comment": "Review state updated, and the comment added as a note.",
+    "note": "Note added.",
     "merge": "Merge outcome recorded.",
     "revoke": "Token revoked.",
     "already_revoked": "The token was already revoked.",
@@ -59,6 +61,11 @@ class Page:
     def read_filters(self, *names: str) -> dict[str, Any]:
         """Return the named query parameters that are not empty."""
         return {name: self.get(name) for name in names if self.get(name)}
+
+    @property
+    def is_refresh(self) -> bool:
+        """Whether live.js asks for the live blocks only."""
+        return self.get("part") == "live"
 
     def render(self, name: str, **values: Any) -> Response:
         """Render a template with the user's navigation and flash message."""

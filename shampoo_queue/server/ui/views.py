@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-import asyncio
+import re
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from itertools import groupby
 from typing import Any
 from urllib.parse import urlencode
 
-from cachetools import LRUCache
 from starlette.responses import Response
 
-from shampoo_queue.contract import LANE_STATES, limit
+from shampoo_queue.contract import LANE_STATES, LogEntry, limit
 from shampoo_queue.contract.errors import Denied, NotFound
 from shampoo_queue.contract.text import encode_id
-from shampoo_queue.operations import schedules
+from shampoo_queue.operations import board, schedules
 from shampoo_queue.operations.admin.registry import Principal, RegistryOperations, Token
+from shampoo_queue.operations.jobs import logs
 from shampoo_queue.operations.jobs.workers import list_workers
 from shampoo_queue.operations.queries import history, records, short_ids, triage
 from shampoo_queue.operations.reports import explain, rates, stats, unserved
-from shampoo_queue.operations.tools import call_tool
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import actions, charts
 from shampoo_queue.server.ui.filters import build_job_url, build_lane_url
@@ -29,6 +29,8 @@ from shampoo_queue.storage.codec import format_timestamp
 _PAGE_SIZE = 50
 _OVERVIEW_ROWS = 10
 _PAYLOAD_PREVIEW_BYTES = 16_384
+# A whole log, though each page may fall short by an entry. A job that keeps writing would never reach the end.
+_MAX_LOG_PAGES = limit("log") // (limit("log_page") - limit("log_entry")) + 1
 _BULK_JOBS = 10_000
 _BULK_SEARCH_SECONDS = 20
 _JOB_FILTERS = ("status", "kind", "project", "lane", "owner", "untagged", "search")
@@ -166,7 +168,7 @@ async def _locate(user: RequestContext, text: str) -> str:
 
 
 async def show_job(page: Page, job_id: str) -> Response:
-    """Show a job's fields, payload and history, and explain whether it can be claimed."""
+    """Show a job's fields, latest output, payload and history, and explain whether it can be claimed."""
     before = page.get("before")
     detail = await page.user.run(records.preview_job, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES)
     explanation = await page.user.run(explain.explain_job, job_id)
@@ -178,49 +180,75 @@ async def show_job(page: Page, job_id: str) -> Response:
         job=detail.job,
         detail=detail,
         explanation=explanation,
+        output=_join_attempts((await page.user.run(logs.job_log, job_id)).entries),
         events=await page.user.run(history.job_history, job_id, cursor=before),
         before=before,
         actions=actions.list_job_actions(page.user, role, detail.job, group_delayed=group_delayed),
     )
 
 
-class LaneBoard:
-    """The lanes page. It caches each lane's repository and branch, which never change and ``lane_list`` omits."""
+async def show_log(page: Page, job_id: str) -> Response:
+    """Show all that is kept of a job's log."""
+    log = await page.user.run(logs.job_log, job_id, cursor="0")
+    entries = list(log.entries)
+    dropped = log.dropped
+    for _ in range(_MAX_LOG_PAGES - 1):
+        log = await page.user.run(logs.job_log, job_id, cursor=log.cursor)
+        if not log.entries:
+            break
+        entries += log.entries
+        dropped = dropped or log.dropped
+    return page.render("log.html", job_id=job_id, output=_join_attempts(entries), dropped=dropped)
 
-    def __init__(self) -> None:
-        self._names: LRUCache[tuple[str, str], dict[str, str]] = LRUCache(10_000)
 
-    async def show(self, page: Page) -> Response:
-        """Show a column of lanes for each execution state."""
-        page_size = limit("list_max")
-        filters = page.read_filters("project", "quorum_id", "state")
-        await page.user.verify()  # an unknown state filter runs no other query
-        columns = []
-        for state in LANE_STATES:
-            if filters.get("state", state) == state:
-                arguments = {**filters, "state": state, "limit": page_size}
-                result = await page.user.run(call_tool, "lane_list", arguments)
-                lanes = await asyncio.gather(*(self._add_name(page.user, lane) for lane in result["lanes"]))
-                columns.append({"state": state, "lanes": lanes, "full": len(lanes) == page_size})
-        return page.render("lanes.html", now=_format_now(), columns=columns, filters=filters, states=LANE_STATES)
+def _join_attempts(entries: Sequence[LogEntry]) -> list[tuple[int, str]]:
+    """Return the number and the output of each attempt in turn."""
+    attempts = groupby(entries, key=lambda entry: entry.attempt)
+    return [(attempt, "".join(entry.text for entry in group)) for attempt, group in attempts]
 
-    async def _add_name(self, user: RequestContext, lane: Mapping[str, Any]) -> dict[str, Any]:
-        key = user.identity.profile, lane["lane_id"]
-        if key not in self._names:
-            detail = await user.run(records.get_lane, lane["lane_id"])
-            self._names[key] = {"repo": detail["repo"], "branch": detail["branch"]}
-        return {**lane, **self._names[key]}
+
+async def show_lanes(page: Page) -> Response:
+    """Show a column of lanes for each execution state."""
+    filters = page.read_filters("project", "quorum_id", "state", "review")
+    role = await page.user.verify()
+    review_state = filters.get("review")
+    if review_state == "none":
+        review_state = ""
+    scope = page.read_filters("project", "quorum_id")
+    states = [state for state in LANE_STATES if filters.get("state", state) == state]
+    return page.render(
+        "lanes.html",
+        now=_format_now(),
+        columns=[await page.user.run(board.read_column, state, review_state, **scope) for state in states],
+        filters=filters,
+        states=LANE_STATES,
+        can_review=role.conductor and page.user.has_scope("ops:write"),
+        column_size=board.COLUMN_SIZE,
+        max_searched=board.MAX_SEARCHED,
+    )
 
 
 async def show_lane(page: Page, lane_id: str) -> Response:
-    """Show a lane's states, fields, jobs and history."""
+    """Show a lane's states, fields, notes, jobs and history."""
     before = page.get("before")
-    lane = await page.user.run(records.get_lane, lane_id)
+    # Notes never change and can be large, so a refresh reads only those that were added after the page was loaded.
+    known = page.get("notes_after") or ""
+    notes_after = 0
+    if page.is_refresh and re.fullmatch("[0-9]{1,3}", known):
+        notes_after = int(known)
+    lane = await page.user.run(records.get_lane, lane_id, notes_after=notes_after)
+    notes = list(lane["notes"])
+    while lane["notes"] and notes[-1]["number"] < lane["note_count"]:
+        lane = await page.user.run(records.get_lane, lane_id, notes_after=notes[-1]["number"])
+        notes += lane["notes"]
     jobs = await page.user.run(records.list_jobs, lane_id=lane_id, limit=_PAGE_SIZE, brief=True)
     return page.render(
         "lane.html",
         now=jobs.now,
         lane=lane,
+        notes=notes,
+        new_notes=notes if page.is_refresh else [],
+        can_add_note=await actions.can_add_note(page.user, lane),
         jobs=jobs,
         snippets=await page.user.run(records.read_snippets, jobs.entries),
         events=await page.user.run(history.lane_history, lane_id, cursor=before),

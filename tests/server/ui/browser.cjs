@@ -176,6 +176,31 @@ const commands = {
     return steps;
   },
 
+  /** Watch a log and a lane's notes grow, while scrolled back in the log and with an unsent comment. */
+  async follow(browser, options) {
+    const { context, page } = await open(browser, options);
+    await signIn(page, options.token);
+    await page.goto(options.job);
+    await page.evaluate(() => document.querySelector(".log").scrollBy(0, -300));
+    const lane = await context.newPage();
+    await lane.goto(options.lane);
+    await lane.fill("#comment", "half a word");
+    await lane.locator("#comment").blur();
+    console.log(JSON.stringify("ready"));
+    await page.waitForSelector("[data-paused]");
+    await page.evaluate(() => document.querySelector(".log").scrollBy(0, 300));
+    await page.waitForSelector("text=new output");
+    const last = (await page.textContent(".log pre")).trim().split("\n").pop();
+    const bottom = (selector) => page.locator(selector).evaluate((element) => element.getBoundingClientRect().bottom);
+    const atEnd = (await bottom(".log pre")) <= (await bottom(".log"));
+    await lane.waitForSelector("text=new note");
+    await lane.waitForSelector(".axes .tone-pending");
+    const notes = await lane.locator(".lane-note pre").allTextContents();
+    const draft = await lane.inputValue("#comment");
+    await context.close();
+    return { last, atEnd, notes, draft };
+  },
+
   /** Through a proxy: sign in, submit a form, get an update, and see a notice whenever updates stop. */
   async proxied(browser, options) {
     const { context, page } = await open(browser, options, { ignoreHTTPSErrors: true });

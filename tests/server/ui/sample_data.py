@@ -12,6 +12,12 @@ from tests.support.queue import Queue
 
 KINDS = ("delivery", "review", "embed", "summarise", "nightly-report")
 PROJECTS = ("shared-ops", "saphira-memory", "mind-maps", "")
+PLAN = (
+    ("schema", "", "Add a table for saved searches."),
+    ("api", "schema", "Add /searches."),
+    ("ui", "schema", "Add a page for saved searches."),
+    ("docs", "ui", "Document both."),
+)
 STEP_SECONDS = 20
 STEPS = 180
 PAYLOAD = '{\n  "uri": "https://example.org/items/%d",\n  "note": "payloads are opaque strings"\n}'
@@ -73,7 +79,32 @@ class SampleData:
         self._exhaust()
         clock.advance(2 * STEP_SECONDS)
         self.workers[3].job_claim(kind="embed", lease_seconds=900)
+        self._run_plan()
         return token
+
+    def _run_plan(self) -> None:
+        """Add the lanes of a plan: one merged, one being reworked, one under review and one waiting."""
+        conductor = self.conductor
+        quorum = self.queue.shampoo.registry.quorum_open("shared-ops")
+        lanes: dict[str, str] = {}
+        for task, after, prompt in PLAN:
+            lanes[task] = conductor.lane_create(
+                quorum_id=quorum, repo="/srv/git/shop", branch=f"lanes/search/{task}", depends_on=lanes.get(after)
+            ).lane_id
+            conductor.lane_note(lane_id=lanes[task], text=prompt, key="task")
+        for task in ("schema", "api", "ui"):
+            conductor.lane_set_state(lane_id=lanes[task], state="in_progress")
+            conductor.lane_note(lane_id=lanes[task], text="Done, with tests.\n3 files changed", key="answer:0")
+            conductor.lane_review(lane_id=lanes[task], decision="submit")
+        conductor.lane_review(lane_id=lanes["schema"], decision="approve")
+        conductor.lane_set_state(lane_id=lanes["schema"], state="done")
+        conductor.lane_merge(lane_id=lanes["schema"], outcome="merged", result_commit="41d07be")
+        conductor.lane_review(lane_id=lanes["api"], decision="request-changes")
+        conductor.lane_note(lane_id=lanes["api"], text="DELETE /searches/1 does not check who owns the search.")
+        conductor.job_create(kind="code", lane_id=lanes["api"], payload="Address the latest note.")
+        claim = self.workers[2].job_claim(kind="code", lease_seconds=900)
+        lines = [f"tests/test_searches.py::test_{number} passed\n" for number in range(40)]
+        self.workers[2].append_log(claim, 0, "".join(lines) + "40 passed in 2.1 s\nEditing api/searches.py\n")
 
     def _open_lanes(self) -> None:
         registry, create = self.queue.shampoo.registry, self.conductor.lane_create

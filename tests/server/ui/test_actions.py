@@ -140,12 +140,12 @@ def test_lane_page_offers_only_valid_actions(queue: Queue, sign_in: SignIn) -> N
     def outcomes() -> list[str]:
         return re.findall(r"<option>(\w+)</option>", conductor.get(path).text)
 
-    assert list_actions(conductor, path) == {"state", "in_progress", "cancelled", "review", "submit", "merge"}
-    assert list_actions(assignee, path) == {"review", "submit"}
-    assert list_actions(other, path) == set()
+    assert list_actions(conductor, path) == {"state", "in_progress", "cancelled", "review", "submit", "merge", "note"}
+    assert list_actions(assignee, path) == {"review", "submit", "note"}
+    assert list_actions(other, path) == {"note"}
     assert outcomes() == ["skipped"]
     assert assignee.submit(f"{path}/review", decision="submit") == "Review state updated."
-    assert list_actions(assignee, path) == set()
+    assert list_actions(assignee, path) == {"note"}
     assert list_actions(conductor, path) >= {"approve", "request-changes"}
     boss.lane_set_state(lane_id=lane_id, state="in_progress")
     assert outcomes() == ["conflicted", "skipped"]
@@ -153,7 +153,7 @@ def test_lane_page_offers_only_valid_actions(queue: Queue, sign_in: SignIn) -> N
     boss.lane_set_state(lane_id=lane_id, state="done")
     assert outcomes() == ["merged", "conflicted"]
     boss.lane_merge(lane_id=lane_id, outcome="merged", result_commit="abc")
-    assert list_actions(conductor, path) == set()
+    assert list_actions(conductor, path) == {"note"}
 
 
 @pytest.mark.parametrize("conductor", [True, False])
@@ -247,6 +247,7 @@ def build_all_forms(queue: Queue) -> dict[str, dict[str, str]]:
         f"/ui/lanes/{lane_id}/state": {"state": "in_progress"},
         f"/ui/lanes/{lane_id}/review": {"decision": "submit"},
         f"/ui/lanes/{lane_id}/merge": {"outcome": "skipped"},
+        f"/ui/lanes/{lane_id}/note": {"text": "a note"},
         f"/ui/tokens/{token_id}/revoke": {},
     }
 

@@ -159,6 +159,7 @@ def test_pages_are_accessible_and_responsive(queue: Queue, drive: Drive) -> None
         "/ui/sign-in",
     ]
     paths += [f"/ui/jobs/{job}", f"/ui/jobs/{failed}", f"/ui/lanes/{lanes[7]}", f"/ui/lanes/{lanes[4]}"]
+    paths += [f"/ui/jobs/{job}/log", f"/ui/lanes/{lanes[-2]}"]
     paths += list_on_call_pages(queue).values()
     assert drive("audit", token=token, paths=paths) == []
 
@@ -182,7 +183,8 @@ def test_every_action_works(queue: Queue, sign_in: SignIn, drive: Drive, script:
         {"path": "/ui/kinds", "click": "Pause"},
         {"path": lane, "click": "in progress"},
         {"path": lane, "click": "Submit"},
-        {"path": lane, "click": "Request changes"},
+        {"path": lane, "fill": {"#comment": "Two\nlines"}, "click": "Request changes"},
+        {"path": lane, "open": "Add a note", "fill": {"#note": "One more"}, "click": "Add note"},
         {"path": lane, "click": "Submit"},
         {"path": lane, "click": "Approve"},
         {"path": lane, "click": "done"},
@@ -198,7 +200,10 @@ def test_every_action_works(queue: Queue, sign_in: SignIn, drive: Drive, script:
         "Job cancelled.",
         "Kind paused. Running jobs continue.",
         "Execution state updated.",
-        *["Review state updated."] * 4,
+        "Review state updated.",
+        "Review state updated, and the comment added as a note.",
+        "Note added.",
+        *["Review state updated."] * 2,
         "Execution state updated.",
         "Rejected: lane not mergeable.",
         "Merge outcome recorded.",
@@ -235,7 +240,8 @@ def test_untrusted_text_stays_inert(queue: Queue, drive: Drive) -> None:
         error=AttemptError(attack, attack + "m" * 900, big),
         result_ref=attack + "\n" * 100 + "y" * 1_000,
     )
-    boss.job_claim()
+    boss.append_log(boss.job_claim(), 0, "x" * 9_000 + "</pre>" + attack + BIDI)
+    boss.lane_note(lane_id=lane, text="</pre>" + attack + BIDI + "n" * 9_000, key=attack + "k" * 70)
     registry.issue_token(name)
     live = ["/ui", "/ui/jobs", "/ui/lanes", "/ui/history", f"/ui/lanes/{lane}", *(f"/ui/jobs/{item}" for item in jobs)]
     token = registry.issue_token("ada", scope="ops:write").token
@@ -265,6 +271,30 @@ def test_live_refresh_and_stale_warning(queue: Queue, server: RunningServer, tmp
     assert json.loads(out)["result"] == steps
 
 
+@pytest.mark.integration
+def test_log_and_notes_are_followed_without_losing_the_readers_place(
+    queue: Queue, server: RunningServer, tmp_path: Path
+) -> None:
+    ada = queue.principal("ada", "p", conductor=True)
+    lane_id = ada.lane_create(quorum_id=queue.shampoo.registry.quorum_open("p")).lane_id
+    ada.lane_note(lane_id=lane_id, text="old note")
+    ada.job_create(kind="code", lane_id=lane_id)
+    claim = ada.job_claim()
+    ada.append_log(claim, 0, "line\n" * 200)
+    token = queue.shampoo.registry.issue_token("ada", scope="ops:write").token
+    paths = {"job": f"/ui/jobs/{claim.job_id}", "lane": f"/ui/lanes/{lane_id}"}
+    with start_driver(server, tmp_path, "follow", token=token, **paths) as driver:
+        assert driver.stdout and driver.stderr
+        assert driver.stdout.readline() == '"ready"\n', driver.stderr.read()
+        ada.append_log(claim, 1, "\x1b[2Jnew output\n")
+        ada.lane_note(lane_id=lane_id, text="new note")
+        ada.lane_review(lane_id=lane_id, decision="submit")
+        out, err = driver.communicate(timeout=TIMEOUT_SECONDS)
+    assert driver.returncode == 0, err
+    result = {"last": "‹U+001B›[2Jnew output", "atEnd": True, "notes": ["old note", "new note"], "draft": "half a word"}
+    assert json.loads(out) == {"result": result, "errors": []}
+
+
 @pytest.mark.slow
 def test_catalogue_search_with_and_without_javascript(drive: Drive) -> None:
     assert drive("search") == [[2, "2 tools"]] * 2
@@ -279,12 +309,13 @@ def test_take_documentation_screenshots(queue: Queue, drive: Drive, tmp_path: Pa
     queue.shampoo = queue.connect()
     token = SampleData(queue).generate()
     job, lane = list_entity_ids(queue, "job.failed")[-1], list_entity_ids(queue, "lane.merged")[0]
-    pages = {name: f"/ui/{name}" for name in ("jobs", "lanes", "history", "principals")}
+    pages = {name: f"/ui/{name}" for name in ("jobs", "history", "principals")}
     pages |= {
         "overview": "/ui",
         "catalogue": "/tools?q=lease_seconds",
         "job": f"/ui/jobs/{job}",
         "lane": f"/ui/lanes/{lane}",
+        "lanes": f"/ui/lanes?quorum_id={list_entity_ids(queue, 'quorum.opened')[-1]}",
     }
     pages |= list_on_call_pages(queue)
     pictures = {str(folder / f"{name}.png"): path for name, path in pages.items()}

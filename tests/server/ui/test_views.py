@@ -65,7 +65,8 @@ def test_untrusted_text_is_escaped_on_every_page(queue: Queue, sign_in: SignIn) 
         boss.job_create(kind=kind, lane_id=lane, payload=MARKUP + BIDI + "\x00\r\n\t<b>").job_id for _ in range(3)
     ]
     boss.fail(boss.job_claim(), reason=MARKUP + BIDI, result_ref=MARKUP + "\n" * 50 + BIDI)
-    boss.job_claim()
+    boss.append_log(boss.job_claim(), 0, MARKUP + BIDI + "\x00")
+    boss.lane_note(lane_id=lane, text=MARKUP + BIDI + "\x00", key=MARKUP[:128])
     registry.issue_token(boss.principal)
     seen = 0
     for path in [
@@ -77,6 +78,7 @@ def test_untrusted_text_is_escaped_on_every_page(queue: Queue, sign_in: SignIn) 
         "/ui/workers",
         "/ui/jobs",
         *(f"/ui/jobs/{job_id}" for job_id in job_ids),
+        f"/ui/jobs/{job_ids[1]}/log",
     ]:
         page = check_page(ada.get(path))
         assert [attributes for tag, attributes in page.tags if tag == "script"] == [

@@ -11,6 +11,8 @@ let etag = null;
 async function refresh() {
   const url = new URL(location.href);
   url.searchParams.set("part", "live");
+  const notes = document.querySelector("[data-notes-after]");
+  if (notes) url.searchParams.set("notes_after", notes.dataset.notesAfter);
   let fresh = true;
   let paused = false;
   try {
@@ -54,11 +56,14 @@ function updatePanels(html) {
   return complete;
 }
 
-/** Whether replacing a panel would lose the user's focus, selection or open form. */
+/** Whether replacing a panel would lose the user's focus, selection, open form, draft or place in a log. */
 function isInUse(panel) {
   const selection = getSelection();
   const selecting = !selection.isCollapsed && panel.contains(selection.anchorNode);
-  return selecting || panel.contains(document.activeElement) || panel.querySelector("details[open] form") !== null;
+  const drafting = [...panel.querySelectorAll("textarea")].some((box) => box.value);
+  const scrolledBack = panel.querySelector(".log")?.scrollTop < -1; // 0 is the end of the log
+  const editing = panel.contains(document.activeElement) || panel.querySelector("details[open] form") !== null;
+  return selecting || drafting || scrolledBack || editing;
 }
 
 function formatDuration(milliseconds) {

@@ -1,0 +1,60 @@
+-- Returns what the lane board shows of up to MAX_LANES lanes, besides the fields of lane_list.
+-- Flags:     no-writes
+-- Arguments: how many bytes of a note and of a log to return, lane IDs
+-- Reply:     per lane, nothing if it is missing or hidden, or else: its FIELDS; the FIELDS of the lane that it depends
+--            on, if any; the number of notes; the start of the last note's entry, or ''; its running job, if any, as
+--            ID, kind and the end of that attempt's output
+-- Cost:      O(lanes * (log N + MAX_JOBS + MAX_ENTRIES))
+local Auth = require('lib.auth')
+local Lanes = require('lib.lanes')
+local Logs = require('engine.logs')
+local Notes = require('lib.notes')
+local Script = require('lib.script')
+local Views = require('engine.views')
+local call = redis.call
+local FIELDS = { 'depends_on', 'repo', 'branch', 'task_id', 'project', 'state', 'merge_state' }
+local MAX_LANES, MAX_JOBS, MAX_ENTRIES = 25, 10, 4
+
+local function read_fields(lane)
+  local values = call('HMGET', lane.key, unpack(FIELDS))
+  for n = 1, #FIELDS do values[n] = values[n] or '' end
+  return values
+end
+
+local function read_output(ctx, job, bytes)
+  local output, next_entry = '', Logs.entries(Logs.key(ctx, job.id), nil, true)
+  for _ = 1, MAX_ENTRIES do
+    local entry = #output < bytes and next_entry()
+    if not entry or entry.id:match('^%d+') ~= job.fence then break end
+    output = entry.text:sub(-bytes) .. output
+  end
+  return output:sub(-bytes)
+end
+
+local function find_running(ctx, lane_id, bytes)
+  for _, job_id in ipairs(call('ZRANGE', ctx.prefix .. 'jobs_of:' .. lane_id, 0, MAX_JOBS - 1, 'REV')) do
+    local job = redis.pcall('HGET', ctx.prefix .. 'job:' .. job_id, 'state') == 'claimed' and Views.job(ctx, job_id)
+    if job and job.status == 'claimed' then return { job_id, job.kind, read_output(ctx, job, bytes) } end
+  end
+  return {}
+end
+
+local function read_card(ctx, lane_id, bytes)
+  local lane = Lanes.read_visible(ctx, lane_id)
+  if not lane then return {} end
+  local fields = read_fields(lane)
+  local dependency = fields[1] ~= '' and Lanes.read_visible(ctx, fields[1])
+  local dependency_fields = dependency and read_fields(dependency) or {}
+  -- A conductor sees every lane, but notes and jobs only within its grants.
+  if not Auth.covers(ctx, lane.project) then return { fields, dependency_fields, 0, '', {} } end
+  local count = Notes.count(ctx, lane_id)
+  if Notes.has_ended(lane) then return { fields, dependency_fields, count, '', {} } end
+  local note = count > 0 and Notes.page(ctx, lane_id, count - 1)[1] or ''
+  return { fields, dependency_fields, count, note:sub(1, bytes), find_running(ctx, lane_id, bytes) }
+end
+
+return Script.query(function(ctx, bytes, ...)
+  local lane_ids, cards = { ... }, {}
+  for n = 1, math.min(#lane_ids, MAX_LANES) do cards[n] = read_card(ctx, lane_ids[n], tonumber(bytes)) end
+  return cards
+end)

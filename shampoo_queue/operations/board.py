@@ -1,0 +1,116 @@
+"""The columns of the dashboard's lane board. The cost of one does not depend on the number of lanes, jobs or notes."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.results import LaneEntry
+from shampoo_queue.masking import mask_credentials
+from shampoo_queue.operations import lanes
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.queries import records
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Operation
+
+COLUMN_SIZE = limit("list_max")
+MAX_SEARCHED = 5 * COLUMN_SIZE
+"""Review states have no index, so that filter reads at most this many of a column's newest lanes."""
+
+_LANES_PER_CALL = 25  # as in lane_cards.lua, like the fields
+_FIELDS = ("depends_on", "repo", "branch", "task_id", "project", "state", "merge_state")
+_PREVIEW_BYTES = 1_024  # more than is shown, so that masking sees the names in front of secrets
+_OUTPUT_LINES = 3
+_OUTPUT_LENGTH = 240
+
+
+@dataclass(frozen=True, slots=True)
+class RunningJob:
+    """A job with a live lease. ``output`` is the last lines that this attempt logged, with credentials masked."""
+
+    job_id: str
+    kind: str
+    output: str
+
+
+@dataclass(frozen=True, slots=True)
+class Card:
+    """A lane on the board. One that is merged, failed or cancelled has neither ``last_note`` nor ``running``.
+
+    Attributes:
+        dependency: The lane that it depends on.
+        last_note: The start of its newest note, on one line and with credentials masked.
+        running: The newest job that is running, among the lane's last ten.
+    """
+
+    lane: dict[str, str]
+    dependency: dict[str, str] | None
+    note_count: int
+    last_note: dict[str, Any] | None
+    running: RunningJob | None
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """The newest matching lanes of an execution state. ``more`` means that older ones may match too.
+
+    Unfinished lanes are oldest first, so that each follows the one that it depends on. Finished ones are newest first.
+    """
+
+    state: str
+    cards: list[Card]
+    more: bool
+
+
+def read_column(caller: Caller, /, state: str, review_state: str | None = None, **filters: str) -> Operation[Column]:
+    """Return a column of the lanes that the caller may see. ``filters`` are those of ``lane_list``."""
+    arguments = lanes.LIST.encode(lanes.LIST.validate({**filters, "state": state, "limit": COLUMN_SIZE}))
+    found: list[dict[str, str]] = []
+    cursor = ""
+    for _ in range(MAX_SEARCHED // COLUMN_SIZE):
+        _now, rows = yield from caller.run_script("lane_list", *arguments, cursor)
+        page = [records.decode_lane(LaneEntry, row) for *row, _cursor in rows]
+        found += [lane for lane in page if review_state in (None, lane["review_state"])]
+        if len(rows) < COLUMN_SIZE or len(found) >= COLUMN_SIZE:
+            break
+        cursor = decode_text(rows[-1][-1])
+    more = len(rows) == COLUMN_SIZE or len(found) > COLUMN_SIZE
+    shown = found[:COLUMN_SIZE]
+    if state in ("open", "in_progress"):
+        shown.reverse()
+    cards = []
+    for start in range(0, len(shown), _LANES_PER_CALL):
+        batch = shown[start : start + _LANES_PER_CALL]
+        lane_ids = [lane["lane_id"] for lane in batch]
+        replies = yield from records.run_query(caller, "lane_cards", str(_PREVIEW_BYTES), *lane_ids)
+        cards += [_decode_card(lane, reply) for lane, reply in zip(batch, replies, strict=True) if reply]
+    return Column(state, cards, more)
+
+
+def _decode_card(entry: dict[str, str], reply: list[Any]) -> Card:
+    fields, dependency_fields, note_count, note_entry, job = reply
+    lane = _decode_fields(fields) | entry
+    dependency = None
+    if dependency_fields:
+        dependency = _decode_fields(dependency_fields) | {"lane_id": lane["depends_on"]}
+    note = None
+    if note_entry:
+        note = records.decode_note(note_count, note_entry)
+        note["text"] = " ".join(mask_credentials(note["text"], truncated=len(note_entry) == _PREVIEW_BYTES).split())
+    running = None
+    if job:
+        job_id, kind, output = map(decode_text, job)
+        running = RunningJob(job_id, kind, _take_last_lines(mask_credentials(output)))
+    return Card(lane, dependency, note_count, note, running)
+
+
+def _decode_fields(values: list[bytes]) -> dict[str, str]:
+    return dict(zip(_FIELDS, map(decode_text, values), strict=True))
+
+
+def _take_last_lines(output: str) -> str:
+    text = "\n".join(output.rstrip().split("\n")[-_OUTPUT_LINES:])
+    if len(text) > _OUTPUT_LENGTH:
+        return "…" + text[-_OUTPUT_LENGTH:]
+    return text
