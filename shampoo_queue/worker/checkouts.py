@@ -11,7 +11,6 @@ import hashlib
 import itertools
 import os
 import re
-import shlex
 import shutil
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -36,10 +35,6 @@ LEFTOVERS_REF = "refs/shampoo/leftovers"  # its reflog keeps earlier leftovers u
 KEPT_IN_GIT_DIRECTORY = ("HEAD", "index", "objects", "refs", "packed-refs", "logs", "shallow", "lfs", "modules")
 BRANCHES_REFSPEC = "+refs/heads/*:refs/remotes/origin/*"
 SHA256_ID_CHARS = 64
-
-_WORD = r"""(?:[^\s;&|<>()'"$`\\]|\\.|'[^']*'|"[^"$`]*")++"""  # a shell word without variables or substitutions
-_ASSIGNMENT = r"""\w+=(?:[^\s;&|<>()'"`\\]|\\.|'[^']*'|"[^"]*")*+"""
-_PROGRAM = re.compile(rf"\s*(?:(?:{_ASSIGNMENT}|exec|env)\s+)*+({_WORD})(?![$`\"'])")
 
 
 @dataclass(frozen=True)
@@ -241,19 +236,6 @@ class Clone:
         _remove(self.directory)
         self.directory.mkdir()
         self._initialize()
-
-
-def resolve_program(command: str) -> str:
-    """Make a shell command's relative program absolute, so that a lane cannot supply its own ``./agent.sh``."""
-    match = _PROGRAM.match(command)
-    if not match or match[1].startswith("~"):
-        return command
-    (program,) = shlex.split(match[1])
-    if "/" not in program:
-        program = shutil.which(program) or ""  # PATH can have relative entries
-    if not program or os.path.isabs(program):
-        return command
-    return command[: match.start(1)] + shlex.quote(str(Path.cwd() / program)) + command[match.end(1) :]
 
 
 def _find_enclosing_repo() -> list[str]:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import subprocess
 from collections.abc import Sequence
 from contextlib import suppress
@@ -23,19 +22,17 @@ from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
 from shampoo_queue.contract.results import LaneRecord
-from shampoo_queue.worker.checkouts import Checkouts, resolve_program
+from shampoo_queue.worker.checkouts import Checkouts
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Fail, Job, Release, Result
 from shampoo_queue.worker.pools.processes import describe_exit
+from shampoo_queue.worker.shell import SHELL, check_command, resolve_program
 from shampoo_queue.worker.subprocesses import Run, supervise
 from shampoo_queue.worker.telemetry import log
 from shampoo_queue.worker.worker import Worker
 
-SHELL = "/bin/sh"
 SETTINGS_VARIABLE = "_SHAMPOO_EXEC"  # passes the `Settings` to the handler processes
 PRIVATE_PREFIXES = ("SHAMPOO_", "_SHAMPOO_", "REDISCLI_AUTH", "CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")
-# The first word after any simple assignments, unless it needs expansion or defines a function.
-PROGRAM = re.compile(r"\s*(?:(?!PATH=)\w+=[\w./:-]*\s+)*([\w./~+-]+)(?:$|;|\s+(?![\s(]))")
 NOT_RUNNABLE_STATUSES = (126, 127)
 DEFER_SECONDS = 10.0
 TEMPFAIL_SECONDS = 300.0
@@ -65,7 +62,7 @@ def build_worker(
     **options: Any,
 ) -> Worker:
     """Return a worker that runs a command. ``options`` are those of `Worker.handles`."""
-    _check_command(command)
+    check_command(command)
     for name, seconds in (("--time-limit", time_limit), ("--idle-limit", idle_limit)):
         if seconds is not None and not 0 < seconds <= MAX_LIMIT_SECONDS:
             raise ConfigurationError(f"{name} must be a positive number of seconds, up to {MAX_LIMIT_SECONDS:,}")
@@ -115,23 +112,6 @@ def _raise_unless_succeeded(run: Run, job: Job) -> None:
     raise Release(reason, delay_seconds=retry_seconds, error=cause)
 
 
-def _check_command(command: str) -> None:
-    """Raise `ConfigurationError` for a command that would fail every job, without running it."""
-    syntax = subprocess.run([SHELL, "-nc", command], capture_output=True, errors="replace", check=False)
-    if syntax.returncode or not command.strip():
-        raise ConfigurationError(f"--exec needs a valid shell command: {syntax.stderr.strip() or 'it is empty'}")
-    match = PROGRAM.match(command)
-    if not match:
-        return
-    program = match[1]
-    if "/" in program:
-        probe = f"test -f {program} && test -x {program}"
-    else:
-        probe = f"command -v {program}"
-    if subprocess.call([SHELL, "-c", probe], stdout=subprocess.DEVNULL):
-        raise ConfigurationError(f"--exec: {program} was not found or is not executable")
-
-
 @cache
 def _connect(profile: str) -> Client:
     return Shampoo.connect(profile=profile).client()
@@ -176,7 +156,7 @@ def _run(settings: Settings, job: Job, environment: dict[str, str], directory: P
     with subprocess.Popen(arguments, cwd=directory, env=environment, stdin=pipe, stdout=pipe, stderr=pipe) as process:
         run = supervise(process, job, settings.time_limit, settings.idle_limit)
     if run.status in NOT_RUNNABLE_STATUSES and not run.exceeded:
-        _check_command(settings.command)
+        check_command(settings.command)
     _raise_unless_succeeded(run, job)
     return _encode_result(run.output.stdout)
 

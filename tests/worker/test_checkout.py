@@ -206,6 +206,14 @@ def test_spellings_of_a_repository_share_a_clone(harness: Harness, repo: Path, t
 
 
 @pytest.mark.direct_only
+@pytest.mark.parametrize("command", ["OUT=build/x; echo $OUT", "#!/bin/sh\n[ $? = 0 ] && echo build/x"])
+def test_assignment_or_comment_is_not_taken_for_the_program(harness: Harness, command: str) -> None:
+    job_id = enqueue(harness)
+    burst(harness, "--exec", command)
+    assert outputs(harness, job_id) == ["build/x"]
+
+
+@pytest.mark.direct_only
 def test_allow_repo_replaces_the_default(harness: Harness, tmp_path: Path) -> None:
     other = create_repo(tmp_path / "other", "--object-format=sha256")
     allowed = enqueue(harness, COMMIT, repo="https://example.invalid/other.git/")

@@ -105,6 +105,7 @@ def test_background_process_that_holds_the_pipes_is_killed_before_the_next_job(h
     [
         ("--kind k --exec 'no-such-program --flag'", "no-such-program was not found"),
         ("--kind k --exec 'A=1 ./plain'", "./plain was not found or is not executable"),
+        ("--kind k --exec 'exec ./plain|cat'", "./plain was not found or is not executable"),
         ("--kind k --exec 'if true'", "valid shell command"),
         ("--kind k --exec ''", "it is empty"),
         ("--kind k --exec true --attempts 0", "attempts must be"),
