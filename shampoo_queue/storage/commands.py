@@ -63,12 +63,14 @@ class BlockingPop:
 class RemoteCall:
     """Ask ``shampoo serve`` to run an operation, which may block for ``wait_seconds``.
 
-    The transport sets ``unanswered`` when the outcome of an attempt is unknown.
+    The transport sets ``unanswered`` when the outcome of an attempt is unknown. It repeats a ``best_effort``
+    call only if that got no response.
     """
 
     operation: str
     body: str = "{}"
     wait_seconds: float = 0.0
+    best_effort: bool = False
     unanswered: bool = False
 
 

@@ -133,6 +133,8 @@ class HttpTransport(Transport):
                 if _may_be_filtered(response):
                     return RequestRejected(f"a proxy rejected the request with status {response.status_code}"), None
             reply, retry_after = _read(response)
+            if call.best_effort:
+                retry_after = None
         except (httpx2.RequestError, OSError) as error:
             if blame_size and isinstance(error, _DROPPED):
                 problem = (

@@ -153,7 +153,6 @@ def test_failed_append_is_repeated_only_if_that_can_help(
     assert (sequences, harness.log(job_id)) == (expected, "before\nafter ?")
 
 
-@pytest.mark.direct_only
 def test_full_server_does_not_change_the_outcome(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
     harness.create()
     harness.burst(make_logging_worker())  # loads the scripts
@@ -164,7 +163,7 @@ def test_full_server_does_not_change_the_outcome(harness: Harness, caplog: pytes
     finally:
         harness.queue.command("CONFIG", "SET", "maxmemory", "0")
     assert harness.log(job_id) == ""
-    assert f"cannot store the log of job {job_id}" in caplog.text
+    assert f"cannot store the log of job {job_id}" in caplog.text  # so the outcome left after a reply, not a timeout
 
 
 @pytest.mark.direct_only

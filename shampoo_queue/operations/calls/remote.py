@@ -134,6 +134,8 @@ class RemoteRequest:
         body = dump_json({**caller, "request_id": reservation.request_id, "arguments": named})
         if arguments.get("name") in ("job_get", "job_log"):  # the only tools that can wait
             return RemoteCall(operation, body, wait_seconds=30.0)
+        if operation == APPEND_LOG:  # a job's outcome waits for it, and must not wait for a full server to make room
+            return RemoteCall(operation, body, best_effort=True)
         return RemoteCall(operation, body, wait_seconds=arguments.get("timeout", 0.0))
 
 

@@ -35,7 +35,7 @@ def append_log(caller: Caller, claim: JobClaimResult, sequence: int, text: str) 
         JobAlreadyTerminal: The job has finished.
         JobNotClaimed: The job is not claimed or belongs to another principal.
         LeaseExpired: The lease has expired, or the job has been claimed again.
-        Unavailable: Redis is unreachable or out of memory.
+        Unavailable: Redis is unreachable or out of memory. Over HTTP, such a response is not retried.
     """
     fence = check_fence(require_fence(claim))
     check_integer("sequence", sequence, 0, _MAX_SEQUENCE)
