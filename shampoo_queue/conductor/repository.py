@@ -166,7 +166,8 @@ class Repository:
         title = f"{task.name}: {prompt}"
         paragraphs = [title.splitlines()[0][:SUBJECT_LENGTH]]
         if paragraphs != [title]:
-            paragraphs.append(prompt)
+            # Indented, a trailer in the prompt cannot pass for the landing of another lane.
+            paragraphs.append(re.sub(f"(?m)^(?={LANE_TRAILER}:)", " ", prompt))
         message = "\n\n".join([*paragraphs, f"{LANE_TRAILER}: {lane_id}\n"])
         self.push(self._plan.target, self._git.run("commit-tree", f"{tip}^{{tree}}", "-p", parent, stdin=message))
 
