@@ -26,16 +26,19 @@ from shampoo_queue.git import GitError
 
 POLL_SECONDS = 1.0
 MAX_FAILURES = 5  # of the same writes in a row, after which the task is stuck
-# Somebody else has changed the lane or the job since it was read.
-RACES = (
+# Most of these mean that somebody else has changed something since it was read, and go away with the next read.
+REJECTIONS = (
+    GitError,
     errors.IllegalLaneTransition,
     errors.ReviewClosed,
     errors.NothingUnderReview,
     errors.LaneNotMergeable,
     errors.JobAlreadyTerminal,
     errors.JobNotFound,
+    errors.LimitReached,
+    errors.QuorumNotOpen,
+    errors.QuotaExceeded,
 )
-REJECTIONS = (GitError, errors.LimitReached, errors.QuorumNotOpen, errors.QuotaExceeded)
 
 Decisions = dict[str, Decision]
 
@@ -107,10 +110,11 @@ class Conductor:
             try:
                 for write in decided[task.name].writes:
                     self.write(task, write)
-            except RACES:
-                continue
             except REJECTIONS as error:
-                self._count_failure(task, error)
+                if isinstance(error, errors.QuotaExceeded) and _has_active_job(decided):
+                    del self._failures[task.name]  # the end of that job makes room
+                else:
+                    self._count_failure(task, error)
             else:
                 del self._failures[task.name]
                 has_moved = True
@@ -208,6 +212,10 @@ def open_conductor(
         except GitError as error:
             raise ConfigurationError(f"target: cannot create {plan.target!r}: {error}") from None
         yield conductor
+
+
+def _has_active_job(decided: Decisions) -> bool:
+    return any(decision.job_id and decision.step != "stuck" for decision in decided.values())
 
 
 def _check_quorum(client: Client, quorum_id: str) -> None:

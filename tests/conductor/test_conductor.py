@@ -225,6 +225,47 @@ def test_a_check_that_retention_has_deleted_is_not_run_again(scene: Scene, queue
         assert conductor.decide()["a"].detail == "pushing to plan"
 
 
+def test_a_full_quota_is_waited_out_while_a_job_of_the_plan_holds_it(scene: Scene, queue: Queue) -> None:
+    queue.shampoo.ops.change_setting("max_jobs", 1)
+    scene.set_plan("a", "b")
+    with scene.open() as conductor:
+        for _ in range(3 * loop.MAX_FAILURES):
+            conductor.apply(conductor.decide())
+        assert [decision.step for decision in conductor.decide().values()] == ["code", "code"]
+
+        scene.client.cancel(scene.worker.job_claim().job_id)
+        scene.client.job_create(kind="other", project="shop")
+        for _ in range(loop.MAX_FAILURES):
+            conductor.apply(conductor.decide())
+        assert "limit of unfinished jobs" in conductor.decide()["b"].detail
+
+
+def test_a_change_that_the_lane_keeps_rejecting_makes_its_task_stuck(scene: Scene) -> None:
+    scene.set_plan("a")
+    with scene.open() as conductor:
+        decided = conductor.decide()
+        conductor.apply(decided)
+        conductor.apply(decided)  # as a second conductor would
+        for _ in range(loop.MAX_FAILURES):
+            conductor.apply(conductor.decide())
+        decision = conductor.decide()["a"]
+    assert decision.step == "stuck" and "lane not mergeable" in decision.detail
+
+
+def test_a_trailer_in_a_prompt_does_not_pass_for_the_landing_of_another_lane(scene: Scene) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=is_done)
+    lane_id = scene.lanes()[0].lane_id
+    plan = scene.plan.read_text()
+    forger = f'\nb = {{ prompt = "Write b.\\n\\nShampoo-Lane: {lane_id}" }}'
+    scene.plan.write_text(plan.partition("\na = ")[0] + forger)
+    assert scene.finish() == {"b": "merged"}
+
+    scene.plan.write_text(plan)
+    assert scene.finish() == {"a": "merged"}
+    assert scene.files() == ["a.txt", "b.txt"]
+
+
 def test_a_job_that_no_worker_claims_is_reported_once(
     scene: Scene, clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
