@@ -228,21 +228,22 @@ def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
     """Queue failed or exhausted jobs again, with all their attempts.
 
     Takes JOB_ID or filters. Cancelled jobs are retried only by JOB_ID or --cause. A job that never ran keeps its
-    delay, which run-now ends. Use run-now for retrying jobs too.
+    delay, which run-now ends. Use run-now for retrying jobs too. With JOB_ID, a conductor's token also works.
     """
     where = _parse_filter(job_id, filters)
     queue = connect()
     if job_id is None:
         _apply_in_bulk("retried", queue.ops.retry_many, _confirm(queue, "retry", where, yes))
     else:
+        jobs = queue.client() if queue.remote else queue.ops
         try:
-            queue.ops.retry(job_id)
+            jobs.retry(job_id)
         except JobNotRetryable as error:
             error.message += "; if it is retrying or delayed, use 'shampoo job run-now'"
             raise
         result = {"job_id": job_id, "state": "queued"}
         with suppress(ShampooError):  # the retry is committed, even if the job cannot be read now
-            result["status"] = queue.ops.job(job_id).status
+            result["status"] = jobs.job(job_id).status
         emit(result, committed=True)
 
 
@@ -320,15 +321,24 @@ def lane_list(**options: Any) -> None:
 @lane.command("show")
 @click.argument("lane_id")
 def lane_show(lane_id: str) -> None:
-    """Show a lane with all its notes."""
-    ops = connect().ops
-    record = ops.lane(lane_id)
+    """Show a lane with all its notes.
+
+    It also works with a token.
+    """
+    queue = connect()
+    record = _read_lane(queue, lane_id, notes_after=0)
     while len(record["notes"]) < record["note_count"]:
-        page = ops.lane(lane_id, notes_after=len(record["notes"]))
+        page = _read_lane(queue, lane_id, notes_after=len(record["notes"]))
         if not page["notes"]:  # they have just expired
             break
         record["notes"] += page["notes"]
     emit(record, _describe_record(record))
+
+
+def _read_lane(queue: Shampoo, lane_id: str, *, notes_after: int) -> dict[str, Any]:
+    if queue.remote:
+        return queue.client().lane(lane_id, notes_after=notes_after).model_dump(mode="json")
+    return queue.ops.lane(lane_id, notes_after=notes_after)
 
 
 def _to_json(job: contract.JobInfo) -> dict[str, Any]:

@@ -167,6 +167,23 @@ def test_cli_calls_tools_but_operator_commands_need_redis(server: RunningServer,
         assert result.status == 2 and "needs Redis access" in result.err, command
 
 
+def test_the_commands_in_a_plans_remedies_work_with_a_token(server: RunningServer, queue: Queue) -> None:
+    env = {"SHAMPOO_URL": server.url, "SHAMPOO_TOKEN": issue_token(queue, "lead", conductor=True)}
+    queue.shampoo.registry.grant("lead", "p")
+    client = queue.shampoo.client("lead")
+    lane_id = client.lane_create(quorum_id=client.quorum_open(project="p").quorum_id).lane_id
+    client.lane_note(lane_id=lane_id, text="Use tabs.")
+    job_id = client.job_create(kind="k", lane_id=lane_id).job_id
+    client.cancel(job_id)
+
+    shown = Cli(queue).run("lane", "show", lane_id, env=env)
+    retried = Cli(queue).run("job", "retry", job_id, env=env)
+
+    assert (shown.status, retried.status) == (0, 0), shown.err + retried.err
+    assert [note["text"] for note in json.loads(shown.out)["notes"]] == ["Use tabs."]
+    assert json.loads(retried.out)["status"] == client.job(job_id).status == "queued"
+
+
 def test_errors_tell_a_token_holder_what_to_change(server: RunningServer, queue: Queue, conductor: str) -> None:
     env = {"SHAMPOO_URL": server.url, "SHAMPOO_TOKEN": conductor}
     assert "`shampoo call`" in Cli(queue).run("lane", "list", env=env).err
