@@ -76,6 +76,8 @@ def load_plan(path: Path) -> Plan:
 def _parse_plan(table: dict[str, Any], path: Path) -> Plan:
     _check_keys(table, PLAN_KEYS)
     _check_name(path.stem, "file name")
+    if "repo" not in table:
+        raise ConfigurationError('repo is missing: put repo = "." or a URL at the top, before [tasks]')
     repo = git.check_repo(_read_location(table, "repo"), path.parent)
     if len(repo) > limit("git_location"):
         raise ConfigurationError(f"repo must be at most {limit('git_location')} characters as an absolute path")

@@ -41,7 +41,8 @@ def test_tasks_follow_their_dependencies_and_override_the_kinds_of_the_plan(tmp_
 
 ERRORS = [
     ("repo =", "not valid TOML"),
-    (TASK, "repo must be a string"),
+    (TASK, "repo is missing"),
+    ("repo = 1" + TASK, "repo must be a string"),
     ('repo = "--upload-pack=x"' + TASK, "invalid repo"),
     ('repo = "ext::sh -c x"' + TASK, "invalid repo"),
     ('repo = "https://me:secret@example.com/r"' + TASK, "invalid repo"),
