@@ -50,7 +50,10 @@ def conduct(path: Path, quorum_id: str | None) -> int:
         decided = conductor.run(printer.print_changes)
     stuck = {name: decision for name, decision in decided.items() if decision.step == "stuck"}
     for name, decision in stuck.items():
-        streams.log(f"{name} is stuck: {decision.detail}", f"  remedy: {decision.remedy}")
+        streams.log(f"{name} is stuck: {decision.detail}")
+        if decision.job_id:
+            streams.log(f"  output: shampoo job log {decision.job_id}")
+        streams.log(f"  remedy: {decision.remedy}")
     if stuck:
         streams.log("Then run this command again.")
         return ExitStatus.FAILED
@@ -91,6 +94,8 @@ class StepPrinter:
             self._printed[name] = line
             if is_interactive():
                 _show(self._format(name, decision), STEP_STYLES.get(decision.step, ""))
+                if decision.remedy:  # the other tasks may run for hours before the summary is printed
+                    _show(f"{'':<{self._name_width}}  to continue: {decision.remedy}", "")
             else:
                 streams.write_json(line)
 

@@ -111,7 +111,7 @@ class Decision:
         detail: One line for a person.
         writes: To apply in order. The conductor may stop after any of them.
         job_id: The job that the task waits for, or that made it stuck.
-        remedy: How to continue a stuck task.
+        remedy: How to continue a task that is stuck or waits for a person.
     """
 
     step: str

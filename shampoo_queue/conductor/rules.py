@@ -32,6 +32,7 @@ from shampoo_queue.contract import limit
 MAX_LANES = limit("list_max")  # `lane_list` has no cursor
 ATTEMPTS = {"code": 3, "check": 2, "review": 3}
 MAX_RUNS_PER_TIP = 2  # a check or review that always commits would otherwise run for ever
+BAD_ENDINGS = {"failed": "failed", "exhausted": "has no attempts left", "damaged": "is damaged"}
 START_OVER = "rename the task in the plan to start it again, or remove it"
 
 
@@ -235,7 +236,8 @@ def run_review(context: Context) -> Decision | None:
     if lane.review_state == "changes_requested":
         return _report_rejection(lane)
     if context.task.review is None:
-        return Decision("review", f"waiting for a person to review lane {lane.lane_id}")
+        remedy = f"shampoo call lane_review --lane-id {lane.lane_id} --decision approve  # or request-changes"
+        return Decision("review", f"waiting for a person to review {context.plan.branch(context.task)}", remedy=remedy)
     job = _find_job_on_tip(context, "review")
     if not job:
         return _enqueue(context, "review", context.task.review, context.branch.tip)
@@ -316,7 +318,8 @@ def _report_rejection(lane: Lane) -> Decision:
     submission = lane.find_note(f"submit:{lane.round}")
     comments = [texts.quote(note) for note in lane.notes if submission and note.number > submission.number]
     if not comments:
-        return Decision("review", f"rejected; waiting for a note on lane {lane.lane_id} that says what to change")
+        remedy = f"shampoo call lane_note --lane-id {lane.lane_id} --text TEXT"
+        return Decision("review", "rejected; waiting for a note that says what to change", remedy=remedy)
     return _problem(lane, "A reviewer asks for changes.", "\n\n".join(comments))
 
 
@@ -341,10 +344,10 @@ def _enqueue(context: Context, step: str, kind: str, key_tip: str = "") -> Decis
 
 
 def _wait_for_job(lane: Lane, step: str, job: Job) -> Decision:
-    if job.status in ("failed", "exhausted", "damaged"):
-        ending = "cancelled" if job.cancelled else job.status
+    if job.status in BAD_ENDINGS:
+        ending = "was cancelled" if job.cancelled else BAD_ENDINGS[job.status]
         remedy = "shampoo doctor --repair" if job.status == "damaged" else f"shampoo job retry {job.job_id}"
-        return Decision("stuck", f"its {step} job is {ending}", job_id=job.job_id, remedy=remedy)
+        return Decision("stuck", f"its {step} job {ending}", job_id=job.job_id, remedy=remedy)
     status = "running" if job.status == "claimed" else job.status
     return Decision(step, f"round {lane.round + 1}, {status}", job_id=job.job_id)
 

@@ -345,6 +345,21 @@ def test_a_plan_that_does_not_suit_its_repo_writes_nothing(
     assert (queue.events(), git(scene.repo, "for-each-ref")) == before
 
 
+def test_a_terminal_shows_a_remedy_as_soon_as_a_task_is_stuck(scene: Scene, cli: Cli) -> None:
+    scene.set_plan("a")
+    with scene.open() as conductor:
+        while conductor.apply(conductor.decide()):
+            pass
+        job_id = str(conductor.decide()["a"].job_id)
+    scene.client.cancel(job_id)
+
+    result = cli.run("conduct", str(scene.plan), "--quorum", conductor.quorum_id, tty=True)
+
+    assert result.status == 1
+    assert f"to continue: shampoo job retry {job_id}" in plain(result.out.decode())
+    assert f"a is stuck: its code job was cancelled\n  output: shampoo job log {job_id}\n" in result.err
+
+
 def test_the_command_resumes_a_quorum_and_prints_a_remedy_for_a_rejected_push(scene: Scene, cli: Cli) -> None:
     scene.set_plan("a")
     scene.conduct(stop_after=is_approval)

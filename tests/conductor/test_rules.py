@@ -242,11 +242,13 @@ def test_any_other_review_is_a_problem_that_fits_in_a_note(output: str) -> None:
 def test_a_manual_review_creates_no_job() -> None:
     decision = decide_one(lane(*SUBMITTED, jobs=(PASSED,), review_state="pending"), task=replace(A, review=None))
     assert (decision.step, decision.writes) == ("review", ())
+    assert "shampoo call lane_review --lane-id L --decision approve" in str(decision.remedy)
 
 
 def test_a_rejection_by_a_person_needs_a_note_from_after_the_submission() -> None:
     fields: dict[str, Any] = {"jobs": (PASSED,), "review_state": "changes_requested"}
-    assert decide_one(lane("=Earlier.", *SUBMITTED, **fields)).writes == ()
+    waiting = decide_one(lane("=Earlier.", *SUBMITTED, **fields))
+    assert (waiting.writes, waiting.remedy) == ((), "shampoo call lane_note --lane-id L --text TEXT")
     assert "ann wrote:\nUse tabs." in problem(decide_one(lane(*SUBMITTED, "=Use tabs.", **fields)))
 
 
