@@ -30,7 +30,7 @@ WORK = (
     f"--exec {shlex.quote(EXECUTOR)}"
 )
 CONDUCT = "shampoo conduct ../features.toml"
-SECONDS_BETWEEN_KILLS = (3, 9)
+EVENTS_BETWEEN_KILLS = (2, 8)  # not seconds, or a busy machine would kill processes faster than they start
 
 
 def write_plan(shell: Shell, random: Random) -> dict[str, list[str]]:
@@ -42,12 +42,18 @@ def write_plan(shell: Shell, random: Random) -> dict[str, list[str]]:
     return after
 
 
+def count_events(shell: Shell) -> Counter[str]:
+    """Count the jobs that the executors have started, by kind, and what went wrong in them."""
+    journals = (shell.folder / "journals").iterdir()
+    return Counter(line for journal in journals for line in journal.read_text().splitlines())
+
+
 def conduct_with_kills(shell: Shell, random: Random) -> Counter[str]:
     """Run until the conductor succeeds, and count the kills and remedies."""
     counts = Counter[str]()
     executors = [shell.start(WORK) for _ in range(3)]
     conductor = shell.start(CONDUCT)
-    kill_at = time.monotonic() + random.uniform(*SECONDS_BETWEEN_KILLS)
+    kill_at = random.randint(*EVENTS_BETWEEN_KILLS)
     while conductor.process.poll() != 0:
         assert [terminal.output for terminal in executors if terminal.process.poll() is not None] == []
         if conductor.process.returncode:
@@ -56,9 +62,10 @@ def conduct_with_kills(shell: Shell, random: Random) -> Counter[str]:
             shell.run("\n".join(remedies))
             counts["remedy"] += len(remedies)
             conductor = shell.start(CONDUCT)
-        if time.monotonic() < kill_at:
+        if count_events(shell).total() < kill_at:
             time.sleep(0.1)
             continue
+        time.sleep(random.uniform(0, 1.5))
         victim = random.randrange(5)
         group = random.random() < 0.5
         if victim < len(executors):
@@ -69,7 +76,7 @@ def conduct_with_kills(shell: Shell, random: Random) -> Counter[str]:
             conductor.kill(group=group)
             conductor = shell.start(CONDUCT)
             counts["killed conductor"] += 1
-        kill_at = time.monotonic() + random.uniform(*SECONDS_BETWEEN_KILLS)
+        kill_at += random.randint(*EVENTS_BETWEEN_KILLS)
     return counts
 
 
@@ -91,9 +98,7 @@ def test_twenty_tasks_land_as_twenty_checked_commits(shell: Shell, queue: Queue)
     after = write_plan(shell, random)
 
     started_at = time.monotonic()
-    counts = conduct_with_kills(shell, random)
-    for journal in journals.iterdir():
-        counts.update(journal.read_text().splitlines())
+    counts = conduct_with_kills(shell, random) + count_events(shell)
     print(f"seed {SEED}, {time.monotonic() - started_at:.0f} s: {dict(sorted(counts.items()))}")
     assert {"conflict", "failed check", "hang", "killed executor", "killed conductor"} <= counts.keys()
 
