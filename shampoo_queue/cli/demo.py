@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sysconfig
@@ -65,6 +66,8 @@ def demo(workers: int, fleet: bool) -> ExitStatus:
         raise ConfigurationError("the demo's processes cannot share an in-memory queue: use a server")
     if fleet and click.get_current_context().get_parameter_source("workers") is ParameterSource.COMMANDLINE:
         raise click.UsageError("--fleet always runs one worker with three slots: omit --workers")
+    if fleet and not shutil.which("git"):
+        raise ConfigurationError("--fleet needs Git: install it, or add it to PATH")
     profile = f"demo-{datetime.now():%Y%m%d-%H%M%S}-{os.urandom(3).hex()}"
     with stop_on_signals(_interrupt, exiting=True), tempfile.TemporaryDirectory(prefix="shampoo-demo-") as directory:
         if url == DEFAULT_URL and current().url is None:

@@ -107,7 +107,7 @@ def run_fleet(queue: Shampoo, url: str, directory: Path) -> dict[str, list[str]]
     _show_command("cat search.toml", PLAN)
     _show_command("cat agent.sh", AGENT_SCRIPT)
     with chdir(git.directory), _run_worker(variables) as worker:
-        _conduct(worker, variables, kill_at=("ui", "code"))
+        _conduct(worker, variables, kill_at="ui")
         status = _conduct(worker, variables)
     if status:
         return {"the conductor merged every task": [f"its output above (exit status {status})"]}
@@ -143,15 +143,16 @@ def _show_command(command: str, output: str = "") -> None:
 def _run_worker(variables: dict[str, str]) -> Iterator[Child]:
     _show_command(f"shampoo {WORK} &")
     child = Child([*shlex.split(WORK), "--log-level=error", "--grace-seconds=0"], 0, **variables)
-    with child.process as process:
-        try:
-            yield child
-        finally:
-            process.terminate()  # unlike SIGKILL, this waits for the agents, whose folder is about to be deleted
+    try:
+        yield child
+    finally:
+        # Its folder is about to be deleted, and after Ctrl-C a `with` block would not wait for it.
+        child.process.terminate()
+        child.process.wait()
 
 
-def _conduct(worker: Child, variables: dict[str, str], kill_at: tuple[str, str] | None = None) -> int:
-    """Run the conductor, show its steps, and return its exit status. ``kill_at`` is a task and one of its steps."""
+def _conduct(worker: Child, variables: dict[str, str], kill_at: str | None = None) -> int:
+    """Run the conductor, show its steps, and return its exit status. It is killed when the task ``kill_at`` starts."""
     _show_command(f"shampoo {CONDUCT}")
     command = [sys.executable, "-P", "-m", "shampoo_queue.cli", *shlex.split(CONDUCT)]
     environment = without_location(os.environ) | variables
@@ -169,12 +170,13 @@ def _conduct(worker: Child, variables: dict[str, str], kill_at: tuple[str, str] 
                     continue
                 text = f"{step['task']:<6}  {step['step']:<7}  {step['detail']}"
                 render.show(render.line(text, STEP_STYLES.get(step["step"], "")))
-                if (step["task"], step["step"]) == kill_at:
+                if step["task"] == kill_at and step["step"] != "waiting":
                     render.show(render.line(f"Killed the conductor (pid {process.pid}); the agents go on", "yellow"))
                     return 0
             return process.wait()
         finally:
             process.kill()
+            process.wait()
 
 
 def _check_results(queue: Shampoo, git: Git) -> dict[str, list[str]]:

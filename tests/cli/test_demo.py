@@ -127,6 +127,18 @@ def test_demo_passes_if_the_workers_outrun_it(cli: Cli, files: list[Path]) -> No
     assert result.status == 0, result.out
 
 
+def test_fleet_demo_says_that_it_needs_git(cli: Cli, tmp_path: Path) -> None:
+    result = cli.run("demo", "--fleet", env={"PATH": str(tmp_path)})
+    assert result.status == 2
+    assert "--fleet needs Git" in result.err
+
+
+def test_fleet_demo_rejects_workers(cli: Cli) -> None:
+    result = cli.run("demo", "--fleet", "--workers", "4")
+    assert result.status == 2
+    assert "omit --workers" in result.err
+
+
 def test_worker_errors_are_relayed(capfd: pytest.CaptureFixture[str]) -> None:
     with run_worker("redis://127.0.0.1:1", "demo", "worker-1") as child:
         child.process.wait(60)

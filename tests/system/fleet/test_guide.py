@@ -30,6 +30,7 @@ def _create_repository(shell: Shell) -> None:
     write_program(shell.repo / ".git/hooks/update", HOOK)
 
 
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize("route", ["direct", pytest.param("http", marks=pytest.mark.extras)])
 def test_plan_is_merged_through_four_faults(shell: Shell, route: str) -> None:
     work = WORK.removesuffix("&")
@@ -45,7 +46,9 @@ def test_plan_is_merged_through_four_faults(shell: Shell, route: str) -> None:
 
     shell.start(work, USER="agent")
     killed = shell.start(conduct)
-    wait_until(lambda: ("ui", "code") in [(step["task"], step["step"]) for step in killed.steps[1:]], "ui starts", 90)
+    wait_until(
+        lambda: any(step.get("task") == "ui" and step["step"] != "waiting" for step in killed.steps), "ui starts", 120
+    )
     killed.kill()
     assert shell.start(conduct).process.wait() == 0
     shell.run(MERGE)
