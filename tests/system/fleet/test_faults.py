@@ -35,7 +35,7 @@ EVENTS_BETWEEN_KILLS = (2, 8)  # not seconds, or a busy machine would kill proce
 
 def write_plan(shell: Shell, random: Random) -> dict[str, list[str]]:
     """Return the tasks that each task comes after."""
-    after = {task: random.sample(TASKS[:number], min(number // 5, 2)) for number, task in enumerate(TASKS)}
+    after = {task: random.sample(TASKS[:8], number // 8) for number, task in enumerate(TASKS)}
     lines = [f'repo = "{shell.repo}"', "rounds = 10", "[tasks]"]
     lines += [f'{task} = {{ prompt = "Add {task}.", after = {after[task]} }}' for task in TASKS]
     (shell.folder / "features.toml").write_text("\n".join(lines))
