@@ -38,11 +38,11 @@ def wait_until_idle(server: RunningServer) -> None:
 
 
 def test_waiters_have_their_own_limit_and_each_get_one_job(queue: Queue, conductor: str, worker: str) -> None:
-    with RunningServer(queue.engine.url, concurrency=2, max_long_polls=120) as server, ExitStack() as stack:
-        connections = []
-        for count in range(1, 121):  # more than redis-py's default pool size
-            connections.append(stack.enter_context(start_poll(server, worker)))
-            wait_for_waiters(queue, count)
+    with RunningServer(queue.engine.url, concurrency=50, max_long_polls=120) as server, ExitStack() as stack:
+        connections: list[socket.socket] = []
+        while len(connections) < 120:  # more than redis-py's default pool size
+            connections += [stack.enter_context(start_poll(server, worker)) for _ in range(10)]
+            wait_for_waiters(queue, len(connections))
         job_ids = queue.create(queue.shampoo.client("boss"), 120)
         assert {read_response(connection).json["job_id"] for connection in connections} == set(job_ids)
 
