@@ -253,5 +253,6 @@ def test_scan_can_be_saved_and_resumed_after_every_page(sample: SampleProfile, s
         "counter_mismatch",
         "index_missing",
         "index_stale",
+        "orphan_log",
         "orphan_payload",
     }
