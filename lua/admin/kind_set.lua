@@ -52,7 +52,7 @@ return Script.operator(Index.buffered(function(ctx, kind, field, value, cursor)
   local settings, index = { limit = limit or '', rate = rate or '', paused = paused or '' }, ctx.prefix .. storage.index
   if cursor ~= '' or settings[field] == value then return { 'unchanged', count_leases(ctx, kind, cursor) } end
   if call('HEXISTS', index, kind) == 0 and call('HLEN', index) >= Limits.limited_kinds then
-    return nil, 'LIMIT_REACHED'
+    return nil, 'LIMIT_REACHED kinds'
   end
 
   local event

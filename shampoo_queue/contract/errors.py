@@ -289,7 +289,8 @@ class LimitReached(OperatorError, code="limit_reached", message="limit reached")
     """A fixed limit was reached, such as 1,000 grants per principal or participants per quorum."""
 
     details: ClassVar[dict[str, str]] = {
-        "notes": "a lane holds 200 notes, of which the last 100 are for conductors; continue in a new lane"
+        "kinds": "too many kinds are limited or paused; resume one, or remove its limits",
+        "notes": "a lane holds 200 notes, of which the last 100 are for conductors; continue in a new lane",
     }
 
 
