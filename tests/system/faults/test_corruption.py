@@ -113,7 +113,7 @@ def test_script_stops_if_its_first_write_is_denied(server: Server, open_scenario
     for write in ALL_WRITES:
         scenario = open_scenario(server.url)
         write.prepare(scenario)
-        server.call("ACL", "SETUSER", "default", "-xadd", "-zadd")  # Each script starts with one of these.
+        server.call("ACL", "SETUSER", "default", "-xadd", "-zadd", "-rpush")  # Each script starts with one of these.
         with unchanged(scenario.queue), pytest.raises(ShampooError):
             write.run(Session(scenario.queue.shampoo), scenario)
         server.call("ACL", "SETUSER", "default", "+@all")
