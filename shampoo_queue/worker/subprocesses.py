@@ -158,15 +158,18 @@ def _terminate(pipes: _Pipes) -> None:
     deadline = now() + TERMINATE_SECONDS
     while now() < deadline and any(map(_is_running, processes)):
         pipes.transfer()
-    _send_signal(processes | _list_processes(), signal.SIGKILL)
+    _send_signal(processes + _list_processes(), signal.SIGKILL)
 
 
-def _list_processes() -> set[psutil.Process]:
-    """Return this process's descendants, even those with a session of their own, and the orphans in its session."""
-    processes = set(psutil.Process().children(recursive=True))
-    for pid in _list_session():
+def _list_processes() -> list[psutil.Process]:
+    """Return this process's descendants, even those with a session of their own, and the orphans in its session.
+
+    Parents come first. A script whose child was signalled before it could go on, or exit without cleaning up.
+    """
+    processes: list[psutil.Process] = psutil.Process().children(recursive=True)
+    for pid in sorted(_list_session() - {process.pid for process in processes}):
         with suppress(psutil.Error):
-            processes.add(psutil.Process(pid))
+            processes.append(psutil.Process(pid))
     return processes
 
 
@@ -180,7 +183,7 @@ def _list_session() -> set[int]:
     return members
 
 
-def _send_signal(processes: set[psutil.Process], signum: signal.Signals) -> None:
+def _send_signal(processes: list[psutil.Process], signum: signal.Signals) -> None:
     for process in processes:
         with suppress(psutil.Error):
             process.send_signal(signum)

@@ -169,9 +169,10 @@ def test_time_limit_and_attempts_apply(harness: Harness) -> None:
 
 def test_idle_limit_lets_the_command_clean_up_and_ignores_its_exit_status(harness: Harness) -> None:
     # The outer shell dies at once, and the inner one takes longer than a background process would be given.
-    Path("agent.sh").write_text("trap 'sleep 0.7; echo cleaned up; exit 0' TERM; echo started; sleep 300 & wait")
+    sleep = f'{sys.executable} -Sc "import sys, time; time.sleep(float(sys.argv[1]))"'
+    Path("agent.sh").write_text(f"trap '{sleep} 0.7; echo cleaned up; exit 0' TERM; echo started; {sleep} 300 & wait")
     job_id = harness.create()
-    burst(harness, "--exec", "trap 'exit 0' TERM; sh agent.sh & wait", "--idle-limit", "1", "--attempts", "1")
+    burst(harness, "--exec", "trap 'exit 0' TERM; /bin/sh agent.sh & wait", "--idle-limit", "1", "--attempts", "1")
     (error,) = harness.job(job_id).errors
     assert (error.type, error.message, error.detail) == (
         "IdleLimitExceeded",
