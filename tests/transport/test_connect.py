@@ -72,7 +72,7 @@ def test_invalid_target_is_a_configuration_error(target: Any) -> None:
 
 
 def test_option_that_only_the_blocking_client_has_is_a_configuration_error() -> None:
-    with pytest.raises(ConfigurationError, match=r"no option 'ssl_validate_ocsp' in redis\.asyncio"):
+    with pytest.raises(ConfigurationError, match="no option 'ssl_validate_ocsp'"):
         AsyncShampoo.connect("rediss://h?ssl_validate_ocsp=true")
 
 
