@@ -33,6 +33,11 @@ def wait_for_waiters(queue: Queue, count: int) -> None:
     wait_until(lambda: queue.command("ZCARD", queue.key("sleepers")) == count, f"{count} claims are waiting")
 
 
+def count_running_calls(server: RunningServer) -> float:
+    (family,) = server.service.metrics.in_flight.collect()
+    return family.samples[0].value
+
+
 def wait_until_idle(server: RunningServer) -> None:
     wait_until(lambda: server.service.open_requests == 0, "no request is open")
 
@@ -113,6 +118,8 @@ def test_job_claimed_during_a_disconnect(
     job_id = server.call("job_create", {"kind": "k"}, conductor).json["job_id"]
     with pause_writes(queue):
         with start_poll(server, worker, key):
+            # The blocked write alone could be one of the server's background tasks.
+            wait_until(lambda: count_running_calls(server) == 1, "the claim has begun")
             wait_for_blocked_write(queue)
         wait_until(lambda: not server.uvicorn.server_state.connections, "the server noticed the disconnect")
     wait_until_idle(server)
