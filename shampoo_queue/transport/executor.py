@@ -174,7 +174,9 @@ class RedisTransport(Transport):
         for failures in count():
             try:
                 await self._call_route(self.route.start)
-                await self._handshake(max(deadline - now(), CHECK_SECONDS if failures else 0.0))
+                # Zero seconds would mean a single attempt, which waits until the socket times out.
+                least_seconds = CHECK_SECONDS if failures or always_retry else 0.0
+                await self._handshake(max(deadline - now(), least_seconds))
             except (RedisError, OSError) as error:
                 cause = error
             else:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -120,7 +121,9 @@ def test_server_that_freezes_during_a_durability_check(server: Server, mode: Cli
 def test_concurrent_first_calls_share_the_wait(template: str, silent_ports: list[int]) -> None:
     async def call() -> list[object]:
         shampoo = AsyncShampoo.connect(f"{template.format(join(silent_ports[0]))}?{PATIENT}", retry_seconds=0.1)
-        calls = [shampoo.client("c").lane_list() for _ in range(1000)]
-        return list(await asyncio.gather(*calls, return_exceptions=True))
+        calls = asyncio.gather(*(shampoo.client("c").lane_list() for _ in range(1000)), return_exceptions=True)
+        await asyncio.sleep(0)
+        time.sleep(0.2)  # A busy loop uses up retry_seconds before the first call has sent anything.
+        return list(await calls)
 
     assert {type(result) for result in asyncio.run(call())} == {Unavailable}
