@@ -18,6 +18,8 @@ from shampoo_queue.contract.tools import BY_NAME, TOOLS, Tool
 
 _UNSAFE_CHARACTER = re.compile(r"[^ -~]|[\"'`\\]")
 
+MORE_ATTEMPTS_HINT = "that is the limit for every job; to try for longer, raise Defer, which does not use an attempt"
+
 # Our wording for pydantic's error types.
 _RULES = {
     "float_type": "must be a number",
@@ -168,6 +170,8 @@ def _describe_error(tool: Tool, error: ValidationError) -> str:
             return f"{name} is larger than {limit(name):,} UTF-8 bytes"
         case "string_pattern_mismatch" if first["input"] == "*":
             return f"{name} must not be '*'"
+        case "less_than_equal" if name == "max_attempts":
+            return f"{name} must be from 1 to {limit('attempts')}: {MORE_ATTEMPTS_HINT}"
         case "greater_than_equal" | "less_than_equal":
             schema = non_null_schema(tool, name)
             return f"{name} must be from {schema['minimum']} to {schema['maximum']}"

@@ -10,7 +10,8 @@ from typing import Any, Literal, TypedDict
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
-from shampoo_queue.operations.calls.arguments import check_integer, is_number
+from shampoo_queue.contract.validation import MORE_ATTEMPTS_HINT
+from shampoo_queue.operations.calls.arguments import check_integer, is_integer, is_number
 
 RunsIn = Literal["async", "thread", "process"]
 
@@ -92,6 +93,8 @@ class Handler:
         arguments = {"kind": self.kind, "lease_seconds": self.lease_seconds}
         contract.validate_arguments(contract.BY_NAME["job_claim"], arguments)
         check_integer("concurrency", self.concurrency, 1, MAX_CONCURRENCY)
+        if is_integer(self.attempts) and self.attempts > contract.limit("attempts"):
+            raise InvalidArgument(f"attempts must be from 1 to {contract.limit('attempts')}: {MORE_ATTEMPTS_HINT}")
         check_integer("attempts", self.attempts, 1, contract.limit("attempts"))
         if self.time_limit is not None and not (_is_duration(self.time_limit) and self.time_limit > 0):
             raise InvalidArgument("time_limit must be a positive number of seconds")
