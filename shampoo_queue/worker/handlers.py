@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Sequence
+import pickle
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from random import uniform
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, NamedTuple, TypedDict
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.validation import MORE_ATTEMPTS_HINT
 from shampoo_queue.operations.calls.arguments import check_integer, is_integer, is_number
+from shampoo_queue.worker.job import Decision, Lost
 
 RunsIn = Literal["async", "thread", "process"]
+ExceptionClasses = type[BaseException] | Sequence[type[BaseException]]
 
 DEFAULT_CONCURRENCY = 8
 MAX_CONCURRENCY = 10_000
@@ -22,6 +25,7 @@ LEASE_MARGIN_SECONDS = 0.5  # allows for clock drift and for stopping the handle
 DEFAULT_BACKOFF = (1.0, 2.0, 4.0, 8.0)
 JITTER = 0.2
 MAX_BACKOFF_SECONDS = round(contract.limit("delay") / (1 + JITTER))
+PROCESS_OPTIONS = ("max_jobs_per_child", "max_memory_mb")
 
 
 class ExecutionOptions(TypedDict, total=False):
@@ -33,9 +37,13 @@ class ExecutionOptions(TypedDict, total=False):
         concurrency: Maximum number of running jobs of this kind. Defaults to 8. Thread handlers share a pool of 16
             threads, which grows by whatever a kind asks for beyond 8.
         lease_seconds: Lease duration, by default 300. The lease is renewed for as long as the handler runs.
-        time_limit: Seconds after which the handler counts as having raised, and is cancelled or killed. A thread,
-            or a task that ignores cancellation, sees `Job.lost` and is replaced if it does not return.
+        time_limit: Seconds after which the handler counts as having raised `TimeoutError`, and is cancelled or killed.
+            A thread, or a task that ignores cancellation, sees `Job.lost` and is replaced if it does not return.
         backoff: Seconds before each retry, by default 1, 2, 4 and 8, with 20% jitter. The last value repeats.
+        retry_on: An exception class, or a list of them. Only these and their subclasses are retried, and any other
+            exception fails the job at once. By default all are retried. `Fail`, `Release` and `Defer` keep their
+            meaning, and a job whose process dies is always retried.
+        no_retry_on: Exception classes that fail the job at once, even if they match ``retry_on``.
         max_jobs_per_child: Replace a child process after this many jobs.
         max_memory_mb: Replace a child process whose resident memory exceeds this many MiB after a job.
     """
@@ -45,6 +53,8 @@ class ExecutionOptions(TypedDict, total=False):
     lease_seconds: int
     time_limit: float | None
     backoff: Sequence[float]
+    retry_on: ExceptionClasses | None
+    no_retry_on: ExceptionClasses | None
     max_jobs_per_child: int | None
     max_memory_mb: int | None
 
@@ -58,6 +68,28 @@ class HandlerOptions(ExecutionOptions, total=False):
     """
 
     attempts: int
+
+
+class RetryFilter(NamedTuple):
+    """The exceptions after which a job gets another attempt."""
+
+    retry_on: tuple[type[BaseException], ...] = (BaseException,)
+    no_retry_on: tuple[type[BaseException], ...] = ()
+
+    @classmethod
+    def parse(cls, retry_on: object, no_retry_on: object) -> RetryFilter:
+        """Convert the options of the same names. Raises `InvalidArgument`."""
+        excluded = _parse_classes("no_retry_on", no_retry_on)
+        if retry_on is None:
+            return cls(no_retry_on=excluded)
+        return cls(_parse_classes("retry_on", retry_on), excluded)
+
+    def allows(self, error_class: type[BaseException]) -> bool:
+        """Return whether this exception is retried."""
+        return issubclass(error_class, self.retry_on) and not issubclass(error_class, self.no_retry_on)
+
+
+RETRY_ALL = RetryFilter()
 
 
 @dataclass(slots=True, eq=False)
@@ -74,6 +106,9 @@ class Handler:
     backoff: Sequence[float] = DEFAULT_BACKOFF
     max_jobs_per_child: int | None = None
     max_memory_mb: int | None = None
+    retry_on: ExceptionClasses | None = None
+    no_retry_on: ExceptionClasses | None = None
+    retry_filter: RetryFilter = field(init=False)
     usable_lease_seconds: float = field(init=False)
 
     def __post_init__(self) -> None:
@@ -90,30 +125,19 @@ class Handler:
     def _check_options(self) -> None:
         if not (isinstance(self.kind, str) and self.kind):
             raise InvalidArgument("kind must be a non-empty string")
-        arguments = {"kind": self.kind, "lease_seconds": self.lease_seconds}
-        contract.validate_arguments(contract.BY_NAME["job_claim"], arguments)
-        check_integer("concurrency", self.concurrency, 1, MAX_CONCURRENCY)
-        if is_integer(self.attempts) and self.attempts > contract.limit("attempts"):
-            raise InvalidArgument(f"attempts must be from 1 to {contract.limit('attempts')}: {MORE_ATTEMPTS_HINT}")
-        check_integer("attempts", self.attempts, 1, contract.limit("attempts"))
-        if self.time_limit is not None and not (_is_duration(self.time_limit) and self.time_limit > 0):
-            raise InvalidArgument("time_limit must be a positive number of seconds")
-        for name in ("max_jobs_per_child", "max_memory_mb"):
-            value = getattr(self, name)
-            if value is None:
-                continue
-            check_integer(name, value, 1, MAX_RECYCLE_LIMIT)
-            if self.runs_in != "process":
+        contract.validate_arguments(contract.BY_NAME["job_claim"], {"kind": self.kind})
+        check_handler_options({name: getattr(self, name) for name in HandlerOptions.__optional_keys__})
+        self.retry_filter = RetryFilter.parse(self.retry_on, self.no_retry_on)
+        if self.runs_in == "process":
+            _require_importable(self.retry_filter)
+            return
+        for name in PROCESS_OPTIONS:
+            if getattr(self, name) is not None:
                 raise InvalidArgument(f"{name} needs runs_in='process'")
-        backoff: object = self.backoff
-        if isinstance(backoff, str) or not isinstance(backoff, Sequence) or not all(map(_is_duration, backoff)):
-            raise InvalidArgument(f"backoff must be a list of seconds from 0 to {MAX_BACKOFF_SECONDS:,}")
 
     def _check_function(self) -> None:
         if not callable(self.function):
             raise InvalidArgument("the handler must be callable")
-        if self.runs_in not in ("async", "thread", "process"):
-            raise InvalidArgument("runs_in must be async, thread or process")
         is_async = inspect.iscoroutinefunction(self.function)
         if self.runs_in == "async" and not is_async:
             raise InvalidArgument("runs_in='async' needs async def")
@@ -121,6 +145,54 @@ class Handler:
             raise InvalidArgument(f"runs_in={self.runs_in!r} needs def")
         if self.runs_in == "process" and not is_importable(self.function):
             raise InvalidArgument("runs_in='process' needs a function at the top level of a module")
+
+
+def check_handler_options(options: Mapping[str, Any]) -> None:
+    """Check each of the `HandlerOptions` that is given, by itself. Raises `InvalidArgument`."""
+    max_attempts = contract.limit("attempts")
+    attempts = options.get("attempts")
+    if is_integer(attempts) and attempts > max_attempts:
+        raise InvalidArgument(f"attempts must be from 1 to {max_attempts}: {MORE_ATTEMPTS_HINT}")
+    maximums = {"lease_seconds": contract.limit("lease_max"), "concurrency": MAX_CONCURRENCY, "attempts": max_attempts}
+    for name, maximum in maximums.items():
+        if name in options:
+            check_integer(name, options[name], 1, maximum)
+    for name in PROCESS_OPTIONS:
+        if options.get(name) is not None:
+            check_integer(name, options[name], 1, MAX_RECYCLE_LIMIT)
+    if options.get("runs_in") not in (None, "async", "thread", "process"):
+        raise InvalidArgument("runs_in must be async, thread or process")
+    time_limit = options.get("time_limit")
+    if time_limit is not None and not (_is_duration(time_limit) and time_limit > 0):
+        raise InvalidArgument("time_limit must be a positive number of seconds")
+    backoff = options.get("backoff", ())
+    if isinstance(backoff, str) or not isinstance(backoff, Sequence) or not all(map(_is_duration, backoff)):
+        raise InvalidArgument(f"backoff must be a list of seconds from 0 to {MAX_BACKOFF_SECONDS:,}")
+    RetryFilter.parse(options.get("retry_on"), options.get("no_retry_on"))
+
+
+def _parse_classes(name: str, value: object) -> tuple[type[BaseException], ...]:
+    if value is None:
+        return ()
+    classes: tuple[Any, ...] = (value,)
+    if isinstance(value, Sequence) and not isinstance(value, str):
+        classes = tuple(value)
+    for each in classes:
+        if not (isinstance(each, type) and issubclass(each, BaseException)):
+            raise InvalidArgument(f"{name} must be an exception class or a list of them, such as [ConnectionError]")
+        if issubclass(each, (Decision, Lost)):
+            raise InvalidArgument(f"{name} does not apply to {each.__name__}, which decides the outcome: remove it")
+    return classes
+
+
+def _require_importable(retry_filter: RetryFilter) -> None:
+    """Check that a child process can get the classes, which it needs because an exception does not leave it."""
+    for error_class in (*retry_filter.retry_on, *retry_filter.no_retry_on):
+        try:
+            pickle.dumps(error_class)
+        except (pickle.PicklingError, AttributeError):
+            name = error_class.__name__
+            raise InvalidArgument(f"runs_in='process' needs the class {name} at the top level of a module") from None
 
 
 def backoff_seconds(backoff: Sequence[float], attempt: int) -> float:

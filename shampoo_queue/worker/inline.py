@@ -200,8 +200,7 @@ class InlineWorker:
             else:
                 result = self._call(handler, job)
             if link.is_overdue():
-                reason = f"time limit of {handler.time_limit:g} s exceeded"
-                result = HandlerResult.failure("retry", "TimeLimitExceeded", reason)
+                result = HandlerResult.timed_out(handler)
             self._finish(claim, job, result, link)
         finally:
             with self._changed:
@@ -213,7 +212,7 @@ class InlineWorker:
         try:
             return HandlerResult.from_value(invoke(handler.function, self._hooks.middleware, job, inline=True))
         except (Exception, SystemExit, asyncio.CancelledError) as error:  # others, such as Ctrl-C, end the test
-            return HandlerResult.from_error(error)
+            return HandlerResult.from_error(error, handler.retry_filter)
 
     async def _call_async(self, handler: Handler, job: Job) -> HandlerResult:
         try:
@@ -221,7 +220,7 @@ class InlineWorker:
                 value = await invoke_async(handler.function, self._hooks.middleware, job, inline=True)
             return HandlerResult.from_value(value)
         except (Exception, SystemExit, asyncio.CancelledError) as error:
-            return HandlerResult.from_error(error)
+            return HandlerResult.from_error(error, handler.retry_filter)
 
     def _finish(self, claim: JobClaimResult, job: Job, result: HandlerResult, link: _InlineLink) -> None:
         if link.find_problem():

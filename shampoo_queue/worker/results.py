@@ -11,7 +11,7 @@ from shampoo_queue.contract import AttemptError, JobClaimResult, limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.arguments import encode_json
 from shampoo_queue.operations.jobs.outcomes import COMPLETE, JobOutcome, check_result
-from shampoo_queue.worker.handlers import Handler, backoff_seconds
+from shampoo_queue.worker.handlers import RETRY_ALL, Handler, RetryFilter, backoff_seconds
 from shampoo_queue.worker.job import Decision, Result
 
 
@@ -19,7 +19,8 @@ class HandlerResult(NamedTuple):
     """How a handler call ended, before the retry policy is applied.
 
     ``error`` is kept for logging, but does not leave a child process. A retry is a release with a delay, so the job
-    waits in Redis and any worker may claim it next.
+    waits in Redis and any worker may claim it next. An exception that the handler's `RetryFilter` excludes is still a
+    ``retry``, with ``retryable`` false, because after a shutdown interrupt it must defer the job like any other.
     """
 
     action: Literal["complete", "retry", "fail", "release", "defer"]
@@ -33,6 +34,7 @@ class HandlerResult(NamedTuple):
     group_limit: int | None = None
     group_delay_seconds: float = 0.0
     cause: AttemptError | None = None
+    retryable: bool = True
 
     @classmethod
     def from_value(cls, value: object) -> HandlerResult:
@@ -62,7 +64,13 @@ class HandlerResult(NamedTuple):
         return cls(action, reason=reason, cause=AttemptError(error_type, reason, stack))
 
     @classmethod
-    def from_error(cls, error: BaseException) -> HandlerResult:
+    def timed_out(cls, handler: Handler, stack: str = "") -> HandlerResult:
+        """Describe an attempt that exceeded its time limit."""
+        result = cls.failure("retry", "TimeLimitExceeded", f"time limit of {handler.time_limit:g} s exceeded", stack)
+        return result._replace(retryable=handler.retry_filter.allows(TimeoutError))
+
+    @classmethod
+    def from_error(cls, error: BaseException, retry_filter: RetryFilter = RETRY_ALL) -> HandlerResult:
         """Convert an exception, even one that cannot be formatted."""
         if isinstance(error, Decision):
             cause = error.error
@@ -81,7 +89,14 @@ class HandlerResult(NamedTuple):
         reason = cause.type
         if cause.message:
             reason += f": {cause.message}"
-        return cls("retry", reason=_safe_str(reason), error=error, traceback_text=cause.detail, cause=cause)
+        return cls(
+            "retry",
+            reason=_safe_str(reason),
+            error=error,
+            traceback_text=cause.detail,
+            cause=cause,
+            retryable=retry_filter.allows(type(error)),
+        )
 
     def to_outcome(self, claim: JobClaimResult, handler: Handler) -> JobOutcome:
         """Return the outcome to record. Both the handler's ``attempts`` and the job's own limit apply."""
@@ -101,7 +116,7 @@ class HandlerResult(NamedTuple):
                 self.group_delay_seconds,
                 error=self.cause,
             )
-        if self.action != "fail" and claim.attempts < min(handler.attempts, claim.meta.max_attempts):
+        if self.action != "fail" and self.retryable and claim.attempts < min(handler.attempts, claim.meta.max_attempts):
             if self.action == "retry":
                 delay = backoff_seconds(handler.backoff, claim.attempts)
             return JobOutcome(

@@ -65,7 +65,8 @@ class Worker:
         """Return a decorator that registers a function, unchanged, as the handler for a job kind.
 
         The handler receives a `Job`. Returning None, a string (the ``result_ref``, at most 2,048 UTF-8 bytes) or
-        JSON data completes the job. `Fail` fails it, `Release` requeues it, and any other exception schedules a retry.
+        JSON data completes the job. `Fail` fails it, `Release` requeues it, and any other exception schedules a retry,
+        unless ``retry_on`` or ``no_retry_on`` excludes it.
 
         Raises:
             ConfigurationError: An argument is invalid, or the kind already has a handler.

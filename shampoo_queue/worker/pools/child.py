@@ -2,7 +2,8 @@
 
 The protocol on the pipe to the parent:
 
-1. The parent sends the `Hooks`. The child replies ``"ready"``, or a `HandlerResult` if an import or a hook fails.
+1. The parent sends the `Hooks` and the `RetryFilter`. The child replies ``"ready"``, or a `HandlerResult` if an import
+   or a hook fails.
 2. For each job the parent sends the `Job` and the trace context, and the child replies with a `HandlerResult`.
 3. During a job the child may send ``"check"``. The parent replies with None or with an exception to raise.
 4. During a job the child may send a `Progress`, or bytes for the job's log. Neither gets a reply.
@@ -29,6 +30,7 @@ from shampoo_queue.clock import now
 from shampoo_queue.contract import Progress
 from shampoo_queue.signals import install_signal_handlers
 from shampoo_queue.trace import attach_context
+from shampoo_queue.worker.handlers import RetryFilter
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.invoke import invoke
 from shampoo_queue.worker.job import Job, Lost, WorkerLink
@@ -92,7 +94,7 @@ def run_child(pipe: Connection[Any, Any], handler_name: str, expires_at: c_doubl
     threading.Thread(target=_watch_parent, args=(os.getppid(), expires_at), daemon=True).start()
     with ExitStack() as stack:
         try:
-            hooks = pipe.recv()
+            hooks, retry_filter = pipe.recv()
             function = resolve_name(handler_name)
             stack.enter_context(hooks.lifespan(in_child=True))
         except BaseException as error:
@@ -101,10 +103,12 @@ def run_child(pipe: Connection[Any, Any], handler_name: str, expires_at: c_doubl
         with suppress(EOFError, OSError):  # the parent has closed the pipe
             pipe.send("ready")
             while True:
-                pipe.send(Context().run(_run_next_job, pipe, function, hooks))
+                pipe.send(Context().run(_run_next_job, pipe, function, hooks, retry_filter))
 
 
-def _run_next_job(pipe: Connection[Any, Any], function: Callable[[Job], Any], hooks: Hooks) -> HandlerResult:
+def _run_next_job(
+    pipe: Connection[Any, Any], function: Callable[[Job], Any], hooks: Hooks, retry_filter: RetryFilter
+) -> HandlerResult:
     pid = os.getpid()
     job, trace = pipe.recv()
     with closing(_ParentLink(pipe)) as link, attach_context(trace):
@@ -112,7 +116,7 @@ def _run_next_job(pipe: Connection[Any, Any], function: Callable[[Job], Any], ho
         try:
             return HandlerResult.from_value(invoke(function, hooks.middleware, job))
         except BaseException as error:
-            return HandlerResult.from_error(error)._replace(error=None)
+            return HandlerResult.from_error(error, retry_filter)._replace(error=None)
         finally:
             exit_if_forked(pid)
 

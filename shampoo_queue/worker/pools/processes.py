@@ -99,7 +99,7 @@ class _Child:
         self._expires_at = _spawn.RawValue(c_double, inf)
         self._pipe, child_end = _spawn.Pipe()
         # Not an argument, so that the child can report an import error. Job hooks run in the parent.
-        self._pipe.send(replace(hooks, on_claim=[], on_done=[], on_lost=[]))
+        self._pipe.send((replace(hooks, on_claim=[], on_done=[], on_lost=[]), handler.retry_filter))
         args = (child_end, f"{handler.function.__module__}:{handler.function.__qualname__}", self._expires_at)
         self.process = _spawn.Process(target=run_child, args=args, name=handler.kind)
         with child_end, _spawn_lock:

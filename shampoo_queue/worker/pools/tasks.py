@@ -52,7 +52,7 @@ class TaskPool(Pool):
             value = await invoke_async(lease.handler.function, lease.middleware, begin(lease))
             result = HandlerResult.from_value(value)
         except BaseException as error:
-            result = HandlerResult.from_error(error)
+            result = HandlerResult.from_error(error, lease.handler.retry_filter)
         exit_if_forked(self._pid)
         lease.task = None
         self._on_finished(lease, result)

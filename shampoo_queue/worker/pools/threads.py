@@ -69,7 +69,7 @@ class ThreadPool(Pool):
             try:
                 result = Context().run(self._run, lease)
             except BaseException as error:  # even SystemExit must not end the thread
-                result = HandlerResult.from_error(error)
+                result = HandlerResult.from_error(error, lease.handler.retry_filter)
             exit_if_forked(self._pid)
             self._unfinished.remove(lease)
             self._on_finished(lease, result)

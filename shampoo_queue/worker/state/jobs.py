@@ -194,10 +194,9 @@ class Jobs:
             self.lost(lease, EXPIRED, now)
         for lease in review.timed_out:
             self.leases.settle(lease, now)
-            reason = f"time limit of {lease.handler.time_limit:g} s exceeded"
-            stack = self._format_stack(lease)
-            self.interrupt(lease, reason)
-            self.outbox.add(lease, HandlerResult.failure("retry", "TimeLimitExceeded", reason, stack))
+            result = HandlerResult.timed_out(lease.handler, self._format_stack(lease))
+            self.interrupt(lease, result.reason)
+            self.outbox.add(lease, result)
         if review.to_renew:
             self._emit(Renew(review.to_renew))
         if review.to_report:
