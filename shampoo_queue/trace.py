@@ -1,6 +1,7 @@
-"""OpenTelemetry spans, recorded only if the application has set up a tracer provider.
+"""OpenTelemetry spans, and the context that is stored with a job.
 
-Spans never contain arguments, payloads or tokens.
+Spans are recorded only if the application has set up a tracer provider, and never contain arguments, payloads or
+tokens. The stored context is one query string, with the fields of the enqueue hooks and those of OpenTelemetry.
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ _NO_SPAN = nullcontext()
 _api: Any = None
 _next_check_at = 0.0
 _MAX_CONTEXT_BYTES = 1024  # as in options.lua
+MAX_FIELDS_BYTES = 512  # leaves room for a trace
+_FIELD_PREFIX = "x."  # keeps the fields of hooks apart from those of OpenTelemetry
 _TRACE_HEADERS = (b"traceparent", b"tracestate")
 
 # A remote client's `export_context`, which a server passes on even if it does not use OpenTelemetry itself.
@@ -38,22 +41,39 @@ def continue_trace(headers: Iterable[tuple[bytes, bytes]]) -> AbstractContextMan
     return attach_context(urlencode([header for header in headers if header[0] in _TRACE_HEADERS]))
 
 
-def export_context() -> str:
-    """Return the current trace context and baggage as a query string, or an empty string if there is none."""
+def encode_fields(fields: Mapping[str, str]) -> str:
+    """Return the fields of enqueue hooks as a query string."""
+    return urlencode({_FIELD_PREFIX + name: value for name, value in fields.items()})
+
+
+def decode_fields(exported: str) -> dict[str, str]:
+    """Return the fields of enqueue hooks in a result of `export_context`."""
+    if _FIELD_PREFIX not in exported:
+        return {}
+    pairs = parse_qsl(exported, keep_blank_values=True)
+    return {name.removeprefix(_FIELD_PREFIX): value for name, value in pairs if name.startswith(_FIELD_PREFIX)}
+
+
+def export_context(encoded_fields: str = "") -> str:
+    """Return a result of `encode_fields`, the current trace context and its baggage as a query string, maybe empty."""
     forwarded = forwarded_context.get()
     if forwarded:
         return forwarded
     get_current = getattr(sys.modules.get("opentelemetry.context"), "get_current", None)
     if get_current is None or not get_current():
-        return ""
+        return encoded_fields
     from opentelemetry.propagate import inject
 
     carrier: dict[str, str] = {}
     inject(carrier)
-    text = urlencode(carrier)
+    text = _join(encoded_fields, urlencode(carrier))
     if len(text) > _MAX_CONTEXT_BYTES:
-        return urlencode({"traceparent": carrier.get("traceparent", "")})
+        return _join(encoded_fields, urlencode({"traceparent": carrier.get("traceparent", "")}))
     return text
+
+
+def _join(*queries: str) -> str:
+    return "&".join(filter(None, queries))
 
 
 def attach_context(exported: str) -> AbstractContextManager[Any]:

@@ -15,6 +15,7 @@ from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.operations.calls.arguments import is_number
+from shampoo_queue.operations.calls.enqueue_hooks import Hook
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.handlers import ExecutionOptions
 from shampoo_queue.worker.inline import InlineWorker
@@ -136,6 +137,20 @@ class App:
             self.worker.schedule(job.kind, cron, timezone=timezone, payload="{}", **settings)
         self.jobs[job.kind] = job
         return job
+
+    def on_enqueue(self, hook: Hook) -> Hook:
+        """Register `hook()`, which returns a dict of strings to store with new jobs, outside their payload.
+
+        Middleware and handlers read it as `Job.context`. The hook runs in the thread or task that enqueues, and one
+        result may serve many jobs of a batch. The results of all hooks are merged in order, without values of None.
+
+        If a hook raises, so does the enqueue, and nothing is created. It raises `InvalidArgument` if a value is not a
+        string, or the context takes more than 512 bytes when URL-encoded.
+
+        Raises:
+            ConfigurationError: The hook is async, or needs arguments.
+        """
+        return self.connection.enqueue_hooks.add(hook)
 
     @property
     def queue(self) -> Shampoo:

@@ -21,6 +21,7 @@ from shampoo_queue.client.environment import Environment, job_profile
 from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, ToolError
 from shampoo_queue.operations.calls.arguments import encode_job_options
+from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.transport.topology import memory_servers
 from shampoo_queue.worker import Job, Worker
 from shampoo_queue.worker.inline import InlineWorker
@@ -41,6 +42,7 @@ class LazyConnection:
         self.url = url  # the URL that the app was given, if any
         self.settings = settings  # the fields of `Environment` that the app was given
         self.inline: InlineWorker | None = None  # runs the jobs during `App.testing`
+        self.enqueue_hooks = EnqueueHooks()
         # Each queue with its default client, by class and `job_profile`.
         self._opened: dict[tuple[type, str | None], tuple[Any, Any]] = {}
 
@@ -61,6 +63,7 @@ class LazyConnection:
         if opened:
             return opened
         queue = factory(self.url, environment or Environment.read(**self.settings))
+        queue.enqueue_hooks = self.enqueue_hooks
         # Threads may race here, and the first one wins. A lock could be inherited by a fork while it is held.
         opened = self._opened.setdefault(key, (queue, queue.client()))
         if opened[0] is not queue:

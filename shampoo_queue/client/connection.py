@@ -27,6 +27,7 @@ from shampoo_queue.contract.errors import (
 )
 from shampoo_queue.operations.admin.registry import RegistryOperations
 from shampoo_queue.operations.calls.caller import Caller, Operator
+from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks, Hook
 from shampoo_queue.operations.calls.remote import IDENTIFY
 from shampoo_queue.operations.queries.history import events_after
 from shampoo_queue.operations.queries.records import list_grants
@@ -70,6 +71,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         self.project = DEFAULT_NAME if environment.project is None else environment.project
         self.operator = self._identity = Operator(environment.operator or _login_name())
         self.retry_seconds = retry_seconds
+        self.enqueue_hooks = EnqueueHooks()
         level = DurabilityLevel.parse(environment.durability, environment.durability_seconds)
         self._environment = environment
         self._url_is_explicit = isinstance(target, str)
@@ -195,15 +197,21 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         if principal is not ...:
             caller = Caller(principal, holder, remote=self.remote)
             caller.project = self._environment.project
+            caller.enqueue_hooks = self.enqueue_hooks
             return self._client_type(caller, self.execute)
         caller = Caller(self.principal, holder, remote=self.remote)
         caller.project = self.project
+        caller.enqueue_hooks = self.enqueue_hooks
         if not self.remote:
             # A forgotten URL must not give a token's holder the rights of the default principal.
             if self._environment.token and self._environment.principal is None and not self.in_memory:
                 raise ConfigurationError("a token needs the https:// URL of a `shampoo serve`: set SHAMPOO_URL to it")
             caller.with_setup = self._with_setup
         return self._client_type(caller, self.execute)
+
+    def on_enqueue(self, hook: Hook) -> Hook:
+        """Register `hook()` for the jobs that this connection's clients create. See `App.on_enqueue`."""
+        return self.enqueue_hooks.add(hook)
 
     @cached_property
     def registry(self) -> RegistryT:

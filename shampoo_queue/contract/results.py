@@ -38,7 +38,7 @@ class Meta(NamedTuple):
         project: The claimed job's project.
         group: The claimed job's concurrency group, if it has one.
         group_limit: The job's limit for that group.
-        trace: The OpenTelemetry context in which the claimed job was created, as a query string.
+        trace: The claimed job's OpenTelemetry context and the fields of its enqueue hooks, as a query string.
         duplicate: Nothing was created, because the returned job already has the `unique_key`.
         expiries: How many earlier leases of the claimed job have expired.
         poll_seconds: After an empty claim that registered a waiter, how long it may wait before it claims again.

@@ -41,6 +41,8 @@ _UNUSED = {"completed": ("error", "reason", "delay_seconds"), "failed": ("delay_
 
 
 class _Enqueue(ToolScript[JobEnqueueResult]):
+    creates_job = True
+
     def validate(self, arguments: Any) -> dict[str, Any]:
         return creation.validate_job(super().validate(arguments))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Literal
 
@@ -10,6 +11,7 @@ from shampoo_queue.client import Client
 from shampoo_queue.contract import AttemptError, JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.arguments import check_progress, encode_job_options, is_number
+from shampoo_queue.trace import decode_fields
 
 MAX_DELAY = limit("delay")  # seconds
 
@@ -175,6 +177,7 @@ class Job:
         group: The job's concurrency group, if it has one.
         group_limit: The job's limit for that group.
         profile: The profile that the job belongs to.
+        context: What the `App.on_enqueue` hooks returned when the job was created. It is the same on every attempt.
     """
 
     job_id: str = ""
@@ -187,6 +190,7 @@ class Job:
     group: str | None = None
     group_limit: int | None = None
     profile: str = ""
+    context: Mapping[str, str] = field(default_factory=dict)
     _link: WorkerLink = field(default_factory=WorkerLink)
 
     @classmethod
@@ -204,6 +208,7 @@ class Job:
             meta.group,
             meta.group_limit,
             profile,
+            decode_fields(meta.trace) if meta.trace else {},
             link or WorkerLink(),
         )
 

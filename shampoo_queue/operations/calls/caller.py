@@ -13,6 +13,7 @@ from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import CallError, Denied, Unauthenticated
 from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.operations.calls.arguments import check_holder, check_name, is_unicode
+from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.calls.request_ids import RequestIds, Reservation, call_digest, is_final
 from shampoo_queue.storage.commands import Operation, ScriptCall, T
 
@@ -50,6 +51,7 @@ class Caller:
         # Wraps an operation, given the projects that it creates in. The default client uses it to get grants on a local
         # queue and to explain missing rights.
         self.with_setup = _without_setup
+        self.enqueue_hooks = EnqueueHooks()
         self.client_id = client_id
         self.request_ids = ids or RequestIds()
         self._custom_holder = holder

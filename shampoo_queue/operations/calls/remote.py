@@ -22,7 +22,6 @@ from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, 
 from shampoo_queue.operations.calls.caller import Caller, CallHeader
 from shampoo_queue.operations.calls.request_ids import Reservation, is_final
 from shampoo_queue.storage.commands import Operation, OperationCancelled, RemoteCall, ScriptCall
-from shampoo_queue.trace import export_context
 
 AnyOperation = Callable[..., Operation[Any]]
 F = TypeVar("F", bound=AnyOperation)
@@ -33,6 +32,7 @@ IDENTIFY = "token.identify.v1"  # answered by the server itself
 CALL_TOOL = "tool.call.v1"
 APPEND_LOG = "log.append.v1"
 _CLOSE_REQUEST = "request.close.v1"
+_CREATING = ("job.create.v1", "batch.create.v1", "job_create", "job_enqueue")  # operations and tools that create jobs
 
 
 @dataclass(frozen=True)
@@ -84,7 +84,9 @@ class RemoteRequest:
         self._caller = caller
         self._operation = operation
         self._arguments = arguments
-        self._trace = export_context()
+        self._trace = ""
+        if operation in _CREATING or (operation == CALL_TOOL and arguments["name"] in _CREATING):
+            self._trace = caller.enqueue_hooks.export_context()
         self._reservation: Reservation | None = None
         self.done = False
         self._reply: Any = None

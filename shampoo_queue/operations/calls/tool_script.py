@@ -35,6 +35,7 @@ class ToolScript(Generic[R]):
 
     # Whether any copy of a call with a fence is harmless, so that a generated request ID needs no record.
     idempotent_with_fence: ClassVar[bool] = False
+    creates_job: ClassVar[bool] = False  # If so, `encode` finds the job's context among the arguments, as `trace`.
 
     def __init__(self, name: str, result_type: type[R], script: str | None = None) -> None:
         self.tool = BY_NAME[name]
@@ -94,6 +95,7 @@ class ToolScript(Generic[R]):
             options = {"request_id": request_id, "fence": fence, "holder": holder}
             request = RemoteRequest(caller, CALL_TOOL, name=self.tool.name, arguments=arguments, **options)
             return (yield from convert_result(request.send, lambda each: self.result_type(meta=each.meta, **each)))
+        trace = caller.enqueue_hooks.export_context() if self.creates_job else ""
         reservation = call = None
         if request_id is None:
             reservation = caller.request_ids.reserve()
@@ -111,6 +113,8 @@ class ToolScript(Generic[R]):
             else:
                 digest = call_digest(self.tool.name, holder, self.identify(fields))
                 header = CallHeader(caller.identity, holder, request_id, slot, digest)
+            if trace:  # not in the digest, so that a retry from another span or request is the same call
+                fields["trace"] = trace
             call = ScriptCall(self.script, header + self.encode(fields), request_id)
             reply = yield call
             next_arguments = self.continuation(fields, reply)

@@ -151,7 +151,8 @@ class ScriptBatch(Batch[ScriptRequest]):
     """A batch that is sent to Redis."""
 
     def create(self, jobs: Iterable[Any]) -> Operation[list[Any]]:
-        parts = self._split(jobs, encode_job, _measure_job)
+        trace = self._caller.enqueue_hooks.export_context()
+        parts = self._split(jobs, lambda job: encode_job(job, trace), _measure_job)
         # Lazy, so that Redis creates the first jobs while the next are encoded.
         return self.send(CreateRequest(self._caller, items) for items in parts)
 

@@ -28,7 +28,6 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.storage.commands import Operation
-from shampoo_queue.trace import export_context
 
 _RESULTS = TypeAdapter(list[JobCreateResult])  # One call for a whole batch takes half the time of one per job.
 
@@ -72,21 +71,25 @@ def pop_options(job: dict[str, Any]) -> dict[str, Any]:
     return {name: job.pop(name) for name in JOB_OPTIONS if name in job}
 
 
-def encode_job(job: Any) -> ScriptArgs:
-    """Validate one job of a batch, consuming its dict, and return its script arguments."""
+def encode_job(job: Any, trace: str = "") -> ScriptArgs:
+    """Validate one job of a batch, consuming its dict, and return its script arguments. `trace` is its context."""
     if not isinstance(job, dict):
         raise InvalidArgument("a job must be a mapping of enqueue arguments")
-    return CREATE.encode(validate_job(job))
+    arguments = validate_job(job)
+    if trace:
+        arguments["trace"] = trace
+    return CREATE.encode(arguments)
 
 
 class _Create(ToolScript[JobCreateResult]):
+    creates_job = True
+
     def encode(self, arguments: Fields) -> ScriptArgs:
         options = arguments.get("options", {})
         if "lane_id" in arguments:
             options = options | {"lane_id": encode_id(arguments["lane_id"])}
-        trace = export_context()  # not among the arguments, so that a retry from another span has the same digest
-        if trace:
-            options = options | {"trace": trace}
+        if "trace" in arguments:
+            options = options | {"trace": arguments["trace"]}
         packed = pack_options(options)
         return (new_id(), arguments.get("project", ""), arguments["kind"], arguments.get("payload", ""), packed)
 
