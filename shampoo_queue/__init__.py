@@ -7,7 +7,7 @@ from shampoo_queue.version import __version__
 
 if TYPE_CHECKING:
     from shampoo_queue import contract
-    from shampoo_queue.app import App, JobFunction, JobHandle
+    from shampoo_queue.app import App, JobDefaults, JobFunction, JobHandle
     from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
     from shampoo_queue.contract import AttemptError, JobInfo, Meta, ToolResult, errors
     from shampoo_queue.contract.errors import (
@@ -40,6 +40,7 @@ else:
         "Event": "operations.queries.history",
         "Fail": "worker",
         "Job": "worker",
+        "JobDefaults": "app",
         "JobFailed": "contract.errors",
         "JobFunction": "app",
         "JobHandle": "app",
@@ -85,6 +86,7 @@ __all__ = [
     "Event",
     "Fail",
     "Job",
+    "JobDefaults",
     "JobFailed",
     "JobFunction",
     "JobHandle",

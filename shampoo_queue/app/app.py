@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import atexit
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, Protocol, TypedDict, Unpack, overload
@@ -13,12 +13,23 @@ from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPo
 from shampoo_queue.app.jobs import EnqueueOptions, JobFunction, JobHandle, LazyConnection, P, R, T
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import Environment
+from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
-from shampoo_queue.operations.calls.arguments import is_number
+from shampoo_queue.operations.calls.arguments import encode_job_options, is_number
 from shampoo_queue.operations.calls.enqueue_hooks import Hook
 from shampoo_queue.worker import Stats, Worker
-from shampoo_queue.worker.handlers import ExecutionOptions
+from shampoo_queue.worker.handlers import PROCESS_OPTIONS, ExecutionOptions, check_handler_options
 from shampoo_queue.worker.inline import InlineWorker
+
+
+class JobDefaults(ExecutionOptions, total=False):
+    """The value of `App(defaults=...)`: `ExecutionOptions`, and those `JobOptions` that many jobs can share."""
+
+    priority: int | None
+    delay_seconds: float | None
+    max_attempts: int | None
+    group: str | None
+    group_limit: int | None
 
 
 class JobSettings(ExecutionOptions, EnqueueOptions, total=False):
@@ -64,12 +75,17 @@ class App:
         project: The project of new jobs. If it is set, the app's workers run only that project's jobs.
         projects: The projects whose jobs the workers run instead, or `["*"]` for all that the grants cover.
         durability: When a write is acknowledged.
+        defaults: `JobDefaults` for every `App.job`, such as `{"max_attempts": 3, "time_limit": 60}`. The decorator's
+            own value replaces a default.
         unknown_argument_seconds: How long workers leave a job with an argument that they do not know for a newer
             worker, before they fail it.
 
     Attributes:
         jobs: The registered functions, by kind.
         worker: Runs the jobs. Register middleware, hooks and raw handlers on it.
+
+    Raises:
+        ConfigurationError: An argument or one of the defaults is invalid.
     """
 
     def __init__(
@@ -82,11 +98,13 @@ class App:
         project: str | None = None,
         projects: Sequence[str] | None = None,
         durability: str | None = None,
+        defaults: JobDefaults | None = None,
         unknown_argument_seconds: float = DEFAULT_WAIT_SECONDS,
     ) -> None:
         if not (is_number(unknown_argument_seconds) and unknown_argument_seconds >= 0):
             raise ConfigurationError("unknown_argument_seconds must be a number of seconds, at least 0")
         self._policy = UnknownArgumentPolicy(unknown_argument_seconds)
+        self._defaults = {} if defaults is None else _parse_defaults(defaults)
         self.jobs: dict[str, JobFunction[..., Any, Any]] = {}
         own_project = Environment.read(project=project).project
         if projects is None and own_project is not None:
@@ -126,17 +144,32 @@ class App:
         timezone = settings.pop("timezone", None)
         if cron is None and timezone is not None:
             raise ConfigurationError("timezone needs cron, such as cron='0 9 * * 1-5'")
-        execution = {name: settings.pop(name) for name in ExecutionOptions.__optional_keys__ & settings.keys()}
-        job: JobFunction[..., Any, Any] = JobFunction(self.connection, function, kind, self._policy).options(**settings)
-        self.worker.handles(job.kind, **execution)(job.handler)
+        execution, options = _split_settings(self._apply_defaults(settings))
+        job: JobFunction[..., Any, Any] = JobFunction(self.connection, function, kind, self._policy).options(**options)
         if cron is not None:
             try:
                 job.build_job((), {})
             except InvalidArgument as error:
                 raise ConfigurationError(f"every parameter of a cron job needs a default: {error.message}") from None
-            self.worker.schedule(job.kind, cron, timezone=timezone, payload="{}", **settings)
+            # On a spare worker first, so that an invalid schedule leaves no handler behind.
+            Worker().schedule(job.kind, cron, timezone=timezone, **options)
+        self.worker.handles(job.kind, **execution)(job.handler)
+        if cron is not None:
+            self.worker.schedule(job.kind, cron, timezone=timezone, payload="{}", **options)
         self.jobs[job.kind] = job
         return job
+
+    def _apply_defaults(self, settings: Mapping[str, Any]) -> dict[str, Any]:
+        """Return a job's settings, with the defaults that do not contradict them."""
+        merged = {**self._defaults, **settings}
+        unused: list[str] = []
+        if merged.get("runs_in") != "process":
+            unused += PROCESS_OPTIONS
+        if merged.get("group") is None:
+            unused.append("group_limit")
+        if "run_at" in settings:
+            unused.append("delay_seconds")
+        return {name: value for name, value in merged.items() if name in settings or name not in unused}
 
     def on_enqueue(self, hook: Hook) -> Hook:
         """Register `hook()`, which returns a dict of strings to store with new jobs, outside their payload.
@@ -181,3 +214,26 @@ class App:
     def close(self) -> None:
         """Disconnect until the next use. This also happens at exit."""
         self.connection.close()
+
+
+def _split_settings(settings: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the `ExecutionOptions`, and the rest."""
+    options = dict(settings)
+    execution = {name: options.pop(name) for name in ExecutionOptions.__optional_keys__ & settings.keys()}
+    return execution, options
+
+
+def _parse_defaults(defaults: object) -> dict[str, Any]:
+    if not isinstance(defaults, Mapping):
+        raise ConfigurationError("defaults must be a dict of options, such as {'max_attempts': 3}")
+    known = JobDefaults.__optional_keys__
+    for name in defaults:
+        if name not in known:
+            raise ConfigurationError(f"defaults cannot have {safe_name(name)}: choose from {', '.join(sorted(known))}")
+    execution, options = _split_settings(defaults)
+    try:
+        check_handler_options(execution)
+        encode_job_options(options)
+    except InvalidArgument as error:
+        raise ConfigurationError(f"defaults: {error.message}") from None
+    return dict(defaults)
