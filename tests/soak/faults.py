@@ -57,6 +57,7 @@ class FaultInjector:
                 self._sleep_until(time.monotonic() + 0.2)
         self._sleep_until(deadline)
         self._resume_clients(float("inf"))
+        self._fleet.await_http_server()  # Its outage lasts until it has started again, which takes long under load.
 
     def _sleep_until(self, deadline: float) -> None:
         while (now := time.monotonic()) < deadline:

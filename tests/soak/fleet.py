@@ -7,10 +7,12 @@ import os
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from urllib.request import urlopen
 
 from tests.soak.decoding import TOKEN_OWNER
 from tests.soak.process import run_rounds
 from tests.soak.workload import RoundConfig, name_process
+from tests.support.servers import wait_until
 
 # (workload, principal). Some processes share a principal, so that only fencing tokens distinguish their claims.
 LONG_LIVED = (("producer", "c1"), ("batch", "w1"), ("idle", "w3"), ("lanes", "c1"), ("pump", "w3"), ("busy", "w3"))
@@ -111,8 +113,18 @@ class Fleet:
 
     def start_round(self, config: RoundConfig) -> None:
         """Start every workload."""
+        self._http_port = config.http_port
         for process in self.processes:
             process.start_round(config)
+
+    def await_http_server(self) -> None:
+        """Wait until ``shampoo serve`` answers. Raises `TimeoutError`."""
+
+        def answers() -> bool:
+            with urlopen(f"http://127.0.0.1:{self._http_port}/livez", timeout=TIMEOUT_SECONDS):
+                return True
+
+        wait_until(answers, f"the HTTP server answers; see {self.http_server.log}", TIMEOUT_SECONDS)
 
     def stop_round(self) -> list[str]:
         """Stop every workload, and return a message for each process that crashed or hung."""
