@@ -44,7 +44,7 @@ def test_last_of_many_profiles_is_pruned(queue: Queue, conductor: str, monkeypat
     index, earlier = build_key(GLOBAL_PROFILE, "profiles"), [f"0-{n}" for n in range(260)]
     queue.command("SADD", index, *earlier)
     try:
-        with RunningServer(queue.engine.url):
+        with RunningServer(queue.engine.url, maintenance=True):
             wait_until(lambda: not queue.command("EXISTS", queue.key("job", job_id)), "the job is pruned")
     finally:
         queue.command("SREM", index, *earlier)

@@ -8,8 +8,10 @@ import sys
 import threading
 from collections.abc import Mapping
 from concurrent.futures import Future
+from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import IO, TYPE_CHECKING, Any, Self
+from unittest.mock import AsyncMock, patch
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
@@ -43,9 +45,14 @@ class RunningServer:
     """Serves on a free port inside a ``with`` block. ``options`` go to `ServerConfig`.
 
     ``default_token`` is added to requests without one, for third-party clients that cannot set headers.
+
+    Schedules and retention run only with ``maintenance``. They visit the profiles of every test on the engine, at times
+    that no test controls.
     """
 
-    def __init__(self, redis_url: str, *, default_token: str | None = None, **options: Any) -> None:
+    def __init__(
+        self, redis_url: str, *, default_token: str | None = None, maintenance: bool = False, **options: Any
+    ) -> None:
         # Imported here, so that the core's tests can be collected without the extras.
         from shampoo_queue.server.run import Server, bind, create_app
         from shampoo_queue.server.service import ServerConfig, ToolService
@@ -57,6 +64,7 @@ class RunningServer:
         self._listener = bind(config)
         self.port: int = self._listener.getsockname()[1]
         self.url = f"http://127.0.0.1:{self.port}"
+        self._maintenance = maintenance
         self._ready: Future[None] = Future()
         self.uvicorn = Server(self.service, lambda: self._ready.set_result(None), sys.exit)
         if default_token:
@@ -71,8 +79,12 @@ class RunningServer:
             self._ready.set_exception(error)
 
     def __enter__(self) -> Self:
-        self._thread.start()
-        self._ready.result(TIMEOUT_SECONDS)
+        with ExitStack() as stack:
+            if not self._maintenance:  # The server starts these tasks before it is ready.
+                stack.enter_context(patch("shampoo_queue.server.run.run_schedules", AsyncMock()))
+                stack.enter_context(patch("shampoo_queue.server.run.run_retention", AsyncMock()))
+            self._thread.start()
+            self._ready.result(TIMEOUT_SECONDS)
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -59,7 +59,7 @@ def test_server_fires_without_a_worker(queue: Queue, clock: Clock) -> None:
     queue.principal("c", "", conductor=True).add_schedule("k", "* * * * *")
     queue.shampoo.registry.issue_token("c")
     clock.advance(60)
-    with RunningServer(queue.engine.url):
+    with RunningServer(queue.engine.url, maintenance=True):
         wait_for_jobs(queue, 1)
 
 

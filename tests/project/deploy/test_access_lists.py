@@ -456,7 +456,7 @@ def test_server_role_covers_api_metrics_sessions_and_pruning(
         context = await http.service.auth.identify(dashboard_token.token)
         await context.execute(RegistryOperations(context.operator, PROFILE).revoke_token(api_token.token_id))
 
-    with assert_no_denials(server), RunningServer(urls["server"], open_metrics=True) as http:
+    with assert_no_denials(server), RunningServer(urls["server"], open_metrics=True, maintenance=True) as http:
         assert http.request("GET", "/readyz").status == 200
         assert http.call("job_create", {"kind": "k", "project": "p"}, api_token.token).status == 200
         assert b"\nshampoo_jobs{" in http.request("GET", "/metrics").body
