@@ -27,7 +27,7 @@ class Environment(NamedTuple):
 ENVIRONMENTS = {
     "core": Environment([], OTHER_QUEUES, ["tzdata"]),
     "extras": Environment(
-        ["memory", "serve", "http", "metrics", "fast", "jwt", "pump"],
+        ["memory", "serve", "http", "metrics", "fast", "jwt", "pump", "reload"],
         # The test client of this FastAPI needs httpx, and uses a name that later releases of anyio deprecate.
         [*OTHER_QUEUES, "fastapi==0.115.0", "httpx", "anyio==4.10.*"],
         ["tzdata", "typing-extensions"],

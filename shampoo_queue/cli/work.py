@@ -30,6 +30,7 @@ GC_THRESHOLD = 50_000
 @click.argument("target", metavar="[MODULE:APP]", required=False)
 @click.option("--kind", "kinds", multiple=True, help="Run only jobs of this kind. Can be repeated.")
 @click.option("--concurrency", type=click.IntRange(min=1), help="Maximum running jobs per process, across all kinds.")
+@click.option("--reload", is_flag=True, help="For development: restart when a Python file in this directory changes.")
 @click.option("--exec", "command", metavar="COMMAND", help="Run this shell command for each job. Needs --kind.")
 @click.option("--lease-seconds", type=int, help="With --exec: lease duration, renewed automatically. Default: 300.")
 @click.option("--time-limit", type=float, metavar="SECONDS", help="With --exec: stop and retry a slower command.")
@@ -79,6 +80,8 @@ def work(
         raise click.UsageError(
             "--lease-seconds, --time-limit, --idle-limit and --attempts need --exec; a module sets its limits in code"
         )
+    if options["reload"] and (command or options["burst"] or options["processes"]):
+        raise click.UsageError("--reload cannot be combined with --exec, --burst or --processes")
     checkouts = _configure_checkouts(command, *map(options.pop, ("checkout", "checkout_dir", "allowed_repos")))
 
     def load() -> tuple[Worker, Callable[..., Stats]]:

@@ -18,7 +18,7 @@ from multiprocessing.connection import Connection
 
 from shampoo_queue import systemd
 from shampoo_queue.clock import now
-from shampoo_queue.signals import STOP_SIGNALS, stop_on_signals
+from shampoo_queue.signals import STOP_SIGNALS, StopRequest, stop_on_signals
 from shampoo_queue.worker.state.polling import HUNG_SECONDS
 from shampoo_queue.worker.telemetry import Stats, lifecycle_log
 from shampoo_queue.worker.worker import Worker
@@ -88,6 +88,25 @@ class Child:
         return code
 
 
+def wait_for_exit(children: list[Child], request: StopRequest) -> int:
+    """Wait for processes that were asked to stop, pass on a forced stop, and return the exit status."""
+    while True:
+        codes = [child.poll() for child in children]
+        if None not in codes:
+            break
+        if request.exit_status:  # repeated, because a child may take one signal for a duplicate
+            _terminate(children)
+        time.sleep(POLL_SECONDS)
+    # A stop signal kills only a child that is still starting, which is no failure.
+    failures = [max(code, 1) for code in codes if code and -code not in STOP_SIGNALS]
+    return request.exit_status or max(failures, default=0)
+
+
+def _terminate(children: list[Child]) -> None:
+    for child in children:
+        child.process.terminate()
+
+
 class Supervisor:
     """Keeps ``count`` copies of a `shampoo` command running; with ``burst``, until each has succeeded."""
 
@@ -113,21 +132,8 @@ class Supervisor:
                     systemd.notify("WATCHDOG=1")
                 time.sleep(POLL_SECONDS)
             systemd.notify("STOPPING=1")
-            self._terminate()
-            while True:
-                codes = [child.poll() for child in self._children if child.restart_at is None]
-                if None not in codes:
-                    break
-                if request.exit_status:  # repeated, because a child may take one signal for a duplicate
-                    self._terminate()
-                time.sleep(POLL_SECONDS)
-        # A stop signal kills only a child that is still starting, which is no failure.
-        failures = [max(code, 1) for code in codes if code and -code not in STOP_SIGNALS]
-        return request.exit_status or max(failures, default=0)
-
-    def _terminate(self) -> None:
-        for child in self._children:
-            child.process.terminate()
+            _terminate(self._children)
+            return wait_for_exit([child for child in self._children if child.restart_at is None], request)
 
     def _restart_exited(self) -> bool:
         """Replace exited processes after a delay, and return whether to keep supervising."""
