@@ -12,6 +12,7 @@ from functools import wraps
 from typing import Any, Literal
 
 from shampoo_queue.client.environment import job_profile
+from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.worker.job import Job
 
@@ -33,12 +34,14 @@ class JobResult:
         seconds: How long the handler ran.
         result_ref: The handler's return value, if the job completed.
         reason: Why the job failed, or was released or deferred.
+        error: What went wrong in the attempt: an exception, or a failure such as ``TimeLimitExceeded``.
     """
 
     outcome: Literal["completed", "failed", "released", "deferred", "stopped"]
     seconds: float
     result_ref: str | None = None
     reason: str = ""
+    error: AttemptError | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -233,7 +233,7 @@ class InlineWorker:
             log_failure(claim, result, logging.ERROR if outcome.outcome == "failed" else logging.WARNING)
         link.flush_log()
         self._client.finish_many([outcome])
-        report = JobResult(outcome.outcome, link.elapsed_seconds(), outcome.result_ref, outcome.reason)
+        report = JobResult(outcome.outcome, link.elapsed_seconds(), outcome.result_ref, outcome.reason, outcome.error)
         for on_done in self._hooks.on_done:
             call_hook(on_done, job, report)
 

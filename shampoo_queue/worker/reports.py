@@ -91,7 +91,9 @@ class Reporter:
         if lease.span or log.isEnabledFor(level):
             self.later(record_job_end, lease, outcome.outcome, level)
         for hook in self._hooks.on_done:
-            result = JobResult(outcome.outcome, lease.elapsed_seconds(now()), outcome.result_ref, outcome.reason)
+            result = JobResult(
+                outcome.outcome, lease.elapsed_seconds(now()), outcome.result_ref, outcome.reason, outcome.error
+            )
             self._hook_thread.submit(call_hook, hook, lease.job, result)
         lease.job = None  # breaks a reference cycle, so the payload is freed without garbage collection
 
