@@ -101,6 +101,7 @@ nav:
       - how-to/run-workers.md
       - how-to/remote-workers.md
       - how-to/monitoring.md
+      - how-to/sentry.md
       - how-to/pause-and-drain.md
       - how-to/retention-and-quotas.md
       - how-to/durability.md

@@ -29,8 +29,8 @@ ENVIRONMENTS = {
     "extras": Environment(
         ["memory", "serve", "http", "metrics", "fast", "jwt", "pump", "reload"],
         # The test client of this FastAPI needs httpx, and uses a name that later releases of anyio deprecate.
-        [*OTHER_QUEUES, "fastapi==0.115.0", "httpx", "anyio==4.10.*"],
-        ["tzdata", "typing-extensions"],
+        [*OTHER_QUEUES, "fastapi==0.115.0", "httpx", "anyio==4.10.*", "flask==3.0.0"],
+        ["click", "tzdata", "typing-extensions"],
     ),
     "mcp": Environment(["mcp", "serve", "jwt"], [], ["pydantic", "starlette", "typing-extensions"]),
 }
@@ -43,8 +43,8 @@ def list_requirements(environment: Environment) -> list[str]:
     declared = list(project["dependencies"])
     for extra in environment.extras:
         declared += optional[extra]
-    # FastAPI would bring Starlette into the core's environment.
-    declared += [tool for tool in optional["test"] if not tool.startswith((project["name"], "fastapi"))]
+    # FastAPI would bring Starlette into the core's environment, and Flask would bring Jinja and a later click.
+    declared += [tool for tool in optional["test"] if not tool.startswith((project["name"], "fastapi", "flask"))]
 
     lines = list(environment.neighbors)
     for requirement in dict.fromkeys(declared):

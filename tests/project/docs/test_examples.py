@@ -16,6 +16,7 @@ from unittest.mock import patch
 
 import pytest
 
+from scripts.generate import ROOT
 from shampoo_queue import Client, Shampoo
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from tests.project.docs.pages import find_blocks, find_commands
@@ -141,6 +142,11 @@ def test_application_guide(guide: str, name: str, monkeypatch: pytest.MonkeyPatc
 def test_definitions_are_accepted(guide: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for source in find_blocks(f"docs/how-to/{guide}.md", "python"):
         import_example("example", source, monkeypatch)
+
+
+def test_sentry_guide_quotes_the_tested_example() -> None:
+    (source,) = find_blocks("docs/how-to/sentry.md", "python")
+    assert source in (ROOT / "examples" / "sentry_app.py").read_text("utf-8")
 
 
 def test_readme_example_enqueues_before_the_worker_starts(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,10 +1,13 @@
-"""The FastAPI and Django examples."""
+"""The FastAPI, Django and Flask examples."""
 
 from __future__ import annotations
 
 import re
+import runpy
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -54,3 +57,31 @@ def test_django_enqueues_on_commit_and_not_on_rollback(tmp_path: Path, monkeypat
         output = subprocess.check_output(work, stderr=subprocess.STDOUT, text=True)
         assert re.findall(r"To: (\S+)", output) == ["commit@example.com"]
         assert [job.state for job in queue.ops.jobs().entries] == ["completed"]
+
+
+def test_flask_enqueues_after_the_commit_and_runs_the_job_in_an_app_context(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    database = tmp_path / "db.sqlite3"
+    monkeypatch.setenv("DATABASE", str(database))
+    example = runpy.run_path(str(ROOT / "examples" / "flask_app.py"), run_name="flask_app")
+    web = example["web"]
+    enqueue = example["send_welcome"].enqueue
+    committed_at_enqueue: list[tuple[str]] = []
+
+    def record_and_enqueue(user_id: int) -> None:
+        with closing(sqlite3.connect(database)) as connection:
+            committed_at_enqueue.extend(connection.execute("SELECT email FROM users"))
+        enqueue(user_id)
+
+    monkeypatch.setattr(example["send_welcome"], "enqueue", record_and_enqueue)
+    assert web.test_cli_runner().invoke(args="create-tables").exit_code == 0
+    with example["app"].testing() as worker:
+        for status in (201, 409):
+            assert web.test_client().post("/sign-up", data={"email": "ada@example.com"}).status_code == status
+        worker.drain()
+        assert [job.state for job in example["app"].queue.ops.jobs().entries] == ["completed"]
+    assert committed_at_enqueue == [("ada@example.com",)]
+    assert "From: hello@example.com\nTo: ada@example.com\n" in capsys.readouterr().out
+    assert example["engine"].pool.checkedout() == 0
+    example["engine"].dispose()

@@ -1,0 +1,77 @@
+"""Report each failed attempt to Sentry once, tagged with the job's kind and ID. See README.md for the commands."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import sentry_sdk
+
+from shampoo_queue import App, Defer, Fail, Job, Release
+from shampoo_queue.worker import JobResult
+
+if TYPE_CHECKING:
+    from sentry_sdk.types import Event, Hint
+
+# The worker detects these failures itself, so there is no exception for middleware to see.
+WORKER_ERRORS = {"TimeLimitExceeded", "ProcessDied", "InvalidResult", "NoAttemptsLeft", "Shutdown"}
+
+
+def drop_job_logs(event: Event, hint: Hint) -> Event | None:
+    """Drop the worker's log lines about jobs, which Sentry's logging integration would report as second events."""
+    record = hint.get("log_record")
+    if record and record.name == "shampoo_queue.worker" and hasattr(record, "job_id"):
+        return None
+    return event
+
+
+# This reads SENTRY_DSN. It runs on import, and so also in each handler process.
+sentry_sdk.init(before_send=drop_job_logs)
+app = App()
+
+
+def tag_job(scope: sentry_sdk.Scope, job: Job) -> None:
+    scope.set_tag("job.kind", job.kind)
+    scope.set_tag("job.id", job.job_id)
+    scope.set_tag("job.attempt", job.attempts)
+
+
+@app.worker.middleware
+def report_exception(job: Job) -> Iterator[None]:
+    with sentry_sdk.isolation_scope() as scope:  # keeps the tags and breadcrumbs of concurrent jobs apart
+        scope.clear_breadcrumbs()
+        tag_job(scope, job)
+        try:
+            yield
+        except Defer:
+            raise
+        except (Fail, Release) as decision:
+            sentry_sdk.capture_exception(decision.__cause__ or decision)
+            raise
+        except Exception as error:
+            if not job.lost:  # otherwise the job was cancelled, or the worker has already ended the attempt
+                sentry_sdk.capture_exception(error)
+            raise
+
+
+@app.worker.on_done
+def report_worker_error(job: Job, result: JobResult) -> None:
+    if result.error and result.error.type in WORKER_ERRORS:
+        with sentry_sdk.isolation_scope() as scope:
+            tag_job(scope, job)
+            scope.fingerprint = [job.kind, result.error.type]
+            sentry_sdk.capture_message(f"{result.error.type}: {result.error.message}", level="error")
+
+
+@app.worker.on_shutdown
+def send_pending_events() -> None:
+    sentry_sdk.flush(timeout=8)  # a handler process has ten seconds for its shutdown hooks
+
+
+@app.job(max_attempts=1, runs_in="process")
+def divide(dividend: int, divisor: int) -> float:
+    return dividend / divisor
+
+
+if __name__ == "__main__":
+    print(divide.enqueue(1, 0).job_id)

@@ -1,0 +1,86 @@
+"""The Sentry example, with the real SDK and a DSN on this machine."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any
+
+import pytest
+
+from scripts.generate import ROOT
+from tests.support.cli import Cli
+from tests.support.queue import Queue
+
+pytestmark = pytest.mark.extras
+
+
+class Sentry(HTTPServer):
+    """Collects the error events that an SDK sends."""
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), EnvelopeHandler)
+        self.dsn = f"http://key@127.0.0.1:{self.server_port}/1"
+        self.events: list[dict[str, Any]] = []
+
+
+class EnvelopeHandler(BaseHTTPRequestHandler):
+    server: Sentry
+
+    def do_POST(self) -> None:
+        body = gzip.decompress(self.rfile.read(int(self.headers["Content-Length"])))
+        _, item_header, item, *_ = body.splitlines()
+        if json.loads(item_header)["type"] == "event":
+            self.server.events.append(json.loads(item))
+        self.send_response(200)
+        self.end_headers()
+
+
+@pytest.fixture
+def sentry() -> Iterator[Sentry]:
+    with Sentry() as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+def summarize(event: dict[str, Any]) -> tuple[str, str, int, str]:
+    """Return an event's tags, and its exception's type and last two frames or else its message."""
+    if "exception" in event:
+        exception = event["exception"]["values"][-1]
+        caller, raiser = exception["stacktrace"]["frames"][-2:]
+        error = f"{exception['type']} in {caller['function']} > {raiser['function']}"
+    else:
+        error = event["message"]
+    tags = event["tags"]
+    return tags["job.id"], tags["job.kind"], int(tags["job.attempt"]), error
+
+
+def test_each_failed_attempt_is_one_tagged_event(queue: Queue, sentry: Sentry) -> None:
+    client = queue.principal("c", "p", conductor=True)
+
+    def create(kind: str, payload: str = "{}", attempts: int = 1) -> str:
+        return client.enqueue(kind=kind, project="p", payload=payload, max_attempts=attempts).job_id
+
+    crash = create("in_process", '{"crash": true}')
+    retried = create("in_thread", attempts=2)
+    expected = [
+        (crash, "in_process", 1, "ProcessDied: the handler's process exited with status 3"),
+        (retried, "in_thread", 1, "CardDeclined in in_thread > charge"),
+        (retried, "in_thread", 2, "CardDeclined in in_thread > charge"),
+        (create("hangs"), "hangs", 1, "TimeLimitExceeded: time limit of 0.01 s exceeded"),
+    ]
+    for kind in ("in_task", "in_task", "in_process", "gives_up"):
+        expected.append((create(kind), kind, 1, f"CardDeclined in {kind} > charge"))
+    deferred = create("defers")
+    completed = create("succeeds")
+
+    env = {"SENTRY_DSN": sentry.dsn, "no_proxy": "127.0.0.1"}
+    result = Cli(queue).process("work", "tests.project.examples.sentry_jobs", "--as", "c", "--burst", env=env, cwd=ROOT)
+
+    assert result.status == 0, result.err
+    assert sorted(map(summarize, sentry.events)) == sorted(expected)
+    assert (queue.events(deferred)[-1], queue.events(completed)[-1]) == ("job.deferred", "job.completed")
