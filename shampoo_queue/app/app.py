@@ -113,6 +113,7 @@ class App:
         self.connection = LazyConnection(
             url, token=token, profile=profile, principal=principal, project=project, durability=durability
         )
+        self.worker.enqueue_hooks = self.connection.enqueue_hooks
         atexit.register(self.connection.close)
 
     @overload

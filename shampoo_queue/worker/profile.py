@@ -16,6 +16,7 @@ from shampoo_queue.client.background import Scheduler
 from shampoo_queue.clock import now
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
+from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.jobs.waiting import new_waiter
 from shampoo_queue.operations.jobs.workers import remove_worker, send_heartbeat
 from shampoo_queue.worker.background import PeriodicThread
@@ -44,6 +45,7 @@ class RunOptions:
     principal: str | None = None
     holder: str | None = None
     burst: bool = False
+    enqueue_hooks: EnqueueHooks | None = None
 
     def __post_init__(self) -> None:
         if self.concurrency is not None and self.concurrency < 1:
@@ -71,6 +73,7 @@ class ProfileRun:
         self._shampoo = shampoo
         self._burst = options.burst
         self._client = shampoo.client(... if options.principal is None else options.principal, holder=options.holder)
+        self._client.caller.enqueue_hooks = options.enqueue_hooks or shampoo.enqueue_hooks  # for `Job.client`
         # A resent call, including its retries, must arrive while Redis still has the request ID.
         resend_seconds = limit("replay_library") / 1000 - shampoo.retry_seconds - 1
         settings = Settings(

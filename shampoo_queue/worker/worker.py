@@ -15,6 +15,7 @@ from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import JobOptions, limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.operations import schedules
+from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.jobs.demand import check_projects
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker.dispatcher import Dispatcher
@@ -56,6 +57,7 @@ class Worker:
         self._schedules: dict[str, dict[str, Any]] = {}
         self._defaults = RunOptions(concurrency, grace_seconds, self._schedules.values(), parse_projects(projects))
         self._hooks = Hooks()
+        self.enqueue_hooks: EnqueueHooks | None = None  # an app's, because `shampoo work` opens its own connection
         self._dispatcher: Dispatcher | None = None
         self._last_stats = Stats()
         self._lock = threading.RLock()  # reentrant, because a signal handler may call `stop`
@@ -312,6 +314,7 @@ class Worker:
     def _build_options(self, projects: Sequence[str] | None, **arguments: Any) -> RunOptions:
         """Check that the worker can start, and return its defaults with the arguments that were given."""
         options = replace(self._defaults, **{name: value for name, value in arguments.items() if value is not None})
+        options = replace(options, enqueue_hooks=self.enqueue_hooks)
         if projects is not None:
             options = replace(options, projects=parse_projects(projects))
         if len(self._handlers) > limit("claim_kinds"):
