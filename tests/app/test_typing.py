@@ -2,12 +2,13 @@
 
 import subprocess
 import sys
+from collections.abc import Mapping
 from inspect import signature
 from typing import assert_type
 
 import pytest
 
-from shampoo_queue import App, JobHandle
+from shampoo_queue import App, JobHandle, current_job
 from shampoo_queue.app.app import RunSettings
 from shampoo_queue.worker import Worker
 
@@ -31,6 +32,18 @@ async def usage(app: App) -> None:
     app.job(retries=3)  # type: ignore[call-overload]
     app.run(brust=True)  # type: ignore[call-arg]
     app.worker.schedule("add", "* * * * *", prio=1)  # type: ignore[call-arg]
+
+    @app.on_enqueue
+    def save_user() -> dict[str, str]:
+        return {"user": "ada"}
+
+    assert_type(save_user(), dict[str, str])
+    assert_type(current_job().context, Mapping[str, str])
+    app.on_enqueue(lambda: {"user": 1})  # type: ignore[type-var]
+    app.job(retry_on=(OSError, KeyError), no_retry_on=PermissionError)
+    app.job(retry_on=[OSError()])  # type: ignore[list-item]
+    App(defaults={"max_attempts": 3, "retry_on": [OSError, KeyError]})
+    App(defaults={"unique_key": "a"})  # type: ignore[arg-type]
 
 
 def test_app_run_takes_the_options_of_worker_run() -> None:

@@ -1,0 +1,74 @@
+"""`App(defaults=...)`, and options that are rejected."""
+
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+
+from shampoo_queue import App, ConfigurationError, JobDefaults
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.options import JOB_OPTIONS, SCHEDULE_OPTIONS
+
+
+def break_down() -> None:
+    raise KeyError
+
+
+@pytest.mark.extras
+def test_decorator_replaces_defaults_and_options_replace_both() -> None:
+    app = App(defaults={"priority": 1, "max_attempts": 3, "no_retry_on": KeyError})
+    plain = app.job(kind="plain")(break_down)
+    own = app.job(kind="own", priority=2, no_retry_on=None)(break_down)
+    with app.testing() as inline:
+        handles = [plain.enqueue(), own.enqueue(), own.options(priority=3, max_attempts=None).enqueue()]
+        inline.drain()
+        jobs = [handle.info() for handle in handles]
+    assert [(job.priority, job.attempts) for job in jobs] == [(1, 1), (2, 3), (3, 5)]
+
+
+@pytest.mark.extras
+def test_scheduled_jobs_get_the_defaults() -> None:
+    app = App(defaults={"priority": 7})
+    app.job(kind="tick", cron="* * * * *")(lambda: None)
+    with app.testing() as inline:
+        assert {job.priority for job in inline.drain(120)} == {7}
+
+
+@pytest.mark.extras
+def test_defaults_that_do_not_fit_a_job_are_left_out() -> None:
+    app = App(defaults={"max_memory_mb": 100, "group": "g", "group_limit": 2, "delay_seconds": 60})
+    job = app.job(group=None, run_at=datetime(2020, 1, 1, tzinfo=UTC))(break_down)
+    with app.testing():
+        info = job.enqueue().info()
+    assert info.status == "queued"
+    assert info.group is None
+
+
+@pytest.mark.parametrize(
+    ("defaults", "message"),
+    [
+        ([("priority", 1)], "must be a dict"),
+        ({"max_retries": 3}, "cannot have 'max_retries': choose from .*max_attempts"),
+        ({"unique_key": "a"}, "cannot have 'unique_key'"),
+        ({"max_attempts": 6}, "from 1 to 5: .* raise Defer"),
+        ({"lease_seconds": None}, "lease_seconds must be"),
+        ({"retry_on": "KeyError"}, "retry_on must be"),
+    ],
+)
+def test_invalid_defaults_fail_at_once(defaults: Any, message: str) -> None:
+    with pytest.raises(ConfigurationError, match=message):
+        App(defaults=defaults)
+
+
+def test_defaults_have_every_job_option_that_jobs_can_share() -> None:
+    assert JobDefaults.__optional_keys__ & JOB_OPTIONS.keys() == set(SCHEDULE_OPTIONS) - {"unique_key"}
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [({"max_attempts": 6}, "raise Defer"), ({"retry_on": 3}, "retry_on"), ({"cron": "61 * * * *"}, "bad minute")],
+)
+def test_rejected_decoration_registers_nothing(app: App, settings: Any, message: str) -> None:
+    with pytest.raises((ConfigurationError, InvalidArgument), match=message):
+        app.job(**{"cron": "* * * * *", **settings})(break_down)
+    assert app.job(cron="* * * * *")(break_down).kind == "break_down"
