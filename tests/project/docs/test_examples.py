@@ -133,9 +133,16 @@ def test_testing_guide(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize(("guide", "name"), [("app", "shop"), ("celery-and-rq", "billing")])
 def test_application_guide(guide: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    source, usage = find_blocks(f"docs/how-to/{guide}.md", "python")
+    source, usage, *_ = find_blocks(f"docs/how-to/{guide}.md", "python")
     with import_example(name, source, monkeypatch).app.testing():
         exec(usage, {})
+
+
+def test_defaults_and_request_id_examples(monkeypatch: pytest.MonkeyPatch) -> None:
+    _, _, defaults, orders, usage = find_blocks("docs/how-to/app.md", "python")
+    import_example("billing", defaults, monkeypatch)
+    import_example("orders", orders, monkeypatch)
+    exec(usage, {})
 
 
 @pytest.mark.parametrize("guide", ["schedules", "workers"])
