@@ -31,16 +31,32 @@ local function unblock(ctx, job)
   Index.add(ctx, queue, job, due_at)
 end
 
+-- Returns whether a job must wait after all, for parents that had ended but were retried since.
+local function wait_for_retried(ctx, job, ended_id)
+  local blocked_by = job.blocked_by
+  Dependencies.refresh(ctx, job, ended_id)
+  if job.blocked_by then
+    Dependencies.link(ctx, job)
+    return true
+  end
+  job.blocked_by = blocked_by -- tells Index.remove where the job is
+end
+
+-- Returns whether the job still needs this parent to complete.
 local function visit(ctx, job_id, parent_id, status)
   local job = Records.read(ctx, job_id)
   local parents = ' ' .. (job and job.blocked_by or '')
   local first, last = parents:find(' ' .. parent_id, 1, true)
   if not first then return end
-  if status == 'completed' then
-    local others = (parents:sub(1, first - 1) .. parents:sub(last + 1)):sub(2)
-    if others == '' then unblock(ctx, job) else call('HSET', job.key, 'blocked_by', others) end
-  elseif job.state == 'queued' then
-    Cascade.fail(ctx, job, parent_id, status)
+  if status ~= 'completed' and not Dependencies.accepts_failure(job, parent_id) then
+    if job.state == 'queued' then Cascade.fail(ctx, job, parent_id, status) end
+    return true
+  end
+  local others = (parents:sub(1, first - 1) .. parents:sub(last + 1)):sub(2)
+  if others == '' then
+    if not (job.after_any and wait_for_retried(ctx, job, parent_id)) then unblock(ctx, job) end
+  else
+    call('HSET', job.key, 'blocked_by', others)
   end
 end
 
@@ -52,8 +68,8 @@ local function visit_dependents(ctx, entry, ended_at, count)
   local job_ids =
     redis.pcall('ZRANGE', key, final and 0 or 1, final and '+inf' or ended_at, 'BYSCORE', 'LIMIT', 0, count)
   for _, job_id in ipairs(job_ids) do
-    visit(ctx, job_id, parent_id, status)
-    if final then call('ZREM', key, job_id) else call('ZADD', key, 0, job_id) end
+    local is_needed = visit(ctx, job_id, parent_id, status)
+    if final or not is_needed then call('ZREM', key, job_id) else call('ZADD', key, 0, job_id) end
   end
   return #job_ids
 end

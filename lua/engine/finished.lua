@@ -1,12 +1,14 @@
 -- The indexes of finished jobs, from which engine.retention deletes.
 --
 --   finished:<state>      the completed or failed jobs of all projects, by the number of their last event
---   readers:<parent>      the unfinished jobs that depend on a job, and so may read its result
---   held                  completed jobs that were due for deletion but have readers, scored as in `finished`
+--   readers:<parent>      the unfinished jobs that depend on a job, and so may read it; scored 1 if they accept its
+--                         failure, or else 0
+--   held                  finished jobs that were due for deletion but have readers, scored as in `finished`
 --
--- The profile's hash has the total sizes: `completed_bytes`, of which `held_bytes` are held, and `failed_bytes`.
+-- The profile's hash has the total sizes: `<state>_bytes`, of which `<state>_held_bytes` are held.
 -- Held jobs count against no limit, so one slow dependent cannot push out everyone else's results.
 local Codec = require('lib.codec')
+local Dependencies = require('engine.dependencies')
 local Queues = require('engine.queues')
 local call, try_call, int = redis.call, redis.pcall, Codec.int
 local BYTES_PER_STEP = 65536
@@ -16,41 +18,53 @@ function Finished.key(ctx, state) return ctx.prefix .. 'finished:' .. state end
 
 function Finished.readers_key(ctx, parent_id) return ctx.prefix .. 'readers:' .. parent_id end
 
--- Keeps the results of a job's parents for as long as it is unfinished. `after` has their IDs.
-function Finished.hold_parents(ctx, job_id, after)
-  for parent_id in after:gmatch('%S+') do
+function Finished.reader_score(job, parent_id) return Dependencies.accepts_failure(job, parent_id) and 1 or 0 end
+
+-- Keeps the outcomes of a job's parents for as long as it is unfinished.
+function Finished.hold_parents(ctx, job)
+  for parent_id in Dependencies.parents(job) do
     local key = ctx.prefix .. 'job:' .. parent_id
     if try_call('HEXISTS', key, 'state') == 1 then -- the parent of a retried job may be gone
-      call('SADD', Finished.readers_key(ctx, parent_id), job_id)
+      call('ZADD', Finished.readers_key(ctx, parent_id), Finished.reader_score(job, parent_id), job.id)
       call('HSET', key, 'extended', '1', 'has_dependents', '1')
     end
   end
 end
 
-function Finished.has_readers(ctx, job_id) return call('EXISTS', Finished.readers_key(ctx, job_id)) == 1 end
-
--- Sets aside a job that has readers. The caller removes it from `finished:completed`.
-function Finished.hold(ctx, job_id, last_event, bytes)
-  if call('ZADD', ctx.prefix .. 'held', last_event, job_id) == 0 then return end
-  try_call('HINCRBY', ctx.profile_key, 'held_bytes', int(bytes))
+-- A failed job is read only by the dependents that accept its failure.
+function Finished.has_readers(ctx, job_id, state)
+  local key = Finished.readers_key(ctx, job_id)
+  if state ~= 'failed' then return call('EXISTS', key) == 1 end
+  return try_call('ZRANGE', key, '1', '1', 'BYSCORE', 'LIMIT', '0', '1')[1] ~= nil
 end
 
--- Makes a held job subject to the limits again. It is old, so it is among the next to go.
-local function release(ctx, job_id)
+-- Sets aside a job that has readers. The caller removes it from `finished:<state>`.
+function Finished.hold(ctx, job_id, state, last_event, bytes)
+  if call('ZADD', ctx.prefix .. 'held', last_event, job_id) == 0 then return end
+  try_call('HINCRBY', ctx.profile_key, state .. '_held_bytes', int(bytes))
+end
+
+local function remove_held(ctx, job_id, state, bytes)
   local held = ctx.prefix .. 'held'
-  local last_event = call('ZSCORE', held, job_id)
+  if call('ZREM', held, job_id) == 0 then return end
+  if call('EXISTS', held) == 1 then return try_call('HINCRBY', ctx.profile_key, state .. '_held_bytes', int(-bytes)) end
+  call('HDEL', ctx.profile_key, 'completed_held_bytes', 'failed_held_bytes')
+end
+
+-- Makes a held job subject to the limits again, unless it still has readers. It is old, so it is among the next to go.
+local function release(ctx, job_id)
+  local last_event = call('ZSCORE', ctx.prefix .. 'held', job_id)
   if not last_event then return end
-  call('ZADD', Finished.key(ctx, 'completed'), last_event, job_id)
-  call('ZREM', held, job_id)
-  if call('EXISTS', held) == 0 then return call('HDEL', ctx.profile_key, 'held_bytes') end
-  local bytes = tonumber(try_call('HGET', ctx.prefix .. 'job:' .. job_id, 'bytes')) or 0
-  try_call('HINCRBY', ctx.profile_key, 'held_bytes', int(-bytes))
+  local state, bytes = unpack(try_call('HMGET', ctx.prefix .. 'job:' .. job_id, 'state', 'bytes'))
+  if state ~= 'failed' then state = 'completed' end -- retention drops the entry if the job is damaged
+  if Finished.has_readers(ctx, job_id, state) then return end
+  call('ZADD', Finished.key(ctx, state), last_event, job_id)
+  remove_held(ctx, job_id, state, tonumber(bytes) or 0)
 end
 
 local function release_parents(ctx, job)
-  for parent_id in job.after:gmatch('%S+') do
-    local was_reader = try_call('SREM', Finished.readers_key(ctx, parent_id), job.id) == 1
-    if was_reader and not Finished.has_readers(ctx, parent_id) then release(ctx, parent_id) end
+  for parent_id in Dependencies.parents(job) do
+    if try_call('ZREM', Finished.readers_key(ctx, parent_id), job.id) == 1 then release(ctx, parent_id) end
   end
 end
 
@@ -64,7 +78,7 @@ function Finished.add(ctx, queue, job, state, event)
     local size = #queue.completed
     queue.completed[size + 1], queue.completed[size + 2] = event, job.id
   end
-  if job.after then release_parents(ctx, job) end
+  if job.after or job.after_any then release_parents(ctx, job) end
   if job.bytes >= BYTES_PER_STEP then ctx.steps_due = (ctx.steps_due or 0) + math.floor(job.bytes / BYTES_PER_STEP) end
 end
 
@@ -78,7 +92,8 @@ end
 function Finished.remove_failed(ctx, queue, job)
   call('ZREM', Queues.key(ctx, 'failed', queue), job.id)
   call('ZREM', Finished.key(ctx, 'failed'), job.id)
-  if job.after then Finished.hold_parents(ctx, job.id, job.after) end
+  if job.has_dependents then remove_held(ctx, job.id, 'failed', job.bytes) end
+  if job.after or job.after_any then Finished.hold_parents(ctx, job) end
 end
 
 return Finished

@@ -31,8 +31,8 @@ local SETTINGS = {
   'keep_history', 'keep_history_seconds',
 }
 local FIELDS = {
-  'hold_until', 'retention_error', 'completed_bytes', 'held_bytes', 'failed_bytes', 'completed_pruned', 'failed_pruned',
-  unpack(SETTINGS),
+  'hold_until', 'retention_error', 'completed_bytes', 'completed_held_bytes', 'failed_bytes', 'failed_held_bytes',
+  'completed_pruned', 'failed_pruned', unpack(SETTINGS),
 }
 local SETTING_OF = { completed = 'keep_jobs', failed = 'keep_failed' }
 local Retention = {}
@@ -50,7 +50,7 @@ end
 -- Returns by how many jobs and bytes a state exceeds its limits, and the time up to which its jobs are too old.
 function Retention.excess(ctx, profile, state)
   local setting, bytes = SETTING_OF[state], tonumber(profile[state .. '_bytes']) or 0
-  if state == 'completed' then bytes = bytes - (tonumber(profile.held_bytes) or 0) end
+  bytes = bytes - (tonumber(profile[state .. '_held_bytes']) or 0)
   local stored = call('ZCARD', Finished.key(ctx, state))
   return {
     stored = stored,
@@ -77,7 +77,7 @@ local function select_job(ctx, selection, excess, job_id)
     has_log = log,
   }
   if state == 'failed' then job.blocked_by = call('HGET', key, 'blocked_by') end
-  local is_read = has_dependents and state == 'completed' and Finished.has_readers(ctx, job_id)
+  local is_read = has_dependents and Finished.has_readers(ctx, job_id, state)
   table.insert(is_read and selection.to_hold or selection.to_delete, job)
   return true
 end
@@ -143,7 +143,9 @@ local function apply_limits(ctx, profile, state, budget)
   if excess.stored == 0 then return 0, 0 end
   local selection = select_oldest(ctx, state, excess, budget)
   if selection.to_delete[1] then delete(ctx, profile, state, selection.to_delete) end
-  for _, job in ipairs(selection.to_hold) do Finished.hold(ctx, job.id, call('ZSCORE', index, job.id), job.bytes) end
+  for _, job in ipairs(selection.to_hold) do
+    Finished.hold(ctx, job.id, state, call('ZSCORE', index, job.id), job.bytes)
+  end
   if selection.count > 0 then call('ZREMRANGEBYRANK', index, '0', int(selection.count - 1)) end
   return selection.count, #selection.to_delete
 end

@@ -9,6 +9,7 @@
 local Auth = require('lib.auth')
 local Cascade = require('engine.cascade')
 local Controls = require('engine.controls')
+local Dependencies = require('engine.dependencies')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
 local Limits = require('limits')
@@ -35,13 +36,18 @@ end
 -- Sets `blocked_by` and `failed_parent` in the options, or returns an error.
 local function check_parents(ctx, project, options)
   ctx.star = Auth.granted(ctx, '*') -- not read at authentication, because other jobs do not need it
-  local pending = {}
-  for parent_id in options.after:gmatch('%S+') do
+  local pending, seen = {}, {}
+  for parent_id in Dependencies.parents(options) do
     local parent = Views.job(ctx, parent_id)
     if not parent then return 'JOB_NOT_FOUND' end
-    if parent.project ~= project then return 'INVALID_ARGUMENT after' end
-    if parent.status ~= 'completed' then pending[#pending + 1] = parent_id end
-    options.failed_parent = options.failed_parent or FAILS_DEPENDENTS[parent.status] and parent
+    local accepts_failure = Dependencies.accepts_failure(options, parent_id)
+    if parent.project ~= project then return 'INVALID_ARGUMENT ' .. (accepts_failure and 'after_any' or 'after') end
+    local has_failed = FAILS_DEPENDENTS[parent.status]
+    if not (parent.status == 'completed' or has_failed and accepts_failure or seen[parent_id]) then
+      pending[#pending + 1] = parent_id
+      options.failed_parent = options.failed_parent or has_failed and parent
+    end
+    seen[parent_id] = true
   end
   options.blocked_by = pending[1] and table.concat(pending, ' ')
 end
@@ -68,7 +74,9 @@ local function create(ctx, job_id, project, kind, payload, encoded_options)
   if problem then return nil, problem end
   if kind == '' or project == '*' then return nil, 'INVALID_ARGUMENT job' end
   project, problem = authorize(ctx, project, options and options.lane_id)
-  if project and options and options.after then problem = check_parents(ctx, project, options) end
+  if project and options and (options.after or options.after_any) then
+    problem = check_parents(ctx, project, options)
+  end
   local holder = options and options.unique_key and not problem
     and Unique.holder(ctx, project, kind, options.unique_key)
   -- 'written' stores the result for a retry, and a durability check of that write also covers the holder's creation.

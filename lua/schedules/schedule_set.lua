@@ -22,7 +22,7 @@ end
 return Script.tool(function(ctx, project, name, tick, declared, cron, timezone, kind, payload, options)
   local decoded = Options.decode(ctx, options)
   if kind == '' or project == '*' or #payload > Limits.schedule_payload or not Schedules.is_tick(ctx, tick)
-    or not decoded or decoded.after or decoded.lane_id then
+    or not decoded or decoded.after or decoded.after_any or decoded.lane_id then
     return nil, 'INVALID_ARGUMENT schedule'
   end
   if not ctx.conductor then return nil, 'DENIED role' end

@@ -104,6 +104,7 @@ class InvalidArgument(ToolError, code="invalid_argument", message="invalid argum
     details: ClassVar[dict[str, str]] = {
         "run_at": "run_at must be at most a year from now",
         "after": "after must name jobs of the same project",
+        "after_any": "after_any must name jobs of the same project",
     }
 
 

@@ -70,6 +70,13 @@ _TABLE = (
     ),
     JobOption("unique_key", Name(limit("unique_key")), "no second unfinished job of this kind gets the same key"),
     JobOption("after", JobIds(limit("after")), "jobs that must complete first", in_schedules=False, default=[]),
+    JobOption(
+        "after_any",
+        JobIds(limit("after")),
+        "jobs that must all end first, whether they complete or fail",
+        in_schedules=False,
+        default=[],
+    ),
 )
 
 JOB_OPTIONS = {option.name: option for option in _TABLE}
@@ -98,6 +105,8 @@ class JobOptions(TypedDict, total=False):
             is returned with `meta.duplicate` set, and nothing is created.
         after: The IDs or handles of up to 100 jobs of the same project that must complete first. If one fails or is
             exhausted, this job fails. A missing or hidden one raises `JobNotFound`.
+        after_any: Like `after`, but this job runs once they have all ended, however they ended. They are kept until it
+            has finished, so it can read their outcomes. A job that is also in `after` must complete.
     """
 
     priority: int | None
@@ -108,3 +117,4 @@ class JobOptions(TypedDict, total=False):
     group_limit: int | None
     unique_key: str | None
     after: Sequence[str | JobReference] | None
+    after_any: Sequence[str | JobReference] | None

@@ -343,8 +343,9 @@ class JobInfo(Result):
         state: The stored state. None only if the job is damaged.
         status: The `state`, or more precisely `delayed`, `retrying`, `blocked`, `expired`, `exhausted` or `damaged`.
         cancelled: The job has the status `failed` because it was cancelled.
-        after: The jobs that it depends on.
-        blocked_by: Those of them that have yet to complete.
+        after: The jobs that must complete before it runs.
+        after_any: The jobs that must end, in any way, before it runs.
+        blocked_by: Those of both lists that it still waits for.
         attempts: How many of its `max_attempts` it has used.
         owner: The principal that holds the job, or held it when it finished.
         holder: That principal's process.
@@ -376,6 +377,7 @@ class JobInfo(Result):
     group_limit: int | None
     unique_key: str | None
     after: list[str]
+    after_any: list[str] = []
     blocked_by: list[str]
 
     attempts: int

@@ -24,7 +24,7 @@ JOB_REASONS = {
     "leased": "The job is claimed. It can be claimed again if the lease expires.",
     "delayed": "The job is not due yet. An operator can run it now.",
     "retrying": "An attempt failed, and the next one is not due yet. An operator can run it now.",
-    "blocked": "The job is waiting for other jobs to complete.",
+    "blocked": "The job is waiting for other jobs to end.",
     "exhausted": "The job has no attempts left. Unlike a failed job it is unfinished, because its last attempt was "
     "released or its lease expired. An operator can retry or cancel it.",
     "terminal": "The job has already finished.",

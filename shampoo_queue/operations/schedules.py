@@ -168,7 +168,7 @@ def add_schedule(
         kind: The kind of the jobs. Defaults to `name`.
         project: The project of the jobs. The default is the same as for `enqueue`.
         payload: Their payload, as for `enqueue`, up to 16 KiB.
-        **options: As for `enqueue`, except `run_at` and `after`.
+        **options: As for `enqueue`, except `run_at`, `after` and `after_any`.
 
     Raises:
         Denied: The caller may not call `job_create` in the project.

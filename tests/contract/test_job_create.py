@@ -56,6 +56,7 @@ def test_new_job_is_queued_and_claimable(queue: Queue, clock: Clock) -> None:
         "priority": 0,
         "max_attempts": 5,
         "after": [],
+        "after_any": [],
         "blocked_by": [],
         "cancelled": False,
         "errors": [],

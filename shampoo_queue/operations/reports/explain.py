@@ -44,7 +44,7 @@ CLAIM_REASONS = {
     "all_delayed": "No job in the principal's projects is due yet.",
     "all_leased": "Every job in the principal's projects is already claimed.",
     "none_due": "Every job in the principal's projects is claimed or not due yet.",
-    "all_blocked": "The jobs in the principal's projects are waiting for other jobs to complete.",
+    "all_blocked": "The jobs in the principal's projects are waiting for other jobs to end.",
     "all_exhausted": "The jobs in the principal's projects have no attempts left. An operator can retry them.",
     "damaged": "The next job's record is corrupt, so a claim will quarantine it. Run `shampoo doctor`.",
     "unindexed": "Jobs in the principal's projects are missing from the indexes. Run `shampoo doctor --repair`.",
@@ -61,7 +61,7 @@ class JobExplanation(JobExplainResult):
 
     Attributes:
         other_reasons: Further reason codes that also block the job.
-        blocked_by: The jobs in its `after` that have yet to complete.
+        blocked_by: The jobs in its `after` and `after_any` that it still waits for.
         claimable_by: One principal that may claim the job. Set for operators only.
         partial: Only the first 1,000 principals were considered.
     """

@@ -19,7 +19,17 @@ from tests.system.model.registry import Fields, Rejected, format_time
 from tests.system.model.retention import EVENTS_PER_STEP
 
 JOB_FIELDS = ("kind", "project", "state", "owner", "holder", "attempts", "fence", "result_ref", "reason", "payload")
-OPTION_FIELDS = ("priority", "max_attempts", "group", "group_limit", "unique_key", "after", "status")
+OPTION_FIELDS = (
+    "priority",
+    "max_attempts",
+    "group",
+    "group_limit",
+    "unique_key",
+    "after",
+    "after_any",
+    "blocked_by",
+    "status",
+)
 OPERATIONS = {"completed": "job_complete", "failed": "job_complete", "released": "job_release", "deferred": "job_defer"}
 RETENTION = {"keep_jobs": 2, "keep_failed": 3, "keep_history": 20}  # so low that every step deletes
 EVENTS_PER_NODE = 100  # at most; a step trims only whole nodes of the stream

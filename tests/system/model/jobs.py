@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.system.model.order import ClaimOrder, Job
 from tests.system.model.registry import Fields, Rejected, format_time, require
 
-OPTIONAL_FIELDS = ("payload", "priority", "max_attempts", "unique_key", "after")
+OPTIONAL_FIELDS = ("payload", "priority", "max_attempts", "unique_key", "after", "after_any")
 KEPT_ERRORS = 5
 ENDINGS = {"failed": "failed", "exhausted": "is exhausted", "missing": "is missing"}
 
@@ -25,12 +25,13 @@ class Jobs(ClaimOrder):
         job = Job(
             self.new_id, fields["kind"], project, **{name: fields[name] for name in OPTIONAL_FIELDS if name in fields}
         )
-        for parent_id in job.after:
+        for parent_id in job.parents:
             require(self._get_visible_job({"job_id": parent_id}).project == project, "invalid_argument")
         if holder := self._find_key_holder(job):
             self.coverage[f"duplicate of a {holder.status} job"] += 1
             return {"job_id": holder.job_id, "state": "queued", "duplicate": True}
         job.blocked_by = [parent_id for parent_id in job.after if self.jobs[parent_id].state != "completed"]
+        job.blocked_by += self._find_unended_parents(job)
         assert self.new_id not in self.jobs
         self.jobs[self.new_id] = job
         self._enqueue(job, fields)
@@ -39,6 +40,11 @@ class Jobs(ClaimOrder):
             self.coverage["parent had already failed"] += 1
             self._fail_dependent(job, ended[0], self.jobs[ended[0]].status)
         return {"job_id": job.job_id, "state": "queued"}
+
+    def _find_unended_parents(self, job: Job) -> list[str]:
+        """Return those that may end in any way."""
+        stored = [parent_id for parent_id in job.after_any if parent_id in self.jobs and parent_id not in job.after]
+        return [parent_id for parent_id in stored if not self.jobs[parent_id].has_ended()]
 
     def _find_key_holder(self, job: Job) -> Job | None:
         key = job.project, job.kind, job.unique_key
@@ -58,8 +64,10 @@ class Jobs(ClaimOrder):
             dependents = [job for job in self.jobs.values() if parent_id in job.blocked_by]
             for job in sorted(dependents, key=lambda job: job.queued_by):
                 self.coverage[f"parent {status}"] += job.state == "queued"
-                if status == "completed":
+                if status == "completed" or parent_id not in job.after:
+                    self.coverage["failure of a parent accepted"] += status != "completed"
                     job.blocked_by.remove(parent_id)
+                    job.blocked_by = job.blocked_by or self._find_unended_parents(job)
                     if job.state == "queued" and not job.blocked_by and job.timer <= self.now:
                         self.make_ready(job)
                 elif job.state == "queued":
@@ -201,7 +209,7 @@ class Jobs(ClaimOrder):
             job.first_run_at = job.timer
         job.state, job.lease_until, job.timer, job.reason = state, 0, 0, reason
         job.finished_by = len(self.events)
-        for parent_id in job.after:
+        for parent_id in job.parents:
             if parent_id in self.jobs and not self.has_readers(parent_id):
                 self.coverage["held parent released"] += self.jobs[parent_id].is_held
                 self.jobs[parent_id].is_held = False
@@ -226,6 +234,9 @@ class Jobs(ClaimOrder):
         if self._find_key_holder(job):
             self.coverage["requeue finds its key taken"] += 1
             raise Rejected("unique_key_in_use")
+        job.is_held = False
+        job.blocked_by = [parent_id for parent_id in job.blocked_by if parent_id in job.after]
+        job.blocked_by += self._find_unended_parents(job)
         self.coverage["requeue blocks a dependent again"] += bool(job.blocked_by)
         previous, job.attempts, job.result_ref = job.state, 0, ""
         schedule = {"run_at": job.first_run_at} if job.first_run_at > self.now else {}

@@ -24,6 +24,7 @@ class Job:
     group_limit: int = 0
     unique_key: str = ""
     after: Sequence[str] = ()
+    after_any: Sequence[str] = ()
     blocked_by: list[str] = field(default_factory=list)
     queued_by: int = 0  # the position of the event that last queued it
     finished_by: int = 0  # the position of the event that last finished it
@@ -56,6 +57,10 @@ class Job:
     def best_rank(self) -> tuple[int, int, int]:
         """A job that changed its group may go ahead of any other of its priority."""
         return (-self.priority, 0, 0) if self.regrouped else self.rank
+
+    @property
+    def parents(self) -> list[str]:
+        return list(dict.fromkeys([*self.after, *self.after_any]))
 
     @property
     def due_at(self) -> int:
@@ -138,7 +143,8 @@ class ClaimOrder(Lanes):
         self.ended.append((len(self.events), parent_id, "missing"))
 
     def has_readers(self, parent_id: str) -> bool:
-        return any(parent_id in job.after and not job.is_terminal() for job in self.jobs.values())
+        readers = [job for job in self.jobs.values() if parent_id in job.parents and not job.is_terminal()]
+        return any(self.jobs[parent_id].state != "failed" or parent_id not in job.after for job in readers)
 
     def make_ready(self, job: Job) -> None:
         """Put a job at the back of its priority, and its project at the back of each rotation that it is not in."""

@@ -26,15 +26,13 @@ class Retention(Schedules):
     def prune(self) -> int:
         """Run a step, and return how many jobs it deleted."""
         deleted_before = len(self.deleted)
-        for job in self._find_excess("failed", self.settings["keep_failed"]):
-            self._delete(job)
-            self.note_missing(job.job_id)
-        for job in self._find_excess("completed", self.settings["keep_jobs"]):
-            if self.has_readers(job.job_id):
-                self.coverage["parent held"] += 1
-                job.is_held = True
-            else:
-                self._delete(job)
+        for state, setting in (("failed", "keep_failed"), ("completed", "keep_jobs")):
+            for job in self._find_excess(state, self.settings[setting]):
+                if self.has_readers(job.job_id):
+                    self.coverage[f"{state} parent held"] += 1
+                    job.is_held = True
+                else:
+                    self._delete(job)
         return len(self.deleted) - deleted_before
 
     def _find_excess(self, state: str, limit: int) -> list[Job]:
@@ -46,3 +44,5 @@ class Retention(Schedules):
         self.coverage[f"{job.state} job deleted"] += 1
         del self.jobs[job.job_id]
         self.deleted.append(job.job_id)
+        if job.state == "failed":
+            self.note_missing(job.job_id)

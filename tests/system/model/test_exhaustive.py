@@ -188,11 +188,12 @@ def fingerprint_dependencies(model: Model) -> Hashable:
     return frozenset((job.kind, job.status, job.is_held, bool(job.blocked_by)) for job in model.jobs.values())
 
 
-def test_parent_and_dependent_under_deletion(harness: Harness) -> None:
+@pytest.mark.parametrize("option", ["after", "after_any"])
+def test_parent_and_dependent_under_deletion(harness: Harness, option: str) -> None:
     for setting in ("keep_jobs", "keep_failed"):
         harness.operate("change_setting", setting, 0)
     parent_id = harness.call("conductor", "job_create", JOBS[0])["job_id"]
-    harness.call_method("conductor", "job_create", {"kind": "l", "project": "p", "after": [parent_id]})
+    harness.call_method("conductor", "job_create", {"kind": "l", "project": "p", option: [parent_id]})
     assert Explorer(harness, retention_steps, fingerprint_dependencies).explore(depth=10) >= 18
 
 

@@ -127,8 +127,9 @@ class SchedulingWorkload(Workload):
             for parent in list(self.model.jobs.values())[-30:]
             if (parent.project == job["project"] and not parent.has_ended()) or rng.random() < 0.05
         ]
-        if parents and rng.random() < 0.4:
-            job["after"] = sorted(set(rng.choices(parents, k=rng.choice((1, 1, 3)))), key=parents.index)
+        for option, share in (("after", 0.4), ("after_any", 0.2)):
+            if parents and rng.random() < share:
+                job[option] = sorted(set(rng.choices(parents, k=rng.choice((1, 1, 3)))), key=parents.index)
         return job
 
     def _generate_outcome(self, job: Job) -> Fields:

@@ -63,6 +63,7 @@ def probe_hidden_entries(world: World) -> Iterator[Call]:
             yield from (Call(client_id, method, {"job_id": job}) for client_id in ("w", "boss"))
         for project in ("p", HIDDEN_PROJECTS[0]):
             yield Call("boss", "enqueue", {"kind": "k", "project": project, "after": [job], "unique_key": "u"})
+            yield Call("boss", "enqueue", {"kind": "k", "project": project, "after_any": [job]})
     schedule = {"name": "s", "project": HIDDEN_PROJECTS[0]}
     yield Call("boss", "add_schedule", {**schedule, "cron": CRON, "kind": "k"})
     yield Call("boss", "remove_schedule", schedule)

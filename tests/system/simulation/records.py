@@ -58,7 +58,19 @@ class Job:
         at = max(self.due_at, self.claims[-1].lease.end) if self.claims else self.due_at
         if self.parent is None:
             return at
-        return max(at, self.parent.ended_at) if self.parent.state == "completed" else NEVER
+        if self.plan.accepts_failure or self.parent.state == "completed":
+            return max(at, self.parent.ends_at)
+        return NEVER
+
+    @property
+    def ends_at(self) -> int:
+        """When it ended in any way, or will if nothing else happens."""
+        at = self.ended_at
+        if self.attempts >= self.plan.max_attempts:
+            at = min(at, self.claims[-1].lease.end)
+        if self.parent and not self.plan.accepts_failure and self.parent.state != "completed":
+            at = min(at, self.parent.ends_at)
+        return at
 
     def status(self, now: int) -> str:
         """Return "completed", "failed" or "exhausted" if the job has ended, or else "queued"."""
@@ -66,7 +78,7 @@ class Job:
             return self.state
         if self.attempts >= self.plan.max_attempts and self.claims[-1].lease.end <= now:
             return "exhausted"
-        if self.parent and self.parent.status(now) in ("failed", "exhausted"):
+        if self.parent and not self.plan.accepts_failure and self.parent.status(now) in ("failed", "exhausted"):
             return "failed"
         return "queued"
 

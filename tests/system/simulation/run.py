@@ -328,5 +328,5 @@ def _to_arguments(plan: JobPlan, parent: Job | None) -> dict[str, Any]:
     if plan.group:
         arguments |= {"group": plan.group, "group_limit": plan.group_limit}
     if parent:
-        arguments["after"] = [parent.id]
+        arguments["after_any" if plan.accepts_failure else "after"] = [parent.id]
     return arguments

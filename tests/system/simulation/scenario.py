@@ -55,6 +55,7 @@ class JobPlan:
     group: str | None = None
     group_limit: int = 1
     has_parent: bool = False
+    accepts_failure: bool = False  # whether its parent is in `after_any`
     is_poison: bool = False
     actions: list[str] = field(default_factory=list)
 
@@ -179,6 +180,7 @@ class Scenario:
         project, kind = random.choice(queues)
         job = JobPlan(project, kind, duration_ms=random.choice([1, 20, 200, 900]) + random.randrange(20))
         job.has_parent = self._chance(shares["parent"])
+        job.accepts_failure = job.has_parent and job.duration_ms % 2 == 0  # another draw would change every seed
         if self._chance(shares["slow"]):
             job.duration_ms = random.randrange(2000, 14_000)
         if self._chance(shares["priority"]):

@@ -48,7 +48,9 @@ FAULTS = {
     "late group slot": Fault("claimable for", 22, f"{STATE}.outbox.Outbox.confirm_stop", "", lambda *_: None),
     "first kind's lease": Fault("not that of its kind", 3, "engine/claims.lua", "seconds[n]", "seconds[1]"),
     "no steps": Fault("after a step was due", 0, "lib/events.lua", "sub(number, -2) == '00'", "false"),
-    "no held parents": Fault("depends on it", 0, "engine/retention.lua", "Finished.has_readers(ctx, job_id)", "false"),
+    "no held parents": Fault(
+        "depends on it", 0, "engine/retention.lua", "Finished.has_readers(ctx, job_id, state)", "false"
+    ),
     "early deletion": Fault(
         "although it is unfinished", 0, "engine/retention.lua", "  unlink(ctx, jobs)\n", UNLINK_NEWEST_JOB
     ),
