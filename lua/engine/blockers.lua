@@ -4,6 +4,7 @@ local Auth = require('lib.auth')
 local Controls = require('engine.controls')
 local Groups = require('engine.groups')
 local Queues = require('engine.queues')
+local Records = require('engine.records')
 local Throttle = require('engine.throttle')
 local Views = require('engine.views')
 local call = redis.call
@@ -87,6 +88,7 @@ end
 -- Checks the job itself and its group, but no operator controls.
 function Blockers.job(ctx, job)
   local reason = STATUS_REASONS[job.status]
+  if reason ~= 'damaged' and Records.is_overdue(ctx, job) then return 'ttl_expired' end
   if reason then return reason, ENDS_WHEN_READY[reason] and tonumber(job.ready_at) end
   if call('TYPE', ctx.prefix .. 'payload:' .. job.id).ok ~= 'string' then return 'damaged' end
   local queue = Queues.get(ctx, job.project, job.kind)

@@ -2,6 +2,8 @@
 --
 -- Parents are handled in the order in which they ended, and a dependent that fails joins the back of that line, so a
 -- chain needs no recursion. Unfinished steps count as a due timer, which claims and idle workers continue.
+-- A step first fails overdue jobs (see engine.deadlines), which may be parents too.
+local Deadlines = require('engine.deadlines')
 local Dependencies = require('engine.dependencies')
 local Index = require('engine.index')
 local Queues = require('engine.queues')
@@ -10,15 +12,12 @@ local Timers = require('engine.timers')
 local Transitions = require('engine.transitions')
 local call = redis.call
 local LINKS_PER_STEP = 100
-local SYSTEM_CALLER = 'system\t\t' -- see lib.events
 local Cascade = {}
 
--- Fails a job because of a parent. The event does not name the caller, who may belong to another project.
+-- Fails a job because of a parent.
 function Cascade.fail(ctx, job, parent_id, status)
-  local caller, verb = ctx.caller, status == 'failed' and ' ' or ' is '
-  ctx.caller = SYSTEM_CALLER
-  Transitions.finish(ctx, job, 'failed', '', { reason = 'dependency ' .. parent_id .. verb .. status })
-  ctx.caller = caller
+  local verb = status == 'failed' and ' ' or ' is '
+  Transitions.fail_as_system(ctx, job, 'dependency ' .. parent_id .. verb .. status)
 end
 
 local function unblock(ctx, job)
@@ -76,6 +75,10 @@ end
 
 -- Runs one step, if any is pending. Call it only between state changes, and never in a call that is rejected.
 function Cascade.step(ctx)
+  if ctx.next_deadline <= ctx.now then
+    Timers.promote(ctx)
+    Deadlines.step(ctx)
+  end
   if not Dependencies.pending(ctx) then return end
   Timers.promote(ctx) -- jobs that are already due go first
   local key, budget = ctx.prefix .. 'ended_parents', LINKS_PER_STEP
@@ -91,7 +94,7 @@ end
 
 -- Like Timers.promote, followed by a step.
 function Cascade.advance(ctx)
-  if ctx.next_due > ctx.now then return end
+  if ctx.next_due > ctx.now and ctx.next_deadline > ctx.now then return end
   local promoted = Timers.promote(ctx)
   Cascade.step(ctx)
   return promoted

@@ -27,15 +27,14 @@ local function move_to_back(ctx, filter, project)
 end
 
 -- Leases up to `count` jobs from a queue, for the demand's n-th kind. Returns whether the queue is known to be empty,
--- and how many it leased.
+-- and how many jobs it served. That includes the overdue ones, so that a backlog of them holds up no other queue.
 local function take(ctx, batch, n, queue, count, max_score)
-  local size_before = #batch.claims
+  local size_before, served_before = #batch.claims, batch.served
   batch.lease_until = ctx.now + batch.demand.lease_seconds[n] * 1000
   batch.lease_until_text = int(batch.lease_until)
   local empty = Leases.take(ctx, batch, queue, count, max_score)
-  local taken = #batch.claims - size_before
-  Demand.fill(batch.demand, n, taken)
-  return empty, taken
+  Demand.fill(batch.demand, n, #batch.claims - size_before)
+  return empty, batch.served - served_before
 end
 
 -- Returns the caller's projects if they are few, or if it has named them.
@@ -117,10 +116,10 @@ local function serve_rotation_round(ctx, batch, filter)
   if not projects[1] then return false end
   local share = projects[2] and max(1, floor(needed / #projects)) or needed
   for n = 1, #projects do
-    local size_before = #batch.claims
+    local served_before = batch.served
     local depleted = serve_in_order(ctx, batch, projects[n], filter, share)
     if depleted and not projects[2] and not ctx.controls then return false end -- it has left the rotation
-    if #batch.claims > size_before then
+    if batch.served > served_before then
       move_to_back(ctx, filter, projects[n])
     elseif depleted and projects[2] then
       batch.cursor = call('ZSCORE', rotation, projects[n]) or batch.cursor -- a blocked project keeps its place
@@ -222,11 +221,11 @@ local function serve_ring_round(ctx, batch, ring, projects, again)
   for _, n in ipairs(batch.indexes) do slots = max(slots, Demand.free(batch.demand, n)) end
   local share = max(1, floor(slots / (#projects + #again)))
   for _, project in ipairs(projects) do
-    local size_before, had_all_kinds = #batch.claims, not batch.kind_filled
+    local served_before, had_all_kinds = batch.served, not batch.kind_filled
     local has_more = not serve_in_turns(ctx, batch, project, share)
     if has_more then again[#again + 1] = project end
     -- Once a kind is full, a project's turn no longer offers it every kind, so it does not count as its turn.
-    if #batch.claims > size_before and had_all_kinds then ring.served = project end
+    if batch.served > served_before and had_all_kinds then ring.served = project end
     if batch.demand.count == 0 then return true end
     if has_more and not has_budget(batch) then return true end -- the next call starts with this project
     Ring.visit(ring, project)
@@ -280,7 +279,7 @@ function Claims.take(ctx, demand, cursor)
   Cascade.advance(ctx)
   local batch = {
     claims = { nil }, contents = { nil, nil }, -- sized for one job
-    demand = demand, more = false, cursor = cursor, bytes = 0, closed = false, steps = MAX_STEPS,
+    demand = demand, more = false, cursor = cursor, bytes = 0, closed = false, steps = MAX_STEPS, served = 0,
     lease_until = 0, lease_until_text = '',
   }
   if ctx.controls and Controls.caller_is_drained(ctx) then return batch end

@@ -9,6 +9,7 @@ local Subscriptions = require('engine.subscriptions')
 local Throttle = require('engine.throttle')
 local call, int = redis.call, Codec.int
 local BACKUP_DELAY_MS, UNCHECKED_POLL_MS = 1000, 1000
+local DEADLINE_POLL_MS = 500 -- the least wait, because a deadline may pass in every millisecond
 local PAGE_SIZE = 16
 local Polls = {}
 
@@ -84,7 +85,9 @@ end
 -- Returns the time at which another waiter has to poll, if one has to, and the queue that it should wait for, if any.
 function Polls.unassigned(ctx)
   local key, horizon = ctx.prefix .. 'sleepers', ctx.now + Limits.wait_poll
-  local due, queue = first_awaited(ctx, horizon)
+  -- An overdue job may release a dependent of any kind when it fails, so any waiter polls for it.
+  local deadline = math.max(ctx.next_deadline, ctx.now + DEADLINE_POLL_MS)
+  local due, queue = first_awaited(ctx, math.min(horizon, deadline))
   if due >= horizon then return nil end
   due = math.max(due, ctx.now)
   if call('ZCOUNT', key, ctx.now_text, int(due)) == 0 then return due, queue end

@@ -4,7 +4,8 @@
 local Auth = require('lib.auth')
 local Limits = require('limits')
 local NUMBER = require('lib.codec').NUMBER
-local OPTIONAL_FIELDS = { 'blocked_by', 'has_dependents', 'watchers', unpack(require('job_options').STORED) }
+local OPTIONAL_FIELDS =
+  { 'blocked_by', 'has_dependents', 'watchers', 'start_by', unpack(require('job_options').STORED) }
 local tonumber, try_call, unpack = tonumber, redis.pcall, unpack
 local Records = {}
 
@@ -60,6 +61,13 @@ end
 function Records.is_exhausted(ctx, job)
   return not Records.is_finished(job) and not Records.has_live_lease(ctx, job)
     and not Records.has_attempts_left(job.attempts, job.max_attempts)
+end
+
+-- Returns the time at which a job fails unless it has started. There is none once it has used an attempt.
+function Records.deadline(job) return job.start_by and (job.attempts or '0') == '0' and tonumber(job.start_by) end
+
+function Records.is_overdue(ctx, job)
+  return job.state == 'queued' and (Records.deadline(job) or math.huge) <= ctx.now
 end
 
 -- Returns the error for acting on a finished job.

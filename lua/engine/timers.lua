@@ -90,8 +90,8 @@ local function run_rechecks(ctx)
   end
 end
 
--- Whether timers may be due that have not been promoted.
-function Timers.pending(ctx) return ctx.next_due <= ctx.now end
+-- Whether timers may be due that have not been promoted, or overdue jobs that have not been failed.
+function Timers.pending(ctx) return ctx.next_due <= ctx.now or ctx.next_deadline <= ctx.now end
 
 -- Promotes one bounded batch, at most once per call. Returns its size, or nil if nothing was checked.
 function Timers.promote(ctx)

@@ -9,7 +9,7 @@ local Records = require('engine.records')
 local Results = require('engine.results')
 local FIELDS = {
   'kind', 'project', 'lane_id', 'state', 'owner', 'holder', 'attempts', 'fence', 'lease_until', 'due_at', 'created_at',
-  'changed_at', 'result_ref', 'reason', 'last_event', 'blocked_by', 'cancelled', unpack(JobOptions.STORED),
+  'changed_at', 'result_ref', 'reason', 'last_event', 'blocked_by', 'cancelled', 'start_by', unpack(JobOptions.STORED),
 }
 local NO_PROJECT = '\n' -- not a valid name, so its grant is not already known, like that of a hidden project
 local Views = { FIELDS = FIELDS }

@@ -134,7 +134,7 @@ local function finish_only(ctx, args, first)
   local effect, results, needs_record = finish_all(ctx, args, first)
   if effect == 'unchanged' and #args - first + 1 == ARGUMENTS_PER_OUTCOME then return nil, results:sub(2) end
   if needs_record then Idempotency.store(ctx, results) end
-  if ctx.next_due == 0 and effect == 'written' then Cascade.step(ctx) end
+  if (ctx.next_due == 0 or ctx.next_deadline <= ctx.now) and effect == 'written' then Cascade.step(ctx) end
   return { effect, results }
 end
 

@@ -4,7 +4,8 @@
 -- Reply:     effect; per job, separated by commas: its ID, '=' and the ID of the job that has its unique key, or '!'
 --            and its error. A single job's error is the call's.
 -- Errors:    INVALID_ARGUMENT, DENIED, LANE_NOT_FOUND, PROJECT_MISMATCH, JOB_NOT_FOUND, QUOTA_EXCEEDED
--- Cost:      O(log N) per job and parent, for at most Limits.batch_jobs jobs and Limits.batch_bytes of payloads
+-- Cost:      O(log N) per job and parent, for at most Limits.batch_jobs jobs and Limits.batch_bytes of payloads;
+--            one step of engine.cascade if jobs are overdue
 -- Retry:     returns the first result. The client chooses the IDs, so even a very late copy creates nothing twice.
 local Auth = require('lib.auth')
 local Cascade = require('engine.cascade')
@@ -114,5 +115,7 @@ return Script.tool(Index.buffered(function(ctx, args, first)
   end
   if not effect then return nil, result end
   if effect == 'written' then Idempotency.store(ctx, result) end
+  -- Overdue jobs must not pile up while only producers are running.
+  if ctx.next_deadline <= ctx.now and effect == 'written' then Cascade.step(ctx) end
   return { effect, result }
 end), { batch = true, project_argument = 2 })

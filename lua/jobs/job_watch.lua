@@ -3,9 +3,10 @@
 -- Arguments: job ID, listener
 -- Reply:     'unchanged', because a registration is safe to lose; ms after which to read the job even if not notified
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND
--- Cost:      O(1), plus one bounded step for a blocked job
+-- Cost:      O(1), plus one bounded step for a blocked or overdue job
 -- Retry:     harmless
 local Cascade = require('engine.cascade')
+local Deadlines = require('engine.deadlines')
 local Index = require('engine.index')
 local Limits = require('limits')
 local Records = require('engine.records')
@@ -22,6 +23,11 @@ return Script.tool(Index.buffered(function(ctx, job_id, listener)
   if not view then return nil, 'JOB_NOT_FOUND' end
   if ENDED[view.status] then return { 'unchanged', 0 } end
   if ctx.controls and ctx.controls.paused then return { 'unchanged', UNREGISTERED_POLL_MS } end
+  if Records.is_overdue(ctx, view) then -- it need not wait for other overdue jobs
+    Deadlines.enforce(ctx, job_id)
+    Cascade.step(ctx)
+    return { 'unchanged', 0 }
+  end
 
   local poll_ms = Watchers.add(Records.read(ctx, job_id), listener) and Limits.wait_poll or UNREGISTERED_POLL_MS
   if view.status == 'blocked' then -- there may be no worker left to pass on the failure of a dependency
@@ -30,5 +36,5 @@ return Script.tool(Index.buffered(function(ctx, job_id, listener)
   elseif not Records.has_attempts_left(view.attempts, view.max_attempts) then -- no script runs when a lease expires
     poll_ms = math.min(poll_ms, view.lease_until - ctx.now)
   end
-  return { 'unchanged', poll_ms }
+  return { 'unchanged', math.min(poll_ms, (Records.deadline(view) or math.huge) - ctx.now) }
 end), { while_paused = true })

@@ -25,7 +25,7 @@ function Context.open(keys, args)
   local profile_key = keys[1]
   local prefix = PREFIX[profile_key]
   local now = Clock.now(prefix)
-  local profile = call('HMGET', profile_key, 'offset', 'next_due', 'idle_until', 'controls', 'schema')
+  local profile = call('HMGET', profile_key, 'offset', 'next_due', 'idle_until', 'controls', 'schema', 'next_deadline')
   local schema = NUMBER[profile[5]] or 0 -- 0 until the profile's first event
   local mismatch = schema ~= Limits.schema and schema ~= 0
     and format('SCHEMA the profile now has schema %s, but this process needs schema %d', profile[5], Limits.schema)
@@ -36,6 +36,7 @@ function Context.open(keys, args)
     actor = args[1], holder = args[2], request_id = args[3], slot = args[4], digest = args[5],
     offset = NUMBER[profile[1]] or 0, -- see engine.queues
     next_due = NUMBER[profile[2]] or NEVER, -- see engine.timers
+    next_deadline = profile[6] and NUMBER[profile[6]] or NEVER, -- see engine.deadlines
     has_waiters = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see engine.waiters
     controls = profile[4] and read_controls(profile_key),
     conductor = false, granted_project = false, principal_key = false, -- see lib.auth

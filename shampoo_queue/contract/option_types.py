@@ -91,14 +91,15 @@ class Seconds(OptionType):
     script_suffix = "_ms"
 
     maximum: int
+    minimum: float = 0
 
     @property
     def annotation(self) -> Any:
-        return Annotated[float, Field(ge=0, le=self.maximum)]
+        return Annotated[float, Field(ge=self.minimum, le=self.maximum)]
 
     @property
     def script_rule(self) -> ScriptRule:
-        return ScriptRule("number", 0, self.maximum * 1000)
+        return ScriptRule("number", self.encode(self.minimum), self.maximum * 1000)
 
     def encode(self, value: float) -> int:
         return math.ceil(value * 1000)

@@ -59,6 +59,12 @@ _TABLE = (
         in_schedules=False,
         excludes="delay_seconds",
     ),
+    JobOption(
+        "ttl_seconds",
+        Seconds(limit("ttl"), minimum=0.001),
+        "the job fails if it has not started this long after it is due",
+        stored=False,
+    ),
     JobOption("max_attempts", Integer(1, limit("attempts")), "how often the job can be claimed; default 5"),
     JobOption("group", Name(limit("group")), "a concurrency group within the project"),
     JobOption(
@@ -98,6 +104,8 @@ class JobOptions(TypedDict, total=False):
         priority: From -100 to 100, by default 0. Higher goes first within the project, on every attempt.
         delay_seconds: How long until the job becomes claimable, up to a year.
         run_at: When the job becomes claimable by the server's clock, instead of a delay. Needs a time zone.
+        ttl_seconds: The job fails, and never starts, if no worker has claimed it this long after it is due. From
+            0.001 to a year. Time spent waiting for other jobs counts. It does not limit retries or running time.
         max_attempts: How often the job can be claimed, from 1 to 5. Defaults to 5.
         group: A concurrency group within the project, up to 300 characters. It can span kinds.
         group_limit: The job is claimed only while its group has fewer live leases than this. Defaults to 1.
@@ -112,6 +120,7 @@ class JobOptions(TypedDict, total=False):
     priority: int | None
     delay_seconds: float | None
     run_at: datetime | None
+    ttl_seconds: float | None
     max_attempts: int | None
     group: str | None
     group_limit: int | None

@@ -351,6 +351,7 @@ class JobInfo(Result):
         holder: That principal's process.
         fence: The fencing token of its latest claim.
         due_at: When a delayed, retrying or blocked job is due.
+        start_by: When its `ttl_seconds` end. It fails then, unless it has used an attempt.
         changed_at: When its state last changed, so for a finished job when it finished.
         last_event: The ID of its latest event.
         reason: Why the job failed.
@@ -386,6 +387,7 @@ class JobInfo(Result):
     fence: int | None
     lease_until: Timestamp | None
     due_at: Timestamp | None
+    start_by: Timestamp | None = None
     created_at: Timestamp
     changed_at: Timestamp
     last_event: int

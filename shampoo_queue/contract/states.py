@@ -27,6 +27,8 @@ JOB_REASONS = {
     "blocked": "The job is waiting for other jobs to end.",
     "exhausted": "The job has no attempts left. Unlike a failed job it is unfinished, because its last attempt was "
     "released or its lease expired. An operator can retry or cancel it.",
+    "ttl_expired": "The job has not started within its `ttl_seconds`, so it never will. It is about to fail, and an "
+    "operator can then retry it.",
     "terminal": "The job has already finished.",
     "group_full": "The job's group is at its concurrency limit.",
     "group_delayed": "A worker has delayed the job's whole group. An operator can end that with "

@@ -59,6 +59,8 @@ def corruptions(key_type: str, content: Any) -> Iterator[Any]:
 def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
     if family in ("blocked", "dependents", "readers"):
         sample.boss.enqueue(kind="k", project="p", after=sample.queue.create(sample.boss, project="p"))
+    if family == "deadlines":
+        sample.boss.enqueue(kind="k", project="p", ttl_seconds=3600)
     if family == "held":
         parent = sample.star.job_claim()
         sample.boss.enqueue(kind="k", project="p", after=[parent.job_id])

@@ -61,7 +61,7 @@ DIRECTORIES = words("token-directory profile-directory")
 
 CLIENT_WRITES = words(
     "joined notes quorum quorums "
-    "blocked dependents ended_parents "
+    "blocked deadlines dependents ended_parents "
     "finished held jobs journal metrics metrics_recent rates readers "
     "profile history job jobs_of payload queues ready kinds rotation delayed retrying leases last_leases timers "
     "expired "

@@ -55,8 +55,8 @@ class Harness:
         delayed_groups = len(self.model.group_delays)
         self.model.set_time(self.clock.now)
         self.model.coverage["parent's last lease expired"] += len(self.model.ended)
-        # Dependents fail, and a delayed group rejoins the rotation, only when a script notices.
-        if self.model.ended or len(self.model.group_delays) < delayed_groups:
+        # Dependents and overdue jobs fail, and a delayed group rejoins the rotation, only when a script notices.
+        if self.model.ended or self.model.find_overdue() or len(self.model.group_delays) < delayed_groups:
             self.expire()
             self._settle(len(self.model.events))
 
@@ -166,7 +166,7 @@ class Harness:
         shampoo, model = self.queue.shampoo, self.model
         for job_id, job in model.jobs.items():
             expected = {name: getattr(job, name) for name in JOB_FIELDS + OPTION_FIELDS}
-            expected |= _format_times(vars(job) | {"due_at": job.due_at}, "lease_until", "due_at")
+            expected |= _format_times(vars(job) | {"due_at": job.due_at}, "lease_until", "due_at", "start_by")
             info = shampoo.ops.job(job_id, payload=True)
             self._compare_fields(info.model_dump(mode="json"), expected)
             self.assert_equal([(each.attempt, each.owner) for each in info.attempt_log], job.attempt_log[-25:])
@@ -335,6 +335,8 @@ def _to_arguments(fields: Fields) -> Fields:
     arguments = dict(fields)
     if "delay" in fields:
         arguments["delay_seconds"] = arguments.pop("delay") / 1000
+    if "ttl" in fields:
+        arguments["ttl_seconds"] = arguments.pop("ttl") / 1000
     if "result" in fields:
         arguments["result_json"] = arguments.pop("result")
     if "error" in fields:

@@ -11,7 +11,7 @@ ENDINGS = {"failed": "failed", "exhausted": "is exhausted", "missing": "is missi
 
 
 class Jobs(ClaimOrder):
-    """The fields ``delay`` and ``run_at`` are in milliseconds."""
+    """The fields ``delay``, ``run_at`` and ``ttl`` are in milliseconds."""
 
     def job_create(self, fields: Fields) -> Fields:
         project = fields.get("project", "")
@@ -35,6 +35,8 @@ class Jobs(ClaimOrder):
         assert self.new_id not in self.jobs
         self.jobs[self.new_id] = job
         self._enqueue(job, fields)
+        if "ttl" in fields:
+            job.start_by = max(self.now, job.timer) + fields["ttl"]
         self._record_job_event(job, "job.created", None)
         if ended := [parent_id for parent_id in job.blocked_by if self.jobs[parent_id].has_ended()]:
             self.coverage["parent had already failed"] += 1
@@ -57,7 +59,11 @@ class Jobs(ClaimOrder):
         return holders[0] if holders else None
 
     def settle_dependents(self) -> None:
-        """Release or fail the dependents of the jobs that have ended, and then theirs."""
+        """Fail the overdue jobs. Then release or fail the dependents of the jobs that have ended, and theirs."""
+        for job in self.find_overdue():
+            self.coverage["deferred job overdue" if job.fence else f"{job.status} job overdue"] += 1
+            self._finish(job, "failed", "not started within its ttl_seconds")
+            self._record_job_event(job, "job.failed", "queued", "system", job.reason)
         while self.ended:
             self.ended.sort()
             _, parent_id, status = self.ended.pop(0)
@@ -240,7 +246,7 @@ class Jobs(ClaimOrder):
         self.coverage["requeue blocks a dependent again"] += bool(job.blocked_by)
         previous, job.attempts, job.result_ref = job.state, 0, ""
         schedule = {"run_at": job.first_run_at} if job.first_run_at > self.now else {}
-        job.first_run_at = 0
+        job.first_run_at = job.start_by = 0
         self._enqueue(job, schedule)
         self._record_job_event(job, "job.requeued", previous, "operator")
         for parent_id in job.blocked_by:

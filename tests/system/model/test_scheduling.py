@@ -13,6 +13,7 @@ SITUATIONS = {
     *(f"{rule} {status}" for rule in ("key freed:", "parent") for status in ("completed", "failed", "exhausted")),
     *(f"cancel of a {status} job" for status in ("queued", "blocked", "claimed")),
     *(f"{output} read" for output in ("result", "errors", "progress")),
+    *(f"{status} job overdue" for status in ("queued", "blocked", "deferred")),
     "dependent claimed",
     "parent had already failed",
     "parent's last lease expired",

@@ -88,7 +88,7 @@ class SchedulingWorkload(Workload):
                 harness.operate("rate_limit_kind", rng.choice(KINDS), rng.choice((1, 3, 6, None, None)))
             case 1:
                 schedule_fields = {**schedule, "kind": rng.choice(KINDS), "period": rng.choice((1, 1, 2))}
-                options = self._pick_some({"unique_key": "u"}, {"priority": 1}, GROUPS[0])
+                options = self._pick_some({"unique_key": "u"}, {"priority": 1}, {"ttl": 1000}, GROUPS[0])
                 harness.call_method(client_id, "add_schedule", schedule_fields | options)
             case 2 if rng.random() < 0.3:
                 harness.call_method(client_id, "remove_schedule", schedule)
@@ -122,6 +122,8 @@ class SchedulingWorkload(Workload):
     def _generate_job(self) -> Fields:
         rng = self.rng
         job = super()._generate_job() | self._pick_some({"unique_key": rng.choice(("u", "é :"))}, {"max_attempts": 1})
+        if rng.random() < 0.25:
+            job["ttl"] = rng.choice((1, 500, 1000, 3000))
         parents = [
             parent.job_id
             for parent in list(self.model.jobs.values())[-30:]

@@ -61,7 +61,7 @@ class Fairness:
     def _find_first_jobs(self) -> list[Job]:
         """Return the next job of each queue and group, unless it is paused."""
         now = self._loop.now
-        waiting = [job for job in self._ledger.jobs.values() if job.ready_at < now]
+        waiting = [job for job in self._ledger.jobs.values() if job.ready_at < now and not job.is_overdue(now)]
         first: dict[tuple[str, str | None], Job] = {}
         for job in sorted(waiting, key=lambda job: (-job.plan.priority, job.ready_at)):
             first.setdefault((_name_queue(job), job.plan.group), job)

@@ -38,6 +38,7 @@ class Job:
     plan: JobPlan
     due_at: int
     parent: Job | None
+    start_by: int = NEVER
     state: str = "queued"
     ended_at: int = NEVER
     attempts: int = 0
@@ -66,16 +67,25 @@ class Job:
     def ends_at(self) -> int:
         """When it ended in any way, or will if nothing else happens."""
         at = self.ended_at
+        if self.attempts == 0:
+            deferred_at = self.claims[-1].lease.end if self.claims else 0
+            at = min(at, max(self.start_by, deferred_at))
         if self.attempts >= self.plan.max_attempts:
             at = min(at, self.claims[-1].lease.end)
         if self.parent and not self.plan.accepts_failure and self.parent.state != "completed":
             at = min(at, self.parent.ends_at)
         return at
 
+    def is_overdue(self, now: int) -> bool:
+        """Return whether its TTL has ended before it has used an attempt."""
+        return self.attempts == 0 and self.start_by <= now
+
     def status(self, now: int) -> str:
         """Return "completed", "failed" or "exhausted" if the job has ended, or else "queued"."""
         if self.state != "queued":
             return self.state
+        if self.is_overdue(now):
+            return "failed"
         if self.attempts >= self.plan.max_attempts and self.claims[-1].lease.end <= now:
             return "exhausted"
         if self.parent and not self.plan.accepts_failure and self.parent.status(now) in ("failed", "exhausted"):

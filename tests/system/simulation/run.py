@@ -191,6 +191,8 @@ class Simulation:
         for plan, parent, result in zip(plans, parents, results, strict=True):
             assert isinstance(result, JobCreateResult), result
             job = Job(result.job_id, len(self.ledger.jobs), plan, self.loop.now + plan.delay_ms, parent)
+            if plan.ttl_ms:
+                job.start_by = job.due_at + plan.ttl_ms
             self.ledger.jobs[job.id] = job
             self.ledger.log(f"create job {job.number}, {job.id}, after {parent}: {plan}")
 
@@ -323,6 +325,8 @@ def _to_arguments(plan: JobPlan, parent: Job | None) -> dict[str, Any]:
         arguments["priority"] = plan.priority
     if plan.delay_ms:
         arguments["delay_seconds"] = (plan.delay_ms - 0.5) / 1000  # it is rounded up
+    if plan.ttl_ms:
+        arguments["ttl_seconds"] = (plan.ttl_ms - 0.5) / 1000
     if plan.max_attempts < 5:
         arguments["max_attempts"] = plan.max_attempts
     if plan.group:

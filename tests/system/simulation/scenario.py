@@ -51,6 +51,7 @@ class JobPlan:
     duration_ms: int = 10
     priority: int = 0
     delay_ms: int = 0
+    ttl_ms: int = 0
     max_attempts: int = 5
     group: str | None = None
     group_limit: int = 1
@@ -82,6 +83,7 @@ class Scenario:
         if layout != "mixed" and self._chance(0.5):
             self._occupy_workers()
         self.incidents = self._draw_incidents()
+        self._add_ttls()
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
@@ -205,6 +207,15 @@ class Scenario:
             project = next(project for project in self.projects if deployment.covers(project, "long"))
             jobs += [JobPlan(project, "long", duration_ms=20_000, priority=9) for _ in range(deployment.replicas)]
         self.arrivals.append((self._random.randrange(5000), jobs))
+
+    def _add_ttls(self) -> None:
+        """Draw from a generator of their own, which leaves the seeds that have found bugs without any."""
+        random = Random(self.arrivals[0][0] * 3227 + 1)
+        share = random.choice([0, 0, 0, 0, 0.3, 0.9])
+        for _, plans in self.arrivals:
+            for plan in plans:
+                if random.random() < share:
+                    plan.ttl_ms = random.choice([2, 30, 1000, 4000, 15_000])
 
     def _draw_incidents(self) -> list[tuple[int, str]]:
         random = self._random
