@@ -27,6 +27,7 @@ class JobDefaults(ExecutionOptions, total=False):
 
     priority: int | None
     delay_seconds: float | None
+    ttl_seconds: float | None
     max_attempts: int | None
     group: str | None
     group_limit: int | None

@@ -5,8 +5,9 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import App, ConfigurationError
+from shampoo_queue import App, ConfigurationError, JobDefaults
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.options import JOB_OPTIONS, SCHEDULE_OPTIONS
 
 
 def break_down() -> None:
@@ -57,6 +58,10 @@ def test_defaults_that_do_not_fit_a_job_are_left_out() -> None:
 def test_invalid_defaults_fail_at_once(defaults: Any, message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         App(defaults=defaults)
+
+
+def test_defaults_have_every_job_option_that_jobs_can_share() -> None:
+    assert JobDefaults.__optional_keys__ & JOB_OPTIONS.keys() == set(SCHEDULE_OPTIONS) - {"unique_key"}
 
 
 @pytest.mark.parametrize(
