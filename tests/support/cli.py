@@ -64,7 +64,7 @@ class _FakeStream(io.BytesIO):
 
 
 @contextmanager
-def _restore_process_state() -> Iterator[None]:
+def restore_process_state() -> Iterator[None]:
     """Undo what a service sets up for the life of its process: logging, variables and the garbage collector."""
     logger = logging.getLogger("shampoo_queue")
     handlers, last_resort = logger.handlers, logging.lastResort
@@ -112,7 +112,7 @@ class Cli:
                     patch.setenv(name, value)
             for name, buffer in (("stdin", io.BytesIO(input)), ("stdout", out), ("stderr", err)):
                 patch.setattr(sys, name, io.TextIOWrapper(buffer, encoding))
-            with _restore_process_state() if {"work", "pump", "serve"} & set(arguments) else nullcontext():
+            with restore_process_state() if {"work", "pump", "serve"} & set(arguments) else nullcontext():
                 status = run(list(arguments))
             return CliResult(status, out.getvalue(), err.getvalue().decode(encoding))
 
