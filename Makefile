@@ -43,7 +43,7 @@ test-lowest-core: $(LOWEST_VENV)/core/.installed ## the core without extras, bes
 
 test-lowest-extras: $(LOWEST_VENV)/extras/.installed ## the extras other than MCP, also beside FastAPI
 	$(LOWEST_VENV)/extras/$(LOWEST_PYTEST) -m "$(QUICK) and extras and not mcp" --ignore tests/server/mcp \
-	  $(CORE_TESTS) tests/server tests/pump $(addprefix tests/project/examples/,test_frameworks.py test_sentry.py)
+	  $(CORE_TESTS) tests/django tests/server tests/pump $(addprefix tests/project/examples/,test_frameworks.py test_sentry.py)
 
 test-lowest-mcp: $(LOWEST_VENV)/mcp/.installed ## the MCP extra, whose SDK needs a later pydantic
 	$(LOWEST_VENV)/mcp/$(LOWEST_PYTEST) -m "$(QUICK) and mcp" tests/admin tests/server

@@ -84,6 +84,7 @@ nav:
   - Overview: index.md
   - Get started:
       - Applications: how-to/app.md
+      - Django: how-to/django.md
       - Agent fleets: how-to/agents.md
       - Webhooks: how-to/webhooks.md
       - On call: how-to/on-call.md

@@ -10,8 +10,10 @@ import sys
 from shampoo_queue.signals import fork_init
 
 
-def main() -> int:
-    """Run the command in `sys.argv` and return its exit status."""
+def main(arguments: list[str] | None = None) -> int:
+    """Run a command as this process's main task, by default the one in `sys.argv`, and return its exit status."""
+    if arguments is None:
+        arguments = sys.argv[1:]
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it was inherited as ignored, exit statuses would be lost
     if os.getpid() == 1:
         fork_init()
@@ -21,6 +23,6 @@ def main() -> int:
         from shampoo_queue.cli.streams import as_utf8, reserve_descriptors
 
         reserve_descriptors()
-        return run([as_utf8(argument) for argument in sys.argv[1:]])
+        return run([as_utf8(argument) for argument in arguments])
     except KeyboardInterrupt:
         return 130

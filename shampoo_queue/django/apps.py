@@ -1,0 +1,60 @@
+"""The Django app: it loads every installed app's tasks, and registers the system checks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from django.apps import AppConfig
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import autodiscover_modules
+
+from shampoo_queue.client.environment import LOCAL_SCHEMES, read_url
+from shampoo_queue.django.backend import APP_NAME, ShampooBackend
+from shampoo_queue.django.compat import task_backends
+
+
+class ShampooConfig(AppConfig):
+    """Imports the tasks at startup, because a stored path is never imported."""
+
+    name = APP_NAME
+    label = "shampoo"
+    verbose_name = "shampoo_queue"
+
+    def ready(self) -> None:
+        checks.register(check_backends)
+        checks.register(check_deployment, deploy=True)
+        autodiscover_modules("tasks")
+
+
+def list_backends() -> list[ShampooBackend]:
+    """Return the configured backends that are ours."""
+    return [backend for backend in task_backends.all() if isinstance(backend, ShampooBackend)]
+
+
+def check_backends(**kwargs: Any) -> Iterator[checks.CheckMessage]:
+    """Check the settings. This never connects, because it runs before almost every management command."""
+    for backend in list_backends():
+        try:
+            _ = backend.config
+        except ImproperlyConfigured as error:
+            yield checks.Error(str(error), id="shampoo.E002")
+        if not backend.queues:
+            yield checks.Warning(
+                f"TASKS[{backend.alias!r}] accepts any queue name, but workers know only those in task declarations.",
+                hint="List the names in QUEUES, or pass the others to shampoo_work with --queue.",
+                id="shampoo.W001",
+            )
+
+
+def check_deployment(**kwargs: Any) -> Iterator[checks.CheckMessage]:
+    """Warn about a queue that other machines cannot reach."""
+    for backend in list_backends():
+        url = backend.options.get("url") or read_url()
+        if str(url).startswith(LOCAL_SCHEMES):
+            yield checks.Warning(
+                f"TASKS[{backend.alias!r}] uses a local queue, which other machines and containers do not share.",
+                hint="Set SHAMPOO_URL, or the option 'url'.",
+                id="shampoo.W002",
+            )

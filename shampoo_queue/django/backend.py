@@ -1,0 +1,153 @@
+"""`ShampooBackend`: enqueue Django's tasks as jobs, and read their results."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache, cached_property
+from typing import Any
+
+from django.apps import apps
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.utils import timezone
+
+from shampoo_queue.app import App
+from shampoo_queue.client import Client
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.errors import ConfigurationError, JobNotFound
+from shampoo_queue.django.compat import (
+    BaseTaskBackend,
+    InvalidTask,
+    Task,
+    TaskResult,
+    TaskResultDoesNotExist,
+    TaskResultStatus,
+    signals,
+)
+from shampoo_queue.django.options import Options
+from shampoo_queue.django.records import UnknownTask, decode_result, encode_payload, to_aware, update_result
+from shampoo_queue.django.registry import record_task
+
+APP_NAME = "shampoo_queue.django"
+DEFAULT_ALIAS = "default"
+KIND_PREFIX = "django"
+
+
+class ShampooBackend(BaseTaskBackend):
+    """Runs the tasks of `django.tasks`, or of the django-tasks backport, as jobs.
+
+    Each queue name is a kind of job: `django:NAME`, or `django.ALIAS:NAME` for a backend other than the default one.
+    A result's ID is its job's.
+    """
+
+    supports_async_task = True
+    supports_defer = True
+    supports_get_result = True
+    supports_priority = True
+
+    @cached_property
+    def config(self) -> Options:
+        """The validated `OPTIONS`. Raises `ImproperlyConfigured`."""
+        if ":" in self.alias:
+            raise ImproperlyConfigured(f"TASKS[{self.alias!r}]: the alias must not contain a colon")
+        try:
+            return Options.parse(self.options)
+        except ConfigurationError as error:
+            raise ImproperlyConfigured(f"TASKS[{self.alias!r}]: {error}") from None
+
+    @property
+    def client(self) -> Client:
+        """The client that this backend uses. It connects on first use."""
+        return _shared_app(**self.config.connection).client
+
+    def kind(self, queue_name: str) -> str:
+        """Return the kind of a queue's jobs."""
+        if self.alias == DEFAULT_ALIAS:
+            return f"{KIND_PREFIX}:{queue_name}"
+        return f"{KIND_PREFIX}.{self.alias}:{queue_name}"
+
+    def validate_task(self, task: Task) -> None:
+        """Raise `InvalidTask` if the task cannot run here. Django calls this for each task that is declared."""
+        super().validate_task(task)
+        if len(self.kind(task.queue_name)) > limit("kind"):
+            raise InvalidTask(
+                f"Queue names of this backend have at most {limit('kind') - len(self.kind(''))} characters."
+            )
+        record_task(task)
+
+    def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
+        """Create the task's job at once, even inside a transaction.
+
+        Raises:
+            InvalidArgument: The arguments exceed 1 MiB or contain NaN, or `run_after` is more than a year away.
+            Denied: The principal is not a conductor, or has no grant for the project.
+            Unavailable: The queue cannot be reached.
+        """
+        self.validate_task(task)
+        now = timezone.now()
+        result = TaskResult(
+            task=task,
+            id="",
+            status=TaskResultStatus.READY,
+            # The server counts in milliseconds, and a task must not seem to start before it was enqueued.
+            enqueued_at=now.replace(microsecond=now.microsecond // 1000 * 1000),
+            started_at=None,
+            last_attempted_at=None,
+            finished_at=None,
+            args=args,
+            kwargs=kwargs,
+            backend=self.alias,
+            errors=[],
+            worker_ids=[],
+        )
+        created = self.client.enqueue(
+            kind=self.kind(task.queue_name),
+            payload=encode_payload(result),
+            priority=int(task.priority),
+            run_at=to_aware(task.run_after) if task.run_after else None,
+        )
+        update_result(result, id=created.job_id)
+        signals.task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> TaskResult:
+        """Return a task's current result.
+
+        Raises:
+            TaskResultDoesNotExist: The job is missing, was deleted by retention, is outside the caller's grants, or is
+                not a task of this backend that this process knows.
+            Unavailable: The queue cannot be reached.
+        """
+        try:
+            job = self.client.job(str(result_id), payload=True)
+        except JobNotFound:
+            raise TaskResultDoesNotExist(result_id) from None
+        alias, queue_name = parse_kind(job.kind)
+        if job.kind != self.kind(queue_name):
+            raise TaskResultDoesNotExist(result_id)
+        try:
+            return decode_result(job, job.payload or "", alias, queue_name)
+        except UnknownTask as error:
+            raise TaskResultDoesNotExist(f"{result_id}: {error}") from None
+
+    def check(self, **kwargs: Any) -> Iterator[checks.CheckMessage]:
+        """Report a missing app. The app has the other checks, which then also run without the backport's own app."""
+        if not apps.is_installed(APP_NAME):
+            yield checks.Error(
+                f"TASKS[{self.alias!r}] needs the app {APP_NAME}, which loads the tasks and runs the worker.",
+                hint=f"Add {APP_NAME!r} to INSTALLED_APPS.",
+                id="shampoo.E001",
+            )
+
+
+def parse_kind(kind: str) -> tuple[str, str]:
+    """Return the backend's alias and the queue name in the kind of a task's job."""
+    prefix, _, queue_name = kind.partition(":")
+    _, _, alias = prefix.partition(".")
+    return alias or DEFAULT_ALIAS, queue_name
+
+
+@cache
+def _shared_app(**connection: Any) -> App:
+    """Return the process's connection for these options. Django creates a backend for each thread or request."""
+    return App(**connection)

@@ -1,0 +1,175 @@
+"""Run tasks in a worker, and send their signals."""
+
+from __future__ import annotations
+
+import json
+import os
+import traceback
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import django
+from django import db
+from django.apps import apps
+from django.utils import timezone
+
+from shampoo_queue.app import App
+from shampoo_queue.client.environment import DEFAULT_NAME, Environment
+from shampoo_queue.contract import AttemptError
+from shampoo_queue.contract.errors import JobFailed, Unavailable
+from shampoo_queue.django.backend import ShampooBackend, parse_kind
+from shampoo_queue.django.compat import (
+    TaskContext,
+    TaskResult,
+    TaskResultDoesNotExist,
+    TaskResultStatus,
+    normalize_json,
+    signals,
+    task_backends,
+)
+from shampoo_queue.django.records import UnknownTask, decode_error, decode_result, update_result
+from shampoo_queue.django.registry import class_path
+from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result
+from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
+
+UNAVAILABLE_DELAY_SECONDS = 1.0
+SELECTION_VARIABLE = "_SHAMPOO_DJANGO_SELECTION"
+
+
+class Selection(NamedTuple):
+    """What `manage.py shampoo_work` was asked to run. The environment carries it to supervised processes."""
+
+    alias: str
+    queue_names: list[str]
+    concurrency: int | None
+
+    def export(self) -> None:
+        """Put it in the environment."""
+        os.environ[SELECTION_VARIABLE] = json.dumps(self)
+
+    @classmethod
+    def from_environment(cls) -> Selection:
+        """Return what `export` stored."""
+        return cls(*json.loads(os.environ[SELECTION_VARIABLE]))
+
+
+class _Ending(NamedTuple):
+    """How a task ended, kept from its handler's return until the outcome is stored."""
+
+    result: TaskResult
+    error: BaseException | None
+
+
+# With these, `task_finished` has the original exception and needs no read, which retention could precede.
+_endings: dict[Job, _Ending] = {}
+
+
+def build_app(backend: ShampooBackend, queue_names: Sequence[str], concurrency: int | None = None) -> App:
+    """Return an app that runs these queues. `concurrency` applies to each, unless the backend's options set it."""
+    connection = backend.config.connection
+    # Never all projects, because this worker would fail the tasks of another site as unknown.
+    project = Environment.read(project=connection.get("project")).project or DEFAULT_NAME
+    app = App(**connection, projects=[project])
+    options = backend.config.handler.copy()
+    if concurrency:
+        options.setdefault("concurrency", concurrency)
+    for name in queue_names:
+        # A task's own exceptions never reach the worker, so this is for the time limit.
+        app.worker.handles(backend.kind(name), no_retry_on=TimeoutError, **options)(run_task)
+    app.worker.on_startup(set_up_django)
+    app.worker.on_done(_send_finished)
+    app.worker.on_lost(_forget)
+    return app
+
+
+def set_up_django() -> None:
+    """Load the settings, apps and tasks in a process that `manage.py` did not start."""
+    if not apps.ready:
+        django.setup()
+
+
+def run_task(job: Job) -> Result:
+    """Handle a task's job."""
+    alias, queue_name = parse_kind(job.kind)
+    backend = task_backends[alias]
+    try:
+        result = decode_result(backend.client.job(job.job_id), job.payload, alias, queue_name)
+    except Unavailable:
+        raise Defer("could not read the job", delay_seconds=UNAVAILABLE_DELAY_SECONDS) from None
+    except UnknownTask as error:
+        raise Fail(str(error), error=AttemptError(class_path(UnknownTask), str(error))) from None
+    if result.status != TaskResultStatus.RUNNING:
+        raise Lost("the job was cancelled, or its lease has expired")
+    signals.task_started.send_robust(type(backend), task_result=result)
+    try:
+        value_json = json.dumps(normalize_json(_call(result)), ensure_ascii=False, allow_nan=False)
+    except (Defer, Fail, Release, Lost):
+        raise
+    except BaseException as error:
+        cause = _describe(error)
+        reason = f"{type(error).__name__}: {cause.message}"
+        if job.attempts <= backend.config.retries:
+            delay = backoff_seconds(backend.config.handler.get("backoff", DEFAULT_BACKOFF), job.attempts)
+            raise Release(reason, delay_seconds=delay, error=cause) from error
+        update_result(result, status=TaskResultStatus.FAILED, errors=[*result.errors, decode_error(cause)])
+        _remember(backend, job, _Ending(result, error))
+        raise Fail(reason, error=cause) from error
+    update_result(result, status=TaskResultStatus.SUCCESSFUL, _return_value=json.loads(value_json))
+    _remember(backend, job, _Ending(result, None))
+    return Result(value_json)
+
+
+def _call(result: TaskResult) -> Any:
+    if result.task.takes_context:
+        return result.task.call(TaskContext(task_result=result), *result.args, **result.kwargs)
+    return result.task.call(*result.args, **result.kwargs)
+
+
+def _describe(error: BaseException) -> AttemptError:
+    summary = traceback.TracebackException.from_exception(error)  # this copes with a `__str__` that raises
+    return AttemptError(class_path(type(error)), str(summary), "".join(summary.format()))
+
+
+def _remember(backend: ShampooBackend, job: Job, ending: _Ending) -> None:
+    if backend.config.handler.get("runs_in") == "process":  # the hooks run in the parent
+        return
+    update_result(ending.result, finished_at=timezone.now())
+    _endings[job] = ending
+    if job.lost:  # its hook may have run already
+        _forget(job)
+
+
+def _forget(job: Job) -> None:
+    _endings.pop(job, None)
+
+
+def _send_finished(job: Job, stored: JobResult) -> None:
+    ending = _endings.pop(job, None)
+    if stored.outcome not in ("completed", "failed"):
+        return
+    alias, _ = parse_kind(job.kind)
+    backend = task_backends[alias]
+    has_failed = stored.outcome == "failed"
+    if ending is None or (has_failed and ending.error is None):  # as for a return value that is too large
+        try:
+            ending = _Ending(backend.get_result(job.job_id), None)
+        except TaskResultDoesNotExist:
+            return
+    if not has_failed:
+        _notify(backend, ending.result)
+        return
+    tracebacks = [error.traceback for error in ending.result.errors]
+    failure = ending.error or JobFailed(job.job_id, "failed", "\n".join([stored.reason, *tracebacks[-1:]]))
+    try:
+        raise failure  # noqa: TRY301 - receivers, such as Django's own logging, take it from `sys.exc_info()`
+    except BaseException:
+        _notify(backend, ending.result)
+
+
+def _notify(backend: ShampooBackend, result: TaskResult) -> None:
+    # The hooks have a thread of their own, and so their own database connections.
+    db.close_old_connections()
+    try:
+        signals.task_finished.send_robust(type(backend), task_result=result)
+    finally:
+        db.close_old_connections()

@@ -1,0 +1,102 @@
+"""`manage.py shampoo_work`: run `shampoo work` on the tasks of one backend."""
+
+from __future__ import annotations
+
+import os
+import sys
+from argparse import ArgumentParser
+from typing import Any
+
+from django import db
+from django.core.management.base import BaseCommand, CommandError
+
+from shampoo_queue import cli
+from shampoo_queue.cli.work import work
+from shampoo_queue.contract import safe_name
+from shampoo_queue.django.apps import list_backends
+from shampoo_queue.django.backend import DEFAULT_ALIAS, ShampooBackend
+from shampoo_queue.django.execution import Selection
+from shampoo_queue.django.registry import list_queue_names
+
+ENTRY_MODULE = "shampoo_queue.django.entry"
+DEFAULT_QUEUE = "default"
+EXEC_OPTIONS = {"command", "lease_seconds", "time_limit", "idle_limit", "attempts"}
+CHECKOUT_OPTIONS = {"checkout", "checkout_dir", "allowed_repos"}
+# These are passed on as they are given, for `shampoo work` to validate.
+WORK_OPTIONS: list[Any] = [
+    option for option in work.params if option.name not in {"target", *EXEC_OPTIONS, *CHECKOUT_OPTIONS}
+]
+
+
+class Command(BaseCommand):
+    """Takes the options of `shampoo work`, other than those for shell commands."""
+
+    help = "Run a worker for the tasks of a shampoo_queue backend."
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        parser.add_argument("--backend", metavar="ALIAS", help="Its key in TASKS. Default: 'default', or the only one.")
+        parser.add_argument(
+            "--queue", dest="queues", action="append", metavar="NAME", help="Run only this queue. Can be repeated."
+        )
+        for option in WORK_OPTIONS:
+            settings = {"dest": option.name, "help": (option.help or "").replace("%", "%%")}
+            if option.is_flag:
+                settings["action"] = "store_true"
+            else:
+                settings["action"] = "append" if option.multiple else "store"
+                settings["metavar"] = option.metavar
+            parser.add_argument(*option.opts, **settings)
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        backend = _select_backend(options["backend"])
+        concurrency = str(options["concurrency"])
+        queue_names = _select_queues(backend, options["queues"])
+        Selection(backend.alias, queue_names, int(concurrency) if concurrency.isdecimal() else None).export()
+        sys.modules.pop(ENTRY_MODULE, None)  # after an earlier `call_command`, it has that call's selection
+        _export_import_path()
+        db.connections.close_all()  # the system checks may have opened some, and this thread runs no task
+        status = cli.main(["work", f"{ENTRY_MODULE}:app", *_list_arguments(options)])
+        if status:
+            sys.exit(status)
+
+
+def _select_backend(alias: str | None) -> ShampooBackend:
+    backends = {backend.alias: backend for backend in list_backends()}
+    if not backends:
+        raise CommandError("no backend in the setting TASKS is shampoo_queue.django.ShampooBackend: add one")
+    if alias is None and len(backends) == 1:
+        (alias,) = backends
+    backend = backends.get(alias or DEFAULT_ALIAS)
+    if backend is None:
+        raise CommandError(f"give --backend with one of: {', '.join(backends)}")
+    return backend
+
+
+def _select_queues(backend: ShampooBackend, names: list[str] | None) -> list[str]:
+    if not names:
+        return sorted(backend.queues or {DEFAULT_QUEUE, *list_queue_names(backend.alias)})
+    for name in names:
+        if backend.queues and name not in backend.queues:
+            raise CommandError(f"unknown queue {safe_name(name)}: choose from {', '.join(sorted(backend.queues))}")
+    return sorted(set(names))
+
+
+def _list_arguments(options: dict[str, Any]) -> list[str]:
+    arguments = []
+    for option in WORK_OPTIONS:
+        flag = option.opts[0]
+        value = options[option.name]
+        if value is True:
+            arguments.append(flag)
+        elif isinstance(value, list | tuple):
+            arguments += [f"{flag}={item}" for item in value]
+        elif value is not None and value is not False:
+            arguments.append(f"{flag}={value}")
+    return arguments
+
+
+def _export_import_path() -> None:
+    """Let supervised processes, which do not run manage.py, import the project from any directory."""
+    installation = tuple(os.path.join(prefix, "lib") for prefix in (sys.prefix, sys.base_prefix))
+    folders = [os.path.abspath(folder) for folder in sys.path if not folder.startswith(installation)]
+    os.environ["PYTHONPATH"] = os.pathsep.join(folders)

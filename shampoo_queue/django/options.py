@@ -1,0 +1,66 @@
+"""The `OPTIONS` of a backend in the `TASKS` setting."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from shampoo_queue.contract import limit, safe_name
+from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.contract.validation import MORE_ATTEMPTS_HINT
+from shampoo_queue.operations.calls.arguments import is_integer
+from shampoo_queue.worker.handlers import PROCESS_OPTIONS, check_handler_options
+
+CONNECTION_OPTIONS = ("url", "token", "profile", "principal", "project", "durability")
+HANDLER_OPTIONS = ("backoff", "concurrency", "lease_seconds", "time_limit", "runs_in", *PROCESS_OPTIONS)
+ALL_OPTIONS = (*CONNECTION_OPTIONS, "retries", *HANDLER_OPTIONS)
+MAX_RETRIES = limit("attempts") - 1
+
+
+@dataclass(frozen=True, repr=False)  # the URL and the token are secrets
+class Options:
+    """Validated options.
+
+    Attributes:
+        connection: The arguments of `App`.
+        retries: How often a task that raises is run again.
+        handler: The options of `Worker.handles`.
+    """
+
+    connection: dict[str, Any]
+    retries: int
+    handler: dict[str, Any]
+
+    @classmethod
+    def parse(cls, options: Mapping[str, Any]) -> Options:
+        """Validate options, of which None counts as omitted. Raises `ConfigurationError`."""
+        for name in options:
+            if name not in ALL_OPTIONS:
+                raise ConfigurationError(f"unknown option {safe_name(name)}: choose from {', '.join(ALL_OPTIONS)}")
+        given = {name: value for name, value in options.items() if value is not None}
+        connection = {name: given[name] for name in CONNECTION_OPTIONS if name in given}
+        for name, value in connection.items():
+            if not (isinstance(value, str) and value):
+                raise ConfigurationError(f"{name} must be a non-empty string, or None")
+        retries = given.get("retries", 0)
+        if not is_integer(retries) or retries < 0:
+            raise ConfigurationError(f"retries must be a whole number from 0 to {MAX_RETRIES}")
+        if retries > MAX_RETRIES:
+            raise ConfigurationError(f"retries must be from 0 to {MAX_RETRIES}: {MORE_ATTEMPTS_HINT}")
+        handler = {name: given[name] for name in HANDLER_OPTIONS if name in given}
+        _check_handler(handler)
+        return cls(connection, retries, handler)
+
+
+def _check_handler(options: Mapping[str, Any]) -> None:
+    runs_in = options.get("runs_in", "thread")
+    if runs_in not in ("thread", "process"):
+        raise ConfigurationError("runs_in must be thread or process; async tasks run in either")
+    for name in PROCESS_OPTIONS:
+        if name in options and runs_in != "process":
+            raise ConfigurationError(f"{name} needs runs_in='process'")
+    try:
+        check_handler_options(options)
+    except InvalidArgument as error:
+        raise ConfigurationError(error.message.removeprefix(f"{InvalidArgument.base_message}: ")) from None

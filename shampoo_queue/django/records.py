@@ -1,0 +1,126 @@
+"""The payload of a task's job, and the `TaskResult` that a job stands for."""
+
+from __future__ import annotations
+
+import json
+from datetime import datetime
+from typing import Any
+
+from django.conf import settings
+from django.utils import timezone
+from pydantic import AwareDatetime, BaseModel, Field
+
+from shampoo_queue.contract import AttemptError, JobInfo, safe_name
+from shampoo_queue.django.compat import InvalidTask, Task, TaskError, TaskResult, TaskResultStatus
+from shampoo_queue.django.registry import find_task, safe_exception_path
+
+MAX_PATH_LENGTH = 1000
+
+
+class UnknownTask(Exception):
+    """A job's payload does not describe a task that this process knows."""
+
+
+class Payload(BaseModel):
+    """A call of a task. Only `task` is required, so that a schedule's payload can be written by hand."""
+
+    task: str = Field(max_length=MAX_PATH_LENGTH)
+    args: list[Any] = []
+    kwargs: dict[str, Any] = {}
+    run_after: AwareDatetime | None = None
+    enqueued_at: AwareDatetime | None = None  # the reply to an enqueue has no time, and results must agree on one
+
+
+def encode_payload(result: TaskResult) -> dict[str, Any]:
+    """Return the `Payload` of a task that is about to be enqueued."""
+    payload = {"task": result.task.module_path, "args": result.args, "kwargs": result.kwargs}
+    for name, time in (("run_after", result.task.run_after), ("enqueued_at", result.enqueued_at)):
+        if time is not None:
+            payload[name] = to_aware(time).isoformat()
+    return payload
+
+
+def decode_result(job: JobInfo, payload_json: str, alias: str, queue_name: str) -> TaskResult:
+    """Return the result that a job stands for, or raise `UnknownTask`."""
+    try:
+        payload = Payload.model_validate(json.loads(payload_json))
+    except (ValueError, RecursionError):  # the message would quote the payload
+        raise UnknownTask('the payload must be a JSON object such as {"task": "shop.tasks.report"}') from None
+    starts = [_to_project_time(attempt.started_at) for attempt in job.attempt_log]
+    result = TaskResult(
+        task=_decode_task(payload, job.priority, alias, queue_name),
+        id=job.job_id,
+        status=_decode_status(job),
+        enqueued_at=_to_project_time(payload.enqueued_at or job.created_at),
+        started_at=starts[0] if starts else None,
+        last_attempted_at=starts[-1] if starts else None,
+        finished_at=_to_project_time(job.changed_at) if job.ended else None,
+        args=payload.args,
+        kwargs=payload.kwargs,
+        backend=alias,
+        errors=_decode_errors(job),
+        worker_ids=[attempt.holder or attempt.owner for attempt in job.attempt_log],
+    )
+    if job.result is not None:
+        update_result(result, _return_value=json.loads(job.result))
+    return result
+
+
+def update_result(result: TaskResult, **fields: Any) -> None:
+    """Change a frozen result. Django has no other way for a backend to set `_return_value`."""
+    for name, value in fields.items():
+        object.__setattr__(result, name, value)
+
+
+def decode_error(error: AttemptError) -> TaskError:
+    """Convert a stored error, whose type is the path of a class if a task raised it."""
+    traceback = error.detail or f"{error.type}: {error.message}\n"
+    return TaskError(exception_class_path=safe_exception_path(error.type), traceback=traceback)
+
+
+def to_aware(time: datetime) -> datetime:
+    """Read a naive time as local time, which is what `timezone.now` returns without `USE_TZ`."""
+    if timezone.is_aware(time):
+        return time
+    return time.astimezone()
+
+
+def _to_project_time(time: datetime | str) -> datetime:
+    if isinstance(time, str):
+        time = datetime.fromisoformat(time)
+    if not settings.USE_TZ:
+        time = time.astimezone().replace(tzinfo=None)
+    return time
+
+
+def _decode_task(payload: Payload, priority: int, alias: str, queue_name: str) -> Task:
+    task = find_task(payload.task)
+    if task is None:
+        raise UnknownTask(
+            f"unknown task {safe_name(payload.task)}: declare it in the tasks module of an installed app, "
+            "or import its module there"
+        )
+    run_after = _to_project_time(payload.run_after) if payload.run_after else None
+    try:
+        return task.using(priority=priority, queue_name=queue_name, run_after=run_after, backend=alias)
+    except InvalidTask as error:  # such as for a queue that was removed from the settings
+        raise UnknownTask(str(error)) from None
+
+
+def _decode_status(job: JobInfo) -> TaskResultStatus:
+    if job.status == "completed":
+        return TaskResultStatus.SUCCESSFUL
+    if job.ended:
+        return TaskResultStatus.FAILED
+    if job.status == "claimed":
+        return TaskResultStatus.RUNNING
+    return TaskResultStatus.READY
+
+
+def _decode_errors(job: JobInfo) -> list[TaskError]:
+    errors: list[AttemptError] = [error for error in job.errors if not error.deferred]
+    has_failed = job.ended and job.status != "completed"
+    if has_failed and (job.cancelled or job.status != "failed" or not errors):  # no exception has ended it
+        status = "cancelled" if job.cancelled else job.status
+        errors.append(AttemptError(status, job.reason or job.last_error or "the task did not finish"))
+    return [decode_error(error) for error in errors]

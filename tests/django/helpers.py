@@ -1,0 +1,55 @@
+"""A Django project inside the test process."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from importlib import import_module
+from typing import Any
+
+import django
+from django.core.management import call_command
+from django.test import override_settings
+
+from shampoo_queue import Client
+from tests.support.cli import restore_process_state
+from tests.support.queue import Queue
+
+API_NAME = "django.tasks" if django.VERSION >= (6, 0) else "django_tasks"
+BACKEND = "shampoo_queue.django.ShampooBackend"
+IMMEDIATE = {"BACKEND": f"{API_NAME}.backends.immediate.ImmediateBackend"}
+
+api: Any = import_module(API_NAME)
+
+
+def backends(queues: tuple[str, ...] = ("default", "mail"), **options: Any) -> dict[str, Any]:
+    """Return a value for TASKS, with two backends of ours and one of Django's."""
+    ours = {"BACKEND": BACKEND, "QUEUES": queues, "OPTIONS": options}
+    return {"default": ours, "second": ours, "immediate": IMMEDIATE}
+
+
+@dataclass
+class Site:
+    """The project, connected to a fresh profile. `client` has the rights of its backends."""
+
+    queue: Queue
+    client: Client
+    tasks: Any
+    connection: dict[str, str]
+    overrides: list[Any] = field(default_factory=list)
+
+    def configure(self, queues: tuple[str, ...] = ("default", "mail"), **options: Any) -> None:
+        """Replace the backends' options, other than the connection's, until the test ends."""
+        self.overrides.append(override_settings(TASKS=backends(queues, **self.connection | options)))
+        self.overrides[-1].enable()
+
+    def work(self, *arguments: str) -> None:
+        """Run the tasks that are due."""
+        with restore_process_state():
+            call_command("shampoo_work", "--burst", *arguments)
+
+    def run(self, task: Any, *args: Any, **kwargs: Any) -> Any:
+        """Enqueue a task, run it and return its result."""
+        result = task.enqueue(*args, **kwargs)
+        self.work()
+        result.refresh()
+        return result

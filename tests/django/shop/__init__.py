@@ -1,0 +1,1 @@
+"""An installed app of the Django project under test."""

@@ -1,0 +1,75 @@
+"""The tasks under test. Only the app's discovery imports this module, because declaring a task needs the settings."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from typing import Any
+
+from shampoo_queue import Defer, current_job
+from shampoo_queue.django.compat import TaskContext, task_backends
+from tests.django.helpers import api
+
+calls: list[Any] = []
+
+
+class OutOfStock(LookupError):
+    class Forever(ArithmeticError):
+        pass
+
+
+@api.task
+def echo(*args: Any, **kwargs: Any) -> Any:
+    calls.append(args)
+    return [args, kwargs]
+
+
+@api.task
+async def echo_async(value: Any) -> Any:
+    await asyncio.sleep(0)
+    return value
+
+
+@api.task
+def fail(how: str) -> Any:
+    class Local(Exception):
+        pass
+
+    if how == "exit":
+        sys.exit("gone")
+    returned = {"object": object(), "nan": float("nan"), "huge": "x" * 2**21}
+    if how in returned:
+        return returned[how]
+    raise {"plain": OutOfStock, "nested": OutOfStock.Forever, "local": Local}[how]("no soap")
+
+
+@api.task(takes_context=True)
+def succeed_on(context: TaskContext, attempt: int) -> Any:
+    if context.attempt < attempt:
+        raise OutOfStock(f"attempt {context.attempt}")
+    result = context.task_result
+    return {"id": result.id, "status": result.status, "errors": len(result.errors), "args": result.args}
+
+
+@api.task
+def postpone() -> None:
+    raise Defer("later", delay_seconds=3600)
+
+
+@api.task
+def outlast_the_lease(cancel: bool = False) -> None:
+    job = current_job()
+    if cancel:
+        task_backends["default"].client.cancel(job.job_id)
+    while not job.lost:
+        job.check()
+
+
+@api.task(queue_name="mail", priority=7)
+def send_mail() -> None:
+    calls.append("mail")
+
+
+@api.task(backend="immediate")
+def declared_elsewhere() -> str:
+    return "here"

@@ -1,0 +1,112 @@
+"""A project from `django-admin startproject`, set up as the guide says and run through its manage.py."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from scripts.generate import ROOT
+from shampoo_queue import Shampoo
+from tests.django.helpers import API_NAME
+from tests.project.docs.pages import find_blocks, find_commands
+from tests.server.ui.helpers import Browser
+from tests.support.http_server import RunningServer
+from tests.support.servers import wait_until
+
+pytestmark = [pytest.mark.extras, pytest.mark.integration]
+
+PAGE = "docs/how-to/django.md"
+SETTINGS, TASKS, ENQUEUE, ON_COMMIT, OPTIONS = (
+    block.replace("django.tasks", API_NAME) for block in find_blocks(PAGE, "python")
+)
+
+DATABASE_TASKS = """
+import pathlib, time
+from django.db import connection
+from django.dispatch import receiver
+from shampoo_queue.django.compat import signals
+
+def use_and_break_the_connection():
+    connection.cursor().execute("SELECT 1")
+    connection.connection.close()
+
+@task
+def wait_for(name):
+    use_and_break_the_connection()
+    pathlib.Path(name + ".started").touch()
+    while not pathlib.Path(name).exists():
+        time.sleep(0.01)
+    return name
+
+@receiver(signals.task_finished)
+def record(task_result, **kwargs):
+    use_and_break_the_connection()
+    pathlib.Path(task_result.return_value + ".finished").touch()
+"""
+
+
+def append(path: str, text: str) -> None:
+    with open(path, "a") as file:
+        file.write(text)
+
+
+def run(*arguments: str) -> str:
+    return subprocess.run([sys.executable, *arguments], stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+@pytest.fixture(autouse=True)
+def _start_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in os.environ:
+        if name.startswith("SHAMPOO_"):
+            monkeypatch.delenv(name)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    monkeypatch.chdir(tmp_path)
+    run("-m", "django", "startproject", "mysite")
+    monkeypatch.chdir("mysite")
+    append("mysite/settings.py", SETTINGS)
+    append("mysite/tasks.py", TASKS)
+
+
+def test_guide() -> None:
+    # Each process starts the embedded server, and stops it when it exits.
+    job_id = run("manage.py", "shell", "--command", ENQUEUE + ON_COMMIT).split()[-1]
+    (command,) = find_commands(PAGE, "python")
+    run(*command, "--burst")
+    issue, _, schedule = find_commands(PAGE, "shampoo")
+    with Shampoo.connect() as queue, RunningServer(queue.url) as server:
+        assert sorted(str(queue.ops.job(job.job_id).result) for job in queue.ops.jobs().entries) == ["5", "9"]
+        token = run("-m", "shampoo_queue.cli", *issue).strip()
+        with closing(Browser(server.url)) as browser:
+            browser.post("/ui/sign-in", token=token)
+            page = browser.get(f"/ui/jobs/{job_id}").text
+        assert "mysite.tasks.add" in page
+        assert re.search(r">Result</h2>.*\n.*>5</pre>", page)
+        run("-m", "shampoo_queue.cli", *schedule)
+
+
+def test_supervised_handler_processes_finish_on_sigterm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    append("mysite/settings.py", OPTIONS + 'TASKS["default"]["OPTIONS"].update(runs_in="process", concurrency=1)')
+    append("mysite/tasks.py", DATABASE_TASKS)
+    monkeypatch.chdir(tmp_path)  # only manage.py knows where the project is
+    Path("first").touch()
+    with Shampoo.connect(project="shop") as queue:
+        client = queue.client()
+        for name in ("first", "second"):
+            job = client.enqueue(kind="django:mail", payload={"task": "mysite.tasks.wait_for", "args": [name]})
+        command = [sys.executable, "mysite/manage.py", "shampoo_work", "--processes", "1", "--queue", "mail"]
+        with subprocess.Popen(command) as worker:
+            try:
+                wait_until(Path("second.started").exists, "the second task starts", timeout=90)
+            finally:
+                worker.terminate()
+                Path("second").touch()
+        assert worker.returncode == 0
+        assert (client.job(job.job_id).result, client.job(job.job_id).attempts) == ('"second"', 1)
+    assert sorted(path.stem for path in tmp_path.glob("*.finished")) == ["first", "second"]

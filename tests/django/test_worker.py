@@ -1,0 +1,131 @@
+"""The backend's options, the system checks and `manage.py shampoo_work`."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import CommandError
+from django.test import override_settings
+
+from shampoo_queue import Client, Unavailable
+from shampoo_queue.django import execution
+from shampoo_queue.django.compat import InvalidTask, signals
+from tests.django.helpers import BACKEND, IMMEDIATE, Site, api
+from tests.support.queue import Clock
+
+pytestmark = pytest.mark.extras
+
+
+def list_problems(deploy: bool = False) -> set[str]:
+    messages = checks.run_checks(include_deployment_checks=deploy)
+    return {message.id for message in messages if message.id.startswith("shampoo")}
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"URL": "redis://:secret@host"}, "unknown option .*URL.*choose from url"),
+        ({"project": 7}, "project must be a non-empty string"),
+        ({"retries": True}, "retries must be a whole number"),
+        ({"retries": 5}, "from 0 to 4.*Defer"),
+        ({"runs_in": "async"}, "thread or process"),
+        ({"max_memory_mb": 100}, "needs runs_in='process'"),
+        ({"backoff": 3}, "backoff must be a list"),
+    ],
+)
+def test_bad_option_fails_the_check_and_the_enqueue(site: Site, options: dict[str, Any], message: str) -> None:
+    site.configure(**options)
+    assert list_problems() == {"shampoo.E002"}
+    with pytest.raises(ImproperlyConfigured, match=message):
+        site.tasks.echo.enqueue()
+
+
+def test_other_checks(site: Site) -> None:
+    assert list_problems() == set()
+    assert list_problems(deploy=True) == {"shampoo.W002"}
+    site.configure(queues=(), url="redis://unreachable.invalid")
+    assert list_problems(deploy=True) == {"shampoo.W001"}
+    with override_settings(INSTALLED_APPS=[]):
+        assert [message.id for message in api.default_task_backend.check()] == ["shampoo.E001"]
+
+
+def test_any_queue_name(site: Site) -> None:
+    site.configure(queues=())
+    site.tasks.send_mail.enqueue()
+    site.tasks.echo.using(queue_name="x" * 57).enqueue("long")
+    with pytest.raises(InvalidTask, match="at most 57 characters"):
+        site.tasks.echo.using(queue_name="x" * 58)
+    site.work()
+    assert site.tasks.calls == ["mail"]
+    site.work("--queue", "x" * 57)
+    assert site.tasks.calls == ["mail", ("long",)]
+
+
+def test_command_rejects_what_it_cannot_run(site: Site) -> None:
+    with pytest.raises(CommandError, match="choose from default, mail"):
+        site.work("--queue", "mial")
+    with pytest.raises(CommandError, match="one of: default, second"):
+        site.work("--backend", "immediate")
+    with pytest.raises(SystemExit, match="2"):
+        site.work("--concurrency", "0")
+    with override_settings(TASKS={"default": IMMEDIATE}), pytest.raises(CommandError, match="no backend"):
+        site.work()
+
+
+def test_only_backend_needs_no_option(site: Site) -> None:
+    with override_settings(TASKS={"default": IMMEDIATE, "jobs": {"BACKEND": BACKEND, "OPTIONS": site.connection}}):
+        assert site.run(site.tasks.echo_async.using(backend="jobs"), 3).return_value == 3
+
+
+def test_worker_leaves_the_tasks_of_other_projects(site: Site) -> None:
+    site.queue.principal("everywhere", "*")
+    result = site.tasks.echo.enqueue()
+    site.configure(principal="everywhere", project=None)
+    site.work()
+    assert site.client.job(result.id).status == "queued"
+
+
+def test_retry_waits_for_the_backoff(site: Site, clock: Clock) -> None:
+    site.configure(retries=1, backoff=[100])
+    result = site.run(site.tasks.succeed_on, 2)
+    assert (result.status, len(result.errors), result.finished_at) == ("READY", 1, None)
+    clock.advance(120)
+    site.work()
+    result.refresh()
+    assert (result.status, result.attempts) == ("SUCCESSFUL", 2)
+
+
+def test_defer_uses_no_attempt(site: Site) -> None:
+    result = site.run(site.tasks.postpone)
+    assert (result.status, result.attempts, result.errors) == ("READY", 0, [])
+
+
+def test_task_waits_if_its_job_cannot_be_read(site: Site, clock: Clock) -> None:
+    result = site.tasks.echo.enqueue()
+    with patch.object(Client, "job", side_effect=Unavailable()):
+        site.work()
+    job = site.client.job(result.id)
+    assert (job.status, job.attempts, site.tasks.calls) == ("delayed", 0, [])
+
+
+def test_time_limit_fails_at_once(site: Site) -> None:
+    site.configure(time_limit=0.05)
+    result = site.run(site.tasks.outlast_the_lease)
+    assert (result.status, result.attempts) == ("FAILED", 1)
+
+
+def test_receiver_that_raises_changes_nothing_and_nothing_is_kept(site: Site) -> None:
+    def receive(**kwargs: Any) -> None:
+        raise RuntimeError
+
+    site.tasks.fail.enqueue("plain")
+    signals.task_started.connect(receive)
+    try:
+        assert site.run(site.tasks.echo).status == "SUCCESSFUL"
+    finally:
+        signals.task_started.disconnect(receive)
+    assert not execution._endings
