@@ -11,7 +11,7 @@ local Limits = require('limits')
 local Script = require('lib.script')
 local call = redis.call
 local FIELDS = { 'quorum_id', 'project', 'state', 'review_state', 'merge_state', 'assignee', 'task_id',
-  'result_commit', 'created_at', 'changed_at', 'seq' }
+  'result_commit', 'created_at', 'changed_at', 'branch', 'seq' }
 local MAX_UNPACK = 1000
 
 -- Returns the scope of the indexes to read, and their names.

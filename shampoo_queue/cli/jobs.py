@@ -21,7 +21,7 @@ from shampoo_queue.cli.base import Command, Group, current
 from shampoo_queue.cli.options import connect, inspect
 from shampoo_queue.cli.output import emit, is_interactive, progress, retry_during_outage
 from shampoo_queue.cli.render import format_project, format_relative
-from shampoo_queue.contract.errors import InvalidArgument, JobNotRetryable, ShampooError
+from shampoo_queue.contract.errors import InvalidArgument, JobNotRetryable, ShampooError, UnknownLane
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.contract.text import parse_id_prefix
@@ -44,12 +44,14 @@ COLUMNS = {
 }
 
 
-def _reject_short_id(_context: click.Context, _parameter: click.Parameter, job_id: str | None) -> str | None:
-    """The dashboard shows shortened IDs, and "job not found" would suggest that such a job is gone."""
-    prefix = parse_id_prefix(job_id or "")
-    if prefix and len(prefix) < FULL_ID_LENGTH:
-        raise InvalidArgument(f"JOB_ID must be a full ID; find it with 'shampoo job list --search {prefix}'")
-    return job_id
+def _reject_short_id(_context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
+    """The dashboard shows shortened IDs, and "not found" would suggest that such a job or lane is gone."""
+    prefix = parse_id_prefix(text or "")
+    if not prefix or len(prefix) >= FULL_ID_LENGTH:
+        return text
+    if parameter.name == "lane_id":
+        raise InvalidArgument(f"LANE_ID must be a full ID; find it with 'shampoo lane list --all | grep {prefix}'")
+    raise InvalidArgument(f"JOB_ID must be a full ID; find it with 'shampoo job list --search {prefix}'")
 
 
 _KIND = click.Option(["--kind"], help="Filter by kind.")
@@ -319,14 +321,18 @@ def lane_list(**options: Any) -> None:
 
 
 @lane.command("show")
-@click.argument("lane_id")
+@click.argument("lane_id", callback=_reject_short_id)
 def lane_show(lane_id: str) -> None:
     """Show a lane with all its notes.
 
     It also works with a token.
     """
     queue = connect()
-    record = _read_lane(queue, lane_id, notes_after=0)
+    try:
+        record = _read_lane(queue, lane_id, notes_after=0)
+    except UnknownLane as error:  # its message, which the tools must keep, only repeats its code
+        error.message = "there is no such lane, or you may not see it; check the ID and the profile"
+        raise
     while len(record["notes"]) < record["note_count"]:
         page = _read_lane(queue, lane_id, notes_after=len(record["notes"]))
         if not page["notes"]:  # they have just expired
@@ -387,8 +393,10 @@ def _build_row(noun: str, entry: Mapping[str, Any], now: str, omit: Sequence[str
 
 
 def _describe_lanes(lanes: Sequence[Mapping[str, Any]], now: str) -> RenderableType:
+    """Return a table with a line under each lane that has a branch."""
     rows = [_build_row("lane", entry, now) for entry in lanes]
-    return render.table(rows, flexible=list(rows[0])[1:])
+    table = render.table(rows, flexible=list(rows[0])[1:])
+    return render.NotedTable(table, {entry["lane_id"]: entry["branch"] for entry in lanes})
 
 
 def _describe_jobs(jobs: Sequence[Mapping[str, Any]], now: str) -> RenderableType:

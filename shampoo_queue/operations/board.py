@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from shampoo_queue.contract import limit
-from shampoo_queue.contract.results import LaneEntry
 from shampoo_queue.masking import mask_credentials
 from shampoo_queue.operations import lanes
 from shampoo_queue.operations.calls.caller import Caller
@@ -70,7 +69,7 @@ def read_column(caller: Caller, /, state: str, review_state: str | None = None, 
     cursor = ""
     for _ in range(MAX_SEARCHED // COLUMN_SIZE):
         _now, rows = yield from caller.run_script("lane_list", *arguments, cursor)
-        page = [records.decode_lane(LaneEntry, row) for *row, _cursor in rows]
+        page = [records.decode_listed_lane(row) for *row, _cursor in rows]
         found += [lane for lane in page if review_state in (None, lane["review_state"])]
         if len(rows) < COLUMN_SIZE or len(found) >= COLUMN_SIZE:
             break

@@ -63,7 +63,7 @@ class _List(ToolScript[LaneListResult]):
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
         _now, rows = reply
-        lanes = [records.decode_lane(LaneEntry, row) for *row, _cursor in rows]
+        lanes = [LaneEntry(**records.decode_listed_lane(row)) for *row, _cursor in rows]
         return {"lanes": lanes, "count": len(lanes)}
 
 

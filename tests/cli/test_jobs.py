@@ -179,6 +179,24 @@ def test_lane_list_and_show(cli: Cli) -> None:
     ]
 
 
+@pytest.mark.parametrize("columns", [80, 120])
+def test_lane_list_shows_branches(cli: Cli, columns: int) -> None:
+    quorum_id = cli.queue.shampoo.registry.quorum_open("p")
+    conductor = cli.queue.shampoo.client("c")
+    conductor.lane_create(quorum_id=quorum_id, branch="lanes/search/schema")
+    conductor.lane_create(quorum_id=quorum_id)
+    assert [lane["branch"] for lane in cli.done("lane", "list")["lanes"]] == ["", "lanes/search/schema"]
+    assert "lanes/search/schema" in plain(on_terminal(cli, "lane", "list", columns=columns))
+    assert "branch" not in cli.done("call", "lane_list", "--as", "c")["lanes"][1]
+
+
+def test_lane_show_says_what_is_wrong_with_an_id(cli: Cli) -> None:
+    lane_id = "7d0e7c0a-5a0e-4b3c-9a53-0d5d3f1f5f0e"
+    assert "unknown_lane: there is no such lane" in cli.run("lane", "show", lane_id).err
+    assert "invalid_argument: LANE_ID must be a full ID" in cli.run("lane", "show", lane_id[:8]).err
+    assert cli.run("call", "lane_get", "--as", "c", "--lane-id", lane_id).err == "unknown_lane: unknown_lane\n"
+
+
 def test_cancel_and_requeue_one_job(cli: Cli) -> None:
     job_id = add_jobs(cli)[0]
     assert cli.run("job", "retry", job_id).error == "1 job_not_retryable"

@@ -216,7 +216,7 @@ def _decode_lane_merge(record: Record, events: Events) -> Iterator[Item]:
 def _decode_lane_list(record: Record, events: Events) -> Iterator[Item]:
     _, rows = record.reply if record.succeeded else (0, ())
     for row in rows:
-        lane_id, _, _, state, review_state, merge_state, *_, changed_at, _ = (field.decode() for field in row)
+        lane_id, _, _, state, review_state, merge_state, *_, changed_at, _, _ = (field.decode() for field in row)
         yield Item(lane_id, "read", (state, review_state, merge_state, int(changed_at)))
 
 

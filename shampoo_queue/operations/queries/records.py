@@ -382,7 +382,7 @@ def get_lane(
             raise InvalidArgument(f"notes_after must be from 0 to {contract.limit('notes')}")
         after = str(notes_after)
     _now, row, count, entries = yield from run_query(scope, "lane_get", encode_id(lane_id), job_id, after, *fields)
-    lane = decode_lane(LaneRecord, (lane_id, *row))
+    lane = _decode_lane(LaneRecord.model_fields, (lane_id, *row))
     if notes_after is None:
         return lane
     notes = [decode_note(number, entry) for number, entry in enumerate(entries, notes_after + 1)]
@@ -406,7 +406,7 @@ def list_lanes(
     limit: int = 100,
     cursor: str | None = None,
 ) -> Operation[Page[dict[str, str]]]:
-    """Return one page of lanes, newest first. Filters and paging work as for jobs."""
+    """Return one page of lanes with their branches, newest first. Filters and paging work as for jobs."""
     _check_choice("state", state, contract.LANE_STATES)
     where = check_filters(quorum_id=quorum_id, project=project, state=state, assignee=assignee)
     filters: list[str] = []
@@ -418,7 +418,7 @@ def list_lanes(
 
     def read(cursor: str, _count: int) -> Operation[_Batch[dict[str, str]]]:
         now, rows = yield from run_query(operator, "lane_list", *filters, str(_MAX_PAGE_SIZE), cursor)
-        lanes = {decode_text(position): decode_lane(LaneEntry, row) for *row, position in rows}
+        lanes = {decode_text(position): decode_listed_lane(row) for *row, position in rows}
         cursor = list(lanes)[-1] if len(rows) == _MAX_PAGE_SIZE else ""
         return now, cursor, {position: lane for position, lane in lanes.items() if assignee in (None, lane["assignee"])}
 
@@ -428,9 +428,13 @@ def list_lanes(
 # Arguments and replies
 
 
-def decode_lane(model: type[LaneEntry], values: Iterable[Any]) -> dict[str, str]:
-    """Decode a lane whose values come in the order of the model's fields."""
-    lane = dict(zip(model.model_fields, map(decode_text, values), strict=True))
+def decode_listed_lane(row: Iterable[Any]) -> dict[str, str]:
+    """Decode a row of `lane_list.lua`, without its cursor. It has a `branch`, which the tool's result leaves out."""
+    return _decode_lane((*LaneEntry.model_fields, "branch"), row)
+
+
+def _decode_lane(names: Iterable[str], values: Iterable[Any]) -> dict[str, str]:
+    lane = dict(zip(names, map(decode_text, values), strict=True))
     return lane | {name: decode_timestamp(lane[name]) for name in ("created_at", "changed_at")}
 
 
