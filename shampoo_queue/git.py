@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import subprocess
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 from urllib.parse import unquote
 
-import psutil
-
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
 from shampoo_queue.masking import mask_credentials
+from shampoo_queue.processes import list_descendants, send_signal
 
 TIMEOUT_SECONDS = 600.0
 MAX_ERROR_CHARS = 2000
@@ -136,17 +135,11 @@ class Git:
             try:
                 stdout, stderr = process.communicate(stdin.encode(), timeout=self._timeout_seconds)
             except BaseException:
-                _kill_tree(process.pid)
+                descendants = list_descendants(process.pid)
+                process.kill()
+                send_signal(descendants, signal.SIGKILL)
                 raise
         return process.returncode, stdout.decode(errors="replace"), stderr.decode(errors="replace")
-
-
-def _kill_tree(pid: int) -> None:
-    with suppress(psutil.Error):
-        parent = psutil.Process(pid)
-        for process in [parent, *parent.children(recursive=True)]:
-            with suppress(psutil.Error):
-                process.kill()
 
 
 def without_location(environment: Mapping[str, str]) -> dict[str, str]:

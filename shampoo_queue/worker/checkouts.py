@@ -18,12 +18,11 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-import psutil
-
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.git import Git, GitError, check_branch, check_ref, check_repo, is_commit_id, without_location
+from shampoo_queue.processes import is_running, list_session
 from shampoo_queue.transport.embedded import default_path
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Fail, Job, Release
@@ -286,7 +285,7 @@ def _hold_slot(folder: Path) -> Iterator[Path]:
                 continue
             lock.seek(0)
             holder = lock.read()
-            if holder.isdigit() and _is_session_alive(int(holder)):
+            if holder.isdigit() and any(map(is_running, list_session(int(holder)))):
                 continue  # its handler was killed, but its command still works in the clone
             lock.truncate(0)
             lock.write(str(os.getsid(0)))
@@ -296,14 +295,6 @@ def _hold_slot(folder: Path) -> Iterator[Path]:
             finally:
                 lock.truncate(0)
             return
-
-
-def _is_session_alive(session_id: int) -> bool:
-    for pid in psutil.pids():
-        with suppress(OSError, psutil.Error):
-            if os.getsid(pid) == session_id and psutil.Process(pid).status() != psutil.STATUS_ZOMBIE:
-                return True
-    return False
 
 
 def _remove(path: Path) -> None:

@@ -16,6 +16,7 @@ import psutil
 
 from shampoo_queue.clock import now
 from shampoo_queue.contract import AttemptError, limit
+from shampoo_queue.processes import is_running, list_descendants, list_session, send_signal
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.telemetry import log
 
@@ -154,11 +155,11 @@ def _terminate(pipes: _Pipes) -> None:
     Waiting for the shell alone would not do: it dies at once, while the program that it started is cleaning up.
     """
     processes = _list_processes()
-    _send_signal(processes, signal.SIGTERM)
+    send_signal(processes, signal.SIGTERM)
     deadline = now() + TERMINATE_SECONDS
-    while now() < deadline and any(map(_is_running, processes)):
+    while now() < deadline and any(map(is_running, processes)):
         pipes.transfer()
-    _send_signal(processes + _list_processes(), signal.SIGKILL)
+    send_signal(processes + _list_processes(), signal.SIGKILL)
 
 
 def _list_processes() -> list[psutil.Process]:
@@ -166,43 +167,20 @@ def _list_processes() -> list[psutil.Process]:
 
     Parents come first. A script whose child was signalled before it could go on, or exit without cleaning up.
     """
-    processes: list[psutil.Process] = psutil.Process().children(recursive=True)
-    for pid in sorted(_list_session() - {process.pid for process in processes}):
-        with suppress(psutil.Error):
-            processes.append(psutil.Process(pid))
-    return processes
+    descendants = list_descendants(os.getpid())
+    return descendants + [process for process in _list_own_session() if process not in descendants]
 
 
-def _list_session() -> set[int]:
-    """Return the IDs of the other processes in the session that this one leads."""
-    members = set()
-    for pid in set(psutil.pids()) - {os.getpid(), 0}:  # macOS lists 0, which would mean this process
-        with suppress(ProcessLookupError, PermissionError):
-            if os.getsid(pid) == os.getpid():
-                members.add(pid)
-    return members
-
-
-def _send_signal(processes: list[psutil.Process], signum: signal.Signals) -> None:
-    for process in processes:
-        with suppress(psutil.Error):
-            process.send_signal(signum)
-
-
-def _is_running(process: psutil.Process) -> bool:
-    try:
-        return bool(process.is_running() and process.status() != psutil.STATUS_ZOMBIE)
-    except psutil.Error:
-        return False
+def _list_own_session() -> list[psutil.Process]:
+    """Return the other processes in the session that this one leads."""
+    return [process for process in list_session(os.getpid()) if process.pid != os.getpid()]
 
 
 def _kill_leftovers() -> None:
     """Kill the rest of this process's session, including whatever is forked meanwhile."""
-    killed: set[int] = set()
-    remaining = _list_session()
+    killed: set[psutil.Process] = set()
+    remaining = set(_list_own_session())
     while remaining:
-        for pid in remaining:
-            with suppress(ProcessLookupError, PermissionError):
-                os.kill(pid, signal.SIGKILL)
+        send_signal(remaining, signal.SIGKILL)
         killed |= remaining
-        remaining = _list_session() - killed
+        remaining = set(_list_own_session()) - killed

@@ -24,10 +24,9 @@ from multiprocessing.connection import Connection, wait
 from pkgutil import resolve_name
 from typing import Any
 
-import psutil
-
 from shampoo_queue.clock import now
 from shampoo_queue.contract import Progress
+from shampoo_queue.processes import list_descendants
 from shampoo_queue.signals import install_signal_handlers
 from shampoo_queue.trace import attach_context
 from shampoo_queue.worker.handlers import RetryFilter
@@ -124,8 +123,8 @@ def _run_next_job(
 def kill_tree(pid: int) -> None:
     """Kill a handler process, its process group, and descendants that have left the group, as browsers do."""
     groups = set()
-    with suppress(psutil.Error, OSError):
-        for descendant in psutil.Process(pid).children(recursive=True):
+    with suppress(OSError):
+        for descendant in list_descendants(pid):
             with suppress(ProcessLookupError):
                 groups.add(os.getpgid(descendant.pid))
     others = groups - {pid, os.getpgrp()}
