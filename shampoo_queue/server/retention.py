@@ -8,7 +8,7 @@ from functools import cache
 
 from shampoo_queue.client.background import ListProfiles, PeriodicTask
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import EngineError, ShampooError, Unavailable
+from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.operations.admin.retention import Retention
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.storage.commands import Operation
@@ -19,8 +19,6 @@ PASS_SECONDS = 1.0  # per profile; the next pass continues with a larger backlog
 
 class RetentionTask(PeriodicTask):
     """Runs retention steps for one profile."""
-
-    quiet_errors = (Unavailable, EngineError)  # The server reports outages, and a pause stops deletion.
 
     def __init__(self, profile: str) -> None:
         super().__init__(f"apply the retention limits of profile {profile}", INTERVAL_SECONDS)

@@ -17,6 +17,7 @@ from shampoo_queue.storage.commands import Operation
 Window = Literal["hour", "day"]
 
 OUTCOMES = ("completed", "failed", "released", "expired", "deferred", "cancelled")
+JOB_COUNTERS = ("created", "claimed", "completed", "failed")  # fields of a `Bucket`
 BUCKETS_MS = (5, 25, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 60_000, 300_000, 900_000, 3_600_000)
 
 MAX_NAMED_KINDS = 100

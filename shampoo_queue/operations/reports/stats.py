@@ -17,7 +17,7 @@ from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.queries.history import event_id
 from shampoo_queue.operations.queries.records import MAX_QUEUE_PAGES, Scope, list_jobs, run_query
-from shampoo_queue.operations.reports.rates import read_rates
+from shampoo_queue.operations.reports.rates import JOB_COUNTERS, read_rates
 from shampoo_queue.operations.reports.unserved import UnservedKind, list_unserved
 from shampoo_queue.storage.codec import (
     decode_hash,
@@ -36,7 +36,6 @@ UNFINISHED_STATUSES = ("queued", "delayed", "retrying", "blocked", "claimed", "e
 _MAX_ROWS = 1_000
 _MEMORY_SAMPLE_SIZE = 20
 _QUOTAS = ("payload_max", "max_jobs", "max_bytes")
-_THROUGHPUT_FIELDS = ("created", "claimed", "completed", "failed")
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,7 +183,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
     quotas = {name: decode_int(stored[name]) for name in _QUOTAS if stored.get(name, "").isdigit()}
     drained_projects = controls["drained"]["projects"]
     rates: Sequence[Mapping[str, Any]] = yield from read_rates(operator)
-    minutes = [{"at": row["at"], **{name: row[name] for name in _THROUGHPUT_FIELDS}} for row in rates]
+    minutes = [{"at": row["at"], **{name: row[name] for name in JOB_COUNTERS}} for row in rates]
     unserved = yield from list_unserved(operator)
     server = yield from _inspect_server(operator, profile)
     return Status(
@@ -272,4 +271,4 @@ def _inspect_server(operator: Operator, profile: str) -> Operation[dict[str, Any
 
 
 def _sum_minutes(minutes: Sequence[Mapping[str, Any]]) -> dict[str, int]:
-    return {name: sum(row[name] for row in minutes) for name in _THROUGHPUT_FIELDS}
+    return {name: sum(row[name] for row in minutes) for name in JOB_COUNTERS}

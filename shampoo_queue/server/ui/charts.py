@@ -8,11 +8,12 @@ from itertools import groupby
 from statistics import fmean
 from typing import Any
 
+from shampoo_queue.operations.reports.rates import JOB_COUNTERS
+
 # In viewBox units.
 WIDTH = 600
 HEIGHT = 120
 _TABLE_ROWS = 12
-_COUNTERS = ("created", "claimed", "completed", "failed")
 _WEIGHTS = {"wait_ms": "claimed", "run_ms": "runs"}  # the number of jobs behind each mean
 _AXIS_STEPS = (10, 12, 15, 20, 25, 30, 40, 50, 60, 80, 100)
 
@@ -23,7 +24,7 @@ class Summary:
     """The job counts and mean durations of some buckets."""
 
     def __init__(self, buckets: Buckets) -> None:
-        self.totals = {name: sum(bucket[name] for bucket in buckets) for name in _COUNTERS}
+        self.totals = {name: sum(bucket[name] for bucket in buckets) for name in JOB_COUNTERS}
         self.means = {field: _average(buckets, field) for field in _WEIGHTS}
 
 
