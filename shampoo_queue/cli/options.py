@@ -20,6 +20,7 @@ from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, N
 from shampoo_queue.storage.commands import Operation
 
 T = TypeVar("T")
+MAX_OPEN_FILES = 65_536
 UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
 
@@ -109,8 +110,9 @@ def read_stdin(name: str, max_bytes: int, encoding: str = "utf-8") -> str:
         raise InvalidArgument(f"{name} is not valid UTF-8 at byte {error.start + 1} of stdin") from None
 
 
-def raise_open_file_limit(wanted: int = 65_536) -> None:
+def raise_open_file_limit() -> None:
     """Allow more connections than the usual soft limit of 1,024 files, as far as the hard limit permits."""
+    wanted = MAX_OPEN_FILES
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY:
         wanted = min(hard, wanted)

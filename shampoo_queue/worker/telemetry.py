@@ -72,7 +72,7 @@ class Stats:
 
     @property
     def ended(self) -> int:
-        """The number of finished attempts, with any outcome."""
+        """The number of finished attempts. A deferral does not use one."""
         return self.completed + self.failed + self.released + self.lost
 
 

@@ -281,6 +281,3 @@ def test_replaying_history_yields_the_current_state(queue: Queue, clock: Clock) 
     current[ids["untagged"]] |= {"owner": "", "fence": 0}  # as in events, which have no None
     events = queue.shampoo.history(limit=1000)
     assert replay(events) == current
-    for cut in range(0, len(events), 3):
-        earlier = replay(events[:cut])
-        assert {k: v for k, v in replay(events[cut:], earlier).items() if v} == current

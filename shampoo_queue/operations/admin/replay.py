@@ -202,28 +202,23 @@ def _differences(event: StoredEvent, expected: Fields) -> Iterator[str]:
             yield f"has {name} {event[name]!r}, expected {value!r}"
 
 
-def replay(
-    events: Iterable[Mapping[str, Any]], entities: dict[str, dict[str, Any]] | None = None
-) -> dict[str, dict[str, Any]]:
+def replay(events: Iterable[Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
     """Derive the current state of jobs and lanes from their events.
 
     Args:
         events: Events from `Shampoo.history`, oldest first.
-        entities: An earlier result to continue from. It is updated in place.
 
     Returns:
         By ID, each job's ``state``, ``owner``, ``attempts`` and ``fence``, and each lane's ``state``,
         ``review_state`` and ``merge_state``.
     """
-    known = {} if entities is None else entities
+    known: dict[str, dict[str, Any]] = {}
     for event in events:
         family = event["event"].partition(".")[0]
-        summary = known.setdefault(event["entity_id"], {})
         if family in _SUMMARIES:
+            summary = known.setdefault(event["entity_id"], {})
             stored = dict.fromkeys(EVENT_FIELDS, "") | {name: str(value) for name, value in event.items()}
             fields = fold({name: str(value) for name, value in summary.items()}, stored | {"number": stored["id"]})
             for name in _SUMMARIES[family]:
                 summary[name] = int(fields.get(name, 0)) if name in ("attempts", "fence") else fields.get(name, "")
-    if entities is not None:
-        return entities
-    return {name: fields for name, fields in known.items() if fields}
+    return known

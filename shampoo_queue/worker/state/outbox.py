@@ -132,7 +132,7 @@ class Outbox:
             elif lease.rejections == 2 and outcome.outcome != "stopped":
                 self._replace_rejected(lease, outcome, error)
             else:
-                self._reject(lease, outcome, error)
+                self._reject(lease, error)
 
     def _replace_rejected(self, lease: Lease, outcome: JobOutcome, error: RequestRejected) -> None:
         problem = error.detail
@@ -150,7 +150,7 @@ class Outbox:
             if isinstance(reply, MAYBE_CANCELLED) and outcome.outcome != "stopped":
                 self.confirm_stop(lease)
             if reply is not None and not self._was_recorded(lease, outcome, reply):
-                self._reject(lease, outcome, reply)
+                self._reject(lease, reply)
             elif lease.accepted:
                 lease.accepted = False
                 self.counts[outcome.outcome] += 1
@@ -167,7 +167,7 @@ class Outbox:
         returned = lease.outcome_unknown and outcome.outcome in ("released", "deferred")
         return returned and isinstance(error, JobNotClaimed | LeaseExpired)
 
-    def _reject(self, lease: Lease, outcome: JobOutcome, error: ToolError) -> None:
+    def _reject(self, lease: Lease, error: ToolError) -> None:
         if isinstance(error, QuotaExceeded):
             self.add(lease, HandlerResult.failure("fail", "QuotaExceeded", error.message))
             return
