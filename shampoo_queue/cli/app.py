@@ -190,7 +190,7 @@ def _describe_failure(error: BaseException, invocation: Invocation, logged_error
         case streams.OutputError():
             return ExitStatus.FAILED, f"output_failed: cannot write to stdout: {error}"
         case InvalidArgument() if not invocation.calls_tool:
-            return ExitStatus.USAGE, f"invalid_argument: {error.message.removeprefix('invalid argument: ')}"
+            return ExitStatus.USAGE, f"invalid_argument: {error.detail}"
         case Unavailable(__notes__=notes):  # a failure to connect, with the address and the cause
             return ExitStatus.UNAVAILABLE, f"unavailable: {_join_lines(notes[0])}"
         case CallError():

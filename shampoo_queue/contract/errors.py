@@ -107,14 +107,14 @@ class InvalidArgument(ToolError, code="invalid_argument", message="invalid argum
         "after_any": "after_any must name jobs of the same project",
     }
 
+    @property
+    def detail(self) -> str:
+        """What is wrong: the message without `base_message`."""
+        return self.message.removeprefix(f"{self.base_message}: ")
+
 
 class RequestRejected(InvalidArgument):
     """A proxy or server refuses an HTTP request because of its size or content. Sending it again cannot help."""
-
-    @property
-    def detail(self) -> str:
-        """Who rejected the request and why: the message without `base_message`."""
-        return self.message.removeprefix(f"{self.base_message}: ")
 
 
 class JobNotFound(ToolError, code="job_not_found", message="job not found", http=404):

@@ -63,4 +63,4 @@ def _check_handler(options: Mapping[str, Any]) -> None:
     try:
         check_handler_options(options)
     except InvalidArgument as error:
-        raise ConfigurationError(error.message.removeprefix(f"{InvalidArgument.base_message}: ")) from None
+        raise ConfigurationError(error.detail) from None
