@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections.abc import Sequence
 from typing import Any
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.jitter import uniform
 from shampoo_queue.pump.deliver import DeliveryResult, Sender
 from shampoo_queue.pump.network import canonical_origin
 from shampoo_queue.pump.payload import BadPayload, parse
@@ -139,5 +139,5 @@ class Pump:
             return Fail(f"no attempts left: {result.text}", error=error, group_delay_seconds=host_delay)
         delay = max(self._retry_schedule[job.attempts - 1], result.retry_after_seconds)
         # Jitter only lengthens the delay, so Retry-After is always honored.
-        delay *= random.uniform(1.0, 1.25)
+        delay *= uniform(1.0, 1.25)
         return Release(result.text, delay_seconds=delay, error=error, group_delay_seconds=host_delay)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import random
 import re
 from dataclasses import dataclass
 from typing import Any
@@ -17,6 +16,7 @@ from redis.exceptions import RedisError, ResponseError
 
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ShampooError, Unavailable, log_internal_error, parse_script_error
+from shampoo_queue.jitter import uniform
 from shampoo_queue.storage.commands import Command, RedisRequest, ScriptCall
 from shampoo_queue.transport.scripts import Script
 
@@ -89,7 +89,7 @@ _CODES_BY_MESSAGE = re.compile(
 
 def backoff_seconds(failures: int) -> float:
     """Return the delay before a retry, with jitter, given the number of earlier failures."""
-    return random.uniform(0.5, 1.0) * min(MAX_DELAY_SECONDS, FIRST_DELAY_SECONDS * 2.0**failures)
+    return uniform(0.5, 1.0) * min(MAX_DELAY_SECONDS, FIRST_DELAY_SECONDS * 2.0**failures)
 
 
 def backoff_until(deadline: float, failures: int) -> float:

@@ -16,12 +16,12 @@ from functools import partial
 from itertools import groupby
 from math import inf
 from queue import Empty, SimpleQueue
-from random import shuffle
 from typing import Any
 
 from shampoo_queue import systemd, trace
 from shampoo_queue.client import Shampoo
 from shampoo_queue.clock import now
+from shampoo_queue.jitter import shuffle
 from shampoo_queue.worker.background import PeriodicThread, join_all
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks

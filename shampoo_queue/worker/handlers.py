@@ -6,12 +6,12 @@ import inspect
 import pickle
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from random import uniform
 from typing import Any, Literal, NamedTuple, TypedDict
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.validation import MORE_ATTEMPTS_HINT
+from shampoo_queue.jitter import uniform
 from shampoo_queue.operations.calls.arguments import check_integer, is_integer, is_number
 from shampoo_queue.worker.job import Decision, Lost
 

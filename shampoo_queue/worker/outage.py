@@ -5,10 +5,10 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from random import uniform
 
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ToolError
+from shampoo_queue.jitter import uniform
 
 log = logging.getLogger("shampoo_queue.worker")
 

@@ -374,3 +374,10 @@ def test_cancelled_waits_neither_lose_nor_duplicate_jobs(
 def test_successive_waits_alternate_between_kinds(client: Client) -> None:
     client.create_many([{"kind": kind, "project": "p"} for kind in "aaabbb"])
     assert "".join(client.claim_wait(["a", "empty", "b"]).kind for _ in range(6)) in ("ababab", "bababa")
+
+
+def test_waiting_does_not_draw_from_the_global_generator(queue: Queue) -> None:
+    client = queue.principal("w", "")
+    state = random.getstate()
+    assert not client.claim_wait(timeout=0.2)
+    assert random.getstate() == state

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import math
-import random
 import secrets
 import time
 from collections.abc import Sequence
@@ -17,6 +16,7 @@ from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, JobInfo, limit, safe_name
 from shampoo_queue.contract.errors import InvalidArgument, JobFailed, Unavailable
+from shampoo_queue.jitter import uniform
 from shampoo_queue.operations.calls.arguments import is_number, is_unicode
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import MAX_WAIT_SECONDS, remote
@@ -191,7 +191,7 @@ def add_poll_jitter(seconds: float) -> float:
     """Shorten a routine poll interval, so that waiters spread out. A shorter one is a due time and stays exact."""
     if seconds < POLL_SECONDS:
         return seconds
-    return seconds * random.uniform(0.85, 0.98)
+    return seconds * uniform(0.85, 0.98)
 
 
 def _deadline_after(timeout: Any) -> float:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import inf
-from random import uniform
 from typing import Any, NamedTuple
 
 from shampoo_queue.contract import JobClaimResult, Progress
+from shampoo_queue.jitter import uniform
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Middleware
 from shampoo_queue.worker.job import Job, Lost

@@ -82,14 +82,14 @@ def run_seed(url: str, scripts: Path, seed: int) -> Report:
 
 @contextmanager
 def _seeded_ids_and_jitter(seed: int) -> Iterator[None]:
-    """Seeding the global generator would not do: other threads of the process also draw from it."""
+    """Make the IDs and the jitter of a run follow from its seed."""
     ids, jitter = Random(seed), Random(seed)
     with (
         patch(
             "shampoo_queue.operations.jobs.creation.new_id", lambda: str(uuid.UUID(bytes=ids.randbytes(16), version=4))
         ),
         patch("secrets.token_urlsafe", lambda _: ids.randbytes(6).hex()),  # for request IDs
-        patch("shampoo_queue.operations.jobs.waiting.random", jitter),
+        patch("shampoo_queue.operations.jobs.waiting.uniform", jitter.uniform),
         patch("shampoo_queue.worker.handlers.uniform", jitter.uniform),
         patch("shampoo_queue.worker.state.leases.uniform", jitter.uniform),
     ):
