@@ -9,7 +9,7 @@ import threading
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from shampoo_queue.contract.errors import ConfigurationError
@@ -125,7 +125,6 @@ def test_public_address_is_allowed(text: str) -> None:
     assert blocked_reason(ipaddress.ip_address(text)) is None
 
 
-@settings(deadline=None)
 @given(st.ip_addresses())
 def test_everything_python_considers_non_global_is_blocked(address: Address) -> None:
     wraps = isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None

@@ -7,7 +7,7 @@ import json
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from shampoo_queue.pump.payload import BadPayload, Origin, parse
@@ -214,7 +214,6 @@ def test_header_injection_is_rejected(value: str) -> None:
     assert "must be printable ASCII" in parse_error(make_payload(headers={"X-A": value}))
 
 
-@settings(deadline=None)
 @given(st.text(), st.text(), st.text(), st.dictionaries(st.text(), st.text(), max_size=3), st.text())
 def test_arbitrary_input_yields_safe_headers_or_bad_payload(
     uri: str, method: str, body: str, headers: dict[str, str], noise: str
@@ -232,7 +231,6 @@ def test_arbitrary_input_yields_safe_headers_or_bad_payload(
             assert f"{name}: {value}".isascii() and f"{name}: {value}".isprintable()
 
 
-@settings(deadline=None)
 @given(st.from_regex(r"https?://[a-z0-9.:@\[\]%/\\?#-]{0,40}", fullmatch=True))
 def test_accepted_uri_has_an_unambiguous_host(uri: str) -> None:
     try:
