@@ -15,7 +15,7 @@ from tests.support.queue import Engine, Queue
 @pytest.fixture
 def server(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningServer]:
     # An earlier test may have enabled tracing for this process, and jobs would then store random trace IDs.
-    monkeypatch.setattr("shampoo_queue.operations.jobs.creation.export_context", lambda: "")
+    monkeypatch.setattr("shampoo_queue.operations.calls.enqueue_hooks.export_context", lambda *_: "")
     with RunningServer(engine.url, extensions=True, failed_per_minute=1_000_000) as server:
         yield server
 
