@@ -98,6 +98,14 @@ def test_job_show(cli: Cli) -> None:
     assert cli.done("job", "show", job_id, "--payload") == {**output, "payload": "päy\nload"}
 
 
+def test_explain_names_the_parent_whose_end_a_job_awaits(cli: Cli) -> None:
+    parent = cli.queue.shampoo.client("c").enqueue(kind="k", project="p").job_id
+    options = ["--as", "c", "--kind", "k", "--project", "p", "--after-any", f'["{parent}"]']
+    job_id = cli.done("call", "job_enqueue", *options)["job_id"]
+    assert cli.done("job", "show", job_id)["after_any"] == [parent]
+    assert f"waiting for {parent}" in " ".join(plain(on_terminal(cli, "explain", job_id)).split())
+
+
 def test_show_and_explain_include_job_options(cli: Cli) -> None:
     client = cli.queue.shampoo.client("c")
     job_id = client.enqueue(kind="k", project="p", priority=-3, max_attempts=2).job_id

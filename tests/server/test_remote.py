@@ -88,7 +88,7 @@ def post(server: RunningServer, token: str, operation: str, /, **arguments: Any)
 def test_job_lifecycle(client: Any, queue: Queue) -> None:
     assert (client.principal, client.grants()) == ("boss", ["", "p"])
     job = client.enqueue(kind="k", payload={"a": 1}, max_attempts=3, group="g")
-    later = client.enqueue(kind="k", run_at=datetime.now(UTC) + timedelta(hours=1), after=[job])
+    later = client.enqueue(kind="k", run_at=datetime.now(UTC) + timedelta(hours=1), after=[job], after_any=[job])
     client.release(client.job_claim(), reason="\ud800", error=AttemptError("Oops", "\ud800"))
     client.defer(client.job_claim())
     claim = client.claim_wait("k", timeout=1)

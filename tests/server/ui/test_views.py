@@ -240,6 +240,16 @@ def test_job_page_shows_job_options(queue: Queue, sign_in: SignIn) -> None:
         assert phrase in text
 
 
+def test_job_page_marks_the_parents_that_have_ended(queue: Queue, sign_in: SignIn) -> None:
+    boss = queue.principal("boss", "p", conductor=True)
+    ended, waiting = queue.create(boss, 2, project="p")
+    job_id = boss.enqueue(kind="k", project="p", after_any=[ended, waiting]).job_id
+    boss.cancel(ended)
+    text = sign_in("ada", "p").get(f"/ui/jobs/{job_id}").text
+    assert f'{ended}</a> <span class="muted">ended</span>' in text
+    assert f"{waiting}</a><br>" in text
+
+
 def test_live_panels_support_conditional_requests(queue: Queue, sign_in: SignIn) -> None:
     ada = sign_in("ada", "*", "p")
     boss = queue.principal("boss", "p", conductor=True)
