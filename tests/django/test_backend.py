@@ -25,7 +25,7 @@ from tests.support.queue import Clock
 pytestmark = [
     pytest.mark.extras,
     pytest.mark.parametrize(
-        ("engine", "site"), [("embedded", "direct"), ("embedded", "http"), ("redis7", "direct")], indirect=True
+        ("engine", "site"), [("embedded", "direct"), ("redis7", "direct"), ("redis7", "http")], indirect=True
     ),
 ]
 
