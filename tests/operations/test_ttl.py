@@ -47,6 +47,7 @@ def test_job_starts_until_its_deadline_and_then_fails(queue: Queue, client: Clie
     assert not client.job_claim()
     assert (outcome(client, first), outcome(client, second)) == (("claimed", None), FAILED)
     assert queue.shampoo.history()[-1].actor == "system"
+    assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
 
 
 @pytest.mark.parametrize("value", [0, -1, 31_536_001, float("nan"), "10", True])
