@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from shampoo_queue.admin.reads import WRONG_TYPE, Check, Read, decode
 from shampoo_queue.admin.state import RESTORE, Finding, ScanState, quote
 from shampoo_queue.client import Shampoo
+from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import CallError, ShampooError, Unavailable
 from shampoo_queue.operations.admin.replay import Fields
 from shampoo_queue.operations.admin.retention import Retention
@@ -31,7 +32,6 @@ CHECKS_PER_CALL = 100
 
 _LARGE_CHECKS_PER_CALL = 10
 _COLLECTIONS_PER_PAGE = 20
-_MAX_REASON_LENGTH = 512
 _SCAN_COMMANDS = {"zset": "ZSCAN", "hash": "HSCAN", "set": "SSCAN"}
 
 
@@ -209,7 +209,7 @@ class Scanner:
     def _repair(self, findings: dict[str, list[Finding]]) -> str:
         """Apply the fixes for findings, grouped by their encoded check. Drop those that no longer reproduce."""
         reasons = dict.fromkeys(f"{finding.key}: {finding.code}" for group in findings.values() for finding in group)
-        reason = "; ".join(reasons)[:_MAX_REASON_LENGTH]
+        reason = "; ".join(reasons)[: limit("reason")]
         _, result = self.queue.execute(self.queue.operator.run_script("repair", reason, *findings))
         event, digits = decode(result).split()
         for group, fixed in zip(findings.values(), digits, strict=True):
