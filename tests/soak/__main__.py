@@ -10,7 +10,6 @@ import random
 import shlex
 import shutil
 import signal
-import subprocess
 import sys
 import tempfile
 import time
@@ -22,6 +21,7 @@ from tests.soak.checker import Violation
 from tests.soak.faults import FAULTS
 from tests.soak.progress import BOUND_SECONDS
 from tests.soak.runner import Report, run_soak
+from tests.support.commit import find_commit
 from tests.support.servers import valkey
 
 MAX_PRINTED_VIOLATIONS = 5
@@ -51,7 +51,7 @@ def main(argv: list[str]) -> int:
 
     directory = Path(tempfile.mkdtemp(prefix="soak-"))
     report, started = Report(), time.monotonic()
-    run = {"commit": _find_commit(), "script_digest": scripts.library().digest, "seed": args.seed}
+    run = {"commit": find_commit(), "script_digest": scripts.library().digest, "seed": args.seed}
     try:
         for report in run_soak(directory, binary, args.minutes * 60, args.seed, args.faults):
             print(f"after round {report.rounds}: {_format_counts(report.counts)}", flush=True)
@@ -67,15 +67,6 @@ def main(argv: list[str]) -> int:
             shutil.rmtree(directory, ignore_errors=True)
     _print_summary(report, directory)
     return 1 if report.violations else 0
-
-
-def _find_commit() -> str | None:
-    """Return the commit, with ``-dirty`` after uncommitted changes, or None if git cannot tell."""
-    command = ["git", "describe", "--always", "--dirty", "--abbrev=40", "--exclude=*"]
-    try:
-        return subprocess.check_output(command, cwd=Path(__file__).parent, text=True, stderr=subprocess.DEVNULL).strip()
-    except (OSError, subprocess.CalledProcessError):
-        return None
 
 
 def _print_summary(report: Report, directory: Path) -> None:

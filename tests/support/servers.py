@@ -17,7 +17,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -213,7 +213,7 @@ class Server(_Managed):
             self._configure()
         before = len(self._log())
         _running.add(self)
-        self._process = _spawn([self.binary, str(self.folder / "server.conf"), *self.mode], self.folder / "log")
+        self._process = spawn([self.binary, str(self.folder / "server.conf"), *self.mode], self.folder / "log")
         try:
             wait_until(lambda: not self.running or self._is_serving(), f"a reply from {self.binary}")
             if self.running:
@@ -337,6 +337,7 @@ class SentinelTrio(_Topology):
     """A primary, a replica and three sentinels; `password` protects all of them."""
 
     service = "shampoo"
+    replica_count = 1
 
     def __init__(self, binary: str, folder: Path, *options: str, password: str | None = None) -> None:
         self.password, self._auth_options = password, ("--requirepass", password) if password else ()
@@ -386,8 +387,8 @@ class SentinelTrio(_Topology):
         return (*self._auth_options, *(word for rule in rules for word in ("--sentinel", *rule)))
 
     def _agree(self, primary: Server) -> bool:
-        """Whether each running sentinel names this primary, one replica and three sentinels."""
-        expected = {"status": "ok", "address": _addresses([primary]), "slaves": 1, "sentinels": 3}
+        """Whether each running sentinel names this primary, its replicas and three sentinels."""
+        expected = {"status": "ok", "address": _addresses([primary]), "slaves": self.replica_count, "sentinels": 3}
         views = [server.call("INFO", "sentinel").get("master0", {}) for server in self.sentinels if server.running]
         return all(expected.items() <= view.items() for view in views)
 
@@ -410,20 +411,25 @@ def _format_config(options: Sequence[str]) -> str:
     return "".join(f"\n{word[2:]}" if word.startswith("--") else f' "{word}"' for word in quoted) + "\n"
 
 
-def _spawn(command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
-    """Spawn from a long-lived thread, because PR_SET_PDEATHSIG fires when the spawning thread exits."""
+def spawn(command: Sequence[str], log: Path, env: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
+    """Start a process that appends its output to `log` and, on Linux, dies with this one.
+
+    A long-lived thread starts it, because PR_SET_PDEATHSIG fires when the spawning thread exits.
+    """
     if threading.current_thread() is threading.main_thread():
-        return _popen(command, log)
-    return _spawner.submit(_popen, command, log).result()
+        return _popen(command, log, env)
+    return _spawner.submit(_popen, command, log, env).result()
 
 
-def _popen(command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
+def _popen(command: Sequence[str], log: Path, env: Mapping[str, str] | None) -> subprocess.Popen[bytes]:
     wrapper = (
         [sys.executable, "-I", "-S", "-c", _EXEC_WITH_PDEATHSIG, str(os.getpid())] if sys.platform == "linux" else []
     )
     with log.open("ab") as out:
         command = [*wrapper, *command]
-        return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True)
+        return subprocess.Popen(
+            command, env=env, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True
+        )
 
 
 @atexit.register

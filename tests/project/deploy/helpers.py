@@ -48,11 +48,6 @@ def read_yaml(*names: str) -> list[Any]:
     return [document for name in names for document in yaml.safe_load_all((DEPLOY / name).read_text("utf-8"))]
 
 
-def read_directives(path: Path) -> list[str]:
-    """Return a configuration file's lines, without comments and blank lines."""
-    return [line for line in path.read_text("utf-8").splitlines() if line and not line.startswith("#")]
-
-
 def read_shell_blocks() -> list[str]:
     """Return the shell examples in the deployment guide."""
     return re.findall(r"```sh\n(.*?)```", (DEPLOY / "README.md").read_text("utf-8"), re.DOTALL)

@@ -18,12 +18,12 @@ from tests.project.deploy.helpers import (
     ROOT,
     VALIDATORS,
     parse_command,
-    read_directives,
     read_yaml,
     run,
     shutdown_seconds,
     spawn,
 )
+from tests.support.deployment import read_directives
 from tests.support.servers import HOST, free_port, valkey, wait_until
 
 (COMPOSE,) = read_yaml("compose.yaml")

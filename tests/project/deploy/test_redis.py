@@ -10,23 +10,15 @@ from redis.exceptions import ResponseError
 
 from shampoo_queue import Shampoo
 from tests.conftest import program
-from tests.project.deploy.helpers import DEPLOY, read_directives
-from tests.support.servers import HOST, Cluster, SentinelTrio, Server, free_port, valkey, wait_until
+from tests.support.deployment import CONFIGS, ConfiguredSentinels, configure_server, read_directives
+from tests.support.servers import Cluster, valkey, wait_until
 
-CONFIGS = DEPLOY / "redis"
 HOST_WARNINGS = re.compile(r"overcommit|Transparent Huge Pages|TCP backlog")
 
 
 @pytest.fixture(params=["valkey", "redis"])
 def binary(request: pytest.FixtureRequest) -> str:
     return program(request.param)
-
-
-def configure_server(binary: str, directory: Path, name: str, *options: str) -> Server:
-    """Return a server that uses a shipped configuration, with a local address and directory."""
-    port = free_port()
-    local = ("--bind", HOST, "--port", str(port), "--dir", str(directory.resolve() / str(port)))
-    return Server(binary, directory, "--include", str(CONFIGS / name), *local, *options, port=port)
 
 
 def run_job(url: str) -> None:
@@ -56,20 +48,6 @@ def test_single_server_starts_without_warnings_and_persists_jobs(
         (server.kill if fsync == "always" else server.stop)()
         server.start()
         assert read_last_event(server.url) == "job.completed"
-
-
-class ConfiguredSentinels(SentinelTrio):
-    """A Sentinel deployment that uses the shipped files."""
-
-    def __init__(self, binary: str, directory: Path) -> None:
-        super().__init__(binary, directory)
-        self.primary, self.replica = (configure_server(binary, directory, "sentinel/server.conf") for _ in range(2))
-        self.servers = [*self.sentinels, self.replica, self.primary]
-
-    def _sentinel_options(self) -> tuple[str, ...]:
-        lines = read_directives(CONFIGS / "sentinel" / "sentinel.conf")
-        options = " ".join(f"--{line}" for line in lines if not line.startswith(("bind ", "port ")))
-        return tuple(options.replace("127.0.0.1 6379", f"{HOST} {self.primary.port}").split())
 
 
 @pytest.mark.slow

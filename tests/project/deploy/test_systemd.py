@@ -17,13 +17,13 @@ from tests.project.deploy.helpers import (
     assert_no_denials,
     create_user,
     parse_command,
-    read_directives,
     read_rule,
     run,
     shutdown_seconds,
     spawn,
 )
 from tests.support.cli import Cli
+from tests.support.deployment import read_directives
 from tests.support.load import open_queue
 from tests.support.programs import require
 from tests.support.queue import Queue
