@@ -15,13 +15,12 @@ CORE_TESTS = $(addprefix tests/,admin app cli client contract operations storage
 IMPORT_EXTRAS = tests/transport/test_http.py tests/worker/test_server_loss.py
 QUICK = not integration and not slow
 TESTS ?= tests
-MINUTES ?= 10
 SEEDS ?= 2000
 EXAMPLES ?= 20000
 FUZZ_SECONDS ?= 60
 
 .PHONY: help demo test test-newest test-lowest test-integration test-all prerequisites interop coverage mutants soak \
-  simulate fuzz test-values test-upgrade check generate docs bench wheel clean test-lowest-core test-lowest-extras test-lowest-mcp
+  endurance simulate fuzz test-values test-upgrade check generate docs bench wheel clean test-lowest-core test-lowest-extras test-lowest-mcp
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-20s%s\n", $$1, $$2 }' Makefile
@@ -71,8 +70,13 @@ coverage: $(VENV)/.test ## report the coverage recorded with COVERAGE=1, and fai
 mutants: $(VENV)/.test ## check that the tests catch deliberate bugs; MUTANTS=pattern selects some
 	$(BIN)/python -m tests.system.mutants.run $(MUTANTS)
 
+soak: MINUTES ?= 10
 soak: $(VENV)/.test ## run a fleet under faults for MINUTES and check every result
 	$(BIN)/python -m tests.soak --minutes $(MINUTES)
+
+endurance: MINUTES ?= 60
+endurance: $(VENV)/.test ## run 1,000 jobs a second for MINUTES under kills and failovers, and check that nothing grows
+	$(BIN)/python -m tests.endurance --minutes $(MINUTES)
 
 test-values: $(VENV)/.test ## send EXAMPLES generated arguments and results, and check that they arrive unchanged
 	VALUE_EXAMPLES=$(EXAMPLES) $(BIN)/pytest --timeout=0 tests/app/test_value_properties.py

@@ -1,0 +1,225 @@
+"""Start, kill and measure the processes."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from urllib.request import ProxyHandler, Request, build_opener
+
+import psutil
+from redis.exceptions import RedisError
+
+from shampoo_queue import Shampoo
+from tests.endurance import ledger
+from tests.endurance.checks import MIB, Reading
+from tests.endurance.workload import HEADROOM, PRIMARY, PROBE_PROJECT, PROJECTS, SHARES
+from tests.support.deployment import ConfiguredSentinels, configure_server
+from tests.support.servers import HOST, Server, free_port, spawn, wait_until
+
+ROOT = Path(__file__).parents[2]
+DURABILITY = "replicated:1"
+RECOVERY_SECONDS = 180  # Sentinel repeats a tied election after two minutes
+# The kinds of each worker, besides its probes and the schedules' jobs.
+WORKERS = {
+    "worker-1": ("direct", "threaded"),
+    "worker-2": ("direct", "threaded"),
+    "worker-http": ("remote",),
+    "worker-idle": (),
+}
+PRODUCERS = {"producer": ("direct", "threaded", "delivery"), "producer-http": ("remote",)}
+_OPENER = build_opener(ProxyHandler({}))
+
+
+def _fetch(url: str, headers: dict[str, str] | None = None) -> str:
+    with _OPENER.open(Request(url, headers=headers or {}), timeout=5) as response:
+        return str(response.read().decode())
+
+
+class Deployment(ConfiguredSentinels):
+    """A primary, two replicas and three sentinels, with the shipped configuration."""
+
+    replica_count = 2
+
+    def __init__(self, binary: str, directory: Path) -> None:
+        super().__init__(binary, directory)
+        self.nodes = [self.primary, self.replica, configure_server(binary, directory, "sentinel/server.conf")]
+        self.servers = [*self.sentinels, *self.nodes]
+
+    def _start(self) -> None:
+        self.primary.start()
+        self.nodes[2].start()
+        self.nodes[2].call("REPLICAOF", HOST, self.primary.port)
+        self.nodes[2].call("CONFIG", "REWRITE")
+        wait_until(lambda: self._count_replicas() == 1, "the second replica follows the primary")
+        super()._start()
+
+    def await_primary(self) -> None:
+        """Wait until the sentinels agree on a primary that has a replica, and so can acknowledge writes."""
+        wait_until(lambda: self._find_primary() and self._count_replicas() > 0, "a primary answers", RECOVERY_SECONDS)
+
+    def await_replicas(self) -> None:
+        """Wait until the deployment can survive another kill."""
+        wait_until(lambda: self._find_primary() and self._count_replicas() == 2, "two replicas", RECOVERY_SECONDS)
+
+    def _find_primary(self) -> bool:
+        for node in self.nodes:
+            if node.running and self._agree(node):
+                self.primary = node
+                return True
+        time.sleep(0.1)
+        return False
+
+    def _count_replicas(self) -> int:
+        info = self.primary.call("INFO", "replication")
+        return sum(info[f"slave{index}"]["state"] == "online" for index in range(info["connected_slaves"]))
+
+
+class Program:
+    """A Python process, with the methods of a `Server`. It is ready once `port`, if it has one, says so."""
+
+    def __init__(self, arguments: Sequence[str], env: Mapping[str, str], log: Path, port: int | None) -> None:
+        self._command = [sys.executable, "-m", *arguments]
+        self._env = env
+        self._log = log
+        self._port = port
+        self._process: subprocess.Popen[bytes] | None = None
+
+    @property
+    def pid(self) -> int:
+        """The process ID, while it is started."""
+        process = self._process
+        if process is None:
+            raise RuntimeError("the program is not running")
+        return process.pid
+
+    @property
+    def running(self) -> bool:
+        """Whether the process is alive."""
+        return self._process is not None and self._process.poll() is None
+
+    def start(self) -> None:
+        """Start the process and wait until it is ready."""
+        self._process = spawn(self._command, self._log, self._env)
+        wait_until(self._is_ready, f"the process is ready; see {self._log}")
+
+    def kill(self) -> None:
+        """Send SIGKILL and wait for the process to exit."""
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
+
+    def _is_ready(self) -> bool:
+        if not self.running:
+            raise RuntimeError(f"a process exited as it started; see {self._log}")
+        if self._port:
+            _fetch(f"http://{HOST}:{self._port}/readyz")
+        return True
+
+
+class Fleet:
+    """Every process of the run, by name. Closing `stack` stops them."""
+
+    def __init__(self, stack: ExitStack, binary: str, directory: Path) -> None:
+        self._stack = stack
+        self._directory = directory
+        self.redis = stack.enter_context(Deployment(binary, directory))
+        self.members: dict[str, Server | Program] = {}
+        for prefix, servers in (("redis", self.redis.nodes), ("sentinel", self.redis.sentinels)):
+            self.members |= {f"{prefix}-{number}": server for number, server in enumerate(servers, 1)}
+        self.queue = Shampoo.connect(self.redis.url, profile="default", durability=DURABILITY, retry_seconds=2)
+        stack.enter_context(self.queue)
+        self.queue.registry.add_principal("app", conductor=True, grants=[*PROJECTS, PROBE_PROJECT])
+        self._metrics_token = self.queue.registry.issue_token("app", scope="metrics").token
+        self._serve_port = free_port()
+        self._receiver_port = free_port()
+        self.receiver_url = f"http://{HOST}:{self._receiver_port}"
+        token = self.queue.registry.issue_token("app").token
+        self._http_env = {"SHAMPOO_URL": f"http://{HOST}:{self._serve_port}", "SHAMPOO_TOKEN": token}
+
+    def start_services(self) -> None:
+        """Start everything but the producers."""
+        self._start("receiver", ["tests.endurance.receiver", str(self._receiver_port)], self._receiver_port)
+        serve = ["shampoo_queue.cli", "serve", "--log-level", "warning", "--port", str(self._serve_port)]
+        self._start("serve", serve, self._serve_port)
+        secrets = self._directory / "secrets.json"
+        secrets.touch(0o600)
+        secrets.write_text(json.dumps({"*": base64.b64encode(os.urandom(32)).decode()}))
+        pump = ["pump", "--secrets", str(secrets), "--allow-network", f"{HOST}/32", "--retry-schedule", "2s,5s,10s,30s"]
+        self._start_worker("pump", pump)
+        for name, kinds in WORKERS.items():
+            options = [f"--kind={kind}" for kind in (*kinds, "tick", f"probe-{name}")]
+            self._start_worker(name, ["work", "tests.endurance.jobs:app", *options])
+
+    def start_producers(self, started_at: float, seconds: float, rate: float) -> None:
+        """Offer a little more than `rate` jobs a second in total."""
+        for name, streams in PRODUCERS.items():
+            rates = [f"{stream}={SHARES[stream] * rate * HEADROOM}" for stream in streams]
+            self._start(name, ["tests.endurance.producer", str(started_at), str(seconds), self.receiver_url, *rates])
+
+    def find_name(self, target: str) -> str:
+        """Return the name of the process that a planned kill is aimed at."""
+        if target != PRIMARY:
+            return target
+        return next(name for name, member in self.members.items() if member is self.redis.primary)
+
+    def scrape(self) -> str:
+        """Return the metrics. Raises `OSError`."""
+        return _fetch(f"http://{HOST}:{self._serve_port}/metrics", {"Authorization": f"Bearer {self._metrics_token}"})
+
+    def measure(self) -> dict[str, Reading]:
+        """Return a reading of each process that answers, and one of the primary's data, which outlives them all."""
+        readings = {}
+        for name, member in self.members.items():
+            with suppress(psutil.Error, RedisError, RuntimeError):  # it is being restarted
+                reading = measure_process(member.pid)
+                if isinstance(member, Server) and member in self.redis.nodes:
+                    info = member.call("INFO", timeout=2)
+                    buffers = info["mem_total_replication_buffers"] + info["mem_aof_buffer"]
+                    data = {"data_mib": round((info["used_memory"] - buffers - info["mem_clients_normal"]) / MIB, 2)}
+                    reading["role"] = "loading" if info["loading"] else info["role"]
+                    reading["levels"] |= data
+                    # The replication backlog has a fixed limit, but fills again after every restart.
+                    resident = info["used_memory_rss"] - info["mem_total_replication_buffers"]
+                    reading["levels"]["memory_mib"] = round(resident / MIB, 2)
+                    reading["cpu_seconds"] += info["used_cpu_user_children"] + info["used_cpu_sys_children"]
+                    if member is self.redis.primary and reading["role"] == "master":
+                        levels = data | {"keys": info["db0"]["keys"], "connections": info["connected_clients"]}
+                        readings[PRIMARY] = Reading(pid=0, role="", cpu_seconds=0, levels=levels)
+                readings[name] = reading
+        return readings
+
+    def _start_worker(self, name: str, arguments: list[str]) -> None:
+        port = free_port()
+        self._start(name, ["shampoo_queue.cli", *arguments, "--log-level", "warning", f"--health-port={port}"], port)
+
+    def _start(self, name: str, arguments: list[str], port: int | None = None) -> None:
+        env = {key: value for key, value in os.environ.items() if not key.startswith("SHAMPOO_")}
+        env |= {"PYTHONPATH": str(ROOT), ledger.DIRECTORY_VARIABLE: str(self._directory), "SHAMPOO_HOLDER": name}
+        if name.endswith("-http"):
+            env |= self._http_env
+        else:
+            env |= {"SHAMPOO_URL": self.redis.url, "SHAMPOO_PRINCIPAL": "app", "SHAMPOO_DURABILITY": DURABILITY}
+        program = Program(arguments, env, self._directory / f"{name}.log", port)
+        self.members[name] = program
+        self._stack.callback(program.kill)
+        program.start()
+
+
+def measure_process(pid: int) -> Reading:
+    """Return what the operating system knows about a process."""
+    process = psutil.Process(pid)
+    levels = {
+        "memory_mib": round(process.memory_info().rss / MIB, 2),
+        "connections": len(process.net_connections("tcp")),
+        "files": process.num_fds(),
+        "threads": process.num_threads(),
+    }
+    cpu = process.cpu_times()
+    return Reading(pid=pid, role="", cpu_seconds=round(cpu.user + cpu.system, 2), levels=levels)

@@ -1,0 +1,36 @@
+"""What the fleet is asked to do, and when its processes are killed."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+
+PROJECTS = ("shop", "billing", "search", "mail")
+PROBE_PROJECT = "probes"
+SCHEDULES = ("in-code", "stored")
+# The share of each stream of jobs, which is also a kind. `remote` is enqueued and run over HTTP.
+SHARES = {"direct": 0.82, "threaded": 0.05, "remote": 0.10, "delivery": 0.03}
+HEADROOM = 1.05  # producers offer this much more than the required rate, because they do not resend rejected jobs
+
+PRIMARY = "primary"  # as a target: whichever server is the primary then
+# Parts of the run, as fractions of its duration.
+EARLY_KILLS = (0.05, 0.25)
+FAILOVERS = (0.32, 0.44, 0.56, 0.68)
+LATE_KILLS = (0.78, 0.92)
+FULL_PLAN_SECONDS = 1200
+
+
+def plan_kills(names: Sequence[str], seconds: float, seed: int) -> list[tuple[float, str]]:
+    """Return the time and the target of each kill, in order.
+
+    Every process dies early and again late. The life in between is over half of the run and spans the failovers, so a
+    leak has time to show. A short run has no time for the late kills or for more than two of these failovers.
+    """
+    rng = random.Random(seed)
+    is_full = seconds >= FULL_PLAN_SECONDS
+    plan = [(share * seconds, PRIMARY) for share in (FAILOVERS if is_full else FAILOVERS[1::2])]
+    for first, last in (EARLY_KILLS, LATE_KILLS) if is_full else (EARLY_KILLS,):
+        for index, name in enumerate(rng.sample(names, len(names))):
+            share = first + (last - first) * (index + rng.random()) / len(names)
+            plan.append((share * seconds, name))
+    return sorted(plan)
