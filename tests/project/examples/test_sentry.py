@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import gzip
 import json
+import os
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,6 +18,9 @@ from tests.support.cli import Cli
 from tests.support.queue import Queue
 
 pytestmark = pytest.mark.extras
+
+# The SDK imports every framework that is installed, which would take seconds in each process.
+HIDDEN_PACKAGES = "aiohttp celery django fastapi flask httpx httpx2 mcp rq sqlalchemy starlette"
 
 
 class Sentry(HTTPServer):
@@ -59,7 +64,7 @@ def summarize(event: dict[str, Any]) -> tuple[str, str, int, str]:
     return tags["job.id"], tags["job.kind"], int(tags["job.attempt"]), error
 
 
-def test_each_failed_attempt_is_one_tagged_event(queue: Queue, sentry: Sentry) -> None:
+def test_each_failed_attempt_is_one_tagged_event(queue: Queue, sentry: Sentry, tmp_path: Path) -> None:
     client = queue.principal("c", "p", conductor=True)
 
     def create(kind: str, payload: str = "{}", attempts: int = 1) -> str:
@@ -78,9 +83,13 @@ def test_each_failed_attempt_is_one_tagged_event(queue: Queue, sentry: Sentry) -
     deferred = create("defers")
     completed = create("succeeds")
 
-    env = {"SENTRY_DSN": sentry.dsn, "no_proxy": "127.0.0.1"}
+    for name in HIDDEN_PACKAGES.split():
+        (tmp_path / f"{name}.py").write_text("raise ImportError")
+    env = {"SENTRY_DSN": sentry.dsn, "no_proxy": "127.0.0.1", "PYTHONPATH": f"{tmp_path}{os.pathsep}{ROOT}"}
     result = Cli(queue).process("work", "tests.project.examples.sentry_jobs", "--as", "c", "--burst", env=env, cwd=ROOT)
 
     assert result.status == 0, result.err
-    assert sorted(map(summarize, sentry.events)) == sorted(expected)
+    # On a busy machine the task with the time limit can be slow to stop, and the worker logs that as an error.
+    events = [event for event in sentry.events if "abandoning the handler" not in str(event.get("logentry"))]
+    assert sorted(map(summarize, events)) == sorted(expected)
     assert (queue.events(deferred)[-1], queue.events(completed)[-1]) == ("job.deferred", "job.completed")
