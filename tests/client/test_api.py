@@ -32,7 +32,7 @@ def test_sync_and_async_classes_have_the_same_documented_methods(sync_class: typ
         assert inspect.signature(method).parameters == inspect.signature(async_method).parameters
         assert method.__doc__, name
         assert not inspect.iscoroutinefunction(method)
-        assert inspect.iscoroutinefunction(async_method) == (name not in ("connect", "client"))
+        assert inspect.iscoroutinefunction(async_method) == (name not in ("connect", "client", "on_enqueue"))
 
 
 def test_bound_method_shows_the_signature_of_its_operation(queue: Queue) -> None:
