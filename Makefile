@@ -19,6 +19,9 @@ SEEDS ?= 2000
 EXAMPLES ?= 20000
 FUZZ_SECONDS ?= 60
 
+# Container images often set this. Each of the hundreds of processes that the tests start would compile the package.
+unexport PYTHONDONTWRITEBYTECODE
+
 .PHONY: help demo test test-newest test-lowest test-integration test-all prerequisites interop coverage mutants soak \
   endurance simulate fuzz test-values test-upgrade check generate docs bench wheel clean test-lowest-core test-lowest-extras test-lowest-mcp
 
