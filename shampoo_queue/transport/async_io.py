@@ -148,7 +148,7 @@ class _Session:
             nonlocal timer
             seconds = self._transport.check_silence(pipeline)
             if seconds:
-                timer = loop.call_later(seconds, check_silence)
+                timer = loop.call_later(seconds, check_silence)  # noqa: F821 - deleted after the timer is cancelled
             else:
                 timeout.reschedule(0)
 
@@ -169,6 +169,7 @@ class _Session:
             pipeline.fail(RedisConnectionError("closed while in use") if self._closed else error)
         finally:
             timer.cancel()
+            del check_silence  # It refers to itself, and that cycle would keep the calls until a collection.
             self._transport.finish(pipeline)
             if pipeline.reusable and pipeline.endpoint.route.may_cache_connections and not self._closed:
                 self._pools.idle[pipeline.endpoint].append(connection)
