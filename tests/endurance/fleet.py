@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -69,11 +70,11 @@ class Deployment(ConfiguredSentinels):
         wait_until(lambda: self._find_primary() and self._count_replicas() == 2, "two replicas", RECOVERY_SECONDS)
 
     def _find_primary(self) -> bool:
+        time.sleep(0.2)  # faster polling would take CPU from the recovery
         for node in self.nodes:
             if node.running and self._agree(node):
                 self.primary = node
                 return True
-        time.sleep(0.1)
         return False
 
     def _count_replicas(self) -> int:
@@ -175,10 +176,11 @@ class Fleet:
 
     def measure(self) -> dict[str, Reading]:
         """Return a reading of each process that answers, and one of the primary's data, which outlives them all."""
-        readings = {}
+        sockets = Counter(connection.pid for connection in psutil.net_connections("tcp"))
+        readings = {"harness": _measure_process(os.getpid(), sockets)}
         for name, member in self.members.items():
             with suppress(psutil.Error, RedisError, RuntimeError):  # it is being restarted
-                reading = measure_process(member.pid)
+                reading = _measure_process(member.pid, sockets)
                 if isinstance(member, Server) and member in self.redis.nodes:
                     info = member.call("INFO", timeout=2)
                     buffers = info["mem_total_replication_buffers"] + info["mem_aof_buffer"]
@@ -212,12 +214,12 @@ class Fleet:
         program.start()
 
 
-def measure_process(pid: int) -> Reading:
+def _measure_process(pid: int, sockets: Counter[int]) -> Reading:
     """Return what the operating system knows about a process."""
     process = psutil.Process(pid)
     levels = {
         "memory_mib": round(process.memory_info().rss / MIB, 2),
-        "connections": len(process.net_connections("tcp")),
+        "connections": sockets[pid],
         "files": process.num_fds(),
         "threads": process.num_threads(),
     }

@@ -14,7 +14,7 @@ from tests.endurance import jobs, ledger
 from tests.endurance.workload import PROJECTS
 
 INTERVAL_SECONDS = 0.2
-CATCH_UP_FACTOR = 2
+CATCH_UP_SECONDS = 1.5  # a batch holds at most this much traffic
 
 
 def _enqueue(stream: str, numbers: range, project: str, uri: str) -> list[int]:
@@ -40,7 +40,7 @@ def main(started_at: float, seconds: float, uri: str, rates: dict[str, float]) -
     for project in itertools.cycle(PROJECTS):
         elapsed = time.monotonic() - started_at
         for stream, rate in rates.items() if elapsed < seconds else ():
-            most = sent[stream] + 1 + int(CATCH_UP_FACTOR * INTERVAL_SECONDS * rate)
+            most = sent[stream] + 1 + int(CATCH_UP_SECONDS * rate)
             numbers = range(sent[stream], min(int(elapsed * rate), most))
             if numbers:
                 sent[stream] = numbers.stop

@@ -22,7 +22,7 @@ from shampoo_queue.contract.limits import limit
 from shampoo_queue.server.metrics import CACHE_SECONDS
 from tests.endurance import checks, plot
 from tests.endurance.checks import Fault, Probe, Sample, Tally, Verdict
-from tests.endurance.fleet import WORKERS, Fleet, measure_process
+from tests.endurance.fleet import WORKERS, Fleet
 from tests.endurance.ledger import Reader
 from tests.endurance.workload import PRIMARY, PROBE_PROJECT, PROJECTS, SCHEDULES, SHARES, plan_kills
 from tests.soak.progress import DELAYS_SECONDS
@@ -62,6 +62,7 @@ class Run:
             name: round(limit(name) * options.retention) for name in ("keep_jobs", "keep_failed", "keep_history")
         }
         self._started_at = time.monotonic()
+        self._report_at = REPORT_SECONDS
         self._steady_at: float | None = None
         self._stopping = threading.Event()
         self._threads: list[Future[None]] = []
@@ -172,12 +173,13 @@ class Run:
         ran = sum(tally.count_ran() for tally in self._tallies.values())
         waiting = sum(tally.count_missing() for tally in self._tallies.values())
         at = round(self._now(), 2)
-        readings = self._fleet.measure() | {"harness": measure_process(os.getpid())}
+        readings = self._fleet.measure()
         self._samples.append(Sample(at, ran + waiting, ran, readings))
         if self._steady_at is None and self._is_retention_full():
             self._steady_at = at
             self._say("retention has reached its limits")
-        if at % REPORT_SECONDS < SAMPLE_SECONDS:
+        if at >= self._report_at:
+            self._report_at = (at // REPORT_SECONDS + 1) * REPORT_SECONDS
             verdicts = self._write_report({"run": Verdict("undecided", "still running")})
             failing = ", ".join(name for name, verdict in verdicts.items() if verdict.result == "failed")
             self._say(f"{ran:,} jobs ran, {ran / at:,.0f} a second; {waiting:,} wait; failing so far: {failing or '-'}")
