@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -14,6 +15,7 @@ import pytest
 
 from scripts.generate import ROOT
 from tests.project.docs.pages import find_blocks
+from tests.support.programs import require
 from tests.support.servers import free_port, is_listening, wait_until
 
 pytestmark = pytest.mark.integration
@@ -46,8 +48,21 @@ def serve(script: str, port: int) -> Iterator[None]:
 def test_webhook_guide() -> None:
     page, port = "docs/how-to/webhooks.md", free_port()
     blocks = find_blocks(page, "sh") + find_blocks(page, "python")
-    receiver, sender, program = (block.replace("9000", str(port)) for block in blocks)
-    with serve(receiver, port):
+    start_receiver, sender, receiver, program = (block.replace("9000", str(port)) for block in blocks)
+    Path("receiver.py").write_text(receiver)
+    with serve(start_receiver, port):
         subprocess.run([sys.executable, "-c", program], check=True)
         run(sender)
     assert sorted(re.findall(r"order (\d+) shipped", Path("server.log").read_text())) == ["17", "18"]
+
+
+def test_readme_webhook() -> None:
+    require("openssl")
+    port = free_port()
+    (script,) = (block for block in find_blocks("README.md", "sh") if "shampoo pump" in block)
+    create_secret, create_job, pump = script.replace("https://example.com", f"http://127.0.0.1:{port}").splitlines()
+    run(create_secret)
+    secret = json.loads(Path("secrets.json").read_text())["*"]
+    with serve(f"export SECRET={secret}\npython -m examples.receiver {port}", port):
+        run(f"{create_job}\n{pump} --allow-network 127.0.0.0/8 --burst")
+    assert Path("server.log").read_text().endswith(" order 17 shipped\n")
