@@ -91,6 +91,7 @@ class Pipeline:
         if self._durability and self._unconfirmed:
             await self._confirm(self._durability)
         self.reusable = not self._must_reconnect
+        del self._write, self._read  # They may refer to this pipeline, and a cycle would outlive the calls.
 
     def fail(self, error: Exception) -> None:
         """Fail every call that has no confirmed reply yet."""
