@@ -12,6 +12,7 @@ local OTHER_RULES = {
   error = { 'bytes', 0, Limits.error },
   result = { 'bytes', 0, Limits.result },
   group_delay_ms = { 'number', 0, MAX_DELAY_MS },
+  started = { 'number', 1, 1 },
 }
 local Options = { NONE = {} }
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Client, JobFailed, admin
+from shampoo_queue import Client, JobFailed, JobOutcome, admin
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.jobs.demand import Demand
 from shampoo_queue.operations.jobs.waiting import claim_or_register
@@ -78,6 +78,20 @@ def test_retries_are_not_limited_but_deferrals_are(client: Client, clock: Clock)
     clock.advance(10)
     assert [claim.job_id for claim in client.claim_many(3)] == [released, lost]
     assert outcome(client, deferred) == FAILED
+
+
+@pytest.mark.parametrize("options", [{}, {"group": "g", "group_limit": 2}])
+def test_late_deferral_fails_the_job_unless_it_has_started(
+    queue: Queue, client: Client, clock: Clock, options: dict[str, Any]
+) -> None:
+    unstarted, started = (enqueue(client, kind, **options) for kind in "kl")
+    claims = [client.job_claim(kind=kind) for kind in "kl"]
+    clock.advance(10)
+    (error,) = client.finish_many([JobOutcome(claims[1], "released", started=True)])
+    assert "only a deferred job" in str(error)
+    client.finish_many([JobOutcome(claims[0], "deferred"), JobOutcome(claims[1], "deferred", started=True)])
+    assert (outcome(client, unstarted), outcome(client, started)) == (FAILED, ("queued", None))
+    assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
 
 
 def test_operator_retry_removes_the_deadline(queue: Queue, client: Client, clock: Clock) -> None:

@@ -12,6 +12,7 @@ import pytest
 
 from shampoo_queue.worker import Job, Worker
 from tests.support.cli import signal_until_exit
+from tests.support.queue import Clock
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate
 from tests.worker.helpers import POOLS, TIMEOUT, Harness, make_worker
@@ -36,6 +37,15 @@ def test_jobs_are_deferred_when_the_grace_period_ends(harness: Harness, gate: Ga
         stats = run.stop(now=force)
     assert (stats.deferred, stats.abandoned, stats.lost) == (1, 0, 0)
     assert harness.last_reason(job_id) == "drained"
+    assert harness.client.job_claim().job_id == job_id
+
+
+def test_interrupted_job_has_met_its_deadline(harness: Harness, gate: Gate, clock: Clock) -> None:
+    job_id = harness.conductor.enqueue(kind="k", project="p", payload=["wait", gate.path], ttl_seconds=10).job_id
+    with harness.run(make_worker()) as run:
+        gate.await_arrival()
+        clock.advance(10)
+        assert run.stop(now=True).deferred == 1
     assert harness.client.job_claim().job_id == job_id
 
 

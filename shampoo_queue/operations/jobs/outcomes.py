@@ -58,6 +58,7 @@ class JobOutcome(NamedTuple):
         group_delay_seconds: Seconds for which no job of this job's group is claimed. Ignored if it has no group.
         error: What went wrong in this attempt, stored with a failed, released or deferred job.
         result_json: The output of a completed job, as JSON text of up to 1 MiB.
+        started: A deferred job was interrupted after its work began, so its `ttl_seconds` no longer apply.
     """
 
     claim: JobClaimResult
@@ -70,6 +71,7 @@ class JobOutcome(NamedTuple):
     group_delay_seconds: float = 0.0
     error: AttemptError | None = None
     result_json: str | None = None
+    started: bool = False
 
 
 _PLAIN_COMPLETION = JobOutcome(JobClaimResult(claimed=False), "completed")[1:]
@@ -129,6 +131,8 @@ def outcome_options(item: JobOutcome) -> Fields:
         raise InvalidArgument("only a deferred job can be given a group")
     if item.outcome != "completed" and item.result_json is not None:
         raise InvalidArgument("only a completed job can be given a result")
+    if item.outcome != "deferred" and item.started:
+        raise InvalidArgument("only a deferred job can be marked as started")
     if item.outcome == "stopped":
         return _stop_options(item.claim.meta)
     options: dict[str, Any] = {}
@@ -142,6 +146,8 @@ def outcome_options(item: JobOutcome) -> Fields:
         options |= encode_job_options({name: getattr(item, name) for name in ("delay_seconds", "group", "group_limit")})
     elif item.outcome != "failed":
         raise InvalidArgument("outcome must be 'completed', 'failed', 'released', 'deferred' or 'stopped'")
+    if item.started:
+        options["started"] = 1
     reason = encode_reason(item.reason or "")
     if reason:
         options["reason"] = reason

@@ -78,7 +78,7 @@ class Outbox:
 
     def defer(self, lease: Lease, reason: str, delay_seconds: float = 0.0) -> None:
         """Queue a job's return, which refunds its attempt."""
-        outcome = JobOutcome(lease.claim, "deferred", reason=reason, delay_seconds=delay_seconds)
+        outcome = JobOutcome(lease.claim, "deferred", reason=reason, delay_seconds=delay_seconds, started=lease.started)
         if lease.log:
             self.held[lease] = outcome
         else:

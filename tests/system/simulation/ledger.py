@@ -99,7 +99,7 @@ class Ledger:
             if outcome != "stopped" or not is_working:  # a shutdown abandons the handlers that still run
                 self.handled(claim)
             if outcome != "stopped" and is_written and statuses[n] == b"ok":
-                self._finish(job, claim, outcome, json.loads(options or "{}").get("delay_ms", 0))
+                self._finish(job, claim, outcome, json.loads(options or "{}"))
         if not (is_claiming and isinstance(reply, list)):
             return
         demand = json.loads(arguments[1])
@@ -168,14 +168,16 @@ class Ledger:
         self._check_lease(job, claim.holder, lease_ms)
         claim.lease.end = claim.group_slot.end = self._loop.now + lease_ms
 
-    def _finish(self, job: Job, claim: Claim, outcome: str, delay_ms: int) -> None:
+    def _finish(self, job: Job, claim: Claim, outcome: str, options: dict[str, Any]) -> None:
         now = self._loop.now
         if claim is not job.claims[-1] or claim.is_closed:
             raise Violation(f"an outcome of {job} was accepted from a former owner")
         claim.is_closed = True
         claim.lease.release(now)
         claim.group_slot.release(now)
-        job.due_at = now + delay_ms
+        job.due_at = now + options.get("delay_ms", 0)
+        if options.get("started"):
+            job.start_by = NEVER
         if outcome == "deferred":
             job.attempts -= 1
         elif outcome != "released":
