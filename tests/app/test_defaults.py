@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import App, ConfigurationError, JobDefaults
+from shampoo_queue import App, ConfigurationError, JobDefaults, JobFailed
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.options import JOB_OPTIONS, SCHEDULE_OPTIONS
 
@@ -32,6 +32,20 @@ def test_scheduled_jobs_get_the_defaults() -> None:
     app.job(kind="tick", cron="* * * * *")(lambda: None)
     with app.testing() as inline:
         assert {job.priority for job in inline.drain(120)} == {7}
+
+
+@pytest.mark.extras
+def test_default_ttl_fails_a_late_job_and_releases_its_cleanup() -> None:
+    app = App(defaults={"ttl_seconds": 10})
+    step = app.job(kind="step")(lambda: "done")
+    with app.testing() as inline:
+        parent = step.options(delay_seconds=60).enqueue()
+        late = step.options(after=[parent]).enqueue()
+        cleanup = step.options(after_any=[late], ttl_seconds=None).enqueue()
+        inline.drain(120)
+        assert (parent.result(), cleanup.result()) == ("done", "done")
+        with pytest.raises(JobFailed, match="ttl_seconds"):
+            late.result()
 
 
 @pytest.mark.extras

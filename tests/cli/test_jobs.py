@@ -14,6 +14,7 @@ from shampoo_queue.operations.admin.controls import BulkResult
 from shampoo_queue.operations.reports.explain import CLAIM_REASONS
 from tests.cli.helpers import add_exhausted_job, add_jobs, json_lines
 from tests.support.cli import Cli, on_terminal, plain
+from tests.support.queue import Clock
 
 
 def test_job_list_filters_and_pages(populated: Cli) -> None:
@@ -104,6 +105,14 @@ def test_explain_names_the_parent_whose_end_a_job_awaits(cli: Cli) -> None:
     job_id = cli.done("call", "job_enqueue", *options)["job_id"]
     assert cli.done("job", "show", job_id)["after_any"] == [parent]
     assert f"waiting for {parent}" in " ".join(plain(on_terminal(cli, "explain", job_id)).split())
+
+
+def test_commands_show_a_jobs_deadline(cli: Cli, clock: Clock) -> None:
+    options = ["--as", "c", "--kind", "k", "--project", "p", "--ttl-seconds", "90"]
+    job_id = cli.done("call", "job_enqueue", *options)["job_id"]
+    assert "TTL ends in" in plain(on_terminal(cli, "job", "list", columns=200))
+    clock.advance(90)
+    assert "ttl_seconds" in plain(on_terminal(cli, "explain", job_id))
 
 
 def test_show_and_explain_include_job_options(cli: Cli) -> None:

@@ -204,9 +204,11 @@ def test_add_command_takes_the_job_options(queue: Queue) -> None:
     cli = Cli(queue)
     add = ("schedule", "add", "s", "--cron", MINUTELY, "--as", "c", "--project", "p")
     assert cli.run(*add, "--max-attempts", "many").error == "2 invalid_argument"
-    cli.done(*add, "--priority", "-3", "--delay-seconds", "1.5", "--group", "7", "--group-limit", "2")
+    cli.done(
+        *add, "--priority", "-3", "--delay-seconds", "1.5", "--group", "7", "--group-limit", "2", "--ttl-seconds", "9"
+    )
     (entry,) = cli.done("schedule", "list")["schedules"]
-    assert entry["options"] == {"priority": -3, "delay_seconds": 1.5, "group": "7", "group_limit": 2}
+    assert entry["options"] == {"priority": -3, "delay_seconds": 1.5, "group": "7", "group_limit": 2, "ttl_seconds": 9}
 
 
 def test_doctor_repairs_the_index(queue: Queue) -> None:

@@ -42,11 +42,14 @@ async def test_official_client_uses_every_tool_without_meta(queue: Queue, clock:
                 git = {"repo": "shop", "branch": name, "worktree": f"trees/{name}"}
                 lane_id = (await boss("lane_create", quorum_id=quorum_id, assignee_client_id=name, **git))["lane_id"]
                 await boss("lane_set_state", lane_id=lane_id, state="in_progress")
-                await boss("job_enqueue", kind="edit", lane_id=lane_id, payload={"file": name}, priority=5)
+                await boss(
+                    "job_enqueue", kind="edit", lane_id=lane_id, payload={"file": name}, ttl_seconds=30, priority=5
+                )
 
                 job_id = (await executor("job_claim", kind="edit", lease_seconds=60))["job_id"]
                 job = await executor("job_get", job_id=job_id)
                 assert git.items() <= job["lane"].items()
+                assert job["start_by"] > job["created_at"]
                 await work(executor, job, clock)
                 assert (await boss("job_log", job_id=job_id))["entries"] == []
                 await executor("job_finish", job_id=job_id, outcome="completed", result={"commit": f"by-{name}"})

@@ -233,10 +233,10 @@ def test_job_page_explains_claimability(queue: Queue, sign_in: SignIn) -> None:
 
 def test_job_page_shows_job_options(queue: Queue, sign_in: SignIn) -> None:
     boss = queue.principal("boss", "p", conductor=True)
-    job_id = boss.enqueue(kind="k", project="p", priority=-3, max_attempts=2).job_id
+    job_id = boss.enqueue(kind="k", project="p", priority=-3, max_attempts=2, ttl_seconds=3600).job_id
     boss.defer(boss.job_claim(), group="<host>", group_limit=4)
     text = sign_in("ada", "p").get(f"/ui/jobs/{job_id}").text
-    for phrase in ("0 of 2", "<dt>Priority</dt><dd>-3", "&lt;host&gt;", "limit 4", "deferred it"):
+    for phrase in ("0 of 2", "<dt>Priority</dt><dd>-3", "&lt;host&gt;", "limit 4", "deferred it", "<dt>Start by</dt>"):
         assert phrase in text
 
 
