@@ -28,10 +28,11 @@ from shampoo_queue.django.compat import (
     task_backends,
 )
 from shampoo_queue.django.records import UnknownTask, decode_error, decode_result, update_result
-from shampoo_queue.django.registry import class_path
+from shampoo_queue.django.registry import class_path, list_queue_names
 from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 
+DEFAULT_QUEUE = "default"
 UNAVAILABLE_DELAY_SECONDS = 1.0
 SELECTION_VARIABLE = "_SHAMPOO_DJANGO_SELECTION"
 
@@ -40,7 +41,7 @@ class Selection(NamedTuple):
     """What `manage.py shampoo_work` was asked to run. The environment carries it to supervised processes."""
 
     alias: str
-    queue_names: list[str]
+    queue_names: list[str]  # empty for all, which may be others after a reload
     concurrency: int | None
 
     def export(self) -> None:
@@ -65,7 +66,7 @@ _endings: dict[Job, _Ending] = {}
 
 
 def build_app(backend: ShampooBackend, queue_names: Sequence[str], concurrency: int | None = None) -> App:
-    """Return an app that runs these queues. `concurrency` applies to each, unless the backend's options set it."""
+    """Return an app that runs these queues, or else all. `concurrency` applies to each, unless the options set it."""
     connection = backend.config.connection
     # Never all projects, because this worker would fail the tasks of another site as unknown.
     project = Environment.read(project=connection.get("project")).project or DEFAULT_NAME
@@ -73,7 +74,7 @@ def build_app(backend: ShampooBackend, queue_names: Sequence[str], concurrency: 
     options = backend.config.handler.copy()
     if concurrency:
         options.setdefault("concurrency", concurrency)
-    for name in queue_names:
+    for name in queue_names or sorted(backend.queues or {DEFAULT_QUEUE, *list_queue_names(backend.alias)}):
         # A task's own exceptions never reach the worker, so this is for the time limit.
         app.worker.handles(backend.kind(name), no_retry_on=TimeoutError, **options)(run_task)
     app.worker.on_startup(set_up_django)

@@ -110,3 +110,20 @@ def test_supervised_handler_processes_finish_on_sigterm(tmp_path: Path, monkeypa
         assert worker.returncode == 0
         assert (client.job(job.job_id).result, client.job(job.job_id).attempts) == ('"second"', 1)
     assert sorted(path.stem for path in tmp_path.glob("*.finished")) == ["first", "second"]
+
+
+@pytest.mark.slow
+def test_reload_serves_a_queue_that_was_added_to_the_settings() -> None:
+    payload = {"task": "mysite.tasks.add", "args": [1, 2]}
+    with (
+        Shampoo.connect() as queue,
+        subprocess.Popen([sys.executable, "manage.py", "shampoo_work", "--reload"]) as worker,
+    ):
+        client = queue.client()
+        try:
+            client.result(client.enqueue(kind="django:default", payload=payload).job_id, timeout=60)
+            append("mysite/settings.py", 'TASKS["default"]["QUEUES"] = ["default", "mail"]')
+            client.result(client.enqueue(kind="django:mail", payload=payload).job_id, timeout=60)
+        finally:
+            worker.terminate()
+    assert worker.returncode == 0

@@ -16,10 +16,8 @@ from shampoo_queue.contract import safe_name
 from shampoo_queue.django.apps import list_backends
 from shampoo_queue.django.backend import DEFAULT_ALIAS, ShampooBackend
 from shampoo_queue.django.execution import Selection
-from shampoo_queue.django.registry import list_queue_names
 
 ENTRY_MODULE = "shampoo_queue.django.entry"
-DEFAULT_QUEUE = "default"
 EXEC_OPTIONS = {"command", "lease_seconds", "time_limit", "idle_limit", "attempts"}
 CHECKOUT_OPTIONS = {"checkout", "checkout_dir", "allowed_repos"}
 # These are passed on as they are given, for `shampoo work` to validate.
@@ -50,7 +48,8 @@ class Command(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         backend = _select_backend(options["backend"])
         concurrency = str(options["concurrency"])
-        queue_names = _select_queues(backend, options["queues"])
+        queue_names = sorted(set(options["queues"] or ()))
+        _check_queues(backend, queue_names)
         Selection(backend.alias, queue_names, int(concurrency) if concurrency.isdecimal() else None).export()
         sys.modules.pop(ENTRY_MODULE, None)  # after an earlier `call_command`, it has that call's selection
         _export_import_path()
@@ -72,13 +71,10 @@ def _select_backend(alias: str | None) -> ShampooBackend:
     return backend
 
 
-def _select_queues(backend: ShampooBackend, names: list[str] | None) -> list[str]:
-    if not names:
-        return sorted(backend.queues or {DEFAULT_QUEUE, *list_queue_names(backend.alias)})
+def _check_queues(backend: ShampooBackend, names: list[str]) -> None:
     for name in names:
         if backend.queues and name not in backend.queues:
             raise CommandError(f"unknown queue {safe_name(name)}: choose from {', '.join(sorted(backend.queues))}")
-    return sorted(set(names))
 
 
 def _list_arguments(options: dict[str, Any]) -> list[str]:
