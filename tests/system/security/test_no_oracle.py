@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from itertools import chain
 from pathlib import Path
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -49,12 +48,6 @@ LEAKS = {
     "write": ("engine/records", _READ, f"{_READ} if job then redis.call('HINCRBY', job.key, 'reads', 1) end"),
     "cost": ("engine/records", _READ, f"{_READ} if job then redis.call('EXISTS', job.key) end"),
 }
-
-
-@pytest.fixture(autouse=True)
-def stop_the_servers_scheduler(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would fire the schedules of the two worlds at different steps."""
-    monkeypatch.setattr("shampoo_queue.client.background.Scheduler.poll_async", AsyncMock(return_value=1))
 
 
 def compare_behavior(full: World, empty: World, steps: int, seed: str = "") -> None:
@@ -103,9 +96,10 @@ def compare_step(full: World, empty: World, rng: random.Random) -> None:
 @pytest.mark.parametrize(
     ("name", "lanes", "steps"),
     [
-        ("python", True, 700),
-        ("python", False, 700),  # without hidden lanes, the conductor's lane_list is compared too
-        ("http", True, 250),
+        ("python", True, 250),
+        pytest.param("http", True, 250, marks=pytest.mark.integration),
+        # Without hidden lanes, the conductor's lane_list is compared too.
+        *(pytest.param("python", lanes, 700, marks=pytest.mark.integration) for lanes in (True, False)),
         *(pytest.param("python", lanes, 1_200, marks=pytest.mark.slow) for lanes in (True, False)),
         *(pytest.param(name, True, 250, marks=pytest.mark.slow) for name in ("cli", "mcp-http")),
     ],
@@ -157,11 +151,12 @@ def measure_cost(world: World, call: Call) -> Counter[str]:
     world.queue.command("CONFIG", "RESETSTAT")
     world.observe(call)
     info = world.queue.command("INFO", "commandstats", "stats").decode()
+    world.extend_ttls()
     counters = re.findall(r"(cmdstat_\w+|total_net_output_bytes):(?:calls=)?(\d+)", info)
     return Counter({name.removeprefix("cmdstat_"): int(value) for name, value in counters})
 
 
-def compare_costs(full: World, empty: World, exempt: tuple[str, ...] = ()) -> None:
+def compare_costs(full: World, empty: World, steps: int, exempt: tuple[str, ...] = ()) -> None:
     """Compare the work that random calls cause, as a deterministic proxy for their response time."""
     for world in (full, empty):
         for tool, arguments in PROBES.items():  # load the scripts
@@ -169,16 +164,17 @@ def compare_costs(full: World, empty: World, exempt: tuple[str, ...] = ()) -> No
         # Setting the profile's earliest timer costs a command, so make that timer the same in both worlds.
         world.observe(Call("boss", "enqueue", {"kind": "timer", "project": "p", "delay_seconds": 1}))
     rng = random.Random(11)
-    for call in chain(probe_hidden_entries(full), (generate_call(full, rng) for _ in range(200))):
+    for call in chain(probe_hidden_entries(full), (generate_call(full, rng) for _ in range(steps))):
         hidden, missing = measure_cost(full, call), measure_cost(empty, call)
         with_dummy_read = hidden + Counter(hmget=1)
         assert missing["total_net_output_bytes"] == hidden["total_net_output_bytes"], f"reply size differs: {call}"
         assert missing in (hidden, with_dummy_read) or call.tool in exempt, f"cost differs: {call}"
 
 
-def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds) -> None:
+@pytest.mark.parametrize("steps", [30, pytest.param(200, marks=pytest.mark.integration)])
+def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds, steps: int) -> None:
     scans = ("job_list", "queue_status")  # they filter a profile-wide index
-    compare_costs(*worlds, exempt=scans)
+    compare_costs(*worlds, steps, exempt=scans)
     add_hidden_controls(*worlds)
     # Every call reads whether the profile has any controls or waiters, so give both worlds some.
     for world in worlds:
@@ -191,7 +187,7 @@ def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds) ->
     worlds[1].queue.shampoo.ops.rate_limit_kind("also-unused", "1/s")
     worlds[0].queue.shampoo.registry.add_task("unused")  # so that the same calls write every hundredth event
     # Calls that add, take or explain work also read the profile-wide quotas, drains and waiters.
-    compare_costs(*worlds, exempt=(*scans, "job_claim", "job_create", "job_enqueue", "enqueue", "job_explain"))
+    compare_costs(*worlds, steps, exempt=(*scans, "job_claim", "job_create", "job_enqueue", "enqueue", "job_explain"))
 
 
 def test_lane_of_another_quorum_costs_as_much_as_a_missing_one(worlds: Worlds) -> None:
@@ -221,4 +217,4 @@ def test_comparison_detects_a_deliberate_leak(worlds: Worlds, tmp_path: Path, le
     for world in worlds:
         world.queue.use_scripts(tmp_path / "lua")
     with pytest.raises(AssertionError, match=f"^{leak}"):
-        compare_costs(*worlds) if leak == "cost" else compare_behavior(*worlds, steps=600)
+        compare_costs(*worlds, steps=200) if leak == "cost" else compare_behavior(*worlds, steps=600)

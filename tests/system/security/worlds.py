@@ -45,12 +45,13 @@ _IGNORED_FAMILIES = (*TEMPORARY_FAMILIES, "metrics", "metrics_recent")
 # Scores in these indexes come from a profile-wide counter, so only their order is comparable.
 _ORDERED_FAMILIES = ("ready", "rotation", "grouped", "group_kinds")
 
-# Key TTLs follow the real clock, so they are extended. Registrations still expire by the fake one.
-_READ_WAKEUPS = """
-local woken = {}
+_EXTEND_TTLS = """
 for _, key in ipairs(redis.call('KEYS', KEYS[1]:match('^.*}:') .. '*')) do
   if redis.call('PTTL', key) > 0 then redis.call('EXPIRE', key, 600, 'GT') end
 end
+"""
+_READ_WAKEUPS = """
+local woken = {}
 for n, key in ipairs(KEYS) do woken[n] = redis.call('HGET', key, 'woken') end
 return woken
 """
@@ -140,6 +141,7 @@ class World:
         claim = self.queue.shampoo.execute(
             claim_or_register(Caller(client_id, "h"), demand, f"waiter-{client_id}{suffix}")
         )
+        self.extend_ttls()
         if not claim:
             return None
         label = self._labels.get(claim.job_id, "hidden")
@@ -147,8 +149,13 @@ class World:
             self.claims[label] = client_id, claim.fence or 0
         return label
 
+    def extend_ttls(self) -> None:
+        """Keep keys from expiring by the real clock. Registrations still expire by the fake one."""
+        self.queue.command("EVAL", _EXTEND_TTLS, 1, self.queue.key("profile"))
+
     def wakeups(self) -> Any:
         """Return the queue that each visible waiter has been woken for, if any."""
+        self.extend_ttls()
         return self.queue.command("EVAL", _READ_WAKEUPS, len(self._waiter_keys), *self._waiter_keys)
 
     def visible_data(self) -> list[str]:
