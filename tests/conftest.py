@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import shutil
 import signal
 from collections.abc import Iterator
@@ -54,6 +55,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.extras)
         if "mcp" in folders:
             item.add_marker(pytest.mark.mcp)
+
+
+def pytest_collection_finish() -> None:
+    """Spare every later garbage collection the visit to all modules and collected tests."""
+    gc.freeze()
 
 
 def program(name: str) -> str:

@@ -70,17 +70,19 @@ def test_access_by_role(queue: Queue) -> None:
 def test_each_outcome_has_its_preconditions(queue: Queue) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     quorum_id = quorum_with(queue)
+    forbidden: list[dict[str, Any]] = []
     for state, review in product(STATES, REVIEWS):
-        forbidden = [(o, c) for o, c in product(OUTCOMES, ("", "abc")) if not is_allowed(o, state, review, c)]
-        lane_id = create_lane(queue, conductor, state=state, review=review, quorum_id=quorum_id)
-        calls: list[dict[str, Any]] = [{"lane_id": lane_id, "outcome": o, "result_commit": c} for o, c in forbidden]
-        for call in calls:
-            rejected(queue, "lane_not_mergeable", conductor.call, "lane_merge", call)
+        untouched = create_lane(queue, conductor, state=state, review=review, quorum_id=quorum_id)
         for name, commit in product(OUTCOMES, ("", "abc")):
-            if (name, commit) not in forbidden:
+            if is_allowed(name, state, review, commit):
                 fresh = create_lane(queue, conductor, state=state, review=review, quorum_id=quorum_id)
-                result = conductor.lane_merge(lane_id=fresh, outcome=name, result_commit=commit)
-                assert result.merge_state == name
+                assert conductor.lane_merge(lane_id=fresh, outcome=name, result_commit=commit).merge_state == name
+            else:
+                forbidden.append({"lane_id": untouched, "outcome": name, "result_commit": commit})
+    before = queue.contents()
+    for call in forbidden:
+        assert result_code(conductor.call, "lane_merge", call) == "lane_not_mergeable", call
+    assert queue.contents() == before
 
 
 @pytest.mark.parametrize("options", [{}, {"result_commit": ""}, {"result_commit": None}], ids=str)

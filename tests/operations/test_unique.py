@@ -25,6 +25,9 @@ def race():
         job = queue.client("c").enqueue(kind="k", project="p", unique_key="race")
         results.put(f"{job.job_id} {job.meta.duplicate}")
 
+with Shampoo.connect(sys.argv[1], profile=sys.argv[2]) as queue:
+    queue.client("c").job_claim()  # links the scripts once, instead of in each process
+
 context = multiprocessing.get_context("fork")
 start, results = context.Barrier(32), context.Queue()
 for _ in range(32):

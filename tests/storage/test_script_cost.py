@@ -3,6 +3,7 @@
 The same workload runs against a small and a large profile, using scripts whose ``redis.call`` is metered.
 """
 
+import shutil
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -21,8 +22,7 @@ from tests.support.queue import Engine, Queue
 SMALL, LARGE = 300, 1_500
 TOLERANCE = 1.25
 
-METERED_SCRIPT = """-- Flags: none
-return function(KEYS, ARGV)
+METER = """
 local server, commands, elements = redis, 0, 0
 local function size(reply)
   if type(reply) ~= 'table' then return 1 end
@@ -37,12 +37,21 @@ local function metered(send)
     return reply
   end
 end
-local redis = setmetatable({ call = metered(server.call), pcall = metered(server.pcall) }, { __index = server })
-local reply = (function()
+local function measure(name, run, keys, args)
+  commands, elements = 0, 0
+  local reply = run(keys, args)
+  server.call('ZADD', '%(key)s', 'GT', commands, name .. ' commands', elements, name .. ' elements')
+  return reply
+end
+local meter = { call = metered(server.call), pcall = metered(server.pcall), measure = measure }
+return setmetatable(meter, { __index = server })
+"""
+METERED_SCRIPT = """-- Flags: none
+local run = (function()
 %(body)s
 end)()
-server.call('ZADD', '%(key)s', 'GT', commands, '%(name)s commands', elements, '%(name)s elements')
-return reply
+return function(keys, args)
+  return redis.measure('%(name)s', function(...) %(prefix)s return run(...) end, keys, args)
 end
 """
 
@@ -104,14 +113,14 @@ def run_workload(queue: Queue, quorum_id: str) -> None:
 def metered(queue: Queue, folder: Path, claim_prefix: str = "") -> Iterator[Counter[str]]:
     """Collect each script's highest cost per call, under keys such as "finish_and_claim commands"."""
     key, costs = queue.key("test-cost"), Counter[str]()
-    (folder / "metered").mkdir(parents=True)
-    for name in scripts.library().scripts:
-        # The script is already linked. Renaming its `require` keeps the linker from looking for the modules again.
-        _shebang, *lines = scripts.script(name).text.replace("require(", "linked(").splitlines()
-        if name == "finish_and_claim":
-            lines.insert(0, claim_prefix.format(history=queue.key("history")))
-        source = METERED_SCRIPT % {"body": "\n".join(lines), "key": key, "name": name}
-        (folder / "metered" / f"{name}.lua").write_text(source, "utf-8")
+    shutil.copytree(scripts.folder(), folder, dirs_exist_ok=True)
+    for file in folder.glob("*/*.lua"):
+        source = file.read_text("utf-8")
+        if f"{file.parent.name}.{file.stem}" in {script.module for script in scripts.library().scripts.values()}:
+            prefix = claim_prefix.format(jobs=queue.key("jobs")) if file.stem == "finish_and_claim" else ""
+            source = METERED_SCRIPT % {"body": source, "name": file.stem, "prefix": prefix}
+        file.write_text(f"local redis = require('lib.meter')\n{source}", "utf-8")
+    (folder / "lib" / "meter.lua").write_text(METER % {"key": key}, "utf-8")
     queue.use_scripts(folder)
     yield costs
     costs.update(
@@ -128,22 +137,22 @@ def measure(engine: Engine, folder: Path, size: int, claim_prefix: str) -> Count
         return costs
 
 
-def growing_costs(engine: Engine, folder: Path, claim_prefix: str = "") -> dict[str, tuple[int, int]]:
+def growing_costs(engine: Engine, folder: Path, large_size: int, claim_prefix: str = "") -> dict[str, tuple[int, int]]:
     """Return the costs that grow with the backlog. `claim_prefix` is Lua to run at the start of a claim."""
-    small, large = (measure(engine, folder / str(size), size, claim_prefix) for size in (SMALL, LARGE))
+    small, large = (measure(engine, folder / str(size), size, claim_prefix) for size in (SMALL, large_size))
     return {name: (small[name], cost) for name, cost in large.items() if cost > small[name] * TOLERANCE}
 
 
 def test_cost_per_call_does_not_grow_with_the_backlog(engine: Engine, tmp_path: Path) -> None:
-    assert growing_costs(engine, tmp_path) == {}
+    assert growing_costs(engine, tmp_path, LARGE) == {}
 
 
 @pytest.mark.parametrize(
     ("lua", "cost"),
     [
-        pytest.param("redis.call('XRANGE', '{history}', '-', '+')", "elements", id="range"),
+        pytest.param("redis.call('ZRANGE', '{jobs}', 0, -1)", "elements", id="range"),
         pytest.param(
-            "for _ = 1, redis.call('XLEN', '{history}') do redis.call('PING') end",
+            "for _ = 1, redis.call('ZCARD', '{jobs}') do redis.call('PING') end",
             "commands",
             id="loop",
             marks=pytest.mark.slow,
@@ -151,22 +160,23 @@ def test_cost_per_call_does_not_grow_with_the_backlog(engine: Engine, tmp_path: 
     ],
 )
 def test_unbounded_script_is_detected(engine: Engine, tmp_path: Path, lua: str, cost: str) -> None:
-    assert f"finish_and_claim {cost}" in growing_costs(engine, tmp_path, lua)
+    assert f"finish_and_claim {cost}" in growing_costs(engine, tmp_path, 2 * SMALL, lua)
 
 
 @pytest.mark.parametrize(("outcome", "status"), [("complete", "queued"), ("fail", "failed")])
-def test_10_000_dependents_are_handled_in_bounded_steps(
-    engine: Engine, tmp_path: Path, outcome: str, status: str
+@pytest.mark.parametrize("count", [2_000, pytest.param(10_000, marks=pytest.mark.integration)])
+def test_many_dependents_are_handled_in_bounded_steps(
+    engine: Engine, tmp_path: Path, outcome: str, status: str, count: int
 ) -> None:
     with closing(Queue(engine)) as queue:
         client = queue.principal("c", "", conductor=True)
-        client.create_many([{"kind": "child", "after": queue.create(client)}] * 10_000)
+        client.create_many([{"kind": "child", "after": queue.create(client)}] * count)
         with metered(queue, tmp_path) as costs:
             getattr(client, outcome)(client.job_claim())
             assert not client.job_claim(kind="unrelated")
         assert 0 < costs["finish_and_claim commands"] < 1_500
         counts = queue.shampoo.ops.status().kinds
-        assert [dict(kind)[status] for kind in counts if kind["kind"] == "child"] == [10_000]
+        assert [dict(kind)[status] for kind in counts if kind["kind"] == "child"] == [count]
 
 
 def test_batch_with_many_parents_is_split(engine: Engine, tmp_path: Path) -> None:
