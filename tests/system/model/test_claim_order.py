@@ -10,7 +10,9 @@ from tests.support.queue import Queue
 from tests.system.model.workload import PROJECTS, Workload
 
 
-@pytest.mark.parametrize("project_count", [1, 3, 20])
+@pytest.mark.parametrize(
+    "project_count", [1, *(pytest.param(count, marks=pytest.mark.integration) for count in (3, 20))]
+)
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5))])
 def test_random_workload_matches_the_model(queue: Queue, project_count: int, seed: int) -> None:
     workload = Workload(queue, project_count, seed)

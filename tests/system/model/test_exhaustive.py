@@ -24,6 +24,7 @@ CLIENTS = ("conductor", "worker")
 JOBS: list[Fields] = [{"kind": "k", "project": "p"}, {"kind": "l", "project": "q"}]
 MISSING = "missing"
 
+integration = partial(pytest.param, marks=pytest.mark.integration)
 slow = partial(pytest.param, marks=pytest.mark.slow)
 
 
@@ -149,12 +150,12 @@ def fingerprint_idempotency_records(model: Model) -> Iterator[Hashable]:
             yield key, expires_at - model.now, call, response.fence == job.fence
 
 
-@pytest.mark.parametrize("depth, states", [(3, 60), slow(5, 350)])
+@pytest.mark.parametrize("depth, states", [(2, 15), integration(3, 60), slow(5, 350)])
 def test_new_jobs(harness: Harness, depth: int, states: int) -> None:
     assert Explorer(harness, tool_steps, fingerprint_jobs).explore(depth) >= states
 
 
-@pytest.mark.parametrize("depth, states", [(2, 50), slow(3, 190)])
+@pytest.mark.parametrize("depth, states", [(1, 8), integration(2, 50), slow(3, 190)])
 def test_jobs_with_one_attempt_left(harness: Harness, depth: int, states: int) -> None:
     for spec in JOBS:
         job_id = harness.call("conductor", "job_create", spec)["job_id"]
@@ -164,18 +165,18 @@ def test_jobs_with_one_attempt_left(harness: Harness, depth: int, states: int) -
     assert Explorer(harness, tool_steps, fingerprint_jobs).explore(depth) >= states
 
 
-@pytest.mark.parametrize("depth, states", [(3, 254), slow(4, 960)])
+@pytest.mark.parametrize("depth, states", [(2, 45), integration(3, 254), slow(4, 960)])
 def test_repeated_and_reused_request_ids(harness: Harness, depth: int, states: int) -> None:
     harness.call("conductor", "job_create", JOBS[0])
     assert Explorer(harness, request_id_steps, fingerprint_jobs).explore(depth) >= states
 
 
-@pytest.mark.parametrize("depth, states", [(3, 55), slow(5, 260)])
+@pytest.mark.parametrize("depth, states", [(2, 18), integration(3, 55), slow(5, 260)])
 def test_delays_renewals_and_limits(harness: Harness, depth: int, states: int) -> None:
     assert Explorer(harness, delay_and_renewal_steps, fingerprint_jobs).explore(depth) >= states
 
 
-@pytest.mark.parametrize("depth, states", [(3, 25), slow(5, 50)])
+@pytest.mark.parametrize("depth, states", [(2, 15), integration(3, 25), slow(5, 50)])
 def test_two_kinds_in_one_group(harness: Harness, depth: int, states: int) -> None:
     shared = {"project": "p", "group": "g"}
     harness.create_many(

@@ -38,6 +38,14 @@ SITUATIONS = {
 MIN_ROUNDS, MAX_ROUNDS, STEPS_PER_ROUND = 2, 20, 500
 
 
+def test_short_run_of_combined_features_matches_the_model(queue: Queue) -> None:
+    workload = SchedulingWorkload(queue, project_count=2)
+    for _ in range(250):
+        workload.step()
+    workload.harness.compare_state()
+
+
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 10))])
 def test_combined_features_match_the_model(queue: Queue, seed: int) -> None:
     workload = SchedulingWorkload(queue, project_count=1 + seed % 3, seed=seed)

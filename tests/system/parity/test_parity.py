@@ -56,7 +56,14 @@ def record(interface: Interface, cases: Iterable[Case]) -> list[str]:
     return [*(serialize(vars(outcome)) for outcome in outcomes), *map(serialize, events), *sorted(stored)]
 
 
-@pytest.mark.parametrize("name", [*IN_PROCESS, "mcp-stdio", pytest.param("mcp-stdio-2025", marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "name",
+    [
+        *IN_PROCESS,
+        pytest.param("mcp-stdio", marks=pytest.mark.integration),  # starts a server for each principal
+        pytest.param("mcp-stdio-2025", marks=pytest.mark.slow),
+    ],
+)
 def test_scenario_has_the_same_results_and_effects(open_interface: OpenInterface, name: str) -> None:
     assert record(open_interface(name), SCENARIO) == record(open_interface("python"), SCENARIO)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -14,6 +15,9 @@ from tests.system.simulation.run import run_seed
 from tests.system.simulation.server import copy_scripts
 
 MAX_SEEDS = 200  # in which a planted fault must be found
+SEEDS_THAT_FOUND_BUGS = (105, 154, 1270, 1633)
+
+integration = partial(pytest.param, marks=pytest.mark.integration)
 
 
 class Fault(NamedTuple):
@@ -74,7 +78,7 @@ def scripts(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return copy_scripts(tmp_path_factory.mktemp("simulation") / "lua")
 
 
-@pytest.mark.parametrize("seed", [*range(8), 105, 154, 1270, 1633])  # the last four have found bugs
+@pytest.mark.parametrize("seed", [*SEEDS_THAT_FOUND_BUGS, *map(integration, range(8))])
 def test_seed_passes(engine: Engine, scripts: Path, seed: int) -> None:
     report = run_seed(engine.url, scripts, seed)
     assert report.violation is None, report.describe()
@@ -89,7 +93,7 @@ def test_seed_replays_exactly(engine: Engine, scripts: Path, capsys: pytest.Capt
     assert json.loads(output.out)["calls"] == report.calls > 100
 
 
-@pytest.mark.parametrize("name", FAULTS)
+@pytest.mark.parametrize("name", [name if name == "no wake-up" else integration(name) for name in FAULTS])
 def test_planted_fault_is_caught(engine: Engine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     fault = FAULTS[name]
     scripts = plant(fault, tmp_path / "lua", monkeypatch)
