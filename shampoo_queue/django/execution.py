@@ -6,11 +6,13 @@ import json
 import os
 import traceback
 from collections.abc import Sequence
+from importlib import import_module
 from typing import Any, NamedTuple
 
 import django
 from django import db
 from django.apps import apps
+from django.conf import settings
 from django.utils import timezone
 
 from shampoo_queue.app import App
@@ -87,6 +89,10 @@ def set_up_django() -> None:
     """Load the settings, apps and tasks in a process that `manage.py` did not start."""
     if not apps.ready:
         django.setup()
+    # The system checks import this in the first process. Without it, a task that is declared beside a view would
+    # run in a plain worker, but be unknown with --processes, with --reload and in a handler process.
+    if getattr(settings, "ROOT_URLCONF", None):
+        import_module(settings.ROOT_URLCONF)
 
 
 def run_task(job: Job) -> Result:

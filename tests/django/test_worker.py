@@ -129,3 +129,11 @@ def test_receiver_that_raises_changes_nothing_and_nothing_is_kept(site: Site) ->
     finally:
         signals.task_started.disconnect(receive)
     assert not execution._endings
+
+
+def test_worker_knows_the_tasks_that_the_urlconf_imports(site: Site) -> None:
+    # `call_command` skips the system checks, which import the URLconf. So do the processes that a worker starts.
+    job = site.client.enqueue(kind="django:default", project="shop", payload={"task": "tests.django.shop.urls.greet"})
+    with override_settings(ROOT_URLCONF="tests.django.shop.urls"):
+        site.work()
+    assert site.client.job(job.job_id).result == '"hello"'
