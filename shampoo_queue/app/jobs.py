@@ -24,6 +24,7 @@ from shampoo_queue.operations.calls.arguments import encode_job_options
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.transport.topology import memory_servers
 from shampoo_queue.worker import Job, Worker
+from shampoo_queue.worker.handlers import ExecutionOptions
 from shampoo_queue.worker.inline import InlineWorker
 from shampoo_queue.worker.invoke import ensure_current_job
 
@@ -188,6 +189,9 @@ class JobFunction(Generic[P, T, R]):
 
     def options(self, **options: Unpack[EnqueueOptions]) -> Self:
         """Return a copy that enqueues with these options. Raises `InvalidArgument` if one is unknown or invalid."""
+        for name in options:
+            if name in ExecutionOptions.__optional_keys__:
+                raise InvalidArgument(f"{name} cannot differ between calls: set it in @app.job(...)")
         merged = dict(self._options)
         if options.keys() & {"delay_seconds", "run_at"}:  # either replaces both
             merged.update(delay_seconds=None, run_at=None)

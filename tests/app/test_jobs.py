@@ -87,6 +87,7 @@ def test_bad_arguments_create_nothing(app: App) -> None:
         (lambda: job.enqueue_many([(1,), {"a": 1, "c": 2}]), "'c'"),
         (lambda: job.enqueue_many([1]), "tuple of arguments"),
         (lambda: job.options(prio=1), "unknown option 'prio'"),
+        (lambda: job.options(time_limit=5), "time_limit cannot differ between calls: set it in @app.job"),
         (lambda: app.job(echo_of(None)).enqueue(uuid4()), "value: .*JSON"),
     ]:
         with pytest.raises(InvalidArgument, match=message):
