@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from multiprocessing.context import ForkServerContext
 from pathlib import Path
 
 import pytest
 
 from shampoo_queue import Shampoo
 from shampoo_queue.worker import calls, dispatcher, link, profile, reports, telemetry
+from shampoo_queue.worker.pools import processes
 from shampoo_queue.worker.state import machine
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
+from tests.worker.forkserver import start_forkserver
 from tests.worker.handlers import Gate
 from tests.worker.helpers import Harness, WorkerClock
 
@@ -20,6 +23,18 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Run every test again with a worker that has only a token, unless it is about the Redis connection."""
     if "harness" in metafunc.fixturenames and not metafunc.definition.get_closest_marker("direct_only"):
         metafunc.parametrize("harness", ["direct", pytest.param("http", marks=pytest.mark.slow)], indirect=True)
+
+
+@pytest.fixture(scope="session")
+def forkserver() -> ForkServerContext:
+    return start_forkserver()
+
+
+@pytest.fixture(autouse=True)
+def _fork_handler_processes(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Spawn for real only where a test asks for it, and in the longer tiers."""
+    if not any(map(request.node.get_closest_marker, ("real_spawn", "integration", "slow"))):
+        monkeypatch.setattr(processes, "_spawn", request.getfixturevalue("forkserver"))
 
 
 @pytest.fixture

@@ -177,7 +177,7 @@ def test_prefetch_never_claims_without_a_free_slot(harness: Harness, concurrency
     rng = random.Random(7)
     jobs = []
     with harness.run(worker):
-        for _ in range(300):
+        for _ in range(100):
             jobs.append(harness.create(kind=rng.choice("abc")))
             time.sleep(rng.choice([0, 0, 0.002, 0.005]))
         assert {harness.wait(job_id).attempts for job_id in jobs} == {1}

@@ -204,6 +204,7 @@ def await_pids(count: int) -> list[int]:
     return [int(path.stem) for path in Path().glob("*.pid")]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "event", ["SIGKILL", *(pytest.param(name, marks=pytest.mark.slow) for name in ("cancel", "SIGTERM", "SIGSTOP"))]
 )

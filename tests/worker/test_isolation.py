@@ -66,7 +66,9 @@ def burst(request: pytest.FixtureRequest, harness: Harness) -> Burst:
 @pytest.fixture
 def without_gc() -> Iterator[None]:
     gc.disable()
+    gc.freeze()  # hides the session's objects from `gc.get_objects`
     yield
+    gc.unfreeze()
     gc.enable()
 
 
@@ -121,6 +123,7 @@ def test_failing_startup_hook_stops_before_any_claim(harness: Harness, burst: Bu
     assert harness.events(job_id) == ["created"]
 
 
+@pytest.mark.real_spawn
 def test_failing_startup_hook_of_a_child_is_logged_only_by_the_parent(
     harness: Harness, caplog: pytest.LogCaptureFixture, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -175,7 +178,7 @@ def test_idle_worker_keeps_nothing_of_a_job(
                 harness.queue.shampoo.ops.cancel(job_id, "not needed")
             worker_clock.advance(60)
         wait_until(lambda: worker.stats().ended == 1, "the job has ended")
-        wait_until(is_freed, "the job is freed", 10)
+        wait_until(is_freed, "the job is freed")
 
 
 def test_claims_wait_for_backlogged_hooks(

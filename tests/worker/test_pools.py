@@ -8,6 +8,7 @@ from multiprocessing.context import SpawnProcess
 
 import pytest
 
+from shampoo_queue import JobFailed
 from shampoo_queue.worker import Job, Worker, WorkerFailed
 from tests.support.servers import wait_until
 from tests.worker import handlers
@@ -55,6 +56,8 @@ def test_child_process_is_reused_until_it_dies(harness: Harness) -> None:
     first, second, exited, replacement, killed = map(harness.job, jobs)
     assert first.result_ref == second.result_ref != replacement.result_ref
     assert exited.reason == "the handler's process exited with status 3"
+    with pytest.raises(JobFailed, match="ProcessDied: the handler's process exited with status 3"):
+        harness.client.result(exited.job_id)
     assert killed.reason == "the handler's process was killed by SIGKILL"
 
 
@@ -66,6 +69,7 @@ def test_import_error_in_the_child_ends_the_run(harness: Harness, monkeypatch: p
     assert harness.job(job_id).attempts == 0
 
 
+@pytest.mark.real_spawn
 def test_failure_to_spawn_ends_the_run(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(_process: object) -> None:
         raise OSError("out of processes")
@@ -105,7 +109,7 @@ def test_child_exits_at_lease_expiry_while_the_parent_is_frozen(harness: Harness
     with harness.spawn(lease_seconds=2) as process:
         (pid,) = gate.await_arrival()
         process.send_signal(signal.SIGSTOP)
-        wait_until(lambda: not is_alive(pid), "the child has exited", 10)
+        wait_until(lambda: not is_alive(pid), "the child has exited")
 
 
 @pytest.mark.integration

@@ -79,11 +79,7 @@ def project(harness: Harness, tmp_path: Path) -> Project:
 
 @pytest.mark.extras
 def test_running_job_finishes_and_the_next_gets_the_new_code(harness: Harness, project: Project, gate: Gate) -> None:
-    project.save('a "syntax error')
     with project.work("--grace-seconds", "600") as process:
-        project.await_log("waiting for a file to change")
-        project.await_log("SyntaxError")
-        project.save("old")
         running = harness.create()
         gate.await_arrival()
         project.save("new")
@@ -113,6 +109,7 @@ def test_job_that_outlasts_the_grace_period_survives_on_the_embedded_server(
         gate.await_arrival()
         project.save('a "syntax error')
         project.await_log("waiting for a file to change")
+        project.await_log("SyntaxError")
         gate.open()
         project.save("new")
         project.await_log("outcome=completed")

@@ -161,10 +161,3 @@ def test_time_limit_stores_the_stack(harness: Harness, gate: Gate, pool: str) ->
     harness.burst(make_worker(pool, attempts=1, time_limit=0.1))
     (error,) = harness.job(job_id).errors
     assert error.type == "TimeLimitExceeded" and "File " in error.detail
-
-
-def test_death_of_a_child_is_stored(harness: Harness) -> None:
-    job_id = harness.create("exit", 3)
-    harness.burst(make_worker("process", attempts=1))
-    with pytest.raises(JobFailed, match="ProcessDied: the handler's process exited with status 3"):
-        harness.client.result(job_id)

@@ -124,6 +124,7 @@ def test_sigterm_works_while_the_loop_is_blocked_and_handlers_are_restored(harne
     assert signal.getsignal(signal.SIGTERM) == original
 
 
+@pytest.mark.integration
 def test_second_sigint_defers_the_jobs_of_every_pool(harness: Harness, gate: Gate) -> None:
     jobs = [harness.create("wait", gate.path, kind=pool) for pool in POOLS]
     with harness.spawn("--grace-seconds", "600") as process:

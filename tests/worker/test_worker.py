@@ -10,7 +10,7 @@ import pytest
 from shampoo_queue.contract.errors import ConfigurationError, Unauthenticated
 from shampoo_queue.worker import Job, Worker
 from tests.worker.handlers import handle, handle_async
-from tests.worker.helpers import Harness, make_worker
+from tests.worker.helpers import Harness, WorkerClock, make_worker
 
 
 def test_handlers_can_be_called_without_a_queue() -> None:
@@ -99,11 +99,12 @@ def test_unknown_principal_raises(harness: Harness) -> None:
         make_worker().run(harness.shampoo, "nobody")
 
 
-def test_disabling_the_principal_stops_an_idle_worker(harness: Harness) -> None:
+def test_disabling_the_principal_stops_an_idle_worker(harness: Harness, worker_clock: WorkerClock) -> None:
     with harness.run(make_worker()) as run:
         harness.await_idle()
         harness.queue.shampoo.registry.disable_principal("w")
         harness.create()
+        worker_clock.advance(8)  # to its next poll
         with pytest.raises(Unauthenticated):
             run.join()
 
