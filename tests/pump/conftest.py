@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Iterator
 
 import pytest
@@ -9,6 +10,13 @@ import pytest
 from tests.pump.helpers import Producer
 from tests.pump.sink import Sink
 from tests.support.queue import Queue
+
+
+@pytest.fixture(autouse=True)
+def _skip_system_certificates(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Parsing them for each sender takes longer than most tests, and they vouch for no test server."""
+    monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+    monkeypatch.setattr(ssl.SSLContext, "load_default_certs", lambda *_: None)
 
 
 @pytest.fixture
