@@ -14,7 +14,9 @@ from typing import Any
 import pytest
 
 from shampoo_queue import App, ConfigurationError
+from shampoo_queue.cli.app import run
 from tests.app.sample import add, app, delegate
+from tests.support.cli import restore_process_state
 
 
 @pytest.fixture(autouse=True)
@@ -93,7 +95,8 @@ def test_app_runs_the_jobs_of_its_project(
 
 def test_project_option_selects_the_jobs() -> None:
     handles = [add.options(project=name).enqueue(1, 2) for name in ("blog", "shop", "wiki")]
-    assert work("--project", "shop", "--project", "wiki").returncode == 0
+    with restore_process_state():
+        assert run(["work", "tests.app.sample", "--burst", "--project", "shop", "--project", "wiki"]) == 0
     assert [handle.info().status for handle in handles] == ["queued", "completed", "completed"]
 
 

@@ -113,12 +113,14 @@ def test_polling_stops_when_the_pipe_closes(cli: Cli, line: str) -> None:
         assert (process.wait(60), process.stderr.read()) == (0, b"")
 
 
+@pytest.mark.integration
 def test_interrupt_while_following_is_quiet(cli: Cli) -> None:
     with start(cli, "history", "--follow", "--after", "3") as process:
         assert process.stdout and process.stdout.readline()
         assert interrupt(process) == CliResult(130, b"", "")
 
 
+@pytest.mark.integration
 def test_interrupt_while_reading_stdin_creates_nothing(cli: Cli) -> None:
     with start(cli, *CREATE, "--payload", "-") as process:
         assert process.stdin

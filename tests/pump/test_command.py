@@ -157,6 +157,7 @@ def test_unknown_principal_is_rejected(queue: Queue) -> None:
     assert "unauthenticated" in result.err
 
 
+@pytest.mark.integration
 def test_sigterm_stops_an_idle_pump(queue: Queue, sink: Sink, producer: Producer) -> None:
     cli = Cli(queue)
     argv = [*PROGRAM, "pump", "--as", "w", "--allow-network", "127.0.0.1/32"]

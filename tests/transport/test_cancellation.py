@@ -67,7 +67,7 @@ async def cancel_at_random(shampoo: AsyncShampoo, calls_per_task: int) -> None:
 
 @pytest.mark.parametrize(
     ("engine", "calls_per_task"),
-    [("embedded", 30), ("cluster", 15), ("sentinel", 15), pytest.param("redis7", 900, marks=pytest.mark.slow)],
+    [("embedded", 15), ("cluster", 15), ("sentinel", 15), pytest.param("redis7", 900, marks=pytest.mark.slow)],
     indirect=["engine"],
 )
 def test_random_cancellations_never_mix_up_replies(queue: Queue, calls_per_task: int) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import re
 import shlex
 import subprocess
@@ -39,11 +40,14 @@ def conductor(queue: Queue) -> Client:
 
 
 @pytest.mark.parametrize("page", ["docs/how-to/connect.md", "docs/how-to/job-options.md"])
-def test_program_prints_the_documented_output(page: str) -> None:
+def test_program_prints_the_documented_output(
+    page: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
+) -> None:
     examples = zip(find_blocks(page, "python"), find_blocks(page, "text"), strict=True)
     for program, output in examples:
-        result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-        assert (result.returncode, result.stderr, result.stdout) == (0, "", output)
+        import_example("example", program, monkeypatch)
+        assert capfd.readouterr() == (output, "")
+    assert [record for record in caplog.records if record.levelno >= logging.WARNING] == []
 
 
 def test_tutorial(queue: Queue) -> None:

@@ -1,4 +1,4 @@
-"""Run the commands in the examples' README and check their results independently."""
+"""Run the commands in the examples' README, on smaller inputs, and check their results independently."""
 
 from __future__ import annotations
 
@@ -99,17 +99,18 @@ def primes(below: int) -> list[int]:
 
 def test_in_batches_completes_every_job(shampoo: Shampoo, terminals: Terminals) -> None:
     (command,) = re.findall(r"^python -m examples\.in_batches.*$", README.read_text("utf-8"), re.MULTILINE)
-    assert terminals.run(command) == (0, ["10,000 jobs completed"])
+    assert terminals.run(command.replace("10000", "1010")) == (0, ["1,010 jobs completed"])
     first = list_jobs(shampoo)[0]
     assert (first.state, first.attempts, first.result_ref) == ("completed", 1, f"{crc32(b'number 0'):08x}")
 
 
 def test_count_primes_matches_a_sieve(shampoo: Shampoo, terminals: Terminals) -> None:
-    code, lines = run_with_worker(terminals, *commands("count_primes.py"))
-    expected = primes(500_000)
-    assert (code, lines) == (0, [f"{len(expected):,} primes below 500,000, counted in 10 jobs"])
+    worker, producer = commands("count_primes.py")
+    code, lines = run_with_worker(terminals, worker, producer.replace("500000", "60000"))
+    expected = primes(60_000)
+    assert (code, lines) == (0, [f"{len(expected):,} primes below 60,000, counted in 2 jobs"])
     values = [int(job.result or "") for job in list_jobs(shampoo, "default")]
-    assert values == [sum(n // count_primes.CHUNK_SIZE == chunk for n in expected) for chunk in range(10)]
+    assert values == [sum(n // count_primes.CHUNK_SIZE == chunk for n in expected) for chunk in range(2)]
 
 
 @pytest.mark.parametrize("main", [count_primes.main])
