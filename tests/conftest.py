@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import secrets
 import shutil
 import signal
 from collections.abc import Iterator
@@ -15,6 +16,7 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from opentelemetry.sdk.trace.id_generator import RandomIdGenerator
 
 from shampoo_queue import Shampoo
 from shampoo_queue import trace as spans
@@ -129,10 +131,21 @@ def _lua_with_a_test_clock(tmp_path_factory: pytest.TempPathFactory) -> Iterator
     shutil.rmtree(folder)
 
 
+class _PrivateIdGenerator(RandomIdGenerator):
+    """Leaves the global random generator alone, because the provider stays installed for later tests."""
+
+    def generate_span_id(self) -> int:
+        return secrets.randbits(64)
+
+    def generate_trace_id(self) -> int:
+        return secrets.randbits(128)
+
+
 @pytest.fixture(scope="session")
 def exporter() -> InMemorySpanExporter:
     """Collect this process's spans. OpenTelemetry allows only one provider per process."""
-    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    exporter = InMemorySpanExporter()
+    provider = TracerProvider(id_generator=_PrivateIdGenerator())
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     trace.set_tracer_provider(provider)
     spans.find_api(refresh=True)
