@@ -190,14 +190,20 @@ class Life(NamedTuple):
     name: str
     pid: int
     role: str
+    since: float
 
 
 def split_lives(samples: Iterable[Sample]) -> dict[Life, list[tuple[float, Reading]]]:
     """Return the times and readings of each life."""
     lives = defaultdict(list)
+    current: dict[str, Life] = {}
     for sample in samples:
         for name, reading in sample.processes.items():
-            lives[Life(name, reading["pid"], reading["role"])].append((sample.at, reading))
+            life = current.get(name)
+            if life is None or life.pid != reading["pid"] or life.role != reading["role"]:
+                life = Life(name, reading["pid"], reading["role"], sample.at)
+                current[name] = life
+            lives[life].append((sample.at, reading))
     return lives
 
 

@@ -106,6 +106,13 @@ def test_warm_up_and_peaks_are_not_leaks(growth: Callable[[int], float]) -> None
     assert checks.check_levels(build_samples("data_mib", growth), ["worker"], 1500, HOUR).result == "passed"
 
 
+def test_a_server_that_regains_a_role_starts_a_new_life() -> None:
+    samples = build_samples("connections", lambda age: 0)
+    for sample in samples:
+        sample.processes["worker"]["role"] = "slave" if 100 < sample.at < 2000 else "master"
+    assert [life.role for life in checks.split_lives(samples)] == ["master", "slave", "master"]
+
+
 @pytest.mark.parametrize(("life_seconds", "since"), [(200, 0), (HOUR, None)])
 def test_levels_are_undecided_without_a_long_life_after_warm_up(life_seconds: int, since: int | None) -> None:
     samples = build_samples("memory_mib", lambda age: age, life_seconds)
