@@ -22,8 +22,9 @@ TOLERANCES = {
     "memory_mib": (1, 0.05),
     "data_mib": (1, 0.03),
     "keys": (300, 0.01),
-    "connections": (2, 0),
-    "files": (2, 0),
+    # A pool keeps the connections of its busiest moment, and the backlog after a later outage can be busier.
+    "connections": (2, 0.25),
+    "files": (2, 0.2),
     "threads": (1, 0),
 }
 
