@@ -15,7 +15,6 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from tests.endurance.runner import Options, Run
-from tests.support.servers import valkey
 
 MAX_PRINTED_PROBLEMS = 10
 
@@ -25,13 +24,13 @@ def _parse_options() -> Options:
     parser.add_argument("--minutes", type=float, default=60, help="duration (default: 60)")
     parser.add_argument("--rate", type=float, default=1000, help="required jobs a second (default: 1000)")
     parser.add_argument("--seed", type=int, default=random.randrange(2**32), help="decides the order of the kills")
-    parser.add_argument("--server", help="server binary, such as redis-server (default: the embedded Valkey)")
+    parser.add_argument("--server", default="redis-server", help="server binary (default: redis-server)")
     parser.add_argument(
         "--retention", type=float, default=1, help="scales the default limits, so that a short run reaches them"
     )
     parser.add_argument("--output", type=Path, default=Path("build"), help="for the report and plot (default: build)")
     args = parser.parse_args()
-    binary = shutil.which(args.server) if args.server else valkey()
+    binary = shutil.which(args.server)
     if binary is None:
         parser.error(f"{args.server} is not on PATH")
     if args.minutes < 1 or args.rate <= 0 or args.retention <= 0:
