@@ -22,8 +22,9 @@ from shampoo_queue.worker.checkouts import Checkouts
 from shampoo_queue.worker.commands import build_worker
 from shampoo_queue.worker.telemetry import log
 
-# At the default, the collector keeps scanning the requests in flight, which takes a tenth of the CPU time.
-GC_THRESHOLD = 50_000
+# At the default, the collector keeps scanning the requests in flight, which takes a tenth of the CPU time. A much
+# higher value would let the connections that are discarded during an outage pile up.
+GC_THRESHOLD = 10_000
 
 
 @click.command(cls=Command, params=worker_options(), epilog=EPILOG, several_profiles=True)
