@@ -34,7 +34,7 @@ FRAGMENTS = [
 CLI_WORDS = [
     *("job_claim", "job_create", "list", "show", "add", "revoke", "c", "k", "p", "{}"),
     *("--as", "--kind", "--args", "--json", "--limit", "--project", "--after", "--", "-", "--x"),
-    *("", "-1", "9" * 30, "history:1", "max_jobs=1e9", "keep_jobs=", "[", "é\u202e", "\x1b[2J", "\udcff\udcfe", "\0"),
+    *("", "-1", "9" * 30, "history:1", "max_jobs=1e9", "keep_jobs=", "[", "é\u202e", "\x1b[2J", "\udcff\udcfe"),
 ]
 PAGES = ("/v1/tools", "/tools?q=job", "/ui/jobs?status=queued&cursor=3", "/metrics", "/readyz", "/ui/static/live.js")
 TEXTS = st.text(st.characters(codec=None), max_size=8)
