@@ -42,7 +42,8 @@ def possible_damage(key: str, key_type: str, content: Any, order: Callable[[str]
             yield from (("ZINCRBY", key, change, member) for change in (-1, 100_000))
     elif key_type == "stream":
         yield from (("XDEL", key, entry[0]) for entry in content[1:])  # losing the first looks like a trim
-        yield ("XADD", key, "0-*", "event", "job.created")
+        if key.endswith(":history"):  # doctor does not read the entries of logs and notes
+            yield ("XADD", key, "0-*", "event", "job.created")
 
 
 def check_damage(sample: SampleProfile, damage: Damage) -> None:
