@@ -9,7 +9,9 @@ import time
 from collections import Counter
 from contextlib import ExitStack
 from datetime import UTC, datetime
+from itertools import pairwise
 from queue import SimpleQueue
+from statistics import median
 from typing import Any
 
 import pytest
@@ -208,12 +210,14 @@ def test_job_for_an_idle_worker_costs_at_most_five_script_calls(harness: Harness
     with harness.run(worker):
         harness.wait(harness.create(kind="k0"))  # loads the scripts
         done.get(timeout=TIMEOUT)
-        before = harness.script_calls()
-        for number in range(20):
+        totals = []
+        for number in range(21):
             harness.await_idle()
+            totals.append(harness.script_calls())
             harness.create(kind=f"k{number % kinds}")
             done.get(timeout=TIMEOUT)
-        assert harness.script_calls() - before <= 5 * 20
+        # Heartbeats and polls add calls at times of their own, which the median ignores.
+        assert median(after - before for before, after in pairwise(totals)) <= 5
 
 
 @pytest.mark.parametrize("idle", [False, True])
