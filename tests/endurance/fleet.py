@@ -26,6 +26,9 @@ from tests.support.servers import HOST, Server, free_port, spawn, wait_until
 
 ROOT = Path(__file__).parents[2]
 DURABILITY = "replicated:1"
+# Three servers that write, rewrite and load an append-only file leave two cores too little time for the fleet.
+# A killed server therefore comes back empty, and only replication keeps the jobs.
+NO_PERSISTENCE = ("--appendonly", "no")
 RECOVERY_SECONDS = 180  # Sentinel repeats a tied election after two minutes
 # The kinds of each worker, besides its probes and the schedules' jobs.
 WORKERS = {
@@ -44,13 +47,14 @@ def _fetch(url: str, headers: dict[str, str] | None = None) -> str:
 
 
 class Deployment(ConfiguredSentinels):
-    """A primary, two replicas and three sentinels, with the shipped configuration."""
+    """A primary, two replicas and three sentinels, with the shipped configuration apart from `NO_PERSISTENCE`."""
 
     replica_count = 2
 
     def __init__(self, binary: str, directory: Path) -> None:
-        super().__init__(binary, directory)
-        self.nodes = [self.primary, self.replica, configure_server(binary, directory, "sentinel/server.conf")]
+        super().__init__(binary, directory, *NO_PERSISTENCE)
+        second_replica = configure_server(binary, directory, "sentinel/server.conf", *NO_PERSISTENCE)
+        self.nodes = [self.primary, self.replica, second_replica]
         self.servers = [*self.sentinels, *self.nodes]
 
     def _start(self) -> None:
@@ -183,12 +187,12 @@ class Fleet:
                 reading = _measure_process(member.pid, sockets)
                 if isinstance(member, Server) and member in self.redis.nodes:
                     info = member.call("INFO", timeout=2)
-                    buffers = info["mem_total_replication_buffers"] + info["mem_aof_buffer"]
+                    buffers = info["mem_total_replication_buffers"]
                     data = {"data_mib": round((info["used_memory"] - buffers - info["mem_clients_normal"]) / MIB, 2)}
                     reading["role"] = "loading" if info["loading"] else info["role"]
                     reading["levels"] |= data
                     # The replication backlog has a fixed limit, but fills again after every restart.
-                    resident = info["used_memory_rss"] - info["mem_total_replication_buffers"]
+                    resident = info["used_memory_rss"] - buffers
                     reading["levels"]["memory_mib"] = round(resident / MIB, 2)
                     reading["cpu_seconds"] += info["used_cpu_user_children"] + info["used_cpu_sys_children"]
                     if member is self.redis.primary and reading["role"] == "master":

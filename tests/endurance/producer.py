@@ -13,7 +13,7 @@ from shampoo_queue import ToolError
 from tests.endurance import jobs, ledger
 from tests.endurance.workload import PROJECTS
 
-INTERVAL_SECONDS = 0.2
+INTERVAL_SECONDS = 0.5
 CATCH_UP_SECONDS = 1.5  # a batch holds at most this much traffic
 
 

@@ -29,11 +29,12 @@ def _read_options(name: str) -> list[str]:
 
 
 class ConfiguredSentinels(SentinelTrio):
-    """A Sentinel deployment that uses the shipped files."""
+    """A Sentinel deployment that uses the shipped files. `options` override those of the servers."""
 
-    def __init__(self, binary: str, directory: Path) -> None:
+    def __init__(self, binary: str, directory: Path, *options: str) -> None:
         super().__init__(binary, directory)
-        self.primary, self.replica = (configure_server(binary, directory, "sentinel/server.conf") for _ in range(2))
+        self.primary = configure_server(binary, directory, "sentinel/server.conf", *options)
+        self.replica = configure_server(binary, directory, "sentinel/server.conf", *options)
         self.servers = [*self.sentinels, self.replica, self.primary]
 
     def _sentinel_options(self) -> tuple[str, ...]:
