@@ -221,8 +221,10 @@ class Fleet:
 def _measure_process(pid: int, sockets: Counter[int]) -> Reading:
     """Return what the operating system knows about a process."""
     process = psutil.Process(pid)
+    memory = process.memory_info()
     levels = {
-        "memory_mib": round(process.memory_info().rss / MIB, 2),
+        # The kernel may drop unused pages of program files at any time, which would hide a leak of the same size.
+        "memory_mib": round((memory.rss - memory.shared) / MIB, 2),
         "connections": sockets[pid],
         "files": process.num_fds(),
         "threads": process.num_threads(),
