@@ -19,28 +19,29 @@ class Order(BaseModel):
     quantities: list[int]
 
 
-def _process(stream: str, order: Order) -> int:
-    if order.number % RETRY_EVERY == 0 and current_job().attempts == 1:
+def _process(stream: str, number: int) -> int:
+    if number % RETRY_EVERY == 0 and current_job().attempts == 1:
         raise Release("out of stock", delay_seconds=1)
-    ledger.record_numbers(f"{stream}.ran", [order.number])
-    if order.number % FAIL_EVERY == 0:
+    ledger.record_numbers(f"{stream}.ran", [number])
+    if number % FAIL_EVERY == 0:
         raise Fail("payment declined")
-    return sum(order.quantities)
+    return number
 
 
 @app.job(concurrency=100)
-async def direct(order: Order) -> int:
-    return _process("direct", order)
+async def direct(number: int) -> int:
+    """Most jobs are of this kind, so it takes no model, whose checks would cost a sixth of a small machine."""
+    return _process("direct", number)
 
 
 @app.job
 def threaded(order: Order) -> int:
-    return _process("threaded", order)
+    return _process("threaded", order.number)
 
 
 @app.job(concurrency=50)
 async def remote(order: Order) -> int:
-    return _process("remote", order)
+    return _process("remote", order.number)
 
 
 @app.job(kind=f"probe-{os.environ['SHAMPOO_HOLDER']}")

@@ -8,6 +8,7 @@ from __future__ import annotations
 import itertools
 import sys
 import time
+from typing import Any
 
 from shampoo_queue import ToolError
 from tests.endurance import jobs, ledger
@@ -17,14 +18,18 @@ INTERVAL_SECONDS = 0.5
 CATCH_UP_SECONDS = 1.5  # a batch holds at most this much traffic
 
 
+def _build_job(stream: str, number: int, uri: str) -> dict[str, Any]:
+    if stream == "delivery":
+        return {"kind": stream, "payload": {"uri": f"{uri}/delivery", "body": str(number)}}
+    if stream == "direct":
+        return jobs.direct.build_job((number,), {})
+    order = jobs.Order(number=number, customer=f"customer-{number}", quantities=[1, 2, 3])
+    return jobs.app.jobs[stream].build_job((order,), {})
+
+
 def _enqueue(stream: str, numbers: range, project: str, uri: str) -> list[int]:
     """Create a job for each number, and return the numbers that the queue acknowledged."""
-    if stream == "delivery":
-        payloads = [{"uri": f"{uri}/delivery", "body": str(number)} for number in numbers]
-        calls = [{"kind": stream, "payload": payload} for payload in payloads]
-    else:
-        orders = [jobs.Order(number=number, customer=f"customer-{number}", quantities=[1, 2, 3]) for number in numbers]
-        calls = [jobs.app.jobs[stream].build_job((order,), {}) for order in orders]
+    calls = [_build_job(stream, number, uri) for number in numbers]
     try:
         results = jobs.app.client.create_many(call | {"project": project} for call in calls)
     except ToolError as error:  # the first call connects

@@ -9,7 +9,7 @@ PROJECTS = ("shop", "billing", "search", "mail")
 PROBE_PROJECT = "probes"
 SCHEDULES = ("in-code", "stored")
 # The share of each stream of jobs, which is also a kind. `remote` is enqueued and run over HTTP.
-SHARES = {"direct": 0.82, "threaded": 0.05, "remote": 0.10, "delivery": 0.03}
+SHARES = {"direct": 0.90, "threaded": 0.03, "remote": 0.05, "delivery": 0.02}
 HEADROOM = 1.05  # producers offer this much more than the required rate, because they do not resend rejected jobs
 
 PRIMARY = "primary"  # as a target: whichever server is the primary then
