@@ -422,20 +422,31 @@ def _rank_error(error: Exception) -> int:
     return 3 if isinstance(error, WrongDeploymentError) else 2
 
 
-def _send(seed: Address, options: dict[str, Any], *commands: tuple[str, ...]) -> list[Any]:
-    """Return the undecoded replies to some commands, on a new connection."""
-    connection = _create_pool(redis, seed, options | {"protocol": 2}).make_connection()
-    try:
-        connection.connect()
-        connection.send_packed_command(connection.pack_commands(commands))
-        return [connection.read_response(disable_decoding=True) for _ in commands]
-    except ResponseError as error:
-        if re.search("unknown command|cluster support disabled|No such master", str(error)):
-            hint = "check the scheme, the ports and the service name"
-            raise WrongDeploymentError(f"{' '.join(commands[0])} failed ({error}): {hint}") from None
-        raise
-    finally:
-        connection.disconnect()
+class _SeedClient:
+    """Sends commands to seeds, and disconnects after each exchange. Safe to share between threads."""
+
+    def __init__(self, options: dict[str, Any]) -> None:
+        self._options = options | {"protocol": 2}
+        # Only the cycle collector frees a redis-py connection's read buffer, and an outage has hundreds of queries.
+        self._disconnected: dict[Address, Any] = {}
+
+    def send(self, seed: Address, *commands: tuple[str, ...]) -> list[Any]:
+        """Return the undecoded replies to some commands."""
+        connection = self._disconnected.pop(seed, None)
+        if connection is None:
+            connection = _create_pool(redis, seed, self._options).make_connection()
+        try:
+            connection.connect()
+            connection.send_packed_command(connection.pack_commands(commands))
+            return [connection.read_response(disable_decoding=True) for _ in commands]
+        except ResponseError as error:
+            if re.search("unknown command|cluster support disabled|No such master", str(error)):
+                hint = "check the scheme, the ports and the service name"
+                raise WrongDeploymentError(f"{' '.join(commands[0])} failed ({error}): {hint}") from None
+            raise
+        finally:
+            connection.disconnect()
+            self._disconnected[seed] = connection
 
 
 class SentinelRoute(_SearchingRoute):
@@ -451,7 +462,8 @@ class SentinelRoute(_SearchingRoute):
         sentinel_options: dict[str, Any],
     ) -> None:
         self._service = service
-        self._sentinel_options = sentinel_options
+        self._client = _SeedClient(sentinel_options)
+        self._anonymous_client = _SeedClient(sentinel_options | {"username": None, "password": None})
         super().__init__(library, url, seeds, options)
 
     def before_connecting(self) -> None:
@@ -461,10 +473,9 @@ class SentinelRoute(_SearchingRoute):
         # During a failover, only the second command names the new primary.
         commands = [("SENTINEL", name, self._service) for name in ("MASTER", "GET-MASTER-ADDR-BY-NAME")]
         try:
-            state, (host, port) = _send(seed, self._sentinel_options, *commands)
+            state, (host, port) = self._client.send(seed, *commands)
         except AuthenticationError:  # Often only the primary has a password.
-            anonymous = self._sentinel_options | {"username": None, "password": None}
-            state, (host, port) = _send(seed, anonymous, *commands)
+            state, (host, port) = self._anonymous_client.send(seed, *commands)
         node = (host.decode(), int(port))
         return _Report(node, node, int(decode_hash(state)["config-epoch"]), now())
 
@@ -479,6 +490,7 @@ class ClusterRoute(_SearchingRoute):
 
     def __init__(self, library: Any, url: str, seeds: list[Address], options: dict[str, Any], profile: str) -> None:
         self._slot = key_slot(keys.prefix(profile).encode())
+        self._client = _SeedClient(options)
         super().__init__(library, url, seeds, options)
 
     def recover(self, error: Exception) -> None:
@@ -493,7 +505,7 @@ class ClusterRoute(_SearchingRoute):
             super().recover(error)
 
     def _ask(self, seed: Address) -> _Report:
-        (ranges,) = _send(seed, self._options, ("CLUSTER", "SLOTS"))
+        (ranges,) = self._client.send(seed, ("CLUSTER", "SLOTS"))
         owners: dict[int, Address] = {}
         for first, last, *nodes in ranges:
             addresses = [((host or b"").decode() or seed[0], port) for host, port, *_ in nodes]

@@ -1,13 +1,18 @@
-"""Finished calls must not wait for the cycle collector, which the pump runs rarely."""
+"""Finished calls and searches must not wait for the cycle collector, which the pump runs rarely."""
 
 import asyncio
 import gc
+import threading
+import tracemalloc
+from collections.abc import Callable
 
 import pytest
 
 from shampoo_queue import AsyncShampoo
+from shampoo_queue.transport import topology
 from shampoo_queue.transport.retry import Call
 from tests.support.queue import Queue
+from tests.support.servers import HOST, free_port
 
 
 @pytest.mark.parametrize("mode", ["blocking", "async"])
@@ -31,3 +36,30 @@ def test_a_call_frees_its_payload_without_the_collector(queue: Queue, mode: str)
     finally:
         gc.enable()
     assert not any(payloads[0].encode() in call.data for call in calls)
+
+
+@pytest.mark.parametrize("template", ["redis+sentinel://{}/service", "redis+cluster://{}"])
+def test_searches_for_the_primary_leave_no_read_buffers_behind(template: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    searches = 50
+    read_buffer_bytes = 32_768  # in redis-py 8; twice that in earlier versions
+    monkeypatch.setattr(topology, "SEARCH_SECONDS", 0)
+    monkeypatch.setattr(topology, "start_thread", run_to_end)
+    route = topology.resolve_route(template.format(f"{HOST}:{free_port()}"), "default")
+    route.search()
+    gc.disable()
+    tracemalloc.start()
+    try:
+        for _ in range(searches):
+            route.search()
+        held_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+        gc.enable()
+    assert held_bytes < searches * read_buffer_bytes / 2
+
+
+def run_to_end(function: Callable[..., None], *arguments: object) -> threading.Thread:
+    thread = threading.Thread(target=function, args=arguments)
+    thread.start()
+    thread.join()
+    return thread
