@@ -15,6 +15,7 @@ MIB = 2**20
 # A worker's poll finds a job within `BOUND_SECONDS` even without a wake-up, so most probes must be much faster.
 PROMPT_SECONDS = 1.0
 PROMPT_SHARE = 0.95
+MAX_REPEAT_SHARE = 0.01  # a kill repeats only the jobs that were in progress
 SETTLE_SECONDS = 60.0  # for a new process to warm up, and for idempotency records to start expiring
 MIN_LIFE_SHARE = 1 / 15  # of the run; shorter lives are not judged
 # The growth that still counts as level: an amount, plus a share of the earlier value.
@@ -125,6 +126,8 @@ def check_jobs(tallies: Mapping[str, Tally], finished: Mapping[str, float], unfi
             problems.append(f"{tally.count_ran():,} {kind} jobs ran, but {finished.get(kind, 0):,.0f} finished")
     ran = sum(tally.count_ran() for tally in tallies.values())
     repeats = sum(tally.repeats for tally in tallies.values())
+    if repeats > MAX_REPEAT_SHARE * ran:
+        problems.append(f"{repeats:,} repeats are more than the kills explain")
     return decide(f"{ran:,} acknowledged jobs ran, with {repeats:,} repeats", problems)
 
 

@@ -27,7 +27,7 @@ from tests.support.servers import HOST, Server, free_port, spawn, wait_until
 ROOT = Path(__file__).parents[2]
 DURABILITY = "replicated:1"
 # Three servers that write, rewrite and load an append-only file leave two cores too little time for the fleet.
-# A killed server therefore comes back empty, and only replication keeps the jobs.
+# A killed server therefore has at most the snapshot of its last full sync, and only replication keeps the jobs.
 NO_PERSISTENCE = ("--appendonly", "no")
 RECOVERY_SECONDS = 180  # Sentinel repeats a tied election after two minutes
 # The kinds of each worker, besides its probes and the schedules' jobs.
@@ -223,7 +223,7 @@ def _measure_process(pid: int, sockets: Counter[int]) -> Reading:
     process = psutil.Process(pid)
     memory = process.memory_info()
     levels = {
-        # The kernel may drop unused pages of program files at any time, which would hide a leak of the same size.
+        # `shared` is mostly mapped program files. The kernel may drop their pages, which would hide a leak of that size.
         "memory_mib": round((memory.rss - memory.shared) / MIB, 2),
         "connections": sockets[pid],
         "files": process.num_fds(),

@@ -10,7 +10,8 @@ from tests.endurance import ledger
 FAIL_EVERY = 25  # often enough that the failed jobs reach their limit before the history does
 RETRY_EVERY = 101
 
-app = App(defaults={"lease_seconds": 20})
+# The shortest lease with which a worker sends its claim behind a BLPOP, as it does by default.
+app = App(defaults={"lease_seconds": 30})
 
 
 class Order(BaseModel):
@@ -30,7 +31,7 @@ def _process(stream: str, number: int) -> int:
 
 @app.job(concurrency=100)
 async def direct(number: int) -> int:
-    """Most jobs are of this kind, so it takes no model, whose checks would cost a sixth of a small machine."""
+    # Most jobs are of this kind. It takes no model, because checking one for each would overload two cores.
     return _process("direct", number)
 
 

@@ -33,7 +33,8 @@ def build_samples(metric: str, growth: Callable[[int], float], life_seconds: int
 @pytest.mark.parametrize(
     ("ran", "finished", "claimed", "problems"),
     [
-        ([5, 2, 0, 2, 7], 4, 0, []),
+        ([5, 2, 0, 7], 4, 0, []),
+        ([5, 2, 0, 2], 3, 0, ["1 repeats are more than the kills explain"]),
         ([0, 5, 7], 3, 0, ["1 direct jobs never ran, first number 2"]),
         ([0, 2, 5], 2, 0, ["3 direct jobs ran, but 2 finished"]),
         ([0, 2, 5], 3, 4, ["4 jobs are still claimed"]),
