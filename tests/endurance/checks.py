@@ -211,6 +211,11 @@ def split_lives(samples: Iterable[Sample]) -> dict[Life, list[tuple[float, Readi
     return lives
 
 
+def drop_backlogs(samples: Iterable[Sample], rate: float) -> list[Sample]:
+    """Return the samples in which at most a second of traffic waits. Redis must hold a backlog, so that is no leak."""
+    return [sample for sample in samples if sample.acknowledged - sample.ran <= rate]
+
+
 def check_levels(samples: Sequence[Sample], names: Iterable[str], since: float | None, seconds: float) -> Verdict:
     """Nothing grows within any life of these processes, in a run of `seconds` whose warm-up ended at `since`.
 

@@ -223,7 +223,7 @@ def _measure_process(pid: int, sockets: Counter[int]) -> Reading:
     process = psutil.Process(pid)
     memory = process.memory_info()
     levels = {
-        # `shared` is mostly mapped program files. The kernel may drop their pages, which would hide a leak of that size.
+        # `shared` is mostly mapped program files. The kernel may drop their pages, which would hide a leak.
         "memory_mib": round((memory.rss - memory.shared) / MIB, 2),
         "connections": sockets[pid],
         "files": process.num_fds(),

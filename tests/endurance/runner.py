@@ -239,12 +239,13 @@ class Run:
         probes = list(self._probes.values())
         servers = [PRIMARY, *(name for name in self._fleet.members if name.startswith("redis"))]
         others = [name for name in self._fleet.members if name not in servers]
+        caught_up = checks.drop_backlogs(samples, self._options.rate)
         verdicts = verdicts | {
             "rate": checks.check_rate(samples, self._options.rate),
             "probes": checks.check_probes(probes, self._faults, now),
             "schedules": checks.check_gaps(self._ticks, self._faults, samples[-1].at, 1),
             "metrics": checks.check_gaps({"scrapes": self._scrapes}, self._faults, samples[-1].at, SAMPLE_SECONDS),
-            "Redis levels": checks.check_levels(samples, servers, self._steady_at, self._seconds),
+            "Redis levels": checks.check_levels(caught_up, servers, self._steady_at, self._seconds),
             "process levels": checks.check_levels(samples, others, 0, self._seconds),
         }
         report = self._header | {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -105,6 +106,15 @@ def test_restarts_do_not_hide_a_leak(metric: str) -> None:
 @pytest.mark.parametrize("growth", [lambda age: min(age, 1500) / 10, lambda age: 50 * (3400 < age < 3500)])
 def test_warm_up_and_peaks_are_not_leaks(growth: Callable[[int], float]) -> None:
     assert checks.check_levels(build_samples("data_mib", growth), ["worker"], 1500, HOUR).result == "passed"
+
+
+@pytest.mark.parametrize(
+    ("backlog", "result"), [(range(0), "failed"), (range(2400, HOUR + 1), "passed"), (range(HOUR + 1), "undecided")]
+)
+def test_only_a_backlog_excuses_more_data(backlog: range, result: str) -> None:
+    samples = build_samples("data_mib", lambda age: 20 * (age >= 2400))
+    samples = [replace(sample, ran=0) if sample.at in backlog else sample for sample in samples]
+    assert checks.check_levels(checks.drop_backlogs(samples, 1000), ["worker"], 0, HOUR).result == result
 
 
 def test_a_server_that_regains_a_role_starts_a_new_life() -> None:
