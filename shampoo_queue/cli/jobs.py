@@ -263,7 +263,7 @@ def job_cancel(job_id: str | None, reason: str, yes: bool, **filters: str | None
         _apply_in_bulk("cancelled", cancel, _confirm(queue, "cancel", where, yes))
     else:
         queue.ops.cancel(job_id, reason)
-        emit({"job_id": job_id, "state": "failed"}, committed=True)
+        emit({"job_id": job_id, "state": "failed", "cancelled": True}, committed=True)
 
 
 def _parse_filter(job_id: str | None, filters: Mapping[str, Any]) -> triage.JobFilter:

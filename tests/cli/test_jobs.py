@@ -217,7 +217,8 @@ def test_lane_show_says_what_is_wrong_with_an_id(cli: Cli) -> None:
 def test_cancel_and_requeue_one_job(cli: Cli) -> None:
     job_id = add_jobs(cli)[0]
     assert cli.run("job", "retry", job_id).error == "1 job_not_retryable"
-    assert cli.done("job", "cancel", job_id, "--reason", "no\nlonger") == {"job_id": job_id, "state": "failed"}
+    cancelled = cli.done("job", "cancel", job_id, "--reason", "no\nlonger")
+    assert cancelled == {"job_id": job_id, "state": "failed", "cancelled": True}
     assert cli.done("job", "show", job_id)["reason"] == "no\nlonger"
     assert cli.run("job", "cancel", job_id, "--reason", "again").error == "1 job_already_terminal"
     assert cli.done("job", "retry", job_id) == {"job_id": job_id, "state": "queued", "status": "queued"}
