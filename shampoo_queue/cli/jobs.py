@@ -137,7 +137,9 @@ def job_log(job_id: str, follow: bool) -> None:
         return
     attempt = 1
     line_ending = ""  # what the last line lacks
+    is_empty = True
     for entry in entries:
+        is_empty = False
         if entry.attempt != attempt:
             attempt = entry.attempt
             streams.write_text(line_ending)
@@ -145,6 +147,8 @@ def job_log(job_id: str, follow: bool) -> None:
         streams.write_text(streams.escape_lines(entry.text))
         line_ending = "" if entry.text.endswith("\n") else "\n"
     streams.write_text(line_ending)
+    if is_empty and is_interactive():
+        streams.log("this job has no log: a function writes to it with job.log(), and print() goes to the worker")
 
 
 def _read_log(job_id: str, follow: bool) -> Iterator[contract.LogEntry]:

@@ -35,6 +35,13 @@ def test_control_characters_are_escaped(cli: Cli, client: Client, claim: JobClai
     assert result.out.decode() == "é\t\\x1b]0;owned\\x07\\x1b[2J\\x9b31m\\r\n\\u202eevil\n"
 
 
+@pytest.mark.parametrize("tty", [False, True])
+def test_an_empty_log_is_explained_on_a_terminal(cli: Cli, claim: JobClaimResult, tty: bool) -> None:
+    result = cli.run("job", "log", claim.job_id, tty=tty)
+    assert (result.status, result.out) == (0, b"")
+    assert ("job.log()" in result.err) == tty
+
+
 def test_json_has_one_entry_per_line(cli: Cli, client: Client, claim: JobClaimResult) -> None:
     client.append_log(claim, 1, "a")
     client.append_log(claim, 2, TERMINAL_ESCAPES)
