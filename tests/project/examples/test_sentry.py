@@ -76,10 +76,13 @@ def test_each_failed_attempt_is_one_tagged_event(queue: Queue, sentry: Sentry, t
         (crash, "in_process", 1, "ProcessDied: the handler's process exited with status 3"),
         (retried, "in_thread", 1, "CardDeclined in in_thread > charge"),
         (retried, "in_thread", 2, "CardDeclined in in_thread > charge"),
-        (create("hangs"), "hangs", 1, "TimeLimitExceeded: time limit of 0.01 s exceeded"),
     ]
     for kind in ("in_task", "in_task", "in_process", "gives_up"):
         expected.append((create(kind), kind, 1, f"CardDeclined in {kind} > charge"))
+    # A report from another task can block the event loop for so long that the worker gives up on stopping this one.
+    tasks = [job_id for job_id, kind, *_ in expected if kind == "in_task"]
+    hangs = client.enqueue(kind="hangs", project="p", payload="{}", max_attempts=1, after_any=tasks).job_id
+    expected.append((hangs, "hangs", 1, "TimeLimitExceeded: time limit of 0.01 s exceeded"))
     deferred = create("defers")
     completed = create("succeeds")
 
