@@ -98,10 +98,12 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of calls could not reach Redis"
 
-      # Claims are excluded because they can wait for work.
+      # Calls that can wait for work, a result or output are excluded.
       - alert: ShampooCallsSlow
         expr: >-
-          histogram_quantile(0.99, sum by (le) (rate(shampoo_tool_seconds_bucket{tool!="job_claim"}[5m]))) > 0.5
+          histogram_quantile(0.99, sum by (le) (rate(
+          shampoo_tool_seconds_bucket{tool!~"job_claim|job_get|job_log|waiter.wait.v1|job.watch.v1|log.watch.v1"}[5m]
+          ))) > 0.5
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import re
 import shutil
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from shampoo_queue.operations.calls.remote import OPERATIONS
 from tests.project.deploy.helpers import DEPLOY, read_yaml, run, spawn
 from tests.server.helpers import issue_token, scrape
 from tests.support.http_server import RunningServer
@@ -44,13 +46,26 @@ def test_queries_match_the_exported_metrics(queue: Queue, clock: Clock) -> None:
     for query in queries:
         names = set(re.findall(r"\b(?:shampoo|process)_\w+|^up\b", query))
         assert names and names <= labels.keys(), query
-        references = re.findall(r'(\w+)(?:=~|!=|=)"|by \(([^)]*)\)|(?:\{\{|\$labels\.)(\w+)', query)
+        references = re.findall(r'(\w+)(?:=~|!~|!=|=)"|by \(([^)]*)\)|(?:\{\{|\$labels\.)(\w+)', query)
         used = {label for groups in references for label in "".join(groups).split(", ")}
         assert used <= {label for name in names for label in labels[name]}, query
         for statuses in re.findall(r'status=~?"([^"]+)"', query):
             assert all(f'status="{status}"' in metrics for status in statuses.split("|")), query
         unused -= names
     assert unused <= {"shampoo_counts_partial"}
+
+
+def test_latency_queries_exclude_every_call_that_can_wait() -> None:
+    """An idle remote worker makes little else, so they would raise `ShampooCallsSlow` on a healthy queue."""
+    can_wait = set()
+    for operation in OPERATIONS.values():
+        if "timeout" in inspect.signature(operation.function).parameters:
+            can_wait |= {operation.name, operation.tool}
+    queries = [each["expr"] for each in (*ALERTS, *TARGETS) if "shampoo_tool_seconds_bucket" in each["expr"]]
+    assert queries
+    for query in queries:
+        (excluded,) = re.findall(r'tool![~=]"([^"]+)"', query)
+        assert set(excluded.split("|")) == can_wait, query
 
 
 def test_token_scrapes_work_with_any_host_header(queue: Queue) -> None:
