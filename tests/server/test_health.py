@@ -113,14 +113,17 @@ def test_open_metrics_cover_all_profiles_and_survive_an_outage(
     redis: Server, own_queue: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("shampoo_queue.server.metrics.CACHE_SECONDS", 0)
-    other = Queue(own_queue.engine)
-    with other.shampoo:
-        issue_token(other, "worker")
-    issue_token(own_queue, "worker")
     with RunningServer(redis.url, open_metrics=True, retry_seconds=0) as server:
+        text = server.request("GET", "/metrics").body
+        assert read_metric(text, "shampoo_up") == {"": 1}  # the server's own profile has never been used
+        other = Queue(own_queue.engine)
+        with other.shampoo:
+            issue_token(other, "worker")
+        issue_token(own_queue, "worker")
         assert server.request("GET", "/metrics", headers={"Host": "evil.example"}).status == 400
         text = server.request("GET", "/metrics").body
-        assert set(read_metric(text, "shampoo_damaged_jobs", "profile")) == {own_queue.profile, other.profile}
+        profiles = read_metric(text, "shampoo_damaged_jobs", "profile")
+        assert set(profiles) == {"default", own_queue.profile, other.profile}
         redis.kill()
         text = server.request("GET", "/metrics").body
     assert read_metric(text, "shampoo_up") == {"": 0}
