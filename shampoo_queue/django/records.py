@@ -74,7 +74,10 @@ def update_result(result: TaskResult, **fields: Any) -> None:
 
 def decode_error(error: AttemptError) -> TaskError:
     """Convert a stored error, whose type is the path of a class if a task raised it."""
-    traceback = error.detail or f"{error.type}: {error.message}\n"
+    traceback = error.detail
+    class_name = error.type.rpartition(".")[2]
+    if not traceback or class_name not in traceback:  # after a time limit, the detail is only the task's stack
+        traceback = f"{traceback}\n{error.type}: {error.message}\n".removeprefix("\n")
     return TaskError(exception_class_path=safe_exception_path(error.type), traceback=traceback)
 
 

@@ -44,6 +44,14 @@ def test_unknown_task_or_bad_payload_fails_at_once(site: Site) -> None:
     assert "trap" not in sys.modules
 
 
+def test_traceback_names_an_error_whose_detail_is_only_a_stack(site: Site) -> None:
+    result = site.tasks.echo.enqueue()
+    error = AttemptError("TimeLimitExceeded", "time limit of 1 s exceeded", '  File "tasks.py", line 9, in echo')
+    site.client.finish_many([JobOutcome(site.client.job_claim(), "failed", error=error)])
+    result.refresh()
+    assert result.errors[0].traceback == f"{error.detail}\nTimeLimitExceeded: time limit of 1 s exceeded\n"
+
+
 @pytest.mark.parametrize("path", TRAPS[:6])
 def test_error_names_only_a_loaded_exception(site: Site, path: str) -> None:
     result = site.tasks.echo.enqueue()
