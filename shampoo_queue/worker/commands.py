@@ -19,6 +19,7 @@ from typing import Any
 import orjson
 
 from shampoo_queue.client import Client, Shampoo
+from shampoo_queue.client.environment import read_token, read_url
 from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
 from shampoo_queue.contract.results import LaneRecord
@@ -132,14 +133,15 @@ def _build_environment(job: Job, lane: LaneRecord | None) -> dict[str, str]:
 
 def _find_secrets() -> list[str]:
     """Return the worker's credentials. Other variables may contain them, as with --url "$REDIS_URL"."""
-    secrets = []
-    token = os.environ.get("SHAMPOO_TOKEN", "").strip()
-    if token:
-        secrets.append(token)
-    url = os.environ.get("SHAMPOO_URL", "")
-    if "@" in url or "password=" in url:
-        secrets.append(url)
-    return secrets
+    tokens = [os.environ.get("SHAMPOO_TOKEN", "")]
+    urls = [os.environ.get("SHAMPOO_URL", "")]
+    # A worker that was given these as arguments does not need the files to exist.
+    with suppress(ConfigurationError):
+        tokens.append(read_token() or "")
+    with suppress(ConfigurationError):
+        urls.append(read_url())
+    secrets = [token.strip() for token in tokens if token.strip()]
+    return secrets + [url for url in urls if "@" in url or "password=" in url]
 
 
 def _to_variables(entity: str, fields: dict[str, Any]) -> dict[str, str]:

@@ -92,6 +92,15 @@ def test_command_gets_its_job_and_lane_but_no_credentials(harness: Harness) -> N
     assert harness.conductor.result(descriptors, timeout=0) == [0, 1, 2]
 
 
+@pytest.mark.direct_only
+def test_command_gets_no_copy_of_a_token_from_a_file(harness: Harness, tmp_path: Path) -> None:
+    job_id = enqueue(harness, "import json; print(json.dumps(list(os.environ)))")
+    (tmp_path / "token").write_text("hunter2\n")
+    env = {"SHAMPOO_TOKEN_FILE": str(tmp_path / "token"), "AUTH_HEADER": "Bearer hunter2", "MODEL_KEY": "kept"}
+    assert Cli(harness.queue).run(*WORK, "--burst", "--url", harness.queue.engine.url, env=env).status == 0
+    assert env.keys() & harness.conductor.result(job_id, timeout=0) == {"MODEL_KEY"}
+
+
 def test_background_process_that_holds_the_pipes_is_killed_before_the_next_job(harness: Harness) -> None:
     job_id = enqueue(harness, "print(os.fork() or time.sleep(300))\n".ljust(MIB))
     with spawn(harness):
