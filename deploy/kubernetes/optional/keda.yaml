@@ -22,6 +22,7 @@ spec:
         serverAddress: http://prometheus.monitoring.svc:9090
         # All servers report the same counts, so take the maximum. Count claimed jobs to keep busy workers running.
         # A kind without jobs has no series: treat that as zero only if the profile was scraped.
+        # A kind also reads as zero while 20 other kinds of the profile have more unfinished jobs.
         query: >-
           sum(max by (profile, kind, status) (shampoo_jobs{profile="default", kind="count-primes",
           status=~"queued|claimed|expired"}))
