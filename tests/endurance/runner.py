@@ -238,7 +238,8 @@ class Run:
         now = self._now() if "jobs" in verdicts else samples[-1].at
         probes = list(self._probes.values())
         servers = [PRIMARY, *(name for name in self._fleet.members if name.startswith("redis"))]
-        others = [name for name in self._fleet.members if name not in servers]
+        # The receiver's connections are the pump's, so they must not be compared across a restart of the pump.
+        others = [name for name in self._fleet.members if name not in (*servers, "receiver")]
         caught_up = checks.drop_backlogs(samples, self._options.rate)
         verdicts = verdicts | {
             "rate": checks.check_rate(samples, self._options.rate),
