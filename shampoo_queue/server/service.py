@@ -103,12 +103,13 @@ class ToolService:
         await self.backend.close()
 
     async def list_queues(self) -> dict[str, AsyncShampoo]:
-        """Return a client for the server's own profile, and for each that a credential can name."""
+        """Return a client for each profile that a credential can name, or else for the server's own."""
         members = await self.backend.send_command("SMEMBERS", keys.build_key(keys.GLOBAL_PROFILE, "profiles"))
         profiles = {name for name in map(decode_text, members) if keys.PROFILE.fullmatch(name)}
-        profiles.add(self.config.environment.profile)
         if self.auth.verifier:
             profiles.add(self.auth.verifier.profile)
+        if not profiles:  # only then, because it may be a mere default that the Redis user cannot read
+            profiles.add(self.config.environment.profile)
         return {profile: self.backend.get_queue(profile) for profile in sorted(profiles)}
 
     async def admit(self, request: Request, scope: str | None, hint: str = "") -> RequestContext:

@@ -122,8 +122,7 @@ def test_open_metrics_cover_all_profiles_and_survive_an_outage(
         issue_token(own_queue, "worker")
         assert server.request("GET", "/metrics", headers={"Host": "evil.example"}).status == 400
         text = server.request("GET", "/metrics").body
-        profiles = read_metric(text, "shampoo_damaged_jobs", "profile")
-        assert set(profiles) == {"default", own_queue.profile, other.profile}
+        assert set(read_metric(text, "shampoo_damaged_jobs", "profile")) == {own_queue.profile, other.profile}
         redis.kill()
         text = server.request("GET", "/metrics").body
     assert read_metric(text, "shampoo_up") == {"": 0}
