@@ -53,7 +53,7 @@ def draw(
         "Longest wait of a probe outside faults, seconds": [("jobs", sorted(longest.items()))],
         "Redis: data, MiB": _select(shown, "data_mib", ("redis",)),
         "Redis: resident memory without replication buffers, MiB": _select(shown, "memory_mib", ("redis",)),
-        "Other processes: resident memory without mapped files, MiB": _select(shown, "memory_mib", clients),
+        "Others: resident memory without mapped files, MiB": _select(shown, "memory_mib", clients),
         "Acknowledged jobs that have yet to run": [("jobs", [(one.at, one.acknowledged - one.ran) for one in shown])],
         "Connections": _select(shown, "connections", ("redis", *clients)),
         "Threads": _select(shown, "threads", ("redis", *clients)),
