@@ -210,12 +210,11 @@ def test_check_on_the_event_loop_suggests_acheck(harness: Harness) -> None:
     "pool, count, lease_seconds",
     [
         pytest.param("process", 1, 2, marks=pytest.mark.integration),
-        pytest.param("thread", 64, 6, marks=pytest.mark.slow),
+        # A renewal queues for the GIL many times, which takes several seconds on a busy machine.
+        pytest.param("thread", 64, 18, marks=pytest.mark.slow),
     ],
 )
 def test_cpu_bound_handlers_keep_their_leases(harness: Harness, pool: str, count: int, lease_seconds: int) -> None:
-    if harness.shampoo.remote and pool == "thread":
-        lease_seconds *= 3  # an HTTP request queues for the GIL many times, which took four seconds on a busy machine
     harness.create_many(count, "compute", 1.5 * lease_seconds)
     with harness.use_server_process() if harness.shampoo.remote else nullcontext():  # a server needs its own GIL
         stats = harness.burst(make_worker(pool, concurrency=count, lease_seconds=lease_seconds))
