@@ -2,34 +2,26 @@
 
 import asyncio
 import random
-import socket
 from collections import Counter
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
-from dataclasses import replace
+from contextlib import suppress
 from functools import partial
-from io import BufferedReader
 from pathlib import Path
 from typing import Any
 
 import pytest
-from hiredis import pack_command
 
 from shampoo_queue import AsyncClient, AsyncShampoo, Client
 from shampoo_queue.contract import JobClaimResult, errors
-from shampoo_queue.operations.jobs import batches, waiting
-from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs import waiting
 from shampoo_queue.storage.commands import BlockingPop, Operation, Sleep, T
-from tests.client.helpers import JOB, TIMEOUT, count_commands, each_topology, flush_scripts, server_address, server_stat
+from tests.client.helpers import JOB, TIMEOUT, count_commands, each_topology, flush_scripts, server_stat
 from tests.operations.waiters import TTL_MS, Waiters
 from tests.support.client_modes import ClientMode
-from tests.support.proxy import Kind, Proxy, read_frame
 from tests.support.queue import Clock, Engine, Queue
 from tests.support.servers import Server, valkey, wait_until
 
 MANY_KINDS = [f"k{n}" for n in range(1_000)]
-ANY_JOB = Demand.for_kind(1, None, 60)
 
 
 def wait_until_registered(queue: Queue, count: int = 1) -> None:
@@ -141,21 +133,6 @@ def test_waiter_with_many_kinds_claims_only_its_kinds(
     assert future.result(TIMEOUT).kind == "k16"
 
 
-def test_prefetch_needs_no_further_round_trip(
-    queue: Queue, client: Client, mode: ClientMode, threads: ThreadPoolExecutor
-) -> None:
-    queue.create(client, project="p")  # Loads the scripts.
-    client.complete(client.job_claim())
-    assert Waiters(queue).waits("c", "waiter")
-    future = threads.submit(mode.open(queue).execute, batches.prefetch(client.caller, ANY_JOB, "waiter", TIMEOUT))
-    wait_until_blocked(queue)
-    with count_commands(queue) as commands:
-        (job_id,) = queue.create(client, project="p")
-        assert queue.command("HGET", queue.key("job", job_id), "state") == b"claimed"
-        _woken, (claim,) = future.result(TIMEOUT)
-    assert (claim.job_id, claim.replayed, commands["fcall"] + commands["evalsha"]) == (job_id, False, 2)
-
-
 def test_poll_notification_is_invisible(
     queue: Queue, client: Client, clock: Clock, threads: ThreadPoolExecutor
 ) -> None:
@@ -240,25 +217,6 @@ def test_script_flush_while_waiting_loses_no_job(
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("fault_kind", [Kind.LOSE_REPLY, Kind.CUT_REPLY, Kind.LOSE_REQUEST])
-def test_lost_prefetch_is_retried_and_applied_once(
-    queue: Queue, client: Client, mode: ClientMode, threads: ThreadPoolExecutor, fault_kind: Kind
-) -> None:
-    with Proxy(server_address(queue)) as proxy:
-        shampoo = mode.connect(proxy.url, profile=queue.profile)
-        assert Waiters(queue).waits("c", "waiter")
-        future = threads.submit(shampoo.execute, batches.prefetch(client.caller, ANY_JOB, "waiter", TIMEOUT))
-        wait_until_blocked(queue)
-        fault = proxy.plan(fault_kind)  # The proxy forwards the claim only after BLPOP returns.
-        (job_id,) = queue.create(client, project="p")
-        _woken, (claim,) = future.result(TIMEOUT)
-        fault.wait_triggered()
-        shampoo.close()
-    assert (claim.job_id, claim.replayed) == (job_id, fault_kind is not Kind.LOSE_REQUEST)
-    assert queue.events(job_id) == ["job.created", "job.claimed"]
-
-
-@pytest.mark.integration
 def test_waiter_survives_a_server_restart(tmp_path: Path, mode: ClientMode, threads: ThreadPoolExecutor) -> None:
     with Server(valkey(), tmp_path, "--appendonly", "yes", "--appendfsync", "always") as server:
         queue = Queue(Engine("restarted", server.url, lambda: None))
@@ -270,46 +228,6 @@ def test_waiter_survives_a_server_restart(tmp_path: Path, mode: ClientMode, thre
             (job_id,) = queue.create(client, project="p")
             assert future.result(TIMEOUT).job_id == job_id
             assert queue.problems() == []
-
-
-@contextmanager
-def frozen_waiter(queue: Queue, kind: str, block_seconds: float = 0) -> Iterator[tuple[str, BufferedReader]]:
-    """Register a waiter that sends its BLPOP and claim and then does nothing. Yield its ID and its reply stream."""
-    waiter = waiting.new_waiter()
-    assert Waiters(queue).waits("c", waiter, kind)
-    script = queue.script("finish_and_claim")
-    queue.command("SCRIPT", "LOAD", script.text)
-    header = ("c", "h", "~frozenwaiter.0.1", "frozenwaiter.0", "digest")
-    pop: Any = ("BLPOP", queue.key("wake", waiter), block_seconds)
-    demand = replace(ANY_JOB, if_woken=True).encode(waiter)
-    claim: Any = ("EVALSHA", script.sha, 1, queue.key("profile"), *header, *demand)
-    address = server_address(queue)
-    with socket.socket(socket.AF_UNIX if isinstance(address, str) else socket.AF_INET) as connection:
-        connection.connect(address)
-        connection.sendall(pack_command(pop) + pack_command(claim))
-        with connection.makefile("rb") as replies:
-            yield waiter, replies
-
-
-def test_frozen_waiter_holds_one_job_until_its_lease_expires(queue: Queue, client: Client, clock: Clock) -> None:
-    with frozen_waiter(queue, "k"):
-        wait_until_blocked(queue)
-        first, *others = queue.create(client, 3, project="p")
-        assert [claim.job_id for claim in client.claim_many(3)] == others
-        clock.advance(60)
-        claim = client.job_claim()
-        assert (claim.job_id, claim.attempts) == (first, 2)
-
-
-@pytest.mark.parametrize("times_out", [True, False], ids=["timeout", "interrupt"])
-def test_prefetch_takes_nothing_without_a_notification(queue: Queue, client: Client, times_out: bool) -> None:
-    (job_id,) = queue.create(client, project="p")
-    with frozen_waiter(queue, "other", 0.01 if times_out else 0) as (waiter, replies):
-        if not times_out:
-            Waiters(queue).leave("c", waiter)
-        assert (read_frame(replies) == b"*-1\r\n") is times_out
-        assert b"unchanged" in read_frame(replies)
-    assert queue.events(job_id) == ["job.created"]
 
 
 async def run_loop_iterations(count: int) -> None:

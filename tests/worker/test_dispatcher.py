@@ -1,4 +1,4 @@
-"""Claiming: batches, concurrency limits, long polling and prefetch."""
+"""Claiming: batches, concurrency limits and long polling."""
 
 from __future__ import annotations
 
@@ -143,17 +143,7 @@ def test_worker_waits_out_a_paused_profile(harness: Harness) -> None:
         assert harness.wait(job_id).state == "completed"
 
 
-@pytest.mark.direct_only
-def test_idle_worker_prefetches_a_job_as_it_is_created(harness: Harness) -> None:
-    with harness.run(make_worker()):
-        harness.await_idle()
-        job_id = harness.create()
-        assert harness.events(job_id)[:2] == ["created", "claimed"]
-        assert harness.wait(job_id).attempts == 1
-
-
-@pytest.mark.direct_only
-def test_prefetched_jobs_block_neither_the_next_job_nor_another_kind(harness: Harness, gate: Gate) -> None:
+def test_running_jobs_block_neither_the_next_job_nor_another_kind(harness: Harness, gate: Gate) -> None:
     worker = make_worker(concurrency=3)
     worker.handles("other")(handle)
     with harness.run(worker):
@@ -165,7 +155,7 @@ def test_prefetched_jobs_block_neither_the_next_job_nor_another_kind(harness: Ha
 
 
 @pytest.mark.parametrize("concurrency", [1, None])
-def test_prefetch_never_claims_without_a_free_slot(harness: Harness, concurrency: int | None) -> None:
+def test_worker_never_claims_without_a_free_slot(harness: Harness, concurrency: int | None) -> None:
     worker = Worker(concurrency=concurrency)
     slots = threading.Semaphore(concurrency or 3)
 

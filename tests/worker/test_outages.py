@@ -81,7 +81,7 @@ def test_claims_with_a_lost_reply_are_deferred_at_shutdown(harness: Harness, pro
     assert {(job.state, job.attempts) for job in map(harness.job, jobs)} <= {("queued", 0), ("completed", 1)}
 
 
-def test_prefetch_with_a_lost_reply_is_recovered(harness: Harness, proxy: Proxy) -> None:
+def test_wakeup_with_a_lost_reply_is_recovered(harness: Harness, proxy: Proxy) -> None:
     with harness.run(make_worker()):
         harness.await_idle()
         fault = proxy.plan(Kind.LOSE_REPLY)

@@ -98,7 +98,7 @@ def test_stuck_thread_is_abandoned_and_its_job_deferred(
     assert harness.events(job_id) == ["created", "claimed", "deferred"]
 
 
-def test_stop_racing_with_a_prefetch_leaves_no_job_claimed(harness: Harness) -> None:
+def test_stop_racing_with_a_wakeup_leaves_no_job_claimed(harness: Harness) -> None:
     rng = random.Random(5)
     for _ in range(15):
         with harness.run(make_worker()) as run:

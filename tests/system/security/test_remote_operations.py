@@ -50,14 +50,14 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
     grouped_claim = claim | {"meta": {"fence": fence, "project": project, "group": "g"}}
     stopped = {"claim": grouped_claim, "outcome": "stopped"}
     kinds = {"count": 1, "kinds": ["k", "l"], "lease_seconds": [60, 60]}
-    slots = {"free": [1, 1], "pooled": 1, "pool_free": 1, "prefetched": job_id, "if_woken": False}
+    slots = {"free": [1, 1], "pooled": 1, "pool_free": 1}
     demand = kinds | slots | {"projects": [project], "isolate": True, "resume": f"{job_id} {fence}"}
     call_options = {"request_id": None, "fence": fence, "holder": "h"}
     return {
         "schedule.set.v1": {"name": "s", "arguments": schedule},
         "tool.call.v1": {"name": "job_renew", "arguments": {"job_id": job_id}, **call_options},
         "batch.claim.v1": {"count": 1, "kind": "k", "lease_seconds": 60},
-        "job.claim.v1": {"demand": kinds | {"if_woken": True}, "waiter": "w"},
+        "job.claim.v1": {"demand": kinds, "waiter": "w"},
         "request.close.v1": {"undo_claim": True},
         "job.create.v1": {"arguments": job, "options": options, "request_id": None},
         "batch.create.v1": {"new_jobs": [job | options]},
