@@ -17,6 +17,7 @@ local call, concat, sha1 = redis.call, table.concat, redis.sha1hex
 local TTL_MS, REFRESH_MS = 30000, 10000
 local MAX_LISTS = 1000
 local ANY_PROJECT = { '*' }
+local HAS_SUSPECT = '\n' -- no kind contains this character
 local Subscriptions = {}
 
 local function is_fresh(ctx, key)
@@ -43,12 +44,13 @@ end
 -- Records that a worker has stopped. If others share the subscription, their next claim renews it.
 function Subscriptions.cancel(ctx, id) call('DEL', ctx.prefix .. 'subscription:' .. id) end
 
--- Returns the kinds for which the caller has no free slot left, each between tabs.
+-- Returns the kinds for which the caller has no free slot left, each between tabs, and whether it runs a suspect.
 function Subscriptions.full_kinds(demand)
   local full = {}
   for n, kind in ipairs(demand.kinds) do
     if Demand.free(demand, n) <= 0 then full[#full + 1] = kind .. '\t' end
   end
+  if (demand.suspect_delay or 0) > 0 then full[#full + 1] = HAS_SUSPECT end
   return '\t' .. concat(full)
 end
 
@@ -89,7 +91,8 @@ function Subscriptions.has_live_worker(ctx, queue)
 end
 
 -- Returns an iterator over the keys of the lists whose waiters have a free slot for a queue's jobs.
-function Subscriptions.idle_lists(ctx, queue)
+-- With `is_suspect`, it leaves out the waiters that already run a suspect.
+function Subscriptions.idle_lists(ctx, queue, is_suspect)
   local ids, needle = find(ctx, queue), '\t' .. queue.kind .. '\t'
   local position, lists = 0, {}
   return function()
@@ -99,7 +102,7 @@ function Subscriptions.idle_lists(ctx, queue)
         position = position + 1
         local key = ctx.prefix .. 'idle:' .. ids[position]
         lists = call('ZRANGE', key, ctx.now_text, '+inf', 'BYSCORE', 'LIMIT', '0', Codec.TEXT[MAX_LISTS])
-      elseif not full_kinds:find(needle, 1, true) then
+      elseif not (full_kinds:find(needle, 1, true) or is_suspect and full_kinds:find(HAS_SUSPECT)) then
         return Subscriptions.list_key(ctx, ids[position], full_kinds)
       end
     end

@@ -59,6 +59,7 @@ class Exchanged(NamedTuple):
     claims: list[JobClaimResult]
     cursor: str | None
     poll_seconds: float | None
+    suspects_due_seconds: float
 
     @property
     def job_ids(self) -> list[str]:

@@ -89,7 +89,7 @@ def test_scripts_enforce_their_own_limits(queue: Queue) -> None:
         demand(pooled=1),
         demand(projects=[]),
         demand(projects=["p"] * (limit("grants") + 1)),
-        demand(resume=1),
+        demand(suspect_delay=-1),
         demand(waiter="a b"),
     )
     too_many = limit("batch_jobs") + 1

@@ -8,10 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from shampoo_queue import JobOutcome, Shampoo, admin
-from shampoo_queue.contract.errors import JobNotDelayed, JobNotFound
+from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.contract.results import JobInfo
 from shampoo_queue.contract.states import JobStatus
-from shampoo_queue.worker.state import isolation
 from tests.soak.decoding import Event
 from tests.soak.journal import RecordingQueue
 from tests.soak.recorder import read_events
@@ -49,7 +48,6 @@ def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
             if counts["exhausted"]:
                 queue.ops.cancel_many([job.job_id for job in _list_jobs(queue, "exhausted")], "no attempts left")
             elif any(counts[status] for status in ("queued", "delayed", "retrying", "claimed", "expired")):
-                _end_isolation_delays(queue, last_events)
                 time.sleep(0.1)
             elif counts["blocked"]:
                 _cancel_requeued_dependents(queue, last_events)
@@ -57,14 +55,6 @@ def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
             else:
                 return []
         return [f"jobs are unfinished after {DRAIN_SECONDS:g} seconds: {counts}"]
-
-
-def _end_isolation_delays(queue: Shampoo, last_events: _LastEvents) -> None:
-    """Bring back the jobs that a worker deferred to run them alone, and was stopped before it could."""
-    for job in [*_list_jobs(queue, "delayed"), *_list_jobs(queue, "retrying")]:
-        if last_events.find(job.job_id).reason == isolation.REASON:
-            with suppress(JobNotDelayed):
-                queue.ops.run_now(job.job_id)
 
 
 def _cancel_requeued_dependents(queue: Shampoo, last_events: _LastEvents) -> None:

@@ -107,6 +107,7 @@ class FinishAndClaimRequest(ScriptRequest):
 
     Attributes:
         poll_seconds: If it registered `waiter`, how long that may wait before it claims again.
+        suspects_due_seconds: See `ClaimReply`.
     """
 
     script = "finish_and_claim"
@@ -124,6 +125,7 @@ class FinishAndClaimRequest(ScriptRequest):
         self._start_cursor = cursor
         self._waiter = waiter
         self.poll_seconds: float | None = None
+        self.suspects_due_seconds = 0.0
 
     def encode_leading(self) -> ScriptArgs:
         if self._demand is None:
@@ -137,7 +139,8 @@ class FinishAndClaimRequest(ScriptRequest):
     def _decode(self, reply: Reply) -> None:
         super()._decode(reply)
         if self._demand:
-            self.claims, self.cursor, self.poll_seconds = decode_claims(reply, self._call.request_id, self._demand)
+            decoded = decode_claims(reply, self._call.request_id, self._demand)
+            self.claims, self.cursor, self.poll_seconds, self.suspects_due_seconds = decoded
 
 
 class ExchangeRequest(FinishAndClaimRequest):

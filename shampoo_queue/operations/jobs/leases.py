@@ -40,16 +40,18 @@ class ClaimReply(NamedTuple):
         claims: The jobs that were claimed.
         cursor: Where another call can continue, or None if no more jobs are claimable.
         poll_seconds: If the caller was registered as a waiter, how long it may wait before it claims again.
+        suspects_due_seconds: How long until the last suspect that the call deferred is due, or 0.
     """
 
     claims: list[JobClaimResult]
     cursor: str | None
     poll_seconds: float | None
+    suspects_due_seconds: float
 
 
 def decode_claims(reply: Reply, request_id: str | None, demand: Demand) -> ClaimReply:
     """Decode the claims in a reply, and log the corrupt jobs that the script quarantined."""
-    _effect, _statuses, packed, more_left, cursor, quarantined, poll_ms, *contents = reply
+    _effect, _statuses, packed, more_left, cursor, quarantined, poll_ms, suspects_due_ms, *contents = reply
     for job_id in quarantined.decode(errors="replace").split():
         log.warning("job %s is corrupt and was quarantined (see `shampoo job show`)", job_id)
     call_meta = decode_meta(reply, request_id)
@@ -68,7 +70,7 @@ def decode_claims(reply: Reply, request_id: str | None, demand: Demand) -> Claim
     if more_left or call_meta.replayed:  # A replay reads no queue.
         next_cursor = cursor.decode()
     poll_seconds = poll_ms / 1000 if poll_ms >= 0 else None
-    return ClaimReply(claims, next_cursor, poll_seconds)
+    return ClaimReply(claims, next_cursor, poll_seconds, suspects_due_ms / 1000)
 
 
 def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, demand: Demand) -> dict[str, Any]:
@@ -121,10 +123,10 @@ class _Claim(ToolScript[JobClaimResult]):
         return demand.encode(arguments.get("waiter"), decode_claims(reply, None, demand).cursor or "")
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobClaimResult:
-        claims, _cursor, poll_seconds = decode_claims(reply, request_id, self._demand(arguments))
-        if claims:
-            return claims[0]
-        meta = decode_meta(reply, request_id)._replace(poll_seconds=poll_seconds or 0.0)
+        decoded = decode_claims(reply, request_id, self._demand(arguments))
+        if decoded.claims:
+            return decoded.claims[0]
+        meta = decode_meta(reply, request_id)._replace(poll_seconds=decoded.poll_seconds or 0.0)
         return JobClaimResult(meta=meta, claimed=False)
 
     def undo(self, caller: Caller, arguments: Fields, reservation: Reservation) -> Operation[None]:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from math import inf
 from typing import Any, NamedTuple
 
-from shampoo_queue.contract import JobClaimResult, Progress
+from shampoo_queue.contract import JobClaimResult, Progress, limit
 from shampoo_queue.jitter import uniform
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Middleware
@@ -15,6 +15,7 @@ from shampoo_queue.worker.logs import LogBuffer
 
 REVIEW_SECONDS = 0.25  # bounds how long a progress report waits
 CHECK_SECONDS = 2.0  # bounds how long a cancelled job goes unnoticed
+SUSPECT_EXPIRIES = limit("expiries")
 
 EXPIRED = "the lease expired before it could be renewed"
 
@@ -32,6 +33,7 @@ class Lease:
     def __init__(self, claim: JobClaimResult, handler: Handler, sent_at: float) -> None:
         self.claim = claim
         self.handler = handler
+        self.is_suspect = claim.meta.expiries >= SUSPECT_EXPIRIES  # it may be what kills its workers
         self.profile = ""  # see `Settings.profile`
         self.expires_at = sent_at + handler.usable_lease_seconds  # when the job counts as lost, unless renewed
         self.renew_at = sent_at + handler.lease_seconds / 3

@@ -107,7 +107,7 @@ class Outbox:
         while self._pending and len(batch) < MAX_JOBS_PER_SCRIPT:
             lease, outcome = self._pending[0]
             size += _estimate_size(outcome)
-            if batch and (size > MAX_BATCH_BYTES or lease.rejections or is_suspect(batch)):
+            if batch and (size > MAX_BATCH_BYTES or lease.rejections or was_rejected(batch)):
                 break
             self._pending.popleft()
             if lease.accepted and lease.expires_at <= now:
@@ -176,7 +176,7 @@ class Outbox:
             self._emit(Log(logging.ERROR, f"the result of job {lease.claim.job_id} was rejected: {error.message}"))
 
 
-def is_suspect(batch: Sequence[Pending]) -> bool:
+def was_rejected(batch: Sequence[Pending]) -> bool:
     """Return whether a batch is one outcome of a rejected request. Nothing may be sent with it, not even a claim."""
     if not batch:
         return False

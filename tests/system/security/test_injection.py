@@ -55,7 +55,7 @@ def use_everywhere(queue: Queue, name: str, text: str) -> dict[str, str]:
         ops.pause(*target)
         ops.resume(*target)
     ops.pause("kind", name)  # so that the claim registers its caller
-    demand = Demand(1, (name, "other kind"), (60, 60), projects=(project,), resume=text)
+    demand = Demand(1, (name, "other kind"), (60, 60), projects=(project,))
     assert not queue.shampoo.execute(claim_or_register(Caller(name, name), demand, "waiter"))
     ops.resume("kind", name)
     return {"job": job_id, "lane": lane_id, "principal": name}

@@ -51,7 +51,7 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
     stopped = {"claim": grouped_claim, "outcome": "stopped"}
     kinds = {"count": 1, "kinds": ["k", "l"], "lease_seconds": [60, 60]}
     slots = {"free": [1, 1], "pooled": 1, "pool_free": 1}
-    demand = kinds | slots | {"projects": [project], "isolate": True, "resume": f"{job_id} {fence}"}
+    demand = kinds | slots | {"projects": [project], "suspect_delay": 1}
     call_options = {"request_id": None, "fence": fence, "holder": "h"}
     return {
         "schedule.set.v1": {"name": "s", "arguments": schedule},
