@@ -44,17 +44,17 @@ def test_kinds_of_equal_priority_take_turns(client: Client, count: int) -> None:
     [(2, PROJECTS[:2], False), (4, PROJECTS, False), (20, PROJECTS[:20], False), (40, ["*"], False), (20, ["*"], True)],
     ids=["few grants", "many grants", "some of many projects", "star", "listed"],
 )
-def test_projects_take_turns_however_many_kinds_they_have(
+def test_projects_take_turns_kind_by_kind(
     queue: Queue, client: Client, *, project_count: int, grants: list[str], listed: bool, count: int
 ) -> None:
     served = PROJECTS[:project_count]
     with_work = PROJECTS if project_count == 20 else served
-    client.create_many({"kind": kind, "project": served[0], "priority": 9} for kind in "abcd" * 4)
-    client.create_many({"kind": "a", "project": project} for project in with_work[1:] * 4)
+    client.create_many({"kind": kind, "project": served[0], "priority": 9} for kind in "ab" * 40)
+    client.create_many({"kind": "a", "project": project} for project in with_work[1:] * 20)
     worker, projects = queue.principal("w", *grants), tuple(served) if listed else None
-    for _ in range(2):
-        replies = [exchange(worker, "abcd", count, projects=projects) for _ in range(2 * project_count // count)]
-        assert Counter(project for reply in replies for project in reply.projects) == dict.fromkeys(served, 2)
+    replies = [exchange(worker, "abcd", count, projects=projects) for _ in range(4 * (project_count + 1) // count)]
+    jobs = Counter(project for reply in replies for project in reply.projects)
+    assert jobs == dict.fromkeys(served, 4) | {served[0]: 8}, "the project with two kinds has two turns in each round"
 
 
 @pytest.mark.parametrize("kinds", ["a", "ab", [""]], ids=["one kind", "several", "any"])
@@ -72,11 +72,12 @@ def test_claims_with_other_free_kinds_starve_no_project(
 ) -> None:
     projects = PROJECTS[:project_count]
     client.create_many({"kind": kind, "project": project} for project in projects for kind in "abc" * 20)
-    served: list[str] = []
-    for _ in range(project_count):
-        served += exchange(client, "abc", free=(1, 0, 1)).projects
-        assert exchange(client, "abc", free=other_free).claims
-    assert sorted(served) == projects
+    served = set()
+    for _ in range(3 * project_count):
+        for free in ((1, 0, 1), other_free):
+            (claim,) = exchange(client, "abc", free=free).claims
+            served.add((claim.meta.project, claim.kind))
+    assert served == {(project, kind) for project in projects for kind in "abc"}
 
 
 @pytest.mark.parametrize("project_count", [1, 2])
@@ -91,20 +92,68 @@ def test_claims_with_other_free_kinds_starve_no_kind(client: Client, project_cou
     assert served == {(project, kind) for project in projects for kind in "abc"}
 
 
+def test_busy_workers_of_one_kind_do_not_delay_a_projects_other_kind(client: Client) -> None:
+    client.create_many({"kind": kind, "project": project} for project in ("p0", "p1") for kind in "b" + "a" * 9)
+    assert exchange(client, "a", projects=("p0",)).projects == ["p0"]
+    assert exchange(client, "bc").projects == ["p0"]
+
+
 def test_claim_continues_past_the_work_bound(unaudited: Queue) -> None:
-    projects = [f"p{n}" for n in range(700)]
-    client, star = unaudited.principal("c", *projects, conductor=True), unaudited.principal("s", "*")
-    unaudited.shampoo.ops.pause("kind", "b")
-    client.create_many({"kind": "b", "project": project} for project in projects)
-    client.enqueue(kind="a", project="p0")
-    narrow = unaudited.principal("n", *projects[1:])
-    assert exchange(narrow, "abc", waiter="w").poll_seconds is None, "it stopped at the bound, so it does not wait"
-    for worker, expected in ((narrow, []), (client, ["p0"]), (star, [])):
-        replies = [exchange(worker, "abc", 2)]
+    """Each paused project has an entry in the rotation of every kind, and all of those come first."""
+    paused = [f"p{n}" for n in range(100)]
+    client = unaudited.principal("c", *paused, "last", conductor=True)
+    for project in paused:
+        unaudited.shampoo.ops.pause("project", project)
+    client.create_many({"kind": kind, "project": project} for project in paused for kind in "abcde")
+    client.enqueue(kind="a", project="last")
+    narrow, star = unaudited.principal("n", *paused), unaudited.principal("s", "*")
+    assert exchange(narrow, "abcde", waiter="w").poll_seconds is None, "it stopped at the bound, so it does not wait"
+    for worker, expected in ((narrow, []), (client, ["last"]), (star, [])):
+        replies = [exchange(worker, "abcde", 2)]
         while replies[-1].cursor is not None:
             assert len(replies) < 10
-            replies.append(exchange(worker, "abc", 2, cursor=replies[-1].cursor))
+            replies.append(exchange(worker, "abcde", 2, cursor=replies[-1].cursor))
         assert [project for reply in replies for project in reply.projects] == expected
+
+
+@pytest.mark.parametrize("change", ["no limit", "no rate", "resume", "other kind"])
+def test_claim_of_any_kind_finds_a_project_again_that_only_had_blocked_work(
+    queue: Queue, client: Client, change: str
+) -> None:
+    ops = queue.shampoo.ops
+    ops.limit_kind("unused", 1)  # so that the profile has limits in any case
+    client.create_many({"kind": "a", "project": project} for project in ("p0", "p1"))
+    if change == "resume":
+        ops.pause("kind", "a")
+    elif change == "no rate":
+        ops.rate_limit_kind("a", "1/h")
+    else:
+        ops.limit_kind("a", 1)
+    client.job_claim()
+    assert not client.job_claim()
+
+    if change == "resume":
+        ops.resume("kind", "a")
+    elif change == "no rate":
+        ops.rate_limit_kind("a", None)
+    elif change == "no limit":
+        ops.limit_kind("a", None)
+    else:
+        client.enqueue(kind="b", project="p1")
+    assert "p1" in [claim.meta.project for claim in client.claim_many(2)]
+
+
+def test_claims_of_any_kind_take_turns_at_a_limit_beside_other_work(queue: Queue, client: Client) -> None:
+    queue.shampoo.ops.limit_kind("render", 1)
+    client.create_many([{"kind": "render", "project": "p0"}] * 9)
+    client.create_many({"kind": kind, "project": "p1"} for kind in ["render", *["email"] * 9])
+    renders = []
+    for _ in range(3):
+        for claim in (client.job_claim(), client.job_claim()):
+            client.complete(claim)
+            if claim.kind == "render":
+                renders.append(claim.meta.project)
+    assert renders == ["p0", "p1", "p0"]
 
 
 @pytest.mark.parametrize("project_count", [1, 3])

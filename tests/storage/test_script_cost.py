@@ -209,3 +209,20 @@ def measure_enqueue(engine: Engine, folder: Path, tenants: int) -> Counter[str]:
 def test_enqueue_cost_does_not_grow_with_other_tenants_waiters(engine: Engine, tmp_path: Path) -> None:
     few, many = (measure_enqueue(engine, tmp_path / str(tenants), tenants) for tenants in (1, 1_100))
     assert many == few
+
+
+@pytest.mark.parametrize("kinds", [["sync"], ["sync", "email"], [""]], ids=["one kind", "two kinds", "any kind"])
+def test_limited_job_costs_the_same_however_many_projects_wait(
+    engine: Engine, tmp_path: Path, kinds: list[str]
+) -> None:
+    projects = [f"p{n}" for n in range(1_000)]
+    with closing(Queue(engine)) as queue:
+        producer, worker = queue.principal("c", *projects, conductor=True), queue.principal("w", "*")
+        queue.shampoo.ops.limit_kind("sync", 1)
+        producer.create_many({"kind": "sync", "project": project} for project in projects * 2)
+        (claim,) = exchange(worker, kinds).claims
+        assert not worker.job_claim()  # it parks the projects, once
+        with metered(queue, tmp_path) as costs:
+            for _ in range(5):
+                (claim,) = exchange(worker, kinds, 8, outcomes=[JobOutcome(claim, "completed")], waiter="w").claims
+        assert 0 < costs["finish_and_claim commands"] <= 150
