@@ -6,6 +6,7 @@ local Groups = require('engine.groups')
 local Queues = require('engine.queues')
 local Records = require('engine.records')
 local Throttle = require('engine.throttle')
+local Turns = require('engine.turns')
 local Views = require('engine.views')
 local call = redis.call
 local MAX_SAMPLED = 100
@@ -97,6 +98,20 @@ function Blockers.job(ctx, job)
   local delay_end = Blockers.group_delay_end(ctx, job)
   if delay_end then return 'group_delayed', delay_end end
   return group_full(ctx, queue, job)
+end
+
+-- Checks whether the free slots of a job's limits or group go to others first. Call it if nothing else blocks the job.
+-- The end time is withheld if it would reveal another project's reservation.
+function Blockers.reservation(ctx, queue, job)
+  local slots, line = Turns.kind_slots(ctx, queue, 1)
+  if not (line and slots <= 0) and job.group then
+    local _, score, limit = Groups.peek(ctx, Groups.queue_key(ctx, queue, job.group), 0)
+    local used = Groups.used_slots(ctx, queue.project, job.group)
+    if score then slots, line = Groups.slots_left(ctx, queue, job.group, used, score, limit) end
+  end
+  if not (line and slots <= 0) then return nil end
+  local is_visible = line.reserved_for and Auth.covers(ctx, line.reserved_for.project)
+  return 'slot_reserved', is_visible and Turns.reserved_until(line)
 end
 
 -- Returns a list of the pauses and drains that apply to the caller and, if given, to a queue; the broadest first.

@@ -25,7 +25,8 @@ function Context.open(keys, args)
   local profile_key = keys[1]
   local prefix = PREFIX[profile_key]
   local now = Clock.now(prefix)
-  local profile = call('HMGET', profile_key, 'offset', 'next_due', 'idle_until', 'controls', 'schema', 'next_deadline')
+  local profile = call('HMGET', profile_key, 'offset', 'next_due', 'idle_until', 'controls', 'schema', 'next_deadline',
+    'group_waits_until')
   local schema = NUMBER[profile[5]] or 0 -- 0 until the profile's first event
   local mismatch = schema ~= Limits.schema and schema ~= 0
     and format('SCHEMA the profile now has schema %s, but this process needs schema %d', profile[5], Limits.schema)
@@ -38,6 +39,7 @@ function Context.open(keys, args)
     next_due = NUMBER[profile[2]] or NEVER, -- see engine.timers
     next_deadline = profile[6] and NUMBER[profile[6]] or NEVER, -- see engine.deadlines
     has_waiters = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see engine.waiters
+    group_waits_until = profile[7] and NUMBER[profile[7]], -- see engine.groups
     controls = profile[4] and read_controls(profile_key),
     conductor = false, granted_project = false, principal_key = false, -- see lib.auth
   }, mismatch

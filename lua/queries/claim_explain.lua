@@ -13,6 +13,7 @@ local Stats = require('engine.stats')
 local Views = require('engine.views')
 local call = redis.call
 local MAX_CHECKED = 100
+local HAS_END = { group_delayed = true, slot_reserved = true }
 
 -- Continues the call as the principal. Returns the reason if it cannot claim at all.
 local function impersonate(ctx, client_id, holder)
@@ -78,8 +79,9 @@ local function explain_queue(ctx, search, queue, grouped)
     local job = job_id and Views.job(ctx, job_id)
     if job then
       local blocker, blocked_until = Blockers.job(ctx, job)
+      if not blocker then blocker, blocked_until = Blockers.reservation(ctx, queue, job) end
       reason = blocker or 'claimable'
-      if reason == 'group_delayed' then ends_at = math.min(ends_at or blocked_until, blocked_until) end
+      if HAS_END[reason] and blocked_until then ends_at = math.min(ends_at or blocked_until, blocked_until) end
     elseif job_id then
       reason = 'damaged'
     end
@@ -88,7 +90,7 @@ local function explain_queue(ctx, search, queue, grouped)
       break
     end
   end
-  return reason or grouped > 0 and 'group_full' or 'unindexed', reason == 'group_delayed' and ends_at
+  return reason or grouped > 0 and 'group_full' or 'unindexed', HAS_END[reason] and ends_at
 end
 
 local function count_damaged(ctx, kind)

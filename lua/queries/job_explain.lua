@@ -53,6 +53,7 @@ return Script.query(function(ctx, job_id)
   end
   if not reason and others[1] then reason = table.remove(others, 1) end
   if not reason then reason, ends_at = Blockers.kind(ctx, job.kind) end
+  if not reason then reason, ends_at = Blockers.reservation(ctx, queue, job) end
   local group_delay_end = Blockers.group_delay_end(ctx, job)
   if group_delay_end and reason ~= 'group_delayed' and reason ~= 'terminal' then
     table.insert(others, 'group_delayed')

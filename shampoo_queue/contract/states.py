@@ -35,6 +35,8 @@ JOB_REASONS = {
     "`shampoo job run-now` on a waiting job of the group.",
     "kind_full": "The job's kind is at its concurrency limit.",
     "rate_limited": "The job's kind is at its rate limit.",
+    "slot_reserved": "The free slot of the job's limit or group is reserved for a job that is ahead in line. The "
+    "reservation ends after five seconds if no worker takes that job.",
     "kind_paused": "The job's kind is paused. An operator can resume it.",
     "project_drained": "The job's project is drained. An operator can resume it.",
     "profile_paused": "The profile is paused. An operator can resume it.",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from shampoo_queue import Client, JobOutcome
@@ -11,6 +13,7 @@ from tests.operations.helpers import Exchanged, exchange
 from tests.operations.waiters import Waiters
 from tests.support.queue import Clock, Queue
 from tests.support.retention import prune_jobs, set_retention
+from tests.system.model.harness import parse_time
 
 
 class Contest:
@@ -31,7 +34,8 @@ class Contest:
         else:
             own_job = {"kind": "a", "project": "p", "group": "g"}
             rival_job = {"kind": "b", "project": "p", "group": "g"}
-        conductor.create_many([own_job, rival_job, own_job, own_job])
+        created: list[Any] = conductor.create_many([own_job, rival_job, own_job, own_job])
+        self.next_job_id: str = created[2].job_id  # of the worker "first"
         self._kinds = {"first": "az", "rival": rival_job["kind"] + "z"}
         self._clients = {
             "first": queue.principal("first", "p"),
@@ -41,6 +45,9 @@ class Contest:
 
     def claim(self, worker: str, *outcomes: JobOutcome) -> Exchanged:
         return exchange(self._clients[worker], self._kinds[worker], outcomes=outcomes, waiter=worker)
+
+    def claim_plainly(self, worker: str) -> JobClaimResult:
+        return self._clients[worker].job_claim(kind=self._kinds[worker][0])
 
     def add_busy_rival(self) -> None:
         """Make the rival a live worker that has no slot for the contested job."""
@@ -85,18 +92,108 @@ def test_slot_is_kept_for_a_busy_rival_for_5_seconds(clock: Clock, contest: Cont
     assert clock.now - freed_at == 5_000
 
 
-def test_rival_that_missed_its_turn_gets_a_longer_one(queue: Queue, clock: Clock) -> None:
+def test_explain_names_the_reservation(queue: Queue, clock: Clock, contest: Contest) -> None:
+    ops = queue.shampoo.ops
+    contest.add_busy_rival()
+    assert not contest.release_and_claim().claims
+    ends_at = clock.now + 5_000
+    clock.advance(2)
+    explanation = ops.explain(contest.next_job_id)
+    assert (explanation.reason, parse_time(explanation.until)) == ("slot_reserved", ends_at)
+    assert ops.explain_claim("first", "a").reason == "slot_reserved"
+    assert ops.explain_claim("rival").reason == "claimable"
+    clock.advance(3)
+    assert ops.explain(contest.next_job_id).reason == "claimable"
+
+
+@pytest.mark.parametrize("contest", ["limit", "rate"], indirect=True)
+def test_explain_does_not_say_when_another_projects_reservation_ends(queue: Queue, contest: Contest) -> None:
+    contest.add_busy_rival()
+    assert not contest.release_and_claim().claims
+    explanation = queue.shampoo.client("first").call("job_explain", {"job_id": contest.next_job_id})
+    assert (explanation["reason"], explanation["until"]) == ("slot_reserved", "")
+
+
+def test_slot_is_reserved_for_a_plain_claim_that_was_refused(clock: Clock, contest: Contest) -> None:
+    assert not contest.claim_plainly("rival")
+    assert not contest.release_and_claim().claims
+    clock.advance(1)
+    assert contest.claim_plainly("rival")
+
+
+@pytest.mark.parametrize("contest", ["limit", "rate"], indirect=True)
+def test_slot_is_reserved_for_a_plain_claim_of_any_kind(queue: Queue, contest: Contest) -> None:
+    rival = queue.shampoo.client("rival")
+    assert not rival.job_claim()
+    assert not contest.release_and_claim().claims
+    assert rival.job_claim()
+
+
+@pytest.mark.parametrize("contest", ["group"], indirect=True)
+def test_group_reserves_a_slot_for_a_plain_claim_that_always_finds_other_work(queue: Queue, contest: Contest) -> None:
+    queue.shampoo.client("c").enqueue(kind="b", project="p")
+    assert contest.claim_plainly("rival").meta.group is None
+    assert not contest.release_and_claim().claims
+    assert contest.claim_plainly("rival").meta.group == "g"
+
+
+def test_plain_claim_does_not_subscribe_if_nothing_is_contested(queue: Queue) -> None:
+    client = queue.principal("c", "p", conductor=True)
+    queue.shampoo.ops.limit_kind("other", 1)
+    before = queue.contents()
+    assert not client.job_claim(kind="a")
+    assert queue.contents() == before
+
+
+def test_rival_that_missed_its_reservation_gets_another_after_a_minute(queue: Queue, clock: Clock) -> None:
     queue.shampoo.ops.limit_kind("a", 1)
     rival, worker = queue.principal("rival", "p"), queue.principal("worker", "q")
-    queue.principal("c", "p", "q", conductor=True).create_many({"project": name, "kind": "a"} for name in "pqqqqq")
-    for hold_seconds in (5, 10, 20, 20):
+    projects = ["p", *["q"] * 200]
+    queue.principal("c", "p", "q", conductor=True).create_many({"project": name, "kind": "a"} for name in projects)
+    refused_seconds = []
+    for second in range(70):
         exchange(rival, "az", free=(0, 1), waiter="rival")
-        assert not worker.job_claim()
-        clock.advance(hold_seconds - 1)
-        assert not worker.job_claim()
+        claim = worker.job_claim()
+        if claim:
+            worker.complete(claim)
+        else:
+            refused_seconds.append(second)
         clock.advance(1)
-        worker.complete(worker.job_claim())
-        clock.advance(60)
+    second_start = refused_seconds[5]
+    assert 45 <= second_start <= 60
+    assert refused_seconds == [*range(5), *range(second_start, second_start + 5)]
+
+
+def test_reservation_ends_although_the_rivals_jobs_keep_expiring(queue: Queue, clock: Clock) -> None:
+    client = queue.principal("c", "", conductor=True)
+    exchange(client, "az", free=(0, 1), waiter="busy")
+    client.create_many({"kind": "a", "group": "g", "ttl_seconds": seconds} for seconds in range(1, 20))
+    client.enqueue(kind="b", group="g")
+    for _ in range(5):
+        assert not client.job_claim(kind="b")
+        clock.advance(1)
+    assert client.job_claim(kind="b")
+
+
+def test_stuck_rivals_idle_a_slot_a_third_of_the_time_at_most_and_each_gets_a_reservation(
+    queue: Queue, clock: Clock
+) -> None:
+    stuck = [f"stuck{n}" for n in range(8)]
+    client = queue.principal("c", "own", *stuck, conductor=True)
+    queue.shampoo.ops.limit_kind("a", 1)
+    client.create_many({"project": project, "kind": "a"} for project in [*stuck, *["own"] * 120])
+    worker, reserved_for = queue.principal("worker", "own"), set()
+    refusals = 0
+    for _ in range(120):
+        exchange(client, "az", free=(0, 1), waiter="busy", projects=tuple(stuck))
+        claim = worker.job_claim()
+        if claim:
+            worker.complete(claim)
+        else:
+            refusals += 1
+        reserved_for.update(queue.command("HKEYS", queue.key("turn", "kind a")))
+        clock.advance(1)
+    assert (refusals, len(reserved_for)) == (40, 8)
 
 
 @pytest.mark.parametrize("slot", ["limit", "group"])

@@ -39,6 +39,8 @@ CLAIM_REASONS = {
     "rate_limited": "The next job's kind is at its rate limit.",
     "kind_full": "The next job's kind is at its concurrency limit.",
     "group_full": "The next job's group is at its concurrency limit.",
+    "slot_reserved": "The free slot of the next job's limit or group is reserved for a job that is ahead in line. The "
+    "reservation ends after five seconds if no worker takes that job.",
     "group_delayed": "A worker has delayed the next job's whole group. An operator can end that with "
     "`shampoo job run-now` on a waiting job of the group.",
     "ttl_expired": "The next job has not started within its `ttl_seconds`, so a claim will fail it and go on.",
