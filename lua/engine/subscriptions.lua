@@ -15,7 +15,7 @@ local Demand = require('engine.demand')
 local Expiring = require('lib.expiring')
 local call, concat, sha1 = redis.call, table.concat, redis.sha1hex
 local TTL_MS, REFRESH_MS = 30000, 10000
-local MAX_LISTS = 1000
+local MAX_LISTS, FEW_SUBSCRIPTIONS = 1000, 16
 local ANY_PROJECT = { '*' }
 local HAS_SUSPECT = '\n' -- no kind contains this character
 local Subscriptions = {}
@@ -112,6 +112,27 @@ end
 function Subscriptions.has_idle_worker(ctx, queue)
   local next_list = Subscriptions.idle_lists(ctx, queue)
   return next_list() ~= nil
+end
+
+-- The next two spare a look at each of 100 waiting projects, if a few commands show that none of them needs it.
+
+-- Returns false if it is certain that no idle worker has room for a kind.
+function Subscriptions.may_have_idle_worker(ctx, kind)
+  local ids = {}
+  for _, name in ipairs({ kind, '' }) do
+    local key = ctx.prefix .. 'kind_subscribers:' .. name
+    local page = call('ZRANGE', key, '(' .. ctx.now_text, '+inf', 'BYSCORE', 'LIMIT', 0, FEW_SUBSCRIPTIONS)
+    if #page == FEW_SUBSCRIPTIONS then return true end
+    for _, id in ipairs(page) do table.insert(ids, id) end
+  end
+  return Subscriptions.has_idle_worker(ctx, { kind = kind, subscriptions = ids })
+end
+
+-- Returns false if it is certain that no worker asks for a kind in any of the projects.
+function Subscriptions.may_have_worker(ctx, kind, projects)
+  local keys = {}
+  for n, project in ipairs(projects) do keys[n] = ctx.prefix .. 'project_subscribers:' .. project end
+  return call('EXISTS', unpack(keys)) > 0 or find(ctx, { kind = kind, project = projects[1] })[1] ~= nil
 end
 
 return Subscriptions
