@@ -1,6 +1,7 @@
 -- The indexes of finished jobs, from which engine.retention deletes.
 --
 --   finished:<state>      the completed or failed jobs of all projects, by the number of their last event
+--   finished:never_ran    the same for the failed jobs that never ran, which are not in `finished:failed`
 --   readers:<parent>      the unfinished jobs that depend on a job, and so may read it; scored 1 if they accept its
 --                         failure, or else 0
 --   held                  finished jobs that were due for deletion but have readers, scored as in `finished`
@@ -14,7 +15,22 @@ local call, try_call, int = redis.call, redis.pcall, Codec.int
 local BYTES_PER_STEP = 65536
 local Finished = {}
 
-function Finished.key(ctx, state) return ctx.prefix .. 'finished:' .. state end
+function Finished.key(ctx, index) return ctx.prefix .. 'finished:' .. index end
+
+-- Returns the index for a job that has finished in this state: 'completed', 'failed' or 'never_ran'.
+--
+-- A job has run if it ever used an attempt, even before a requeue. The latest attempt leaves an `owner`, and earlier
+-- ones an `attempt_log`. A deferred claim leaves neither.
+function Finished.index_for(job, state)
+  if state == 'completed' or job.owner then return state end
+  local owner, attempt_log, lane_id, unique_key =
+    unpack(call('HMGET', job.key, 'owner', 'attempt_log', 'lane_id', 'unique_key'))
+  if owner or attempt_log then return 'failed' end
+  -- This is a step of a lane. Deleting it early would undo its cancellation, because `shampoo conduct` creates the
+  -- steps that it does not find.
+  if lane_id and unique_key then return 'failed' end
+  return 'never_ran'
+end
 
 function Finished.readers_key(ctx, parent_id) return ctx.prefix .. 'readers:' .. parent_id end
 
@@ -38,7 +54,7 @@ function Finished.has_readers(ctx, job_id, state)
   return try_call('ZRANGE', key, '1', '1', 'BYSCORE', 'LIMIT', '0', '1')[1] ~= nil
 end
 
--- Sets aside a job that has readers. The caller removes it from `finished:<state>`.
+-- Sets aside a job that has readers. The caller removes it from its index.
 function Finished.hold(ctx, job_id, state, last_event, bytes)
   if call('ZADD', ctx.prefix .. 'held', last_event, job_id) == 0 then return end
   try_call('HINCRBY', ctx.profile_key, state .. '_held_bytes', int(bytes))
@@ -55,10 +71,12 @@ end
 local function release(ctx, job_id)
   local last_event = call('ZSCORE', ctx.prefix .. 'held', job_id)
   if not last_event then return end
-  local state, bytes = unpack(try_call('HMGET', ctx.prefix .. 'job:' .. job_id, 'state', 'bytes'))
+  local job = { key = ctx.prefix .. 'job:' .. job_id }
+  local state, bytes = unpack(try_call('HMGET', job.key, 'state', 'bytes'))
   if state ~= 'failed' then state = 'completed' end -- retention drops the entry if the job is damaged
   if Finished.has_readers(ctx, job_id, state) then return end
-  call('ZADD', Finished.key(ctx, state), last_event, job_id)
+  local index = Finished.index_for(job, state)
+  call('ZADD', Finished.key(ctx, index), last_event, job_id)
   remove_held(ctx, job_id, state, tonumber(bytes) or 0)
 end
 
@@ -72,7 +90,8 @@ end
 function Finished.add(ctx, queue, job, state, event)
   if state == 'failed' then
     call('ZADD', Queues.key(ctx, 'failed', queue), event, job.id)
-    call('ZADD', Finished.key(ctx, state), event, job.id)
+    local index = Finished.index_for(job, state)
+    call('ZADD', Finished.key(ctx, index), event, job.id)
   else
     if not queue.completed then queue.completed = {} end
     local size = #queue.completed
@@ -92,6 +111,7 @@ end
 function Finished.remove_failed(ctx, queue, job)
   call('ZREM', Queues.key(ctx, 'failed', queue), job.id)
   call('ZREM', Finished.key(ctx, 'failed'), job.id)
+  call('ZREM', Finished.key(ctx, 'never_ran'), job.id)
   if job.has_dependents then remove_held(ctx, job.id, 'failed', job.bytes) end
   if job.after or job.after_any then Finished.hold_parents(ctx, job) end
 end

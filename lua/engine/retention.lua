@@ -3,8 +3,12 @@
 -- A step is due for every hundredth event, for every 64 KiB of a large finished job, and for a worker's heartbeat. It
 -- can delete more than any of those can add. lib.script runs the steps after the call's own writes.
 --
+-- The oldest jobs go first, except that failed jobs that never ran go before all other failed jobs. With `keep_failed`
+-- at 10,000, a parent that fails 10,500 dependents stays, and the first 501 of those are deleted.
+--
 -- The profile's hash has, besides the settings and the totals of engine.finished:
---   <state>_pruned    the last event of the newest job deleted; it tells `shampoo doctor` which jobs may be absent
+--   <index>_pruned    the last event of the newest job deleted from `finished:<index>`; it tells `shampoo doctor` which
+--                     jobs may be absent
 --   pruned            how many steps have deleted jobs; a change outdates a recount by `shampoo doctor`
 --   hold_until        until when `shampoo doctor` suspends deletion
 --   retention_error   why the latest step failed, until one succeeds
@@ -32,10 +36,13 @@ local SETTINGS = {
 }
 local FIELDS = {
   'hold_until', 'retention_error', 'completed_bytes', 'completed_held_bytes', 'failed_bytes', 'failed_held_bytes',
-  'completed_pruned', 'failed_pruned', unpack(SETTINGS),
+  'completed_pruned', 'failed_pruned', 'never_ran_pruned', unpack(SETTINGS),
 }
 local SETTING_OF = { completed = 'keep_jobs', failed = 'keep_failed' }
 local Retention = {}
+
+-- The indexes that share each state's limits, in the order in which they are emptied.
+Retention.INDEXES = { completed = { 'completed' }, failed = { 'never_ran', 'failed' } }
 
 -- Returns the profile's FIELDS by name. Settings are numbers, and infinite if they are turned off.
 function Retention.read(ctx)
@@ -51,7 +58,10 @@ end
 function Retention.excess(ctx, profile, state)
   local setting, bytes = SETTING_OF[state], tonumber(profile[state .. '_bytes']) or 0
   bytes = bytes - (tonumber(profile[state .. '_held_bytes']) or 0)
-  local stored = call('ZCARD', Finished.key(ctx, state))
+  local stored = 0
+  for _, index in ipairs(Retention.INDEXES[state]) do
+    stored = stored + call('ZCARD', Finished.key(ctx, index))
+  end
   return {
     stored = stored,
     jobs = stored - profile[setting],
@@ -82,13 +92,14 @@ local function select_job(ctx, selection, excess, job_id)
   return true
 end
 
--- Looks at up to `budget` of a state's oldest jobs, without writing. `count` of them leave the index.
-local function select_oldest(ctx, state, excess, budget)
+-- Looks at up to `budget` of an index's oldest jobs, without writing. `count` of them leave the index, and `excess`
+-- falls by as much.
+local function select_oldest(ctx, state, index, excess, budget)
   local selection = { state = state, count = 0, to_delete = {}, to_hold = {} }
   repeat
     -- How many are too many is known only for the limit on their number. For the others, the pages double.
     local last = min(budget - 1, selection.count + max(excess.jobs, selection.count))
-    for _, job_id in ipairs(call('ZRANGE', Finished.key(ctx, state), int(selection.count), int(last))) do
+    for _, job_id in ipairs(call('ZRANGE', Finished.key(ctx, index), int(selection.count), int(last))) do
       if not select_job(ctx, selection, excess, job_id) then break end
       selection.count = selection.count + 1
       excess.jobs = excess.jobs - 1
@@ -124,7 +135,7 @@ local function unindex(ctx, job, state)
 end
 
 -- The keys go first: if that is denied, the jobs stay as they are, in every index.
-local function delete(ctx, profile, state, jobs)
+local function delete(ctx, profile, state, index, jobs)
   unlink(ctx, jobs)
   local job_ids = {}
   for n, job in ipairs(jobs) do
@@ -132,22 +143,35 @@ local function delete(ctx, profile, state, jobs)
     unindex(ctx, job, state)
   end
   try_call('ZREM', ctx.prefix .. 'jobs', unpack(job_ids))
-  local field = state .. '_pruned'
-  local last_event = tonumber(call('ZSCORE', Finished.key(ctx, state), job_ids[#job_ids]))
+  local field = index .. '_pruned'
+  local last_event = tonumber(call('ZSCORE', Finished.key(ctx, index), job_ids[#job_ids]))
   if last_event > (tonumber(profile[field]) or 0) then call('HSET', ctx.profile_key, field, int(last_event)) end
 end
 
--- Returns how many jobs of a state it looked at, and how many it deleted.
-local function apply_limits(ctx, profile, state, budget)
-  local excess, index = Retention.excess(ctx, profile, state), Finished.key(ctx, state)
-  if excess.stored == 0 then return 0, 0 end
-  local selection = select_oldest(ctx, state, excess, budget)
-  if selection.to_delete[1] then delete(ctx, profile, state, selection.to_delete) end
+local function remove_selected(ctx, profile, index, selection)
+  local key = Finished.key(ctx, index)
+  if selection.to_delete[1] then delete(ctx, profile, selection.state, index, selection.to_delete) end
   for _, job in ipairs(selection.to_hold) do
-    Finished.hold(ctx, job.id, state, call('ZSCORE', index, job.id), job.bytes)
+    Finished.hold(ctx, job.id, selection.state, call('ZSCORE', key, job.id), job.bytes)
   end
-  if selection.count > 0 then call('ZREMRANGEBYRANK', index, '0', int(selection.count - 1)) end
-  return selection.count, #selection.to_delete
+  if selection.count > 0 then call('ZREMRANGEBYRANK', key, '0', int(selection.count - 1)) end
+end
+
+-- Returns how many jobs of a state it looked at, and how many it deleted.
+-- Each index gets the excess and the budget that the one before it leaves. The age limit applies to each by itself.
+local function apply_limits(ctx, profile, state, budget)
+  local excess = Retention.excess(ctx, profile, state)
+  if excess.stored == 0 then return 0, 0 end
+  local seen = 0
+  local deleted = 0
+  for _, index in ipairs(Retention.INDEXES[state]) do
+    local selection = select_oldest(ctx, state, index, excess, budget - seen)
+    remove_selected(ctx, profile, index, selection)
+    seen = seen + selection.count
+    deleted = deleted + #selection.to_delete
+    if seen == budget then break end
+  end
+  return seen, deleted
 end
 
 local function remove_queue(ctx, queue)

@@ -20,16 +20,19 @@ local function check(overruns, setting, excess, slack)
 end
 
 -- Returns when the job at a rank finished, counted from the oldest. Returns nil if there is none.
-local function finished_at(ctx, state, rank)
-  local job_id = call('ZRANGE', Finished.key(ctx, state), int(rank), int(rank))[1]
+local function finished_at(ctx, index, rank)
+  local job_id = call('ZRANGE', Finished.key(ctx, index), int(rank), int(rank))[1]
   return job_id and tonumber(redis.pcall('HGET', ctx.prefix .. 'job:' .. job_id, 'changed_at'))
 end
 
 local function check_jobs(ctx, overruns, setting, state, excess)
   check(overruns, setting, excess.jobs, SLACK_JOBS)
   check(overruns, setting .. '_bytes', excess.bytes, SLACK_BYTES)
-  local oldest_at = finished_at(ctx, state, 0)
-  if oldest_at then check(overruns, setting .. '_seconds', (excess.before - oldest_at) / 1000, SLACK_SECONDS) end
+  local oldest_at = ctx.now
+  for _, index in ipairs(Retention.INDEXES[state]) do
+    oldest_at = math.min(oldest_at, finished_at(ctx, index, 0) or ctx.now)
+  end
+  check(overruns, setting .. '_seconds', (excess.before - oldest_at) / 1000, SLACK_SECONDS)
 end
 
 local function check_history(ctx, overruns, profile)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from shampoo_queue.admin.reads import WRONG_TYPE, key
 from shampoo_queue.admin.scan import Scanner
-from shampoo_queue.contract.states import FINISHED_STATES
 from shampoo_queue.operations.admin.retention import read_retention
 from shampoo_queue.operations.admin.settings import SETTINGS
+from shampoo_queue.storage.keys import FINISHED_INDEXES
 
 _PRUNE = "run 'shampoo prune'"
 
@@ -14,7 +14,7 @@ _PRUNE = "run 'shampoo prune'"
 def check_limits(scanner: Scanner) -> bool:
     """Report a failed step and exceeded limits. A repair's lock suspends deletion, so this must run early."""
     state = scanner.state
-    if WRONG_TYPE in scanner.read(*(("ZCARD", key("finished", name)) for name in FINISHED_STATES)):
+    if WRONG_TYPE in scanner.read(*(("ZCARD", key("finished", name)) for name in FINISHED_INDEXES)):
         return False  # reported with the other keys
     status = scanner.queue.execute(read_retention(scanner.queue.operator))
     if status.error:

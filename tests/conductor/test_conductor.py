@@ -225,6 +225,21 @@ def test_a_check_that_retention_has_deleted_is_not_run_again(scene: Scene, queue
         assert conductor.decide()["a"].detail == "pushing to plan"
 
 
+def test_a_cancelled_job_is_not_created_again_when_failures_fill_their_limit(
+    scene: Scene, queue: Queue, cli: Cli
+) -> None:
+    queue.shampoo.ops.change_setting("keep_failed", 1)
+    scene.client.enqueue(kind="other", project="shop")
+    scene.client.fail(scene.client.job_claim(kind="other"))
+    scene.set_plan("a")
+    with scene.open() as conductor:
+        while not (job_id := conductor.decide()["a"].job_id):
+            conductor.apply(conductor.decide())
+        scene.client.cancel(job_id)
+        cli.done("prune")
+        assert conductor.decide()["a"].detail == "its code job was cancelled"
+
+
 def test_a_full_quota_is_waited_out_while_a_job_of_the_plan_holds_it(scene: Scene, queue: Queue) -> None:
     queue.shampoo.ops.change_setting("max_jobs", 1)
     scene.set_plan("a", "b")

@@ -34,7 +34,7 @@ def outcome(client: Client, job_id: str) -> tuple[str, str | None]:
 
 
 def count_failed(queue: Queue) -> int:
-    count: int = queue.command("ZCARD", queue.key("finished", "failed"))
+    count: int = queue.command("ZCARD", queue.key("finished", "never_ran"))
     return count
 
 

@@ -12,6 +12,7 @@ LIMITS = {"keep_jobs": 100, "keep_failed": 30, "keep_history": 500}
 # A step follows every hundredth event. Each of those jobs can free three held parents, and a trim leaves whole nodes.
 MAX_EXCESS = 400
 MAX_BYTES = 2**20
+FAILED_INDEXES = ("failed", "never_ran")
 # Lanes and quorums are never deleted. The others have a lifetime or a cap that a short run does not reach.
 GROWING_FAMILIES = ("lane", "lanes", "newest", "quorum", "quorums", "joined", "journal", "rates", "replay")
 _MEASURE_KEYS = """
@@ -30,7 +31,7 @@ def check_limits(server: Server, profile: str) -> Iterator[str]:
     """Yield a message for each limit that is exceeded by more than can happen between two steps."""
     stored = {
         "keep_jobs": server.call("ZCARD", build_key(profile, "finished", "completed")),
-        "keep_failed": server.call("ZCARD", build_key(profile, "finished", "failed")),
+        "keep_failed": sum(server.call("ZCARD", build_key(profile, "finished", index)) for index in FAILED_INDEXES),
         "keep_history": server.call("XLEN", build_key(profile, "history")),
     }
     for setting, limit in LIMITS.items():

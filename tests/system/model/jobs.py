@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.system.model.order import ClaimOrder, Job
 from tests.system.model.registry import Fields, Rejected, format_time, require
 
-OPTIONAL_FIELDS = ("payload", "priority", "max_attempts", "unique_key", "after", "after_any")
+OPTIONAL_FIELDS = ("payload", "priority", "max_attempts", "unique_key", "lane_id", "after", "after_any")
 KEPT_ERRORS = 5
 ENDINGS = {"failed": "failed", "exhausted": "is exhausted", "missing": "is missing"}
 

@@ -23,6 +23,7 @@ class Job:
     group: str = ""
     group_limit: int = 0
     unique_key: str = ""
+    lane_id: str = ""
     after: Sequence[str] = ()
     after_any: Sequence[str] = ()
     blocked_by: list[str] = field(default_factory=list)

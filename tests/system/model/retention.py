@@ -8,6 +8,11 @@ from tests.system.model.schedules import Schedules
 EVENTS_PER_STEP = 100
 
 
+def _is_kept_longer(job: Job) -> bool:
+    """Whether a job has run, or is a step of a lane."""
+    return bool(job.attempt_log or (job.lane_id and job.unique_key))
+
+
 class Retention(Schedules):
     """Only the limits on the number of jobs are modeled."""
 
@@ -37,7 +42,7 @@ class Retention(Schedules):
 
     def _find_excess(self, state: str, limit: int) -> list[Job]:
         jobs = [job for job in self.jobs.values() if job.state == state and not job.is_held]
-        jobs.sort(key=lambda job: job.finished_by, reverse=True)
+        jobs.sort(key=lambda job: (_is_kept_longer(job), job.finished_by), reverse=True)
         return jobs[limit:]
 
     def _delete(self, job: Job) -> None:

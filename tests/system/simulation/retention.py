@@ -8,6 +8,7 @@ from tests.system.simulation.records import Job, Violation
 
 LIMITS = {"keep_jobs": 2, "keep_failed": 1, "keep_history": 10}
 SETTING_OF = {"completed": "keep_jobs", "failed": "keep_failed"}
+INDEXES_OF = {"completed": ("completed",), "failed": ("failed", "never_ran")}
 EVENTS_PER_STEP = 100
 EVENTS_PER_NODE = 100  # at most; a step trims only whole nodes of the stream
 
@@ -38,7 +39,7 @@ def check_bounds(queue: Queue) -> None:
     ((newest_id, _),) = queue.command("XREVRANGE", queue.key("history"), "+", "-", "COUNT", 1)
     recent_events = int(newest_id.partition(b"-")[2]) % EVENTS_PER_STEP
     for state, setting in SETTING_OF.items():
-        stored = queue.command("ZCARD", queue.key("finished", state))
+        stored = sum(queue.command("ZCARD", queue.key("finished", index)) for index in INDEXES_OF[state])
         if stored > LIMITS[setting] + 2 * recent_events:  # an event can finish a job and release its held parent
             raise Violation(f"{stored} {state} jobs are stored, {recent_events} events after a step was due")
     events = queue.command("XLEN", queue.key("history"))
@@ -54,3 +55,6 @@ def check_survivors(ledger: Ledger, now: int) -> None:
         stored = [job for job in finished if not job.is_deleted]
         if len(stored) < min(len(finished), LIMITS[setting]) or len(set(stored) - held) > LIMITS[setting]:
             raise Violation(f"{len(stored)} of {len(finished)} {state} jobs are left at a limit of {LIMITS[setting]}")
+    ran = [job for job in ledger.jobs.values() if job.status(now) == "failed" and job.attempts > 0]
+    if sum(not job.is_deleted for job in ran) < min(len(ran), LIMITS["keep_failed"]):
+        raise Violation("a job that never ran has pushed out a failed job that did")
