@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 from typing import Any
 
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from shampoo_queue.worker import Defer, Fail, Job, Release, Worker
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate
-from tests.worker.helpers import Harness, WorkerClock, make_worker
+from tests.worker.helpers import TIMEOUT, Harness, WorkerClock, make_worker
 
 
 def join_group(job: Job) -> str:
@@ -113,6 +114,39 @@ def test_cancelled_handler_keeps_its_group_slot_until_it_returns(
         assert (harness.job(waiting).attempts, run.worker.stats().abandoned) == (0, 0)
         gate.open()
         assert harness.wait(waiting).state == "completed"
+
+
+@pytest.mark.parametrize("attempts", [1, 2])
+@pytest.mark.parametrize("returns", [True, False])
+def test_timed_out_handler_keeps_its_group_slot_until_it_returns_or_is_abandoned(
+    harness: Harness, gate: Gate, worker_clock: WorkerClock, returns: bool, attempts: int
+) -> None:
+    slow, waiting = (harness.conductor.enqueue(kind="k", project="p", group="g").job_id for _ in range(2))
+    worker, interrupted = Worker(), threading.Event()
+
+    @worker.handles("k", time_limit=60, attempts=attempts, backoff=[0])
+    def handle(job: Job) -> None:
+        if job.job_id == slow and job.attempts == 1:
+            gate.arrive()
+            wait_until(lambda: job.lost, "the time limit has passed")
+            interrupted.set()
+            wait_until(gate.is_open, "the gate is open", TIMEOUT)
+
+    worker_clock.freeze()
+    with harness.run(worker):
+        gate.await_arrival()
+        worker_clock.advance(61)
+        assert interrupted.wait(TIMEOUT)
+        harness.wait(harness.create())  # outcomes are sent in order
+        assert (harness.job(slow).state, harness.job(slow).attempts, harness.job(waiting).attempts) == ("claimed", 1, 0)
+        if returns:
+            gate.open()
+        else:
+            worker_clock.advance(3)
+        assert harness.wait(waiting).state == "completed"
+        assert [error.type for error in harness.wait(slow).errors] == ["TimeLimitExceeded"]
+        assert worker.stats().abandoned == (0 if returns else 1)
+        worker_clock.thaw()
 
 
 def test_run_now_frees_the_slot_of_a_cancelled_job(harness: Harness) -> None:

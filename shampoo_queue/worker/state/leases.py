@@ -12,6 +12,7 @@ from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Middleware
 from shampoo_queue.worker.job import Job, Lost
 from shampoo_queue.worker.logs import LogBuffer
+from shampoo_queue.worker.results import HandlerResult
 
 REVIEW_SECONDS = 0.25  # bounds how long a progress report waits
 CHECK_SECONDS = 2.0  # bounds how long a cancelled job goes unnoticed
@@ -23,12 +24,13 @@ EXPIRED = "the lease expired before it could be renewed"
 class Lease:
     """The worker's state for one claim. The handler's thread calls `begin`, and sets ``progress`` and ``log``.
 
-    The handler, its time limit and lease expiry race to decide the job's outcome. `Leases.settle` picks one.
+    The handler's return, its abandonment and the loss of the lease race to end the job. `Leases.settle` picks one.
     """
 
-    # Class attributes, so that a job that never logs does not pay for them.
+    # Class attributes, so that a job that never logs or times out does not pay for them.
     log: LogBuffer | None = None
     log_at = -inf  # when more of the log may be sent
+    timeout: HandlerResult | None = None  # the attempt's result, once it has exceeded its time limit
 
     def __init__(self, claim: JobClaimResult, handler: Handler, sent_at: float) -> None:
         self.claim = claim
@@ -79,6 +81,16 @@ class Lease:
         if self.handler.time_limit is not None:
             self.timeout_at = now + self.handler.time_limit
 
+    def time_out(self, result: HandlerResult, now: float) -> None:
+        """Decide the outcome, but go on renewing the lease until the handler returns or is abandoned.
+
+        The lease holds the job's slots in its group and kind, and keeps its retry from starting. If a thread with a
+        time limit of 60 s returns after 61 s, its group's next job starts at 61 s.
+        """
+        self.timeout = result
+        self.timeout_at = inf
+        self.settled_at = now
+
     def extend(self, sent_at: float) -> None:
         """Restart the lease from when the renewal was *sent*: the server's lease cannot start earlier."""
         self.expires_at = max(self.expires_at, sent_at + self.handler.usable_lease_seconds)
@@ -100,7 +112,7 @@ class Review(NamedTuple):
 
 
 class Leases:
-    """The leases whose outcome is open. At most one renewal and one progress report are in flight."""
+    """The leases that are being renewed. At most one renewal and one progress report are in flight."""
 
     def __init__(self) -> None:
         self.review_at = inf
@@ -117,11 +129,11 @@ class Leases:
             self.review_at = min(self.review_at, now + lease.handler.time_limit)
 
     def settle(self, lease: Lease, now: float) -> bool:
-        """Stop renewing a lease, and take the right to decide its outcome. Returns True only once."""
+        """Stop renewing a lease, and take the right to send its outcome. Returns True only once."""
         if lease not in self._open:
             return False
         del self._open[lease]
-        lease.settled_at = now
+        lease.settled_at = min(lease.settled_at, now)
         return True
 
     def review(self, now: float) -> Review:
@@ -132,8 +144,6 @@ class Leases:
         for lease in self._open:
             if lease.expires_at <= now:
                 review.expired.append(lease)
-            elif lease.timeout_at <= now:
-                review.timed_out.append(lease)
             else:
                 self._review_live(lease, review, check_all, now)
         if check_all:
@@ -143,7 +153,11 @@ class Leases:
         return review
 
     def _review_live(self, lease: Lease, review: Review, check_all: bool, now: float) -> None:
-        self.review_at = min(self.review_at, lease.expires_at, lease.timeout_at)
+        self.review_at = min(self.review_at, lease.expires_at)
+        if lease.timeout_at > now:
+            self.review_at = min(self.review_at, lease.timeout_at)
+        else:
+            review.timed_out.append(lease)
         if lease.renew_at > now:
             self.review_at = min(self.review_at, lease.renew_at)
         elif not self.renewing:
