@@ -76,6 +76,8 @@ def test_random_damage(sample: SampleProfile, trimmed: bool) -> None:
         if family not in TEMPORARY_FAMILIES:
             key_type, content = contents[key]
             families.setdefault(family, []).extend(possible_damage(key, key_type, content, order))
+    if trimmed:  # the repair deletes the only copy of the oldest events, which then look trimmed
+        families["journal"].remove(("SET", sample.key("journal"), "garbage"))
     rng = random.Random(trimmed)
     for damages in families.values():
         for damage in rng.sample(damages, 2):
