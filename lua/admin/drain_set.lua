@@ -1,12 +1,14 @@
 -- Stops or resumes new claims for a principal, a holder or a project. Running jobs continue.
+-- Draining a holder again is 'unchanged', but restarts its time (see engine.holders).
 -- Flags:     allow-oom
 -- Arguments: 'principal', 'holder' or 'project'; its name; 'drained' or ''
 -- Reply:     effect
 -- Errors:    UNKNOWN_PRINCIPAL, LIMIT_REACHED
--- Cost:      O(1), plus a bounded search for waiters
+-- Cost:      O(Limits.drained), plus a bounded search for waiters
 -- Retry:     returns the first result
 local Context = require('lib.context')
 local Events = require('lib.events')
+local Holders = require('engine.holders')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.index')
 local Limits = require('limits')
@@ -14,18 +16,14 @@ local Script = require('lib.script')
 local Waiters = require('engine.waiters')
 local call = redis.call
 
-return Script.operator(Index.buffered(function(ctx, target, name, state)
-  if ctx.replay then return { 'replayed' } end
-  local entry, index, drain = target .. ':' .. name, ctx.prefix .. 'drained', state == 'drained'
-  local key = ctx.prefix .. entry
-  local drained, prev, principal_state = unpack(call('HMGET', key, 'drained', 'last_event', 'state'))
-  if target == 'principal' and not principal_state then return nil, 'UNKNOWN_PRINCIPAL' end
-  if (drained and true) == drain then return { 'unchanged' } end
-  if drain and call('HLEN', index) >= Limits.drained then return nil, 'LIMIT_REACHED' end
+local function is_full(ctx) return call('HLEN', ctx.prefix .. 'drained') + #Holders.list(ctx) >= Limits.drained end
 
-  local project, verb = target == 'project' and name, drain and '.drained' or '.resumed'
-  local event = Events.record(ctx, target .. verb, name, { project = project, prev = prev })
-  call('HSET', key, 'last_event', event)
+-- Principals and projects have a record, and an entry in `drained`.
+local function set_in_record(ctx, target, name, drain, event_name)
+  local entry, index = target .. ':' .. name, ctx.prefix .. 'drained'
+  local key = ctx.prefix .. entry
+  local fields = { project = target == 'project' and name, prev = call('HGET', key, 'last_event') }
+  call('HSET', key, 'last_event', Events.record(ctx, event_name, name, fields))
   if drain then
     call('HSET', key, 'drained', '1')
     call('HSET', index, entry, '1')
@@ -34,8 +32,32 @@ return Script.operator(Index.buffered(function(ctx, target, name, state)
     call('HDEL', index, entry)
   end
   Context.set_control(ctx, 'drained', call('EXISTS', index) == 1 and '1')
-  if project and not drain then
-    Waiters.wake_for_project(ctx, project)
+end
+
+return Script.operator(Index.buffered(function(ctx, target, name, state)
+  if ctx.replay then return { 'replayed' } end
+  local key, drain = ctx.prefix .. target .. ':' .. name, state == 'drained'
+  if target == 'principal' and call('HEXISTS', key, 'state') == 0 then return nil, 'UNKNOWN_PRINCIPAL' end
+  local was_drained
+  if target == 'holder' then
+    was_drained = Holders.is_drained(ctx, name)
+    if was_drained and drain then Holders.set(ctx, name, true) end
+  else
+    was_drained = call('HEXISTS', key, 'drained') == 1
+  end
+  if was_drained == drain then return { 'unchanged' } end
+  if drain and is_full(ctx) then return nil, 'LIMIT_REACHED' end
+
+  local event_name = target .. (drain and '.drained' or '.resumed')
+  if target == 'holder' then
+    Holders.remove_expired(ctx) -- if this holder's last drain has expired, the history says so first
+    Events.record(ctx, event_name, name, {})
+    Holders.set(ctx, name, drain)
+  else
+    set_in_record(ctx, target, name, drain, event_name)
+  end
+  if target == 'project' and not drain then
+    Waiters.wake_for_project(ctx, name)
     ctx.check_timer_polls = true -- nobody polls for the timers of a drained project
   elseif not drain then
     Waiters.request_polls(ctx, target == 'principal' and 'client_id' or 'holder', name)

@@ -15,9 +15,12 @@ local Context = { FIRST_ARGUMENT = 6 }
 
 -- `controls` marks a profile that has a pause, drain, limit or quota. Other profiles never pay for reading them.
 local function read_controls(profile_key)
-  local paused, drained, limited, throttled, quotas =
-    unpack(call('HMGET', profile_key, 'paused', 'drained', 'limited', 'throttled', 'quotas'))
-  return { paused = paused, drained = drained, limited = limited, throttled = throttled, quotas = quotas }
+  local paused, drained, holders_due, limited, throttled, quotas =
+    unpack(call('HMGET', profile_key, 'paused', 'drained', 'holders_due', 'limited', 'throttled', 'quotas'))
+  return {
+    paused = paused, drained = drained, holders_due = holders_due, limited = limited, throttled = throttled,
+    quotas = quotas,
+  }
 end
 
 -- Returns the context, and the error for a script that writes if the profile now has another version's schema.
@@ -51,8 +54,10 @@ function Context.profile_name(ctx) return ctx.prefix:match('{(.*)}') end
 function Context.set_control(ctx, field, value)
   if value then call('HSET', ctx.profile_key, field, value) else call('HDEL', ctx.profile_key, field) end
   local controls = read_controls(ctx.profile_key)
-  ctx.controls = (controls.paused or controls.drained or controls.limited or controls.throttled or controls.quotas)
-    and controls
+  ctx.controls = false
+  for _, setting in pairs(controls) do
+    if setting then ctx.controls = controls end
+  end
   if ctx.controls then call('HSET', ctx.profile_key, 'controls', '1') else call('HDEL', ctx.profile_key, 'controls') end
 end
 

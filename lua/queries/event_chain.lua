@@ -11,7 +11,7 @@ local Script = require('lib.script')
 local Views = require('engine.views')
 local int = require('lib.codec').int
 local MAX_EVENTS = 200
-local TYPES = { 'job', 'lane', 'kind', 'principal', 'quorum', 'task', 'token', 'project', 'holder' }
+local TYPES = { 'job', 'lane', 'kind', 'principal', 'quorum', 'task', 'token', 'project' }
 
 -- Entities of different types can share a name, so a cursor lists the next event of each chain.
 local function chain_heads(ctx, entity_type, entity_id, cursor)

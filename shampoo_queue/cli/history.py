@@ -30,7 +30,7 @@ POLL_SECONDS = 1.0
 DETAILS = ("project", "attempts", "fence", "delay_ms", "group", "group_delay_ms", "reason", "missed")
 # Any other event has the color of the state that it leads to.
 EVENT_COLORS = {
-    **dict.fromkeys(("created", "requeued", "resumed", "group_resumed"), "cyan"),
+    **dict.fromkeys(("created", "requeued", "resumed", "group_resumed", "expired"), "cyan"),
     **dict.fromkeys(("claimed", "reclaimed", "released", "deferred"), "yellow"),
     **dict.fromkeys(("failed", "disabled", "paused", "drained", "revoked"), "red"),
 }

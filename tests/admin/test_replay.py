@@ -15,8 +15,12 @@ from tests.support.sample_profile import SampleProfile
 CONSTRAINED = {"from", "attempts", "fence"}
 
 
+def has_record(event: StoredEvent) -> bool:
+    return family_of(event) != "holder"
+
+
 def test_replay_knows_every_family() -> None:
-    assert set(replay.FAMILIES) == {name.partition(".")[0] for name in FIELDS_BY_EVENT}
+    assert {*replay.FAMILIES, "holder"} == {name.partition(".")[0] for name in FIELDS_BY_EVENT}
 
 
 def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
@@ -28,9 +32,9 @@ def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
     sample.boss.finish_many([JobOutcome(sample.boss.job_claim(kind="throttled"), "released", group_delay_seconds=60)])
     sample.shampoo.ops.run_now(grouped_id)
     events = read_events(sample)
-    assert {event["event"] for event in events} == FIELDS_BY_EVENT.keys() - {"profile.repaired"}
+    assert {event["event"] for event in events} == FIELDS_BY_EVENT.keys() - {"profile.repaired", "holder.expired"}
     entities: dict[tuple[str, str], Fields] = {}
-    for event in events:
+    for event in filter(has_record, events):
         entity = (family_of(event), event["entity_id"])
         before = entities.get(entity)
         entities[entity] = fold(before, event)
@@ -48,7 +52,7 @@ def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
 
 def test_every_suffix_ends_in_the_stored_record(sample: SampleProfile) -> None:
     histories: dict[tuple[str, str], list[StoredEvent]] = {}
-    for event in read_events(sample):
+    for event in filter(has_record, read_events(sample)):
         histories.setdefault((family_of(event), event["entity_id"]), []).append(event)
     contents = sample.queue.contents()
     for (family, entity_id), events in histories.items():

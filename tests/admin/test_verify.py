@@ -41,7 +41,8 @@ RECORD_DAMAGE = [
     ("record_altered", "HSET token:{token} client_id boss"),
     ("record_altered", "HDEL kind:paused paused"),
     ("record_altered", "HSET project:p max_jobs 7"),
-    ("record_altered", "HDEL holder:old drained"),
+    ("record_altered", "HDEL profile holder:old"),
+    ("record_altered", "HSET profile holder:new 1"),
     ("record_altered", "HSET profile max_bytes 1"),
     ("record_lost", "DEL job:{queued}"),
     ("record_lost", "DEL job:{completed}"),
@@ -66,7 +67,7 @@ def test_every_entity_with_events_is_compared_once(sample: SampleProfile, small_
     events = read_events(sample)
     trim_history(sample.queue, keep)
     retained = events[-keep:] + [event for event in events if family_of(event) != "job"]
-    entities = {(family_of(event), event["entity_id"]) for event in retained}
+    entities = {(family_of(event), event["entity_id"]) for event in retained if family_of(event) != "holder"}
     *_, last = admin.scan_pages(sample.shampoo, admin.ScanState("verify"))
     assert (last.state.found, last.state.entities) == (0, len(entities))
 

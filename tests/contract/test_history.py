@@ -147,9 +147,9 @@ def test_every_operation_records_its_event(queue: Queue, clock: Clock) -> None:
         ("token.issued", ids["newer token"], "operator", {"to": "live", "reason": "w"}),
         ("token.revoked", ids["newer token"], "operator", {"from": "live", "to": "revoked", "reason": "w"}),
     ]  # fmt: skip
-    # Covered by the doctor, schedule and triage tests.
+    # Covered by the doctor, schedule, triage and pause tests.
     elsewhere = {"profile.repaired", "profile.scheduled", "profile.unscheduled"}
-    elsewhere |= {"job.expedited", "profile.group_resumed"}
+    elsewhere |= {"job.expedited", "profile.group_resumed", "holder.expired"}
     assert (
         {event.event for event in events}
         == set(FIELDS_BY_EVENT) - elsewhere

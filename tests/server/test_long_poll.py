@@ -18,7 +18,7 @@ from tests.server.helpers import (
     wait_for_blocked_write,
 )
 from tests.support.http_server import RunningServer, read_response
-from tests.support.queue import Queue
+from tests.support.queue import Clock, Queue
 from tests.support.servers import wait_until
 
 
@@ -68,6 +68,14 @@ def test_declined_long_poll_gets_a_new_job(queue: Queue, conductor: str, worker:
             wait_for_waiters(queue, 2)
             job_ids = queue.create(queue.shampoo.client("boss"), 2)
             assert {read_response(connection).json["job_id"] for connection in (first, declined)} == set(job_ids)
+
+
+def test_long_poll_keeps_its_holder_paused(queue: Queue, clock: Clock, server: RunningServer, worker: str) -> None:
+    queue.shampoo.ops.pause("holder", "host/1")
+    clock.advance(6 * 86_400)
+    server.call("job_claim", {}, worker, **{"Prefer": "wait=1", "Shampoo-Holder": "host/1"})
+    clock.advance(6 * 86_400)
+    assert queue.shampoo.ops.controls()["drained"]["holders"] == ["host/1"]
 
 
 def test_wait_times_out_without_work(server: RunningServer, worker: str) -> None:

@@ -15,7 +15,7 @@ from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import check_fence, check_integer, check_name, is_unicode
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.calls.tool_script import gather
-from shampoo_queue.operations.queries.records import check_filters, list_claims
+from shampoo_queue.operations.queries.records import check_filters, list_claims, run_query
 from shampoo_queue.operations.queries.triage import JobFilter, select_jobs
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.commands import Command, Operation
@@ -66,6 +66,8 @@ class Controls(ProfileOperations):
         """
         limits = yield from self._read_hash("limits")
         drained = [field.partition(":") for field in (yield from self._read_hash("drained"))]
+        holders = yield from run_query(self._operator, "holder_list")
+        drained += [("holder", ":", holder) for holder in sorted(map(decode_text, holders))]
         return {
             "paused_kinds": [kind for kind, limit in limits.items() if limit == _PAUSED],
             "limited_kinds": {kind: decode_int(limit) for kind, limit in limits.items() if limit != _PAUSED},
@@ -221,7 +223,8 @@ class Controls(ProfileOperations):
     def pause(self, target: PauseTarget, name: str) -> Operation[bool]:
         """Stop new claims of a kind, in a project, or by a principal or holder. Running jobs can still finish.
 
-        `controls` lists a paused project, principal or holder as ``drained``.
+        `controls` lists a paused project, principal or holder as ``drained``. The pause of a holder expires after
+        seven days without a heartbeat or claim from it. Pausing it again returns False, and restarts the seven days.
 
         Raises:
             UnknownPrincipal: The principal does not exist.

@@ -19,8 +19,11 @@ Fields = dict[str, str]
 # The fields of an event as strings, plus its ``number``.
 StoredEvent = dict[str, str]
 
-FAMILIES = ("job", "lane", "principal", "quorum", "task", "token", "kind", "project", "holder", "profile")
-"""Entity types. Each is both the prefix of its event names and the key family of its record."""
+FAMILIES = ("job", "lane", "principal", "quorum", "task", "token", "kind", "project", "profile")
+"""Entity types. Each is both the prefix of its event names and the key family of its record.
+
+Holders have events but no record of their own: one for every process that was ever paused would grow without bound.
+"""
 
 UNKNOWN = "\0"
 """The value of a field that only trimmed events would determine. It matches any value."""
@@ -35,7 +38,6 @@ _REPLAYED_FIELDS = {
     "token": ("state", "client_id", "created_at"),
     "kind": ("limit", "rate", "paused"),
     "project": ("max_jobs", "max_bytes", "drained"),
-    "holder": ("drained",),
     "profile": ("paused", *SETTINGS),
 }
 _SUMMARIES = {"job": ("state", "owner", "attempts", "fence"), "lane": ("state", "review_state", "merge_state")}
