@@ -92,6 +92,15 @@ def test_slot_is_kept_for_a_busy_rival_for_5_seconds(clock: Clock, contest: Cont
     assert clock.now - freed_at == 5_000
 
 
+def test_slot_is_free_as_soon_as_its_reservation_ends(clock: Clock, contest: Contest) -> None:
+    contest.add_busy_rival()
+    assert not contest.release_and_claim().claims
+    clock.advance(4.9)
+    assert not contest.claim_plainly("first")
+    clock.advance(0.1)
+    assert contest.claim_plainly("first")
+
+
 def test_explain_names_the_reservation(queue: Queue, clock: Clock, contest: Contest) -> None:
     ops = queue.shampoo.ops
     contest.add_busy_rival()
