@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from tests.system.model.order import ClaimOrder, Job
+from tests.system.model.order import Job
 from tests.system.model.registry import Fields, Rejected, format_time, require
+from tests.system.model.turns import Turns
 
 OPTIONAL_FIELDS = ("payload", "priority", "max_attempts", "unique_key", "lane_id", "after", "after_any")
 KEPT_ERRORS = 5
 ENDINGS = {"failed": "failed", "exhausted": "is exhausted", "missing": "is missing"}
 
 
-class Jobs(ClaimOrder):
+class Jobs(Turns):
     """The fields ``delay``, ``run_at`` and ``ttl`` are in milliseconds."""
 
     def job_create(self, fields: Fields) -> Fields:
@@ -88,11 +89,9 @@ class Jobs(ClaimOrder):
     def job_claim(self, fields: Fields) -> Fields:
         """Take the job that the queue chose if that is legal. Otherwise take a legal one, so that results differ."""
         kind, chosen = fields.get("kind") or "", self.jobs.get(self.new_id)
-        legal = self.find_legal_claims(kind, fields.get("batch", []), fields.get("batch_size", 1))
-        job = chosen if chosen in legal else legal[0]
+        job = self.choose_job(kind, chosen, fields.get("batch", []), fields.get("batch_size", 1))
         if job is None:
             return {"claimed": False}
-        self.tick += 1
         if job.state == "claimed":
             self.record_event("job.reclaimed", job.job_id, job.project, self.client_id, reason=job.owner)
         previous = job.state
@@ -106,9 +105,6 @@ class Jobs(ClaimOrder):
             self.rated_claims.append((job, job.fence, self.now))
         self.coverage["dependent claimed"] += bool(job.after)
         self._record_job_event(job, "job.claimed", previous)
-        self.rotation[kind, job.project] = self.tick
-        if job.kind in self.limits or job.kind in self.rates:  # it has had its turn at the limit, whatever the filter
-            self.rotation[job.kind, job.project] = self.tick
         result = {"job_id": job.job_id, "kind": job.kind, "payload": job.payload, "attempts": job.attempts}
         return {"claimed": True, **result, "lease_until": format_time(job.lease_until)}
 
@@ -233,6 +229,7 @@ class Jobs(ClaimOrder):
             event, job.job_id, job.project, actor or self.client_id, to=job.state, reason=reason, **fields
         )
         self.note_end(job)
+        self.note_group_rivals()
 
     def retry(self, job_id: str) -> None:
         job = self._get_job(job_id)
@@ -269,6 +266,9 @@ class Jobs(ClaimOrder):
             self.limits.pop(kind, None)
         else:
             self.limits[kind] = limit
+        if previous and not limit:
+            self.note_limit_removed(kind)
+        self.note_group_rivals()
         return previous != limit and self.record_event(
             "kind.limited", kind, **{"from": str(previous or ""), "to": str(limit or "")}
         )
@@ -279,6 +279,9 @@ class Jobs(ClaimOrder):
             self.rated_claims = [claim for claim in self.rated_claims if claim[0].kind != kind]
         else:
             self.rates[kind] = count
+        if previous and not count:
+            self.note_limit_removed(kind)
+        self.note_group_rivals()
         return previous != count and self.record_event("kind.rate_limited", kind)
 
     def _get_job(self, job_id: str) -> Job:

@@ -1,11 +1,11 @@
-"""The model of claim order: which jobs a claim may return. Where the contract promises no order, there are several."""
+"""What the order of claims depends on: the jobs, their timers, the limits, and each project's place in line."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from math import ceil, inf
+from math import inf
 
 from tests.system.model.lanes import Lanes
 
@@ -49,6 +49,7 @@ class Job:
     ready_tick: int = 0
     ready_order: int = 0  # among the jobs of one batch
     regrouped: bool = False
+    rivals: dict[str, int] = field(default_factory=dict)  # the kinds that its group may reserve a slot for, until when
 
     @property
     def rank(self) -> tuple[int, int, int]:
@@ -81,6 +82,11 @@ class Job:
         if not self.timer:
             return "queued"
         return "retrying" if self.was_released else "delayed"
+
+    def may_be_behind(self, other: Job) -> bool:
+        """Whether both are in one group, and the other job may be first."""
+        same_group = self.group != "" and (self.project, self.group) == (other.project, other.group)
+        return same_group and other.best_rank <= self.rank
 
     def is_terminal(self) -> bool:
         return self.state in ("completed", "failed")
@@ -115,6 +121,8 @@ class ClaimOrder(Lanes):
         self.coverage = Counter[str]()  # how often each rule applied
         self.tick = 0
         self.rotation: dict[tuple[str, str], int] = {}  # when a (kind filter, project) last got work or was served
+        self.maybe_moved: dict[tuple[str, str], int] = {}  # the same for turns that may have been another rotation's
+        self.limit_removed: dict[str, int] = {}  # by kind
         self.last_change: dict[str, int] = {}  # by project
 
     def set_time(self, now: int) -> None:
@@ -157,61 +165,85 @@ class ClaimOrder(Lanes):
     def make_ready(self, job: Job) -> None:
         """Put a job at the back of its priority, and its project at the back of each rotation that it is not in."""
         job.timer, job.ready_tick, job.ready_order = 0, self.tick, len(self.events)
-        job.regrouped = False
+        job.regrouped, job.rivals = False, {}
         self.last_change[job.project] = self.tick
         for kind in ("", job.kind):
-            if [other for other in self._find_ready(kind) if other.project == job.project] == [job]:
+            if [other for other in self.find_ready(kind) if other.project == job.project] == [job]:
                 self.rotation[kind, job.project] = self.tick
 
-    def find_legal_claims(self, kind: str, batch: list[Job], batch_size: int) -> list[Job | None]:
-        """Return what the caller may get next, after the jobs already in its `batch`. None is an empty claim."""
-        ready = [job for job in self._find_ready(kind) if self.principal.covers(job.project)]
-        allowed, required = self._apply_limits(ready)
-        first_rank = {job.project: job.rank for job in sorted(required, key=lambda job: job.rank, reverse=True)}
-        front = min((self._latest_position(kind, project, ready) for project in first_rank), default=inf)
-        projects = {job.project for job in allowed if self.rotation[kind, job.project] <= front}
-        if batch:  # a project's share may come in one piece
-            share, last = ceil(batch_size / max(1, len(first_rank))), batch[-1].project
-            if sum(job.project == last for job in batch[-share:]) < share:
-                projects.add(last)
-        legal = [
-            job for job in allowed if job.project in projects and job.best_rank <= first_rank.get(job.project, job.rank)
-        ]
-        return [*legal] if required else [None, *legal]
-
-    def _find_ready(self, kind: str) -> list[Job]:
+    def find_ready(self, kind: str) -> list[Job]:
         return [job for job in self.jobs.values() if kind in ("", job.kind) and job.is_ready()]
 
-    def _apply_limits(self, ready: list[Job]) -> tuple[list[Job], list[Job]]:
+    def is_limited(self, kind: str) -> bool:
+        return kind in self.limits or kind in self.rates
+
+    def count_kind_slots(self, kind: str) -> tuple[float, float]:
+        """Return how many claims a kind's limits allow, at least and at most. These differ after a clock step."""
+        if not self.is_limited(kind):
+            return inf, inf
+        free = self.limits.get(kind, inf) - sum(job.kind == kind and job.is_running() for job in self.jobs.values())
+        start, rate = self.now - RATE_PERIOD_MS, self.rates.get(kind, inf)
+        recent = [(job.job_id, fence) for job, fence, at in self.rated_claims if job.kind == kind and at > start]
+        return min(free, rate - len(recent)), min(free, rate - len(set(recent) - self.past_claims))
+
+    def count_group_slots(self, job: Job) -> float:
+        """Return how many slots of its group are free, by the job's own `group_limit`."""
+        if not job.group:
+            return inf
+        if (job.project, job.group) in self.group_delays:
+            return 0
+        users = [other for other in self.jobs.values() if other.is_running()]
+        users += [other for other, until in self.stopping if until > self.now]
+        return job.group_limit - sum((other.project, other.group) == (job.project, job.group) for other in users)
+
+    def apply_limits(self, ready: list[Job], reserved_ids: set[str]) -> tuple[list[Job], list[Job]]:
         """Return the jobs that may be claimed, and those of them that must not be passed over.
 
-        They differ because a group stays in order: a job may have to wait behind one with a lower `group_limit`.
+        They differ because a job's slot may be kept for another, as for `reserved_ids`, and because a group stays in
+        order: a job may have to wait behind one with a lower `group_limit`.
         """
-        running = [job for job in self.jobs.values() if job.is_running()]
-        by_kind, by_group = Counter(job.kind for job in running), Counter((job.project, job.group) for job in running)
-        by_group.update((job.project, job.group) for job, until in self.stopping if until > self.now)
-        blocked = [job for job in ready if job.group and by_group[job.project, job.group] >= job.group_limit]
-        blocked += [job for job in ready if (job.project, job.group) in self.group_delays]
-        allowed = [job for job in ready if job not in blocked and by_kind[job.kind] < self.limits.get(job.kind, inf)]
-        throttled, maybe_throttled = self._find_throttled_kinds()
-        self.coverage["rate limit holds a job"] += any(job.kind in throttled for job in allowed)
-        self.coverage["rate limit holds a dependent"] += any(job.kind in throttled and job.after for job in allowed)
-        allowed = [job for job in allowed if job.kind not in throttled]
+        slots = {kind: self.count_kind_slots(kind) for kind in {job.kind for job in ready}}
+        blocked = [job for job in ready if self.count_group_slots(job) <= 0]
+        unblocked = [job for job in ready if job not in blocked]
+        throttled = [job for job in unblocked if slots[job.kind][1] <= 0 and job.kind not in self.limits]
+        self.coverage["rate limit holds a job"] += bool(throttled)
+        self.coverage["rate limit holds a dependent"] += any(job.after for job in throttled)
+        allowed = [job for job in unblocked if slots[job.kind][1] > 0]
+        reserved = [job for job in ready if job.job_id in reserved_ids]
+        required = [
+            job
+            for job in allowed
+            if slots[job.kind][0] > 0
+            and job not in reserved
+            and not any(job.may_be_behind(other) for other in blocked)
+            and not any(job.may_be_behind(other) for other in reserved if other.kind == job.kind)
+        ]
+        return allowed, required
 
-        def is_behind(job: Job, other: Job) -> bool:
-            return (job.project, job.group) == (other.project, other.group) and other.best_rank <= job.rank
+    def find_latest_position(self, rotation: str, project: str) -> int:
+        """Return the last tick at which a project may have gone to the back of a rotation.
 
-        required = [job for job in allowed if not any(is_behind(job, other) for other in blocked)]
-        return allowed, [job for job in required if job.kind not in maybe_throttled]
+        A project may leave a rotation while all its jobs wait for groups, and rejoin when one of its jobs changes.
+        It may also leave the rotation for any kind while all its jobs are of limited kinds.
+        """
+        ungrouped = [job for job in self.find_ready(rotation) if job.project == project and not job.group]
+        ticks = [job.ready_tick for job in ungrouped]
+        if not rotation:
+            unlimited = [job for job in ungrouped if not self.is_limited(job.kind)]
+            ticks = [max(job.ready_tick, self.limit_removed.get(job.kind, 0)) for job in unlimited]
+        joined = min(ticks, default=self.last_change[project])
+        return max(joined, self.rotation[rotation, project], self.maybe_moved.get((rotation, project), 0))
 
-    def _find_throttled_kinds(self) -> list[set[str]]:
-        """Return the kinds that are at their rate, and those that may be because the clock has stepped back."""
-        recent = [(job, fence) for job, fence, at in self.rated_claims if at > self.now - RATE_PERIOD_MS]
-        certain = Counter(job.kind for job, fence in recent if (job.job_id, fence) not in self.past_claims)
-        possible = Counter(job.kind for job, _ in recent)
-        return [{kind for kind, count in self.rates.items() if used[kind] >= count} for used in (certain, possible)]
+    def find_projects_maybe_ahead(self, kind: str, project: str) -> set[str]:
+        others = {job.project for job in self.find_ready(kind)} - {project}
+        position = self.find_latest_position(kind, project)
+        return {other for other in others if self.rotation[kind, other] <= position}
 
-    def _latest_position(self, kind: str, project: str, ready: list[Job]) -> int:
-        """A project whose jobs all wait for groups may leave the rotation, and rejoin when one of its jobs changes."""
-        ungrouped = [job.ready_tick for job in ready if job.project == project and not job.group]
-        return max(self.rotation[kind, project], min(ungrouped, default=self.last_change[project]))
+    def find_projects_surely_ahead(self, kind: str, project: str) -> set[str]:
+        others = {job.project for job in self.find_ready(kind) if not job.group}
+        return {other for other in others if self.find_latest_position(kind, other) < self.rotation[kind, project]}
+
+    def note_limit_removed(self, kind: str) -> None:
+        self.limit_removed[kind] = self.tick
+        for job in self.find_ready(kind):
+            self.last_change[job.project] = self.tick
