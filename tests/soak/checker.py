@@ -109,9 +109,8 @@ def _count(history: History) -> Counter[str]:
                 counts.update(compress(OUTPUTS, call.result))
         counts["deleted_jobs"] += entity.deletion is not None
         counts["stopped_after_cancellation"] += len(entity.stopped_at)
-        counts["resumed_to_run_alone"] += sum(
-            call.action == "resume" and call.client != "operator" for call in entity.calls
-        )
+        suspects = sum(event.defers_suspect for event in entity.events)  # their claims are in no reply
+        counts["deferred_suspects"] += suspects
         counts["spanning_a_clock_step"] += _spans_clock_step(history, entity)
         counts["calls_over_http"] += sum(call.client == TOKEN_OWNER for call in calls)
         if entity.project != PROBE_PROJECT:
@@ -120,7 +119,7 @@ def _count(history: History) -> Counter[str]:
             )
         counts["events"] += sum(event.name != DELETED for event in entity.events)
         counts["concurrent_calls"] += _count_concurrent_calls(calls)
-        counts["lost_replies"] += sum(call.result is UNKNOWN for call in entity.calls)
+        counts["lost_replies"] += sum(call.result is UNKNOWN for call in entity.calls) - suspects
         counts["rejections"] += sum(isinstance(call.result, str) and call.result != ACCEPTED for call in entity.calls)
     return counts
 

@@ -16,6 +16,7 @@ from tests.soak.model import ACCEPTED, UNKNOWN, Claim, Options
 
 ACTIONS = {"released": "release", "deferred": "defer", "stopped": "stop"}
 DELETED = "job.deleted"  # only `recorder` writes this event
+SUSPECT_REASON = "its lease has expired twice, and the worker is running another such job"
 TOKEN_OWNER = "http"  # the only principal that has a token
 
 
@@ -63,6 +64,7 @@ class Event(NamedTuple):
     version: int = 0  # its position among the entity's events, from 1
     holder: str = ""
     reason: str = ""
+    due_at: int = 0
 
     @classmethod
     def from_entry(cls, entry_id: bytes, fields: list[bytes]) -> Event:
@@ -73,7 +75,13 @@ class Event(NamedTuple):
         number = int(entry_id.removeprefix(b"0-"))
         event = cls(name, entity_id, actor, int(at_ms), int(attempts or 0), int(fence or 0), request_id, number)
         optional = dict(zip(fields[14::2], fields[15::2], strict=True))
-        return event._replace(holder=holder, reason=optional.get(b"reason", b"").decode())
+        reason, due_at = optional.get(b"reason", b"").decode(), int(optional.get(b"due_at", 0))
+        return event._replace(holder=holder, reason=reason, due_at=due_at)
+
+    @property
+    def defers_suspect(self) -> bool:
+        """Whether a claim deferred the job at once, because its worker runs another suspect."""
+        return self.name == "job.deferred" and self.reason == SUSPECT_REASON
 
     @property
     def is_tick(self) -> bool:
@@ -118,7 +126,7 @@ def find_empty_kinds(record: Record) -> list[str]:
         return []
     count, encoded_demand, cursor, *_ = record.arguments
     demand = json.loads(encoded_demand)
-    if cursor or "projects" in demand or "if_woken" in demand:  # it did not look everywhere
+    if cursor or "projects" in demand:  # it did not look everywhere
         return []
     if "free" not in demand:
         return list(demand["kinds"])
@@ -127,7 +135,7 @@ def find_empty_kinds(record: Record) -> list[str]:
         room = min(int(count), demand["free"][position])
         if position < demand["pooled"]:
             room = min(room, demand["pool_free"])
-        if room > 1:  # a prefetch may have filled one slot since the worker counted them
+        if room > 0:
             kinds.append(kind)
     return kinds
 
@@ -154,10 +162,20 @@ def _decode_finish_and_claim(record: Record, events: Events) -> Iterator[Item]:
 def _decode_claims(record: Record, demand: dict[str, Any], events: Events) -> Iterator[Item]:
     """Yield the claims in the reply, and those that only an event shows because their reply was lost.
 
+    The script itself defers a suspect that the worker has no room for: it has two events, and is not in the reply.
     An event does not name the job's kind, so the argument of each item has the lease of every kind ('' for any).
     """
     lease_ms = {kind: seconds * 1000 for kind, seconds in zip(demand["kinds"], demand["lease_seconds"], strict=True)}
-    claims: dict[str, Claim | None] = {event.entity_id: UNKNOWN for event in events if event.name == "job.claimed"}
+    deferrals = {(event.entity_id, event.fence): event for event in events if event.defers_suspect}
+    if "suspect_delay" in demand:
+        for (job_id, fence), event in deferrals.items():
+            yield Item(job_id, "claim", UNKNOWN, lease_ms, fence)
+            yield Item(job_id, "defer", ACCEPTED, 0, fence, Options(run_at_ms=event.due_at))
+    claims: dict[str, Claim | None] = {
+        event.entity_id: UNKNOWN
+        for event in events
+        if event.name == "job.claimed" and (event.entity_id, event.fence) not in deferrals
+    }
     if record.succeeded:
         _, _, entries, *_ = record.reply
         for entry in filter(None, entries.decode().split(",")):

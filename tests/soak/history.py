@@ -19,7 +19,7 @@ from tests.soak.model import ACCEPTED, ACTIONS_WITHOUT_EVENT, UNKNOWN, Call
 from tests.soak.workload import ROLES, SCHEDULE
 
 MIN_RETRY_DELAY_NS = 10_000_000  # the library never resends a call sooner
-IMPLIED_ACTIONS = {"job.created": "create", "job.expedited": "resume", DELETED: "delete"}
+IMPLIED_ACTIONS = {"job.created": "create", DELETED: "delete"}
 
 
 class ServerClock:
@@ -96,7 +96,7 @@ def build_history(records: Iterable[Record], events: Iterable[Event], repeated: 
             continue
         entity = (history.jobs if raw_event.name.startswith("job") else history.lanes)[raw_event.entity_id]
         entity.events.append(raw_event._replace(version=len(entity.events) + 1))
-        if raw_event.is_tick or raw_event.actor == "system" or raw_event.name in ("job.expedited", DELETED):
+        if raw_event.is_tick or raw_event.actor == "system" or raw_event.name == DELETED:
             _add_implied_call(entity, entity.events[-1])
         else:
             by_request[raw_event.request_id].append(entity.events[-1])
@@ -162,7 +162,7 @@ def _select_lease(call: Call, kind: str) -> Call:
 
 
 def _add_implied_call(job: Entity, event: Event) -> None:
-    """Add a call for a tick, a dependent's failure, a resumed job or a deletion. `scheduling` checks their causes."""
+    """Add a call for a tick, a dependent's failure or a deletion. `scheduling` checks their causes."""
     action = IMPLIED_ACTIONS.get(event.name, "cancel")
     at_ms = event.at_ms
     job.calls.append(Call(0, inf, event.actor, "system", action, 0, 0, ACCEPTED, at_ms, at_ms, event.version))
@@ -171,13 +171,16 @@ def _add_implied_call(job: Entity, event: Event) -> None:
 
 
 def _match_events(record: Record, events: list[Event]) -> Iterator[tuple[Item, Event | None]]:
-    """Pair a call's items with their events. One batch can name a job under two fences, and claim it again."""
-    by_entity = {(event.entity_id, event.name == "job.claimed"): event for event in events}
+    """Pair a call's items with their events.
+
+    One batch can name a job under two fences, claim it again, and defer that claim. Fence 0 matches the last event.
+    """
+    by_fence = {
+        (event.entity_id, event.name == "job.claimed", fence): event for event in events for fence in (0, event.fence)
+    }
     for item in DECODERS[record.script](record, events):
-        event = (
-            None if item.action in ACTIONS_WITHOUT_EVENT else by_entity.get((item.entity_id, item.action == "claim"))
-        )
-        yield item, event if event and item.fence in (0, event.fence) else None
+        event = by_fence.get((item.entity_id, item.action == "claim", item.fence))
+        yield item, None if item.action in ACTIONS_WITHOUT_EVENT else event
 
 
 def _may_have_lost_reply(record: Record) -> bool:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from tests.soak.clock import RepeatedTimes
 from tests.soak.decoding import DELETED, Event
 from tests.soak.history import EmptyClaim, Entity, History, ServerClock
-from tests.soak.model import ACCEPTED, Call, Options
+from tests.soak.model import ACCEPTED, SUSPECT_EXPIRIES, Call, Options
 from tests.soak.workload import KIND_LIMITS, PROBE_PROJECT, RATED_KIND
 
 EVENT_OF_ACTION = {
@@ -21,7 +21,6 @@ EVENT_OF_ACTION = {
     "release": "released",
     "defer": "deferred",
     "requeue": "requeued",
-    "resume": "expedited",
     "completed": "completed",
     "failed": "failed",
     "cancel": "failed",
@@ -90,12 +89,16 @@ def trace_job(job: Entity, repeated: RepeatedTimes) -> list[Phase]:
 
 def check_job_lifecycle(phases: list[Phase], repeated: RepeatedTimes) -> Iterator[str]:
     """Yield a message for each broken rule: one live owner, no early claim, fences, attempts, exactly one outcome."""
+    expiries = 0
     for before, after in pairwise(phases):
         event = after.event
         if before.state == "finished" and (before.event.name, event.name) != ("job.failed", "job.requeued"):
             yield f"{event.name} after {before.event.name}"
+        if event.defers_suspect and expiries < SUSPECT_EXPIRIES:
+            yield f"deferred as a suspect after {expiries} of {SUSPECT_EXPIRIES} expired leases"
         if after.state != "claimed":
             continue
+        expiries += before.state == "claimed"
         if event.fence <= before.fence:
             yield f"fence {event.fence} is not above {before.fence}"
         if event.attempts != after.attempts:
@@ -178,7 +181,10 @@ def find_missed_claims(history: History, traces: dict[str, list[Phase]]) -> Iter
 
 
 def _find_claimable_intervals(job: Entity, phases: list[Phase], clock: ServerClock) -> Iterator[tuple[float, float]]:
-    """Yield the intervals of monotonic time in which a job was certainly claimable."""
+    """Yield the intervals of monotonic time in which a job was certainly claimable.
+
+    A job with a limit or a group never is: even if it has a free slot, that may be reserved for another queue.
+    """
     renewed = {call.fence for call in job.calls if call.action == "renew"}
     for phase, following in zip_longest(phases, phases[1:]):
         call = phase.call

@@ -14,6 +14,7 @@ UNKNOWN = None  # the reply was lost
 TERMINAL_STATES = ("completed", "failed")
 MAX_ATTEMPTS = 5
 KEPT_ERRORS = 5
+SUSPECT_EXPIRIES = 2
 ACTIONS_WITHOUT_EVENT = ("read", "read_output", "duplicate", "renew", "progress", "stop")
 LANE_TRANSITIONS = {"open": ("in_progress", "cancelled"), "in_progress": ("done", "failed", "cancelled")}
 REVIEW_STATES = {"submit": "pending", "approve": "approved", "request-changes": "changes_requested"}
@@ -126,8 +127,6 @@ def _apply(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None]:
         return ("job_already_terminal", job) if job.state in TERMINAL_STATES else _finish(job, "failed", now)
     if call.action == "requeue":
         return _requeue(job, call, now)
-    if call.action == "resume":  # ends the delay of a job that a worker deferred to run it alone
-        return _enqueue(job, call, now, job.attempts) if job.state == "queued" else ("not queued", job)
     return _use_claim(job, call, now)
 
 

@@ -11,12 +11,17 @@ import pytest
 
 from shampoo_queue import JobOutcome, Shampoo, ToolError
 from shampoo_queue.contract import AttemptError
+from shampoo_queue.operations.jobs.batches import exchange
+from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.storage.commands import Command, run_step
+from tests.soak import clock
 from tests.soak.checker import CheckResult, check_history
 from tests.soak.cleanup import finish_remaining_jobs
 from tests.soak.clock import RepeatedTimes
 from tests.soak.decoding import DECODERS, Event, Record, merge_repeats
 from tests.soak.history import build_history
 from tests.soak.journal import RecordingQueue, read_journals
+from tests.soak.model import UNKNOWN
 from tests.soak.recorder import copy_scripts, read_events, use_scripts
 from tests.soak.workload import open_quorum, register_principals
 from tests.support.retention import Pruner
@@ -77,6 +82,15 @@ class Recording:
     def swap_events(self, first_name: str, second_name: str) -> None:
         first, second = self.find_event(first_name), self.find_event(second_name)
         self.events[first], self.events[second] = self.events[second], self.events[first]
+
+    def find_record_of_deferral(self) -> int:
+        deferral = self.events[self.find_event("job.deferred")]
+        return [record.request_id for record in self.records].index(deferral.request_id)
+
+    def return_deferred_suspect(self) -> None:
+        deferral = self.events[self.find_event("job.deferred")]
+        claim = f",{self.job_id} {deferral.fence} 3 {deferral.at_ms + 1000} p"
+        self.records[self.find_record_of_deferral()].reply[CLAIMS] += claim.encode()
 
     def complete_twice(self) -> None:
         self.events.append(self.events[self.find_event("job.completed")]._replace(request_id="forged"))
@@ -214,9 +228,63 @@ def test_corruption_is_detected(original: Recording, name: str) -> None:
     assert subjects == {f"job {original.job_id}" if name in JOB_CORRUPTIONS else f"lane {original.lane_id}"}
 
 
+def advance_clock(queue: Shampoo, ms: int) -> None:
+    queue.execute(run_step(Command(("DECRBY", clock.OFFSET_KEY, ms))))
+
+
+@pytest.fixture(scope="module")
+def suspects(tmp_path_factory: pytest.TempPathFactory) -> Recording:
+    """A worker's claim meets two suspects. It gets one, and the script defers the other, which is `job_id`."""
+    directory = tmp_path_factory.mktemp("suspects")
+    url = f"embedded://{directory}"
+    copy_scripts(directory / "lua")
+    clock.install(directory / "lua")
+    use_scripts("suspects", directory / "lua")
+    with RecordingQueue.open(url, "suspects", directory / "calls.journal") as queue:
+        register_principals(queue)
+        queue.client("c1").create_many([{"kind": "k", "project": "p"}] * 2)
+        worker = queue.client("w1")
+        for _ in range(2):
+            assert len(worker.claim_many(2, lease_seconds=1)) == 2
+            advance_clock(queue, 1000)
+        worker.execute(exchange(worker.caller, (), Demand(2, ("k",), (1,), suspect_delay=0), None, ""))
+        advance_clock(queue, 2000)
+        assert finish_remaining_jobs(url, "suspects", directory) == []
+        events = list(read_events(queue))
+        (deferral,) = [event for event in events if event.defers_suspect]
+        return Recording(read_journals(directory), events, deferral.entity_id, "")
+
+
+@pytest.mark.parametrize("is_reply_lost", [False, True])
+def test_suspect_that_the_script_defers_passes(suspects: Recording, is_reply_lost: bool) -> None:
+    recording = deepcopy(suspects)
+    if is_reply_lost:
+        index = recording.find_record_of_deferral()
+        recording.records[index] = recording.records[index]._replace(reply=UNKNOWN)
+    result = recording.check()
+    assert result.violations == []
+    assert (result.counts["deferred_suspects"], result.counts["lost_replies"]) == (1, is_reply_lost)
+
+
+SUSPECT_CORRUPTIONS: dict[str, Callable[[Recording], object]] = {
+    "missing deferral": lambda r: r.drop_event("job.deferred"),
+    "deferred for another reason": lambda r: r.edit_event("job.deferred", reason=""),
+    "claimed before it was due": lambda r: r.edit_event("job.deferred", due_at=2**50),
+    "deferred and also returned": Recording.return_deferred_suspect,
+}
+
+
+@pytest.mark.parametrize("name", SUSPECT_CORRUPTIONS)
+def test_corrupt_deferral_of_a_suspect_is_detected(suspects: Recording, name: str) -> None:
+    recording = deepcopy(suspects)
+    SUSPECT_CORRUPTIONS[name](recording)
+    subjects = {violation.subject for violation in recording.check().violations} - {"empty claim"}
+    assert subjects == {f"job {suspects.job_id}"}
+
+
 def test_repeats_of_a_request_are_one_call() -> None:
     lost = Record("finish_and_claim", "w1", "~a.0.3", ("1", '{"kinds":[""],"lease_seconds":[1]}', ""), start=1)
-    replayed = lost._replace(start=5, end=6, reply=[b"replayed", b"", b"", 0, b"", b"", -1])
+    replayed = lost._replace(start=5, end=6, reply=[b"replayed", b"", b"", 0, b"", b"", -1, 0])
     assert list(merge_repeats([replayed, lost])) == [replayed._replace(start=1)]
 
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.soak.checker import check_history
+from tests.soak.decoding import SUSPECT_REASON
 from tests.soak.helpers import CLAIMED, COMPLETED, NS_PER_MS, QUEUED, RELEASED, RENEWED, Timeline, build_job_history
 from tests.soak.history import EmptyClaim, History
 from tests.soak.invariants import check_events_match_calls
@@ -57,9 +58,13 @@ def test_defer_and_requeue_return_attempts() -> None:
     assert find_messages(build_job_history(job=timeline.claim(15_000, "w1", 1))) == {UNFINISHED}
 
 
-def test_resuming_ends_the_delay_of_a_deferred_job() -> None:
-    timeline = CLAIMED.call(3_000, "w1", "defer", argument=30_000).call(4_000, "w1", "resume").claim(4_000, "w1", 1)
-    assert find_messages(build_job_history(job=timeline)) == {UNFINISHED}
+@pytest.mark.parametrize("expiries", [1, 2])
+def test_only_a_job_whose_lease_has_expired_twice_is_a_suspect(expiries: int) -> None:
+    second_claim = (CLAIMED if expiries == 2 else RELEASED).claim(12_000, "w1", 2)
+    history = build_job_history(job=second_claim.claim(22_000, "w1", 3).call(22_001, "w1", "defer"))
+    events = history.jobs["job"].events
+    events[-1] = events[-1]._replace(reason=SUSPECT_REASON)
+    assert ("deferred as a suspect after 1 of 2 expired leases" in find_messages(history)) == (expiries == 1)
 
 
 IN_GROUP = create(group="g").claim(2_000, "w1", 1)
@@ -204,3 +209,11 @@ def test_empty_claim(job: Timeline, start: int, end: int, kind: str, is_violatio
     history = build_job_history(job=job)
     history.empty_claims.append(EmptyClaim(start * NS_PER_MS, end * NS_PER_MS, kind))
     assert any(violation.subject == "empty claim" for violation in check_history(history).violations) == is_violation
+
+
+@pytest.mark.parametrize("kind, group", [("limited", ""), (RATED_KIND, ""), ("k", "g")])
+def test_claim_may_be_empty_because_a_free_slot_is_reserved(kind: str, group: str) -> None:
+    history = build_job_history(job=create(group=group).claim(5_000, "w1", 1).call(6_000, "w1", "completed"))
+    history.jobs["job"].kind = kind
+    history.empty_claims.append(EmptyClaim(2_000 * NS_PER_MS, 3_000 * NS_PER_MS, kind))
+    assert check_history(history).violations == []

@@ -26,8 +26,6 @@ from tests.soak import progress
 from tests.soak.journal import Journal
 from tests.soak.workload import LEASE_SECONDS, RARE_KIND, Session
 
-PREFETCH_LEASE_SECONDS = 30  # a worker with a shorter lease does not prefetch
-
 
 def run_busy_worker(session: Session) -> None:
     """Run thread and async handlers for several kinds, with different leases."""
@@ -36,15 +34,14 @@ def run_busy_worker(session: Session) -> None:
     handlers.add_async("limited", concurrency=2, lease_seconds=LEASE_SECONDS)
     handlers.add_thread("threaded", concurrency=6, lease_seconds=2 * LEASE_SECONDS)
     handlers.add_thread("single", concurrency=2, lease_seconds=LEASE_SECONDS)
-    _run_with_probes(session, handlers.worker, 2 * LEASE_SECONDS)
+    _run_with_probes(session, handlers.worker)
 
 
 def run_idle_worker(session: Session) -> None:
-    """Wait for rare jobs. With a direct connection the worker prefetches, and must not be killed: its lease is long."""
-    lease_seconds = 2 * LEASE_SECONDS if session.uses_http else PREFETCH_LEASE_SECONDS
+    """Wait for rare jobs."""
     handlers = Handlers(session)
-    handlers.add_thread(RARE_KIND, concurrency=2, lease_seconds=lease_seconds)
-    _run_with_probes(session, handlers.worker, lease_seconds)
+    handlers.add_thread(RARE_KIND, concurrency=2, lease_seconds=2 * LEASE_SECONDS)
+    _run_with_probes(session, handlers.worker)
 
 
 class Handlers:
@@ -110,8 +107,8 @@ def _crash(problem: str) -> NoReturn:
     os._exit(1)
 
 
-def _run_with_probes(session: Session, worker: Worker, lease_seconds: int) -> None:
-    progress.add_probe_handlers(worker, session.name, lease_seconds)
+def _run_with_probes(session: Session, worker: Worker) -> None:
+    progress.add_probe_handlers(worker, session.name, 2 * LEASE_SECONDS)
     _run_until_stopped(session, worker, lambda: worker.run(session.queue, session.principal, signals=False))
 
 

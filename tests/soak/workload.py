@@ -274,7 +274,7 @@ def process_batches(session: Session) -> None:
 
 
 def _abandons(rng: random.Random, claim: JobClaimResult) -> bool:
-    """A job that was abandoned once always is again, so that workers meet jobs that they must run alone."""
+    """A job that was abandoned once always is again, so that workers meet suspects."""
     return claim.meta.expiries == 1 or rng.random() < 0.002
 
 
