@@ -111,7 +111,7 @@ function Blockers.reservation(ctx, queue, job)
   end
   if not (line and slots <= 0) then return nil end
   local is_visible = line.reserved_for and Auth.covers(ctx, line.reserved_for.project)
-  return 'slot_reserved', is_visible and Turns.reserved_until(line)
+  return 'slot_reserved', is_visible and line.reserved_until
 end
 
 -- Returns a list of the pauses and drains that apply to the caller and, if given, to a queue; the broadest first.

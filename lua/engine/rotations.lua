@@ -2,15 +2,6 @@
 --
 -- All rotations take their positions from one counter, so the lowest position has waited longest. With A at 10 and B at
 -- 30 in the rotation of `email`, and A at 20 in that of `report`, the turns go to A, A and B.
---
--- A claim reads each rotation through a table:
---   kind       its kind, or '' for the rotation of any kind
---   n          the index of the kind in the demand
---   after      the position of the last entry that had its turn
---   page       the entries that come next, each with `project` and `position`, in reverse order
---   projects   how many projects were left when the page was read; infinite if they did not fit
---   room       how many jobs the caller could take then
---   is_closed  set by engine.claims when no further project can get a job of the kind
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')
 local Controls = require('engine.controls')
@@ -134,8 +125,9 @@ function Rotations.move_to_back(ctx, kind, project)
   call('ZADD', ctx.prefix .. 'rotation:' .. kind, 'XX', int(position), project)
 end
 
--- Makes the claim read a kind's rotation again, after a project has moved in it outside its turn.
-function Rotations.discard_page(batch, kind)
+-- The same outside the project's turn in that kind. The page that the claim has read is then out of date.
+function Rotations.move_out_of_turn(ctx, batch, kind, project)
+  Rotations.move_to_back(ctx, kind, project)
   for _, rotation in ipairs(batch.rotations) do
     if rotation.kind == kind then rotation.page = {} end
   end
