@@ -204,5 +204,9 @@ end
 -- Returns errors instead of raising them, because Redis would append a source location.
 return function(...)
   local _, reply = pcall(dispatch, ...)
-  return type(reply) == 'table' and reply or redis.error_reply(reply)
+  if type(reply) == 'table' then return reply end
+  if reply:find('ACL failure', 1, true) or reply:find('The user executing the script', 1, true) then
+    reply = reply .. '; the ACL may be outdated: see the rules in deploy/redis/'
+  end
+  return redis.error_reply(reply)
 end

@@ -18,7 +18,7 @@ def check_limits(scanner: Scanner) -> bool:
         return False  # reported with the other keys
     status = scanner.queue.execute(read_retention(scanner.queue.operator))
     if status.error:
-        advice = f"remove the cause, such as a command that a client's ACL lacks, and {_PRUNE}"
+        advice = f"remove the cause, such as an outdated ACL (this version's are in deploy/redis/), and {_PRUNE}"
         scanner.report_damage("retention_failed", "profile", f"deletion failed: {status.error}", advice)
     if state.passes == 1:
         state.over_limits = set(status.over_limits)

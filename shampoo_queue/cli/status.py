@@ -121,7 +121,7 @@ def _retention_warnings(retention: Mapping[str, Any]) -> Iterator[str]:
     if retention["error"]:
         yield (
             f"deletion of old jobs fails: {retention['error']}; "
-            "check the Redis ACL of every client, and run 'shampoo doctor'"
+            "a client's ACL may be outdated: install this version's rules from deploy/redis/, and run 'shampoo doctor'"
         )
     if retention["over_limits"]:
         excesses = [

@@ -22,6 +22,9 @@ from typing import Any, ClassVar
 from shampoo_queue.contract.results import FailedAttempt
 from shampoo_queue.contract.states import JobStatus
 
+# The remedy for any key or command that Redis denies.
+ACL_ADVICE = "its ACL may be outdated: install this version's rules from deploy/redis/, and see ACL LOG"
+
 
 class ShampooError(Exception):
     """Base class of the package's exceptions."""

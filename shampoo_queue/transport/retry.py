@@ -15,7 +15,7 @@ from redis import exceptions
 from redis.exceptions import RedisError, ResponseError
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import ShampooError, Unavailable, log_internal_error, parse_script_error
+from shampoo_queue.contract.errors import ACL_ADVICE, ShampooError, Unavailable, log_internal_error, parse_script_error
 from shampoo_queue.jitter import uniform
 from shampoo_queue.storage.commands import Command, RedisRequest, ScriptCall
 from shampoo_queue.transport.scripts import Script
@@ -45,7 +45,7 @@ PERSISTENT_ERRORS = {
     "MISCONF": "it cannot save to disk and takes no writes",
     "NOAUTH": "it requires a password",
     "WRONGPASS": "it rejected the user name or password",
-    "NOPERM": "the Redis user lacks a permission; see ACL LOG",
+    "NOPERM": f"the Redis user lacks a permission; {ACL_ADVICE}",
     "NOFCALL": "it lacks FCALL or denies it to this Redis user; see SHAMPOO_SCRIPTING",
     "NOCOMMAND": "a command that this call needs is disabled on the server",
     "CLOSED": "the client was closed",

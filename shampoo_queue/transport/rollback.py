@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
+from shampoo_queue.contract.errors import ACL_ADVICE
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_server
 from shampoo_queue.transport.retry import error_code
@@ -91,7 +92,8 @@ class RollbackDetector:
         if errors:
             if "NOPERM" in map(error_code, errors):
                 self._enabled = False
-                log.warning("profile %s: rollback detection is off: this Redis user lacks a permission", self._profile)
+                reason = f"this Redis user lacks a permission; {ACL_ADVICE}"
+                log.warning("profile %s: rollback detection is off: %s", self._profile, reason)
             return
         replication = decode_server(info, hello)
         if replication.get("role") in ("slave", "replica"):  # it may simply be lagging

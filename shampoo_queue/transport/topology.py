@@ -19,7 +19,14 @@ from redis.crc import key_slot
 from redis.exceptions import AuthenticationError, ClusterDownError, MovedError, RedisError, ResponseError
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import ConfigurationError, EngineError, MismatchError, Unavailable, connection_failed
+from shampoo_queue.contract.errors import (
+    ACL_ADVICE,
+    ConfigurationError,
+    EngineError,
+    MismatchError,
+    Unavailable,
+    connection_failed,
+)
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash
 from shampoo_queue.transport.embedded import EmbeddedServer, default_path
@@ -201,7 +208,9 @@ class Route:
     def explain(self, error: Exception) -> EngineError | Unavailable:
         """Describe a failure to connect in one line, without secrets."""
         text = remove_secrets(str(error), self.url)
-        if isinstance(error, AuthenticationError) or re.search(r"NOAUTH|WRONGPASS|invalid username|NOPERM", text):
+        if re.search("NOPERM|no permissions to", text, re.IGNORECASE):
+            return EngineError(f"{self.name}: the Redis user lacks a permission ({text}); {ACL_ADVICE}")
+        if isinstance(error, AuthenticationError) or re.search(r"NOAUTH|WRONGPASS|invalid username", text):
             return EngineError(f"{self.name} rejected the user name or password ({text}): correct it in the URL")
         if "client-side caching" in text:
             return MismatchError(f"{self.name}: remove cache_config and cache from this redis-py client ({text})")
