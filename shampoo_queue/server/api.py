@@ -254,6 +254,8 @@ def _parse_operation(name: str, body: bytes, client_version: str) -> tuple[_Enve
 
 
 def _compare_versions(client_version: str) -> str:
+    if client_version == __version__:
+        return f"the client and this server are different builds of version {__version__}: upgrade the older of the two"
     return (
         f"the client is version {safe_name(client_version)} and this server is {safe_name(__version__)}: "
         "upgrade the older of the two"

@@ -156,3 +156,8 @@ def test_older_server_names_both_versions(
         client.execute(RemoteRequest(client.caller, operation, **arguments).send())
     assert f"{problem}; the client is version '{__version__}' and this server is '0.9'" in caught.value.message
     assert not caught.value.outcome_unknown
+
+
+def test_builds_of_one_version_are_told_apart(client: Client) -> None:
+    with pytest.raises(errors.InvalidArgument, match=f"different builds of version {__version__}: upgrade"):
+        client.execute(RemoteRequest(client.caller, "job.get.v1", job_id="j", removed=1).send())
