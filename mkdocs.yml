@@ -99,6 +99,7 @@ nav:
       - how-to/http-and-mcp.md
   - Operate:
       - how-to/deploy.md
+      - how-to/upgrade.md
       - how-to/run-workers.md
       - how-to/remote-workers.md
       - how-to/monitoring.md

@@ -178,7 +178,7 @@ local function open(key, actor)
   if redis.call('EXISTS', prefix .. 'profile', prefix .. 'job:-') == 0 then
     fail('ERR no such profile: pass 1 and its name before the arguments')
   elseif tonumber(redis.call('HGET', prefix .. 'profile', 'schema') or Limits.schema) ~= Limits.schema then
-    fail('ERR the profile has another schema: run `shampoo scripts load` with the version that wrote it')
+    fail('ERR the profile has another schema: run `shampoo upgrade` if it is older, or else `shampoo scripts load`')
   end
   local ctx = Context.open({ prefix .. 'profile' }, { actor, 'redis-cli' })
   Auth.operator(ctx)

@@ -70,6 +70,7 @@ SECTIONS = {
         Entry("doctor", "admin", "Check records, indexes and counters."),
         Entry("export", "admin", "Export jobs, events and schedules as JSON lines."),
         Entry("prune", "admin", "Delete finished jobs and events beyond the retention limits now."),
+        Entry("upgrade", "admin", "Convert a profile that the previous version wrote."),
         Entry("scripts", "admin", "Manage the Lua libraries on the server."),
     ],
 }

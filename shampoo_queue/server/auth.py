@@ -32,6 +32,7 @@ from shampoo_queue.server.metrics import Metrics
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation, ScriptCall, T
+from shampoo_queue.transport.retry import advise_on_schema
 
 P = ParamSpec("P")
 _CACHE_SIZE = 10_000
@@ -140,9 +141,8 @@ class RequestContext:
             _warn_once_per_minute(str(error))
             schema = self.queue.transport.schema
             if schema not in (0, keys.SCHEMA):
-                raise errors.Unavailable(
-                    f"the profile uses schema {schema}; this server needs schema {keys.SCHEMA}"
-                ) from None
+                problem = f"the profile uses schema {schema}; this server needs schema {keys.SCHEMA}"
+                raise errors.Unavailable(f"{problem}: {advise_on_schema(schema)}") from None
             raise errors.Unavailable from None
 
     async def verify(self) -> Role:

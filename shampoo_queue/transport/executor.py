@@ -37,7 +37,7 @@ from shampoo_queue.trace import find_api, span
 from shampoo_queue.transport.base import Transport
 from shampoo_queue.transport.durability import DurabilityCheck, DurabilityLevel
 from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command
-from shampoo_queue.transport.retry import Call, backoff_until, is_rejection
+from shampoo_queue.transport.retry import Call, advise_on_schema, backoff_until, is_rejection
 from shampoo_queue.transport.rollback import RollbackDetector
 from shampoo_queue.transport.scripting import Scripting
 from shampoo_queue.transport.secret_files import reread
@@ -62,6 +62,7 @@ class RedisTransport(Transport):
         self.warnings: list[str] = []  # unsafe server settings found by the latest handshake
         # The schema number that the latest handshake read, even if it was rejected; 0 for a new profile.
         self.schema = 0
+        self.accepted_schemas: tuple[int, ...] = (0, keys.SCHEMA)
         route = resolve_route(target, profile, self.asynchronous)
         self._use(route)
         self._replied_at = -math.inf  # when a pipeline last got all its replies
@@ -230,10 +231,10 @@ class RedisTransport(Transport):
             raise MismatchError(f"{self.url} is a sentinel: use redis+sentinel://HOST:PORT/SERVICE")
         warnings = check_server(self.url, info, decode_hash(config))
         self.schema = decode_int(schema[0]) if isinstance(schema, list) else 0
-        if self.schema not in (0, keys.SCHEMA):
+        if self.schema not in self.accepted_schemas:
             raise EngineError(
                 f"{self.url}: profile {self.profile} has schema {self.schema}, but this version of shampoo_queue "
-                f"supports only schema {keys.SCHEMA}: install the version that wrote it, or use another profile"
+                f"supports only schema {keys.SCHEMA}: {advise_on_schema(self.schema, self.profile)}"
             )
         if self._durability:
             warnings += self._durability.check_server(self.url, info, replies[-1])

@@ -17,6 +17,7 @@ from redis.exceptions import RedisError, ResponseError
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ACL_ADVICE, ShampooError, Unavailable, log_internal_error, parse_script_error
 from shampoo_queue.jitter import uniform
+from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command, RedisRequest, ScriptCall
 from shampoo_queue.transport.scripts import Script
 
@@ -49,7 +50,7 @@ PERSISTENT_ERRORS = {
     "NOFCALL": "it lacks FCALL or denies it to this Redis user; see SHAMPOO_SCRIPTING",
     "NOCOMMAND": "a command that this call needs is disabled on the server",
     "CLOSED": "the client was closed",
-    "SCHEMA": "install the version of shampoo_queue that wrote the profile",
+    "SCHEMA": "install the version that wrote it, or use another profile",
 }
 ACCESS_ERRORS = ("NOAUTH", "WRONGPASS", "NOPERM", "NOFCALL", "NOCOMMAND")
 _REASONS = TRANSIENT_ERRORS | PERSISTENT_ERRORS
@@ -103,6 +104,16 @@ def error_code(error: BaseException) -> str:
     if match:
         return str(match.lastgroup)
     return _CODES_BY_CLASS.get(type(error)) or str(error).partition(" ")[0]
+
+
+def advise_on_schema(schema: int, profile: str = "NAME") -> str:
+    """Return what to do about a profile that stores another schema number than this version's."""
+    command = f"`shampoo upgrade --profile {profile}`"
+    if schema == keys.PREVIOUS_SCHEMA:
+        return f"stop the processes of the older version, then run {command}"
+    if schema == keys.UPGRADING_SCHEMA:
+        return f"its upgrade has not finished; wait for it, or run {command} again"
+    return PERSISTENT_ERRORS["SCHEMA"]
 
 
 def is_rejection(reply: Any) -> bool:
@@ -207,8 +218,9 @@ class Call:
 def _explain(error: BaseException) -> str:
     """Return why a call failed, as the text that follows "queue unavailable: "."""
     code = error_code(error)
-    if code == "SCHEMA":  # the script's message has both schema numbers
-        return f"{str(error).removeprefix('SCHEMA ')}: {_REASONS[code]}"
+    if code == "SCHEMA":  # the script's message has both schema numbers, the stored one first
+        stored = re.findall("[0-9]+", str(error))[0]
+        return f"{str(error).removeprefix('SCHEMA ')}: {advise_on_schema(int(stored))}"
     if code in _REASONS:
         return _REASONS[code]
     if isinstance(error, exceptions.TimeoutError):

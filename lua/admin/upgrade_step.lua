@@ -1,0 +1,96 @@
+-- One step of `shampoo upgrade`, which converts a profile from schema 8 to 9. It also runs on a paused profile.
+--
+-- The stored schema goes from 8 to 809 in `begin`, and to 9 in `finish`. Both versions reject 809, so nothing else
+-- writes in between. No job or lane changes, so no event is recorded.
+-- Flags:     allow-oom
+-- Arguments: the stage: begin, keys, failed or finish; the cursor from the stage's last step, or 0
+-- Reply:     effect; the next cursor, or 0 at the end; how many entries were checked; how many were changed
+-- Cost:      O(log N) for each of about 500 entries
+-- Retry:     finds nothing more to change
+local Auth = require('lib.auth')
+local Context = require('lib.context')
+local Finished = require('engine.finished')
+local Holders = require('engine.holders')
+local Limits = require('limits')
+local reject = require('lib.codec').reject
+local call = redis.call
+local PAGE_SIZE = 500
+-- `turn` remains, but was a string and is now a hash. Losing one only ends a reservation early.
+local OBSOLETE_FAMILIES = { ring = true, ring_cursors = true, turn = true, holder = true }
+local Stages = {}
+
+-- Locks the previous version out. Then moves the paused holders, at most 100, to where their pauses can expire.
+function Stages.begin(ctx)
+  local drained = ctx.prefix .. 'drained'
+  local fields = call('HKEYS', drained)
+  call('HSET', ctx.profile_key, 'schema', Limits.upgrading_schema)
+  for _, field in ipairs(fields) do
+    local holder = field:match('^holder:(.*)')
+    if holder then
+      Holders.set(ctx, holder, true)
+      call('HDEL', drained, field)
+    end
+  end
+  if call('EXISTS', drained) == 0 then
+    Context.set_control(ctx, 'drained', false)
+  end
+  return '0', 1, 1
+end
+
+-- Deletes the keys that are no longer used.
+function Stages.keys(ctx, cursor)
+  local page = call('SCAN', cursor, 'MATCH', ctx.prefix .. '*', 'COUNT', PAGE_SIZE)
+  local names = page[2]
+  local deleted = 0
+  for _, key in ipairs(names) do
+    local family = key:match('^([%a_]+):', #ctx.prefix + 1)
+    if OBSOLETE_FAMILIES[family] then
+      deleted = deleted + call('UNLINK', key)
+    end
+  end
+  return page[1], #names, deleted
+end
+
+-- Moves the failed jobs that never ran to their own index. A damaged job stays where it is, for `shampoo doctor`.
+function Stages.failed(ctx, cursor)
+  local failed = Finished.key(ctx, 'failed')
+  local page = call('ZSCAN', failed, cursor, 'COUNT', PAGE_SIZE)
+  local entries = page[2]
+  local moved = 0
+  for n = 1, #entries, 2 do
+    local job_id = entries[n]
+    local last_event = entries[n + 1]
+    local job = { key = ctx.prefix .. 'job:' .. job_id }
+    local state = redis.pcall('HGET', job.key, 'state')
+    if state == 'failed' and Finished.index_for(job, state) == 'never_ran' then
+      call('ZADD', Finished.key(ctx, 'never_ran'), last_event, job_id)
+      moved = moved + call('ZREM', failed, job_id)
+    end
+  end
+  return page[1], #entries / 2, moved
+end
+
+function Stages.finish(ctx)
+  call('HSET', ctx.profile_key, 'schema', Limits.schema)
+  return '0', 1, 1
+end
+
+return function(keys, args)
+  local stage, cursor = unpack(args, Context.FIRST_ARGUMENT)
+  local ctx, mismatch = Context.open(keys, args)
+  if not Auth.operator(ctx, 'operators') then
+    return reject('UNAUTHENTICATED')
+  end
+  -- Another run may have finished first. New workers could then be using the `turn` keys.
+  if not mismatch then
+    return { 'unchanged', '0', 0, 0 }
+  end
+  local schema = tonumber(call('HGET', ctx.profile_key, 'schema'))
+  local is_start = stage == 'begin' and schema == Limits.previous_schema
+  if not is_start and schema ~= Limits.upgrading_schema then
+    return reject(mismatch)
+  end
+  local next_cursor, checked, changed = Stages[stage](ctx, cursor)
+  local effect = changed > 0 and 'written' or 'unchanged'
+  return { effect, next_cursor, checked, changed }
+end

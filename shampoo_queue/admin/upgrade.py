@@ -1,0 +1,61 @@
+"""Convert a profile of the previous schema. lua/admin/upgrade_step.lua says what changes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from shampoo_queue.client import Shampoo
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.storage import keys
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Command, run_step
+from shampoo_queue.transport import scripts
+from shampoo_queue.transport.urls import NEEDS_REDIS
+
+_SCANS = {"keys": "keys checked", "failed": "failed jobs checked"}  # stage: its label in progress reports
+
+
+class UpgradeConnection(Shampoo):
+    """A connection that also accepts a profile which has yet to be upgraded."""
+
+    async def _start(self) -> None:
+        if self.remote:
+            raise ConfigurationError(NEEDS_REDIS)
+        self.transport.accepted_schemas += keys.UPGRADABLE_SCHEMAS
+        await super()._start()
+
+
+def upgrade_steps(queue: Shampoo) -> Iterator[tuple[str, int]]:
+    """Upgrade a profile by one bounded step per iteration, and yield the progress as a label and a count.
+
+    No progress is stored: after an interruption, the next run starts over and finds less to change.
+    """
+    _run_step(queue, "begin")
+    for stage, label in _SCANS.items():
+        for checked in _scan(queue, stage):
+            yield label, checked
+    # Where there are no Functions, each profile has its own copy of the redis-cli commands.
+    if queue.execute(run_step(Command(("EXISTS", keys.build_key(queue.profile, "cli"))))):
+        queue.execute(run_step(Command(scripts.cli_install_command(queue.profile, as_function=False))))
+    _run_step(queue, "finish")
+
+
+def _scan(queue: Shampoo, stage: str) -> Iterator[int]:
+    """Repeat a scan until a whole pass changes nothing, because a cursor can skip entries after a failover."""
+    total = 0
+    cursor = "0"
+    has_changed = False
+    while True:
+        cursor, checked, changed = _run_step(queue, stage, cursor)
+        total += checked
+        has_changed |= changed > 0
+        yield total
+        if cursor == "0":
+            if not has_changed:
+                return
+            has_changed = False
+
+
+def _run_step(queue: Shampoo, stage: str, cursor: str = "0") -> tuple[str, int, int]:
+    _, next_cursor, checked, changed = queue.execute(queue.operator.run_script("upgrade_step", stage, cursor))
+    return decode_text(next_cursor), checked, changed
