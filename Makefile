@@ -57,7 +57,7 @@ test-all: TIER = all
 test-all: interop $(VENV)/.dev $(VENV)/.docs ## run every test, including the slow ones
 	$(PYTEST) $(TESTS)
 
-test-upgrade: $(VENV)/.test ## run the commit FROM=ref and the working tree together on one queue; needs git
+test-upgrade: $(VENV)/.test ## check an upgrade from the commit FROM=ref to the working tree; needs git
 	$(BIN)/python -m tests.system.upgrade "$(FROM)"
 
 prerequisites:

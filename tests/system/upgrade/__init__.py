@@ -1,1 +1,1 @@
-"""Two versions of the package on one queue, as during a rolling upgrade. Run it with `make test-upgrade`."""
+"""Two versions of the package on one queue, as during an upgrade. Run it with `make test-upgrade`."""

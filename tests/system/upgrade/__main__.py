@@ -10,6 +10,7 @@ import click
 
 from tests.support.programs import require
 from tests.system.upgrade.fleet import UpgradeFailed, run_together
+from tests.system.upgrade.migration import migrate, read_schema
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -31,12 +32,18 @@ def check_out(repository: Path, ref: str, target: Path) -> None:
 @click.option("--repository", type=click.Path(exists=True, path_type=Path), default=ROOT, help="Where REF is.")
 @click.option("--jobs", type=click.IntRange(1, 200), default=40, help="Jobs per producer and kind, roughly.")
 def main(ref: str, repository: Path, jobs: int) -> None:
-    """Run producers, workers and servers of the commit REF and of the working tree on one queue."""
+    """Check an upgrade from the commit REF to the working tree.
+
+    With the same schema, producers, workers and servers of both share a queue. Otherwise a profile is converted.
+    """
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name).resolve()
         check_out(repository, ref, folder / "old")
         try:
-            click.echo(run_together(folder / "old", ROOT, folder, jobs))
+            if read_schema(folder / "old") == read_schema(ROOT):
+                click.echo(run_together(folder / "old", ROOT, folder, jobs))
+            else:
+                click.echo(migrate(folder / "old", ROOT, folder))
         except UpgradeFailed as error:
             raise click.ClickException(str(error)) from None
 

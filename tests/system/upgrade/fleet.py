@@ -48,10 +48,25 @@ class Fleet:
 
     def finish(self, name: str) -> str:
         """Wait for a process to succeed, and return its output."""
-        status = self._running[name].wait(TIMEOUT_SECONDS)
+        status = self.wait(name)
         if status:
             raise UpgradeFailed(f"{name} exited with status {status}\n{self._tail(name)}")
+        return self.read_log(name)
+
+    def wait(self, name: str) -> int:
+        """Wait for a process to exit, and return its status."""
+        try:
+            status = self._running[name].wait(TIMEOUT_SECONDS)
+        except subprocess.TimeoutExpired:
+            raise UpgradeFailed(f"{name} did not exit within {TIMEOUT_SECONDS:g} s\n{self._tail(name)}") from None
         del self._running[name]
+        return status
+
+    def send_signal(self, names: Iterable[str], signum: int) -> None:
+        for name in names:
+            self._running[name].send_signal(signum)
+
+    def read_log(self, name: str) -> str:
         return (self._folder / f"{name}.log").read_text()
 
     def stop(self, names: list[str]) -> None:
@@ -79,7 +94,7 @@ class Fleet:
             process.wait()
 
     def _tail(self, name: str) -> str:
-        lines = (self._folder / f"{name}.log").read_text().splitlines()
+        lines = self.read_log(name).splitlines()
         return "\n".join(f"{name}: {line}" for line in lines[-LOG_LINES:])
 
 
@@ -97,7 +112,7 @@ def run_together(old: Path, new: Path, folder: Path, jobs: int) -> str:
         for version, port in ports.items():
             fleet.start(f"{version}-server", version, redis.url, *CLI, "serve", f"--port={port}")
             urls[f"{version}-server"] = f"http://{HOST}:{port}"
-        fleet.wait_until(lambda: all(map(_is_listening, ports.values())), "the servers listen")
+        fleet.wait_until(lambda: all(map(is_listening, ports.values())), "the servers listen")
 
         members = {f"{version}-via-{route}": (version, route) for version in trees for route in urls}
         for name, (version, route) in members.items():
@@ -148,6 +163,6 @@ def find_problems(journal: Iterable[str], events: Iterable[tuple[str, str]]) -> 
     return problems
 
 
-def _is_listening(port: int) -> bool:
+def is_listening(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex((HOST, port)) == 0

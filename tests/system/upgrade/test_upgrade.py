@@ -12,6 +12,7 @@ from click.testing import CliRunner, Result
 from tests.support.programs import require
 from tests.system.upgrade.__main__ import ROOT, main
 from tests.system.upgrade.fleet import find_problems
+from tests.system.upgrade.migration import find_differences
 
 NEW_OPERATION = """
 
@@ -88,3 +89,17 @@ def test_checker_finds_planted_faults(journal: list[str], events: list[tuple[str
     problems = find_problems(journal, events)
     assert len(problems) == bool(expected)
     assert expected in "".join(problems)
+
+
+@pytest.mark.parametrize(
+    "new, expected",
+    [
+        ({"jobs": [{"state": "queued", "added": 1}]}, []),
+        ({"jobs": [{"state": "failed"}]}, ["/jobs/0/state"]),
+        ({"jobs": [{}]}, ["/jobs/0/state"]),
+        ({"jobs": []}, ["/jobs"]),
+    ],
+)
+def test_comparison_finds_changed_and_lost_records(new: object, expected: list[str]) -> None:
+    differences = find_differences({"jobs": [{"state": "queued"}]}, new)
+    assert [difference.split()[0] for difference in differences] == expected

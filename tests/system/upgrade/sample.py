@@ -1,0 +1,193 @@
+"""A profile with every sort of record. Either version runs this, so it uses the stable API where it can.
+
+``write`` fills the profile and prints a token. ``read`` prints its records as JSON. ``finish URL`` runs the
+unfinished jobs. ``work FILE`` is a worker whose handler returns when FILE exists.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from pydantic_core import to_json
+
+import shampoo_queue
+from shampoo_queue import Client, Shampoo
+from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.waiting import claim_or_register, new_waiter
+from shampoo_queue.worker import Worker
+
+PRINCIPAL = "fleet"
+PROJECTS = ("a", "b:c")
+HOUR = 3600
+PAUSES: tuple[tuple[Any, str], ...] = (("kind", "paused"), ("project", "paused"), ("principal", "rival"))
+PAUSED_HOLDER = "retired/1"
+STATUSES = {"queued", "delayed", "retrying", "blocked", "claimed", "expired", "exhausted", "completed", "failed"}
+
+
+def wait_until(done: Callable[[], object]) -> None:
+    """Poll. The parent process has the timeout."""
+    while not done():
+        time.sleep(0.05)
+
+
+def write_jobs(client: Client, project: str) -> None:
+    """Create jobs in every status. A job's kind says what becomes of it."""
+
+    def enqueue(kind: str, **options: Any) -> str:
+        return client.enqueue(kind=kind, project=project, payload="über\n", **options).job_id
+
+    def start(kind: str, lease_seconds: int = HOUR, **options: Any) -> Any:
+        job_id = enqueue(kind, **options)
+        claim = client.job_claim(kind=kind, lease_seconds=lease_seconds)
+        assert claim.job_id == job_id
+        client.append_log(claim, 1, "output\n")
+        return claim
+
+    ready = enqueue("ready")
+    enqueue("ready", priority=5, unique_key="once")
+    enqueue("ready", ttl_seconds=HOUR)
+    enqueue("delayed", delay_seconds=HOUR)
+    enqueue("blocked", after=[ready])
+    enqueue("paused")
+    client.release(start("retrying"), delay_seconds=HOUR, reason="later")
+    client.release(start("exhausted", max_attempts=1))
+    client.complete(start("completed"), result={"sum": 3})
+    start("claimed")
+    start(f"expired in {project}", lease_seconds=1)
+
+    start(f"grouped in {project}", group="g", group_limit=1)
+    enqueue(f"grouped in {project}", group="g", group_limit=1)
+    enqueue("also grouped", group="g", group_limit=1)
+
+    failing = start("failed")
+    enqueue("orphaned", after=[failing.job_id])
+    client.fail(failing, reason="broken")
+    client.cancel(enqueue("cancelled"))
+    client.cancel(start("cancelled while running").job_id)
+    enqueue("too late", ttl_seconds=0.001)
+    held = enqueue("cancelled parent")
+    enqueue("delayed", after_any=[held], delay_seconds=HOUR)
+    client.cancel(held)
+
+
+def keep_a_slot(queue: Shampoo) -> None:
+    """Leave the only slot of a kind reserved for the first project, whose worker has stopped asking."""
+    client = queue.client(PRINCIPAL)
+    rival = queue.client("rival")
+    queue.ops.limit_kind("limited", 1)
+    client.enqueue(kind="limited", project=PROJECTS[0])
+    running = client.job_claim(kind="limited")
+    for project in PROJECTS:
+        client.enqueue(kind="limited", project=project)
+    # The stable API has no way to register as a waiter and then vanish.
+    demand = Demand.for_kind(1, "limited", HOUR)
+    assert not client.execute(claim_or_register(client.caller, demand, new_waiter()))
+    client.complete(running)
+    assert not rival.claim_wait(kind=["limited", "other"], timeout=0)
+
+
+def write(queue: Shampoo) -> None:
+    queue.registry.add_principal(PRINCIPAL, conductor=True, grants=[*PROJECTS, "paused"])
+    queue.registry.add_principal("rival", grants=[PROJECTS[1]])
+    queue.registry.revoke_token(queue.registry.issue_token("rival").token_id)
+    queue.ops.rate_limit_kind("ready", "1000/s")
+    queue.ops.change_setting("max_jobs", 5000)
+    client = queue.client(PRINCIPAL)
+    for project in PROJECTS:
+        write_jobs(client, project)
+        quorum = queue.registry.quorum_open(project, participants=[PRINCIPAL])
+        lane = client.lane_create(quorum_id=quorum, task_id=queue.registry.add_task(), branch="b").lane_id
+        client.lane_note(lane_id=lane, text="über\n", key="task")
+        client.lane_set_state(lane_id=lane, state="in_progress")
+        client.job_create(kind="ready", lane_id=lane)
+        client.add_schedule("tick", "* * * * * *", project=project, unique_key="tick")
+    client.enqueue(kind="ready", project="paused")
+    client.enqueue(kind="running", project=PROJECTS[0])
+    client.complete(client.claim_wait(kind=["ready", "other"], timeout=0))
+    wait_until(lambda: len(queue.ops.jobs(status="expired").entries) == len(PROJECTS))
+    queue.ops.expire()
+    keep_a_slot(queue)
+    for target, name in PAUSES:
+        queue.ops.pause(target, name)
+    for holder in (PAUSED_HOLDER, "resumed"):
+        queue.ops.pause("holder", holder)
+    queue.ops.resume("holder", "resumed")
+    assert {job.status for job in list_jobs(queue)} == STATUSES
+    print(queue.registry.issue_token(PRINCIPAL).token)
+
+
+def list_jobs(queue: Shampoo) -> list[Any]:
+    return list(queue.ops.jobs(limit=1000).entries)
+
+
+def read(queue: Shampoo) -> None:
+    ops = queue.ops
+    registry = queue.registry
+    job_ids = [job.job_id for job in list_jobs(queue)]
+    records = {
+        "jobs": {job_id: ops.job(job_id, payload=True) for job_id in job_ids},
+        "logs": {job_id: ops.job_log(job_id) for job_id in job_ids},
+        "lanes": [queue.client(PRINCIPAL).lane(lane["lane_id"]) for lane in ops.lanes().entries],
+        "schedules": queue.client(PRINCIPAL).schedules(),
+        "registry": [registry.principals(), registry.tokens(), registry.quorums(), registry.tasks()],
+        "controls": ops.controls(),
+        "settings": ops.settings(),
+        "history": queue.history(limit=1000),
+    }
+    print(to_json(records).decode())
+
+
+def finish(queue: Shampoo, worker_url: str) -> None:
+    ops = queue.ops
+    client = queue.client(PRINCIPAL)
+    assert not queue.client(PRINCIPAL, holder=PAUSED_HOLDER).job_claim(), "the holder's pause is lost"
+    for target, name in PAUSES:
+        ops.resume(target, name)
+
+    jobs = list_jobs(queue)
+    unfinished = [job for job in jobs if job.status not in ("completed", "failed")]
+    for job in unfinished:
+        if job.status == "claimed":  # its lease is still valid
+            client.job_complete(job_id=job.job_id, outcome="completed", fence=job.fence)
+        elif job.status == "exhausted":
+            ops.retry(job.job_id)
+        elif job.status in ("delayed", "retrying"):
+            ops.run_now(job.job_id)
+
+    known = {job.job_id for job in jobs}
+    worker = Worker()
+    for kind in {"tick", *(job.kind for job in unfinished)}:
+        worker.handles(kind)(lambda job: None)
+
+    def work_until_done() -> bool:
+        with Shampoo.connect(worker_url) as connection:
+            worker.run(connection, PRINCIPAL, burst=True)
+        ticks = {job.project for job in ops.jobs(kind="tick", status="completed").entries if job.job_id not in known}
+        return ticks == set(PROJECTS) and all(ops.job(job.job_id).status == "completed" for job in unfinished)
+
+    wait_until(work_until_done)
+    print(len(unfinished))
+
+
+def work(queue: Shampoo, release: str) -> None:
+    worker = Worker()
+
+    @worker.handles("running", lease_seconds=HOUR)
+    def run(job: object) -> None:
+        print("the job has started", flush=True)
+        wait_until(Path(release).exists)
+
+    worker.run(queue, PRINCIPAL)
+
+
+if __name__ == "__main__":
+    # Otherwise an installed copy would stand in for both versions, and the run would prove nothing.
+    assert shampoo_queue.__file__.startswith(os.environ["PYTHONPATH"] + os.sep), shampoo_queue.__file__
+    commands: dict[str, Callable[..., None]] = {"write": write, "read": read, "finish": finish, "work": work}
+    with Shampoo.connect() as connection:
+        commands[sys.argv[1]](connection, *sys.argv[2:])
