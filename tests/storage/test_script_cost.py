@@ -17,6 +17,7 @@ from tests.contract.helpers import PROJECT, create_lane, quorum_with
 from tests.operations.helpers import exchange
 from tests.operations.waiters import Waiters
 from tests.support.queue import Engine, Queue
+from tests.support.retention import set_retention
 
 # The small backlog must fill every page that the workload reads.
 SMALL, LARGE = 300, 1_500
@@ -170,6 +171,7 @@ def test_many_dependents_are_handled_in_bounded_steps(
 ) -> None:
     with closing(Queue(engine)) as queue:
         client = queue.principal("c", "", conductor=True)
+        set_retention(queue, keep_failed=count + 1)  # the parent fails too
         client.create_many([{"kind": "child", "after": queue.create(client)}] * count)
         with metered(queue, tmp_path) as costs:
             getattr(client, outcome)(client.job_claim())
