@@ -15,7 +15,7 @@ local Demand = require('engine.demand')
 local Expiring = require('lib.expiring')
 local call, concat, sha1 = redis.call, table.concat, redis.sha1hex
 local TTL_MS, REFRESH_MS = 30000, 10000
-local MAX_LISTS, FEW_SUBSCRIPTIONS = 1000, 16
+local MAX_LISTS, IDS_PER_COMMAND = 1000, 1000
 local ANY_PROJECT = { '*' }
 local HAS_SUSPECT = '\n' -- no kind contains this character
 local Subscriptions = {}
@@ -114,25 +114,23 @@ function Subscriptions.has_idle_worker(ctx, queue)
   return next_list() ~= nil
 end
 
--- The next two spare a look at each of 100 waiting projects, if a few commands show that none of them needs it.
-
--- Returns false if it is certain that no idle worker has room for a kind.
-function Subscriptions.may_have_idle_worker(ctx, kind)
+-- Returns a stand-in for a kind's queues in several projects, which has a live or an idle worker if any of them has.
+-- For 100 waiting projects that takes four commands, where a look at each would take 500.
+function Subscriptions.merge(ctx, kind, projects)
+  local keys = { ctx.prefix .. 'project_subscribers:*' }
+  for n, project in ipairs(projects) do keys[n + 1] = ctx.prefix .. 'project_subscribers:' .. project end
+  local candidates = call('ZUNION', #keys, unpack(keys))
   local ids = {}
-  for _, name in ipairs({ kind, '' }) do
-    local key = ctx.prefix .. 'kind_subscribers:' .. name
-    local page = call('ZRANGE', key, '(' .. ctx.now_text, '+inf', 'BYSCORE', 'LIMIT', 0, FEW_SUBSCRIPTIONS)
-    if #page == FEW_SUBSCRIPTIONS then return true end
-    for _, id in ipairs(page) do table.insert(ids, id) end
+  for first = 1, #candidates, IDS_PER_COMMAND do
+    local last = math.min(#candidates, first + IDS_PER_COMMAND - 1)
+    for _, name in ipairs({ kind, '' }) do
+      local expiries = call('ZMSCORE', ctx.prefix .. 'kind_subscribers:' .. name, unpack(candidates, first, last))
+      for n, expires_at in ipairs(expiries) do
+        if expires_at and tonumber(expires_at) > ctx.now then table.insert(ids, candidates[first + n - 1]) end
+      end
+    end
   end
-  return Subscriptions.has_idle_worker(ctx, { kind = kind, subscriptions = ids })
-end
-
--- Returns false if it is certain that no worker asks for a kind in any of the projects.
-function Subscriptions.may_have_worker(ctx, kind, projects)
-  local keys = {}
-  for n, project in ipairs(projects) do keys[n] = ctx.prefix .. 'project_subscribers:' .. project end
-  return call('EXISTS', unpack(keys)) > 0 or find(ctx, { kind = kind, project = projects[1] })[1] ~= nil
+  return { kind = kind, subscriptions = ids }
 end
 
 return Subscriptions

@@ -243,3 +243,19 @@ def test_limited_job_costs_nothing_for_the_projects_without_an_idle_worker(
             assert exchange(queue.principal("idle", "*"), ["email"], waiter="idle").poll_seconds
             agent.complete(agent.job_claim(kind="sync"))
         assert 0 < costs["finish_and_claim commands"] <= 75
+
+
+@pytest.mark.parametrize("grant", ["*", "p999"], ids=["all projects", "the last project"])
+def test_limited_job_costs_no_more_beside_a_busy_worker_and_another_tenants_idle_one(
+    engine: Engine, tmp_path: Path, grant: str
+) -> None:
+    projects = [f"p{n}" for n in range(1_000)]
+    with closing(Queue(engine)) as queue:
+        producer, agent = queue.principal("c", *projects, conductor=True), queue.principal("w", grant)
+        queue.shampoo.ops.limit_kind("sync", 3)
+        producer.create_many({"kind": "sync", "project": project} for project in projects)
+        with metered(queue, tmp_path) as costs:
+            assert exchange(queue.principal("idle", "other"), ["sync"], waiter="idle").poll_seconds
+            assert exchange(queue.principal("busy", "*"), ["sync"], waiter="busy").claims
+            agent.complete(agent.job_claim(kind="sync"))
+        assert 0 < costs["finish_and_claim commands"] <= 75
