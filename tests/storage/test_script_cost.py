@@ -259,3 +259,16 @@ def test_limited_job_costs_no_more_beside_a_busy_worker_and_another_tenants_idle
             assert exchange(queue.principal("busy", "*"), ["sync"], waiter="busy").claims
             agent.complete(agent.job_claim(kind="sync"))
         assert 0 < costs["finish_and_claim commands"] <= 75
+
+
+def test_reserved_slot_costs_no_search_for_an_idle_worker_further_back(engine: Engine, tmp_path: Path) -> None:
+    projects = [f"p{n}" for n in range(80)]
+    with closing(Queue(engine)) as queue:
+        producer, busy = queue.principal("c", *projects, conductor=True), queue.principal("busy", "*")
+        queue.shampoo.ops.limit_kind("sync", 2)
+        producer.create_many({"kind": "sync", "project": project} for project in projects)
+        (claim,) = exchange(busy, ["sync"], waiter="busy").claims
+        assert exchange(queue.principal("idle", "p70"), ["sync"], waiter="idle").poll_seconds
+        with metered(queue, tmp_path) as costs:
+            assert exchange(busy, ["sync"], outcomes=[JobOutcome(claim, "completed")], waiter="busy").claims
+        assert 0 < costs["finish_and_claim commands"] <= 100
