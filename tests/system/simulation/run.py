@@ -39,7 +39,7 @@ MAX_RUN_MS = 1_800_000
 MAX_CALLS = 20_000  # ends a run that spins
 SETTLE_MS = 46_000  # outlasts every incident, and the timer that the longest lease leaves behind
 IDLE_MS = 24_000
-MAX_IDLE_CALLS = 8  # of each worker in that time: a claim and a prefetch for each poll
+MAX_IDLE_CALLS = 4  # of each worker in that time: one for each poll
 FOREIGN = "foreign"  # a kind that no worker has, and a project that only some may claim from
 
 
@@ -102,7 +102,7 @@ class Simulation:
     def __init__(self, queue: Queue, random: Random) -> None:
         self.loop = Loop()
         self._scenario = Scenario(random)
-        self.ledger = Ledger(self._scenario, self.loop)
+        self.ledger = Ledger(self._scenario, self.loop, queue)
         self.ledger.on_claims = Fairness(self.ledger, self.loop).check_claims
         self.server = Server(queue, self.loop, self.ledger.observe, self.ledger.note_fault)
         self._queue = queue

@@ -33,7 +33,7 @@ class Deployment:
     projects: tuple[str, ...] | None
     handlers: dict[str, Handler]
     concurrency: int | None
-    is_remote: bool  # like a worker over HTTP: it is slower to reach, and does not prefetch
+    is_remote: bool  # like a worker over HTTP: it is slower to reach
     replicas: int
 
     def covers(self, project: str, kind: str) -> bool:
@@ -72,7 +72,7 @@ class Scenario:
     def __init__(self, random: Random) -> None:
         self._random = random
         self.has_backlog = self._chance(0.4)
-        self._has_long_leases = self._chance(0.5)  # which workers need in order to prefetch
+        self._has_long_leases = self._chance(0.5)
         self.projects = [f"p{n}" for n in range(random.choice([1, 2, 3, 3, 5, 24]))]
         self.kinds = {f"k{n}": self._draw_kind(f"k{n}") for n in range(random.choice([1, 2, 2, 3, 5, 12, 40]))}
         layout = random.choice(["mixed", "mixed", "mixed", "by project", "by kind"])
