@@ -130,7 +130,8 @@ class Simulation:
             self.loop.call_later(at, self._cause, name)
         self.loop.spawn(self._prune())
         self._run_for(ACTIVE_MS)
-        while unfinished := self._find_unfinished():
+        last_arrival = max(at for at, _ in scenario.arrivals)
+        while (unfinished := self._find_unfinished()) or self.loop.now < last_arrival:
             if self.loop.now > MAX_RUN_MS:
                 raise Violation(f"{unfinished[0]} never ends")
             self._run_for(2000)

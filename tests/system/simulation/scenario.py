@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Any
 
 from shampoo_queue.worker.handlers import Handler
 
-ACTIVE_MS = 40_000  # jobs arrive and incidents happen during this time
+ACTIVE_MS = 40_000  # most jobs arrive, and all incidents happen, during this time
 FAULTS = ("lost wake-up", "dead listener", "lost request", "lost reply", "crash")
 ROUTINE_INCIDENTS = ("race", "cancel", "stop", "pause", "drain")
 
@@ -44,7 +44,13 @@ class Deployment:
 
 @dataclass
 class JobPlan:
-    """A job, and what its handler does. ``actions`` are those of its first starts; after them it completes."""
+    """A job, and what its handler does.
+
+    Attributes:
+        is_killed_twice: Whether its worker is killed soon after each start, until the job is a suspect.
+        partner: A job that must have started as a suspect, or ended, before this one's handler returns.
+        actions: Those of its first starts. After them it completes.
+    """
 
     project: str
     kind: str
@@ -58,6 +64,8 @@ class JobPlan:
     has_parent: bool = False
     accepts_failure: bool = False  # whether its parent is in `after_any`
     is_poison: bool = False
+    is_killed_twice: bool = False
+    partner: JobPlan | None = field(default=None, repr=False, compare=False)
     actions: list[str] = field(default_factory=list)
 
 
@@ -84,6 +92,8 @@ class Scenario:
             self._occupy_workers()
         self.incidents = self._draw_incidents()
         self._add_ttls()
+        if self._chance(0.2):
+            self._add_suspects()
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
@@ -146,14 +156,17 @@ class Scenario:
             backoff=(0.5, 3.0),
         )
 
-    def _draw_arrivals(self) -> list[tuple[int, list[JobPlan]]]:
-        random = self._random
-        queues = [
+    def _list_queues(self, deployments: list[Deployment]) -> list[tuple[str, str]]:
+        return [
             (project, kind)
             for project in self.projects
             for kind in self.kinds
-            if any(deployment.covers(project, kind) for deployment in self.deployments)
+            if any(deployment.covers(project, kind) for deployment in deployments)
         ]
+
+    def _draw_arrivals(self) -> list[tuple[int, list[JobPlan]]]:
+        random = self._random
+        queues = self._list_queues(self.deployments)
         queues = random.sample(queues, min(len(queues), random.choice([3, 3, 6, 60])))
         features = ("priority", "delay", "group", "parent", "failure", "slow")
         shares = {feature: random.choice([0, 0, 0, 0.15, 0.5, 0.9]) for feature in features}
@@ -207,6 +220,38 @@ class Scenario:
             project = next(project for project in self.projects if deployment.covers(project, "long"))
             jobs += [JobPlan(project, "long", duration_ms=20_000, priority=9) for _ in range(deployment.replicas)]
         self.arrivals.append((self._random.randrange(5000), jobs))
+
+    def _add_suspects(self) -> None:
+        """Add long, healthy jobs whose workers are killed twice, and ordinary jobs that arrive while those run."""
+        random = self._random
+        kind = self.kinds["export"] = Kind("export", attempts=5, time_limit=None)
+        deployments = random.sample(self.deployments, random.randint(1, len(self.deployments)))
+        for deployment in deployments:
+            handler = self._draw_handler(kind)
+            deployment.handlers["export"] = replace(handler, concurrency=8, lease_seconds=random.choice([6, 10]))
+        queues = [queue for queue in self._list_queues(deployments) if queue[1] == "export"]
+        count = random.choice([1, 2, 2, 4])
+        jobs = [JobPlan(*random.choice(queues), random.randrange(3000, 40_000)) for _ in range(count)]
+        for job in jobs:
+            job.is_killed_twice = True
+        busy_ms = 60_000
+        if self._chance(0.1):
+            jobs[0].duration_ms = busy_ms = 340_000
+        elif count > 1 and self._chance(0.2):  # a single worker must run both at once
+            busy_ms = 340_000
+            jobs[0].partner = jobs[1]
+            jobs[1].partner = jobs[0]
+            for deployment in deployments:
+                deployment.concurrency = None
+        elif self._chance(0.3):
+            kind.limit = 2
+        elif self._chance(0.3):
+            for job in jobs:
+                job.group = "g2"
+                job.group_limit = 2
+        self.arrivals.append((random.randrange(5000), jobs))
+        queues = self._list_queues(deployments)
+        self.arrivals += [(20_000 + random.randrange(busy_ms), [JobPlan(*random.choice(queues))]) for _ in range(8)]
 
     def _add_ttls(self) -> None:
         """Draw from a generator of their own, which leaves the seeds that have found bugs without any."""
