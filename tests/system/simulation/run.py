@@ -26,6 +26,7 @@ from tests.system.simulation.fairness import Fairness
 from tests.system.simulation.ledger import Ledger
 from tests.system.simulation.loop import Loop, Process, Wait
 from tests.system.simulation.network import Link
+from tests.system.simulation.poller import poll
 from tests.system.simulation.progress import check_progress
 from tests.system.simulation.records import Job, Violation, Worker
 from tests.system.simulation.scenario import ACTIVE_MS, Deployment, JobPlan, Scenario
@@ -180,7 +181,11 @@ class Simulation:
     def _start_worker(self, deployment: Deployment) -> None:
         worker = Worker(f"{deployment.principal}.{next(self._numbers)}", deployment, self.loop.now)
         self.ledger.workers[worker.name] = worker
-        self._drivers.append(Driver(worker, self.loop, self.server, self.ledger, self._random, self._restart))
+        if deployment.is_plain:
+            link = Link(self.server, self._random, 8, self.ledger.note_fault)
+            self.loop.spawn(poll(worker, self.loop, link, self.ledger, self._random))
+        else:
+            self._drivers.append(Driver(worker, self.loop, self.server, self.ledger, self._random, self._restart))
 
     def _restart(self, driver: Driver) -> None:
         self._drivers.remove(driver)

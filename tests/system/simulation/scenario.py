@@ -9,6 +9,8 @@ from typing import Any
 from shampoo_queue.worker.handlers import Handler
 
 ACTIVE_MS = 40_000  # most jobs arrive, and all incidents happen, during this time
+PLAIN_POLL_MS = 1200  # the longest pause of a loop that calls `job_claim`
+PLAIN_LEASE_SECONDS = 30
 FAULTS = ("lost wake-up", "dead listener", "lost request", "lost reply", "crash")
 ROUTINE_INCIDENTS = ("race", "cancel", "stop", "pause", "drain")
 
@@ -35,6 +37,7 @@ class Deployment:
     concurrency: int | None
     is_remote: bool  # like a worker over HTTP: it is slower to reach
     replicas: int
+    is_plain: bool = False  # a loop that calls `job_claim`, not a worker
 
     def covers(self, project: str, kind: str) -> bool:
         """Return whether the worker may run the jobs of a queue."""
@@ -94,6 +97,8 @@ class Scenario:
         self._add_ttls()
         if self._chance(0.2):
             self._add_suspects()
+        if self._chance(0.2):
+            self._add_plain_claimers()
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
@@ -252,6 +257,37 @@ class Scenario:
         self.arrivals.append((random.randrange(5000), jobs))
         queues = self._list_queues(deployments)
         self.arrivals += [(20_000 + random.randrange(busy_ms), [JobPlan(*random.choice(queues))]) for _ in range(8)]
+
+    def _add_plain_claimers(self) -> None:
+        """Add loops that compete for a limit or a group with a fast worker, which has a backlog for 15 seconds."""
+        random = self._random
+        slots = random.choice([1, 1, 2])
+        contested = random.choice(["concurrency", "rate", "group", "group"])
+        fast = self.kinds["fast"] = Kind("fast", attempts=5, time_limit=None)
+        hog = JobPlan("hog", "fast", duration_ms=500)
+        if contested == "group":  # the loops have a kind to themselves
+            hog = replace(hog, group="g", group_limit=slots)
+            polled = [replace(hog, kind=f"polled{n}") for n in range(random.choice([1, 1, 2]))]
+        else:  # or else a project
+            fast.limit = slots if contested == "concurrency" else None
+            fast.rate = (2 * slots, 1) if contested == "rate" else None
+            polled = [replace(hog, project=f"polled{n}") for n in range(random.choice([1, 1, 2]))]
+        jobs = [replace(hog, duration_ms=random.randrange(300, 700)) for _ in range(30 * slots)]
+        self.deployments.append(
+            Deployment("fast", ["hog"], None, {"fast": self._draw_handler(fast)}, None, is_remote=False, replicas=1)
+        )
+        for n, plan in enumerate(polled):
+            self.kinds.setdefault(plan.kind, Kind(plan.kind, attempts=5, time_limit=None))
+            jobs += [replace(plan, duration_ms=random.choice([1, 200, 900]), priority=1) for _ in range(5)]
+            if plan.group and self._chance(0.4):  # so that none of its claims is empty
+                jobs += [JobPlan(plan.project, plan.kind) for _ in range(15)]
+            kinds = [plan.kind] if self._chance(0.5) else ["fast", "polled0", "polled1"]
+            handlers = {kind: Handler(kind, _async_handler, lease_seconds=PLAIN_LEASE_SECONDS) for kind in kinds}
+            self.deployments.append(
+                Deployment(f"loop{n}", [plan.project], None, handlers, 1, is_remote=False, replicas=1, is_plain=True)
+            )
+        self.projects = [*self.projects, *sorted({job.project for job in jobs})]
+        self.arrivals.append((random.randrange(10_000), jobs))
 
     def _add_ttls(self) -> None:
         """Draw from a generator of their own, which leaves the seeds that have found bugs without any."""
