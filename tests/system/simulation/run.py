@@ -225,6 +225,8 @@ class Simulation:
                 driver.hang_listener(random.randrange(5000, 20_000))
             case "crash":
                 driver.crash()
+            case "freeze":
+                driver.freeze_if_idle(random.randrange(2000, 20_000))
             case "stop":
                 driver.stop()
             case "race":
