@@ -1,10 +1,11 @@
 -- Replaces lib/clock.lua. Keys expire by the fake clock too, so a run does not depend on how long it takes.
 local REAL_TTL_MS = '86400000'
 local Clock = {}
-local now, deadlines
+local now, deadlines, counter
 
 function Clock.now(prefix)
   now, deadlines = tonumber(redis.call('GET', prefix .. 'test-clock')), 'test-deadlines:' .. prefix
+  counter = redis.call('EXISTS', prefix .. 'test-commands') == 1 and prefix .. 'test-commands'
   for _, key in ipairs(redis.call('ZRANGE', deadlines, '-inf', now - 1, 'BYSCORE')) do
     redis.call('DEL', key)
     redis.call('ZREM', deadlines, key)
@@ -12,8 +13,15 @@ function Clock.now(prefix)
   return now
 end
 
--- Takes the place of redis.call in the modules that set a time to live or make a random choice.
+-- Takes the place of redis.pcall. Commands are counted in the key `test-commands` while it exists.
+function Clock.pcall(...)
+  if counter then redis.call('INCR', counter) end
+  return redis.pcall(...)
+end
+
+-- Takes the place of redis.call, to set a time to live or make a random choice.
 function Clock.call(command, key, ...)
+  if counter then redis.call('INCR', counter) end
   if command == 'PEXPIRE' then
     redis.call('ZADD', deadlines, now + ..., key)
     return redis.call(command, key, REAL_TTL_MS)

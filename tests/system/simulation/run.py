@@ -41,6 +41,7 @@ MAX_CALLS = 20_000  # ends a run that spins
 SETTLE_MS = 46_000  # outlasts every incident, and the timer that the longest lease leaves behind
 IDLE_MS = 24_000
 MAX_IDLE_CALLS = 4  # of each worker in that time: one for each poll
+MAX_COMMANDS_PER_JOB = 150
 FOREIGN = "foreign"  # a kind that no worker has, and a project that only some may claim from
 
 
@@ -137,6 +138,7 @@ class Simulation:
                 raise Violation(f"{unfinished[0]} never ends")
             self._run_for(2000)
         self.ledger.check_poison_damage()
+        self._check_commands()
         self._run_for(SETTLE_MS)
         retention.check_survivors(self.ledger, self.loop.now)
         self._check_idle_fleet()
@@ -181,6 +183,8 @@ class Simulation:
     def _start_worker(self, deployment: Deployment) -> None:
         worker = Worker(f"{deployment.principal}.{next(self._numbers)}", deployment, self.loop.now)
         self.ledger.workers[worker.name] = worker
+        if deployment.principal.startswith("crowd"):
+            self.server.commands[worker.name] = 0
         if deployment.is_plain:
             link = Link(self.server, self._random, 8, self.ledger.note_fault)
             self.loop.spawn(poll(worker, self.loop, link, self.ledger, self._random))
@@ -279,6 +283,14 @@ class Simulation:
         self.server.administer(resume, *target, name)
 
     # The end
+
+    def _check_commands(self) -> None:
+        """A job's cost must not grow with the number of waiting projects. Retention is included."""
+        commands = sum(self.server.commands.values())
+        jobs = sum(claim.holder in self.server.commands for job in self.ledger.jobs.values() for claim in job.claims)
+        self.ledger.log(f"{commands} commands for {jobs} jobs of the crowd")
+        if commands > MAX_COMMANDS_PER_JOB * jobs:
+            raise Violation(f"among hundreds of projects, {jobs} jobs have taken {commands} commands")
 
     def _check_idle_fleet(self) -> None:
         """Count the calls while all that is queued or becomes due is paused, or for others."""

@@ -99,6 +99,8 @@ class Scenario:
             self._add_suspects()
         if self._chance(0.2):
             self._add_plain_claimers()
+        if self._chance(0.04):
+            self._add_crowd()
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
@@ -287,6 +289,22 @@ class Scenario:
                 Deployment(f"loop{n}", [plan.project], None, handlers, 1, is_remote=False, replicas=1, is_plain=True)
             )
         self.projects = [*self.projects, *sorted({job.project for job in jobs})]
+        self.arrivals.append((random.randrange(10_000), jobs))
+
+    def _add_crowd(self) -> None:
+        """Add hundreds of projects with one job each, and one with a backlog. Some are served by two workers."""
+        random = self._random
+        projects = [f"c{n}" for n in range(random.randint(200, 400))]
+        kinds = [Kind(f"crowd{n}", attempts=5, time_limit=None) for n in range(random.choice([1, 2, 2]))]
+        kinds[0].limit = random.choice([None, 1, 3, 3])
+        self.kinds |= {kind.name: kind for kind in kinds}
+        self.projects = [*self.projects, *projects]
+        grants = [random.choice([["*"], projects]), random.sample(projects, random.choice([3, 50]))]
+        for n in range(random.choice([1, 2])):
+            handlers = {kind.name: self._draw_handler(kind) for kind in kinds}
+            self.deployments.append(Deployment(f"crowd{n}", grants[n], None, handlers, None, False, replicas=1))
+        owners = projects[:1] * 20 + projects
+        jobs = [JobPlan(project, random.choice(kinds).name, random.randrange(1, 60)) for project in owners]
         self.arrivals.append((random.randrange(10_000), jobs))
 
     def _add_ttls(self) -> None:

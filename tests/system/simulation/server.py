@@ -20,10 +20,10 @@ EPOCH_MS = 1_800_000_000_000  # the server's time when a run starts
 def copy_scripts(folder: Path) -> Path:
     """Copy the scripts, with `clock.lua` as their source of time, expiry and randomness."""
     shutil.copytree(scripts.folder(), folder)
-    for module in [*folder.glob("engine/*.lua"), *folder.glob("lib/*.lua")]:
-        text = module.read_text()
-        if re.search("'PEXPIRE'|'PX'|'WITHVALUES'", text):
-            module.write_text("local FakeClock = require('lib.clock')\n" + text.replace("redis.call", "FakeClock.call"))
+    for module in folder.rglob("*.lua"):
+        text, count = re.subn(r"redis\.(p?call)\b", r"FakeClock.\1", module.read_text())
+        if count and module.relative_to(folder).parts[0] in ("engine", "lib"):
+            module.write_text("local FakeClock = require('lib.clock')\n" + text)
     shutil.copy(Path(__file__).with_name("clock.lua"), folder / "lib")
     return folder
 
@@ -33,12 +33,14 @@ class Server:
 
     Attributes:
         wakeups_to_lose: How many of the next notifications vanish.
+        commands: For the holders that it has as keys, the Redis commands of the calls that changed jobs.
     """
 
     def __init__(
         self, queue: Queue, loop: Loop, observe: Callable[[ScriptCall, Any], None], on_fault: Callable[[], None]
     ) -> None:
         self.wakeups_to_lose = 0
+        self.commands: dict[str, int] = {}
         self._queue = queue
         self._loop = loop
         self._observe = observe
@@ -47,7 +49,15 @@ class Server:
 
     def run(self, call: ScriptCall) -> Any:
         """Return a script's reply or error."""
+        holder = str(call.arguments[1])
+        counter = self._queue.key("test-commands")
+        if holder in self.commands:
+            self._queue.command("SET", counter, self.commands[holder])
         _, reply, *popped = self._send([self._set_clock(), call, *self._pop_any()])
+        if holder in self.commands:
+            total = int(self._queue.command("GETDEL", counter))
+            if isinstance(reply, list) and reply[0] == b"written":
+                self.commands[holder] = total
         self._observe(call, reply)
         self._unblock(popped)
         return reply
