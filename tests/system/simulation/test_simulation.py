@@ -16,6 +16,7 @@ from tests.system.simulation.server import copy_scripts
 
 MAX_SEEDS = 200  # in which a planted fault must be found
 SEEDS_THAT_FOUND_BUGS = (105, 154, 1270, 1633)
+OTHER_SEEDS = [seed for seed in range(200) if seed not in SEEDS_THAT_FOUND_BUGS]
 
 integration = partial(pytest.param, marks=pytest.mark.integration)
 
@@ -37,11 +38,11 @@ class Fault(NamedTuple):
 STATE = "shampoo_queue.worker.state"
 UNLINK_NEWEST_JOB = "unlink(ctx, { { id = call('ZRANGE', ctx.prefix .. 'jobs', -1, -1)[1] }, unpack(jobs) })\n"
 FAULTS = {
-    "no wake-up": Fault("claimable for 1000 ms", 0, "engine/waiters.lua", "Waiters.notify(ctx, waiter, 'work')", ""),
-    "rare polls": Fault("health check", 0, f"{STATE}.polling.add_poll_jitter", "", lambda seconds: 2 * seconds),
+    "no wake-up": Fault("claimable for 1000 ms", 2, "engine/waiters.lua", "Waiters.notify(ctx, waiter, 'work')", ""),
+    "rare polls": Fault("health check", 1, f"{STATE}.polling.add_poll_jitter", "", lambda seconds: 2 * seconds),
     "eager polls": Fault("is idle, but", 0, f"{STATE}.polling.POLL_SECONDS", "", 2.0),
-    "no project turns": Fault("served project", 41, "engine/claims.lua", "ring, ring.served)", "ring, 'p0')"),
-    "no kind turns": Fault("served queue", 49, "engine/claims.lua", "a.turn < b.turn", "a.n < b.n"),
+    "no project turns": Fault("served project", 41, "engine/rotations.lua", "'XX', int(position)", "'NX', 1"),
+    "no kind turns": Fault("served queue", 49, "engine/claims.lua", "and other == rotation", "and false"),
     "no kept turns": Fault(
         "starves", 1651, "engine/turns.lua", "if Controls.is_drained", "if true or Controls.is_drained"
     ),
@@ -51,14 +52,19 @@ FAULTS = {
     "early group slot": Fault("exceeds the limit of group", 31, "engine/groups.lua", " + stopping", ""),
     "late group slot": Fault("claimable for", 22, f"{STATE}.outbox.Outbox.confirm_stop", "", lambda *_: None),
     "first kind's lease": Fault("not that of its kind", 3, "engine/claims.lua", "seconds[n]", "seconds[1]"),
-    "no steps": Fault("after a step was due", 0, "lib/events.lua", "sub(number, -2) == '00'", "false"),
+    "no steps": Fault("after a step was due", 2, "lib/events.lua", "sub(number, -2) == '00'", "false"),
     "no held parents": Fault(
         "depends on it", 0, "engine/retention.lua", "Finished.has_readers(ctx, job_id, state)", "false"
     ),
     "early deletion": Fault(
         "although it is unfinished", 0, "engine/retention.lua", "  unlink(ctx, jobs)\n", UNLINK_NEWEST_JOB
     ),
-    "no isolation": Fault("must run alone", 20, f"{STATE}.isolation.must_run_alone", "", lambda _: False),
+    "no reservation for plain claims": Fault(
+        "was passed over", 6, "jobs/finish_and_claim.lua", "then subscribe(ctx, demand) end", "then end"
+    ),
+    "two suspects at once": Fault("second suspect", 2, f"{STATE}.slots.Slots._suspect_delay", "", lambda *_: 0),
+    "one suspect for ever": Fault("refuses suspects", 39, f"{STATE}.slots.SUSPECT_SECONDS", "", 3600),
+    "long deferrals": Fault("was deferred for", 2, "engine/suspects.lua", "delay * 1000", "delay * 2000"),
 }
 
 
@@ -78,7 +84,7 @@ def scripts(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return copy_scripts(tmp_path_factory.mktemp("simulation") / "lua")
 
 
-@pytest.mark.parametrize("seed", [*SEEDS_THAT_FOUND_BUGS, *map(integration, range(8))])
+@pytest.mark.parametrize("seed", [*SEEDS_THAT_FOUND_BUGS, *map(integration, OTHER_SEEDS)])
 def test_seed_passes(engine: Engine, scripts: Path, seed: int) -> None:
     report = run_seed(engine.url, scripts, seed)
     assert report.violation is None, report.describe()
