@@ -17,7 +17,7 @@ JOB: dict[str, Any] = {"kind": "build", "project": "web", "payload": "." * 100}
 EXPECTED = {
     "create_many of 25": 112,
     "job_create": 16,
-    "job_claim, nothing queued": 11,
+    "job_claim, nothing queued": 10,
     "job_claim, any kind": 18,
     "renew": 8,
     "job_release": 18,

@@ -61,7 +61,7 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
         "request.close.v1": {"undo_claim": True},
         "job.create.v1": {"arguments": job, "options": options, "request_id": None},
         "batch.create.v1": {"new_jobs": [job | options]},
-        "worker.exchange.v1": {"outcomes": [stopped, released], "demand": demand, "waiter": "w", "cursor": "1:0"},
+        "worker.exchange.v1": {"outcomes": [stopped, released], "demand": demand, "waiter": "w", "cursor": "1"},
         "job.finish.v1": {"item": completed},
         "batch.finish_and_claim.v1": {"outcomes": [deferred], "count": 1, "kind": "k", "lease_seconds": 60},
         "batch.finish.v1": {"outcomes": [released]},
@@ -135,7 +135,7 @@ def test_hidden_entries_look_missing_and_stay_unchanged(server: RunningServer, q
 
 
 @pytest.mark.parametrize("group", [None, "g"])
-def test_hidden_job_cannot_be_resumed_or_reported_as_stopped(
+def test_hidden_job_cannot_be_released_or_reported_as_stopped(
     server: RunningServer, queue: Queue, group: str | None
 ) -> None:
     owner, token = queue.principal("owner", "hidden", conductor=True), issue_token(queue, "eve", conductor=True)
@@ -143,12 +143,9 @@ def test_hidden_job_cannot_be_resumed_or_reported_as_stopped(
     claim = owner.job_claim()
     if group:
         owner.cancel(claim.job_id)
-    else:
-        queue.command("HSET", queue.key("job", claim.job_id), "expiries", 2)
-        owner.defer(claim, delay_seconds=60)
     request = build_requests(claim.job_id, claim.fence, project="hidden")["worker.exchange.v1"]
     assert post(server, token, "worker.exchange.v1", request).body.count(b"job_not_found") == 2
-    assert "job.expedited" not in queue.events()
+    assert "job.released" not in queue.events()
     assert queue.command("EXISTS", queue.key("group_stopping", "hidden", "g")) == bool(group)
 
 
