@@ -17,7 +17,8 @@ from typing import Any
 from redis.exceptions import MovedError, RedisError, ResponseError
 
 from shampoo_queue.clock import now
-from shampoo_queue.contract.errors import ConfigurationError, EngineError, MismatchError, Unavailable
+from shampoo_queue.contract.errors import ACL_ADVICE, ConfigurationError, EngineError, MismatchError, Unavailable
+from shampoo_queue.contract.text import INVALID_ID
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_server
 from shampoo_queue.storage.commands import (
@@ -210,6 +211,8 @@ class RedisTransport(Transport):
 
     async def _handshake(self, seconds: float) -> None:
         commands = [*DESCRIBE_SERVER, ("HMGET", keys.build_key(self.profile, "profile"), "schema")]
+        # The ACLs of 1.0.0 deny this command, and would stop a claim halfway. The key never exists.
+        commands.append(("ZUNION", "1", keys.build_key(self.profile, "job", INVALID_ID)))
         if self._durability:
             commands.append(self._durability.probe)
         pipeline = self.create_pipeline([self._prepare(Command(command), seconds) for command in commands])
@@ -218,7 +221,7 @@ class RedisTransport(Transport):
         if not pipeline.connected:
             raise pipeline.calls[0].reply
         replies = [call.reply for call in pipeline.calls]
-        info, hello, config, schema, *_ = replies
+        info, hello, config, schema, union, *_ = replies
         for reply in replies:
             # Any command may be denied. INFO has no key, so another error from it concerns the whole server.
             tolerated = is_rejection(reply) if reply is info else isinstance(reply, ResponseError)
@@ -236,6 +239,8 @@ class RedisTransport(Transport):
                 f"{self.url}: profile {self.profile} has schema {self.schema}, but this version of shampoo_queue "
                 f"supports only schema {keys.SCHEMA}: {advise_on_schema(self.schema, self.profile)}"
             )
+        if isinstance(schema, list) and isinstance(union, ResponseError) and "zunion" in str(union).lower():
+            raise EngineError(f"{self.url}: the Redis user may not run ZUNION; {ACL_ADVICE}")
         if self._durability:
             warnings += self._durability.check_server(self.url, info, replies[-1])
         self.warnings[:] = warnings

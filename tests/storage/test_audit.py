@@ -31,7 +31,14 @@ TRANSIENT = {
     *audit.TEMPORARY_FAMILIES,
 }
 # Fields with no second source to compare against.
-UNVERIFIABLE_FIELDS = {"result_ref", "result_commit", "expires_at", "group_limit", "group_waits_until", *audit.LANE_LINKS}
+UNVERIFIABLE_FIELDS = {
+    "result_ref",
+    "result_commit",
+    "expires_at",
+    "group_limit",
+    "group_waits_until",
+    *audit.LANE_LINKS,
+}
 
 
 def corruptions(key_type: str, content: Any) -> Iterator[Any]:

@@ -1,6 +1,6 @@
 """Upgrade a profile that another source tree wrote, while that tree's processes are still connected.
 
-The new version connects with the old one's ACL rules, as it would if nobody had updated them.
+Each version connects with its own ACL rules, and the new one also tries those of the old.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from tests.system.upgrade.fleet import CLI, LOG_LINES, Fleet, UpgradeFailed, is_
 
 SAMPLE = str(Path(__file__).with_name("sample.py"))
 PREFIX = "shampoo:{default}:"
+ROLES = ("client", "server", "operator")
 OLD_SERVICES = ("old-worker", "old-pump", "old-server")
 CREATE_JOB = (*CLI, "call", "job_create", "--kind=late", "--project=a")
 IDLE_WORKER = (*CLI, "work", "--exec=true", "--kind=idle", "--burst")
@@ -37,11 +38,12 @@ def migrate(old: Path, new: Path, folder: Path) -> str:
     """Run the whole upgrade, and return a summary. Raises `UpgradeFailed`."""
     trees = {"old": old, "new": new}
     with Server(valkey(), folder, "--appendonly", "yes") as redis, closing(Fleet(trees, folder)) as fleet:
-        migration = Migration(redis, fleet, old, folder / "release")
+        migration = Migration(redis, fleet, trees, folder / "release")
         migration.start_old_version()
         migration.check_before_upgrade()
         records = migration.upgrade()
         migration.check_old_processes(f"schema {read_schema(new)}, but this process needs schema {read_schema(old)}")
+        migration.check_old_rules()
         migration.check_redis_cli()
         finished = migration.finish_jobs()
     return f"{len(records['jobs'])} jobs read the same after the upgrade, and the {finished} unfinished ones completed"
@@ -50,16 +52,18 @@ def migrate(old: Path, new: Path, folder: Path) -> str:
 class Migration:
     """The stages of one upgrade, in order."""
 
-    def __init__(self, redis: Server, fleet: Fleet, old: Path, release: Path) -> None:
+    def __init__(self, redis: Server, fleet: Fleet, trees: dict[str, Path], release: Path) -> None:
         self._redis = redis
         self._fleet = fleet
         self._release = release
         self._token = ""
         self._urls = {"admin": redis.url}
-        for role in ("client", "server", "operator"):
-            rule = (old / f"deploy/redis/{role}.acl").read_text().partition("#PASSWORD")[2]
-            redis.call("ACL", "SETUSER", role, "on", f">{role}", *rule.replace("PROFILE", "default").split())
-            self._urls[role] = redis.url.replace("redis://", f"redis://{role}:{role}@")
+        for version, tree in trees.items():
+            for role in ROLES:
+                user = f"{version}-{role}-rule"
+                rule = (tree / f"deploy/redis/{role}.acl").read_text().partition("#PASSWORD")[2]
+                redis.call("ACL", "SETUSER", user, "on", f">{user}", *rule.replace("PROFILE", "default").split())
+                self._urls[user] = redis.url.replace("redis://", f"redis://{user}:{user}@")
 
     def start_old_version(self) -> None:
         """Write the profile, start a busy worker, a pump and a server, and start a new server beside them."""
@@ -76,7 +80,7 @@ class Migration:
         """The new version must refuse the profile, and name the remedy."""
         self._expect_error("new-status", "operator", "shampoo upgrade --profile default", *CLI, "status")
         self._expect_error("new-call", "new-server", "shampoo upgrade", *CREATE_JOB)
-        self._expect_work_or_error("new-http-worker", "old-server")
+        self._expect_work_or_error("new-http-worker", "old-server", "upgrade the older")
 
     def upgrade(self) -> Any:
         """Upgrade twice, and return the records. The services are suspended, so that nothing else changes them."""
@@ -109,7 +113,12 @@ class Migration:
 
         self._fleet.send_signal(["new-server"], signal.SIGCONT)
         self._run("old-http-call", "new-server", *CREATE_JOB)
-        self._expect_work_or_error("old-http-worker", "new-server")
+        self._expect_work_or_error("old-http-worker", "new-server", "upgrade the older")
+
+    def check_old_rules(self) -> None:
+        """A new worker under the old ACL must work, or say that the rules are outdated."""
+        self._expect_work_or_error("new-worker", "old-client-rule", "ACL may be outdated", "--as=fleet")
+        self._redis.call("ACL", "LOG", "RESET")
 
     def check_redis_cli(self) -> None:
         """The old version's commands must say how to replace them, and the new ones must work."""
@@ -125,21 +134,21 @@ class Migration:
 
     def finish_jobs(self) -> int:
         """Run the unfinished jobs and the schedules, and return the number of those jobs."""
-        finished = int(self._run("new-finish", "operator", SAMPLE, "finish", self._urls["client"]).split()[-1])
+        finished = int(self._run("new-finish", "operator", SAMPLE, "finish", self._urls["new-client-rule"]).split()[-1])
         self._fleet.stop(["new-server"])
         self._run("new-doctor", "operator", *CLI, "doctor")
         with self._redis.client(decode_responses=True) as client:
             denials: Any = client.acl_log(128)
         denied = {entry["object"] for entry in denials} - OPTIONAL_PERMISSIONS
         if denied:
-            raise UpgradeFailed(f"the old ACL rules deny {sorted(denied)}")
+            raise UpgradeFailed(f"the new ACL rules deny {sorted(denied)}")
         return finished
 
     def _start(self, name: str, route: str, *arguments: str) -> None:
-        """Start a process of the version that begins its name. ``route`` is a Redis user or a server's name."""
+        """Start a process of the version that begins its name. ``route`` is a role, a Redis user or a server's name."""
         click.echo(f"starting {name}", err=True)
-        url = self._urls[route]
         version = name.partition("-")[0]
+        url = self._urls[f"{version}-{route}-rule" if route in ROLES else route]
         self._fleet.start(name, version, url, *arguments, token=self._token if url.startswith("http") else "")
 
     def _run(self, name: str, route: str, *arguments: str) -> str:
@@ -160,10 +169,10 @@ class Migration:
         if not self._fleet.wait(name) or text not in self._fleet.read_log(name):
             raise UpgradeFailed(f"{name} did not fail with {text!r}\n{self._fleet.read_log(name)}")
 
-    def _expect_work_or_error(self, name: str, server: str) -> None:
-        """A worker that meets a server of the other version must work, or exit and say what to upgrade."""
-        self._start(name, server, *IDLE_WORKER)
-        if self._fleet.wait(name) and "upgrade the older" not in self._fleet.read_log(name):
+    def _expect_work_or_error(self, name: str, route: str, remedy: str, *arguments: str) -> None:
+        """A worker that meets a server or an ACL of the other version must work, or exit and name the remedy."""
+        self._start(name, route, *IDLE_WORKER, *arguments)
+        if self._fleet.wait(name) and remedy not in self._fleet.read_log(name):
             raise UpgradeFailed(f"{name} failed without naming the remedy\n{self._fleet.read_log(name)}")
 
     def _dump(self) -> dict[str, tuple[bytes, bool]]:
