@@ -68,7 +68,7 @@ class Dispatcher:
             labels = [queue.profile for queue in queues]
             hooks = hooks.in_job_profile()
         self._profiles = {
-            label: ProfileRun(queue, label, handlers, options, shared, self._post)
+            label: ProfileRun(queue, label, options, shared, self._post)
             for label, queue in zip(labels, queues, strict=True)
         }
         self._active = list(self._profiles.values())  # those that have not stopped
