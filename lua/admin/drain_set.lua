@@ -16,7 +16,9 @@ local Script = require('lib.script')
 local Waiters = require('engine.waiters')
 local call = redis.call
 
-local function is_full(ctx) return call('HLEN', ctx.prefix .. 'drained') + #Holders.list(ctx) >= Limits.drained end
+local function is_full(ctx)
+  return call('HLEN', ctx.prefix .. 'drained') + #Holders.list(ctx) >= Limits.drained
+end
 
 -- Principals and projects have a record, and an entry in `drained`.
 local function set_in_record(ctx, target, name, drain, event_name)
@@ -35,18 +37,28 @@ local function set_in_record(ctx, target, name, drain, event_name)
 end
 
 return Script.operator(Index.buffered(function(ctx, target, name, state)
-  if ctx.replay then return { 'replayed' } end
+  if ctx.replay then
+    return { 'replayed' }
+  end
   local key, drain = ctx.prefix .. target .. ':' .. name, state == 'drained'
-  if target == 'principal' and call('HEXISTS', key, 'state') == 0 then return nil, 'UNKNOWN_PRINCIPAL' end
+  if target == 'principal' and call('HEXISTS', key, 'state') == 0 then
+    return nil, 'UNKNOWN_PRINCIPAL'
+  end
   local was_drained
   if target == 'holder' then
     was_drained = Holders.is_drained(ctx, name)
-    if was_drained and drain then Holders.set(ctx, name, true) end
+    if was_drained and drain then
+      Holders.set(ctx, name, true)
+    end
   else
     was_drained = call('HEXISTS', key, 'drained') == 1
   end
-  if was_drained == drain then return { 'unchanged' } end
-  if drain and is_full(ctx) then return nil, 'LIMIT_REACHED' end
+  if was_drained == drain then
+    return { 'unchanged' }
+  end
+  if drain and is_full(ctx) then
+    return nil, 'LIMIT_REACHED'
+  end
 
   local event_name = target .. (drain and '.drained' or '.resumed')
   if target == 'holder' then

@@ -9,19 +9,33 @@ local Checks = require('engine.checks')
 local Findings = require('engine.findings')
 local Script = require('lib.script')
 local READS = {
-  EXISTS = 1, GET = 1, HGET = 1, HGETALL = 1, HMGET = 1, XRANGE = 1, XREVRANGE = 1, ZCARD = 1, ZSCORE = 1,
+  EXISTS = 1,
+  GET = 1,
+  HGET = 1,
+  HGETALL = 1,
+  HMGET = 1,
+  XRANGE = 1,
+  XREVRANGE = 1,
+  ZCARD = 1,
+  ZSCORE = 1,
 }
 
 local function run(ctx, name, key, ...)
-  if READS[name] then return redis.call(name, ctx.prefix .. key, ...) end
+  if READS[name] then
+    return redis.call(name, ctx.prefix .. key, ...)
+  end
   ctx.findings = {}
   Checks[name](ctx, key, ...)
   return ctx.findings
 end
 
 return Script.query(function(ctx, ...)
-  if not ctx.operator then return nil, 'DENIED' end
+  if not ctx.operator then
+    return nil, 'DENIED'
+  end
   local values = {}
-  for n, request in ipairs({ ... }) do values[n] = Findings.try(run, ctx, unpack(cjson.decode(request))) or false end
+  for n, request in ipairs({ ... }) do
+    values[n] = Findings.try(run, ctx, unpack(cjson.decode(request))) or false
+  end
   return values
 end)

@@ -13,11 +13,19 @@ local Script = require('lib.script')
 local Transitions = require('engine.transitions')
 
 return Script.operator(Index.buffered(function(ctx, job_id, fence, reason)
-  if ctx.replay then return { 'replayed' } end
+  if ctx.replay then
+    return { 'replayed' }
+  end
   local job = Records.read(ctx, job_id)
-  if not job then return nil, 'JOB_NOT_FOUND' end
-  if job.state ~= 'claimed' then return nil, 'JOB_NOT_CLAIMED' end
-  if fence ~= job.fence then return nil, 'LEASE_EXPIRED' end
+  if not job then
+    return nil, 'JOB_NOT_FOUND'
+  end
+  if job.state ~= 'claimed' then
+    return nil, 'JOB_NOT_CLAIMED'
+  end
+  if fence ~= job.fence then
+    return nil, 'LEASE_EXPIRED'
+  end
 
   Transitions.release(ctx, job, { reason = reason })
   Idempotency.store(ctx, '')

@@ -16,20 +16,36 @@ local Transitions = require('engine.transitions')
 local Unique = require('engine.unique')
 
 return Script.scoped(Index.buffered(function(ctx, job_id, fence, event)
-  if not ctx.conductor then return nil, 'DENIED role' end
-  if ctx.replay then return { 'replayed' } end
+  if not ctx.conductor then
+    return nil, 'DENIED role'
+  end
+  if ctx.replay then
+    return { 'replayed' }
+  end
   local job = Records.read_visible(ctx, job_id)
-  if not job then return nil, 'JOB_NOT_FOUND' end
-  if not (ctx.operator_action or Auth.granted(ctx, job.project)) then return nil, 'DENIED grant' end
-  if fence ~= '' and fence ~= (job.fence or '0') then return nil, 'LEASE_EXPIRED' end
-  if job.state ~= 'failed' and not Records.is_exhausted(ctx, job) then return nil, 'JOB_NOT_RETRYABLE' end
-  if event and event ~= '0' and event ~= job.last_event then return nil, 'JOB_CHANGED' end
+  if not job then
+    return nil, 'JOB_NOT_FOUND'
+  end
+  if not (ctx.operator_action or Auth.granted(ctx, job.project)) then
+    return nil, 'DENIED grant'
+  end
+  if fence ~= '' and fence ~= (job.fence or '0') then
+    return nil, 'LEASE_EXPIRED'
+  end
+  if job.state ~= 'failed' and not Records.is_exhausted(ctx, job) then
+    return nil, 'JOB_NOT_RETRYABLE'
+  end
+  if event and event ~= '0' and event ~= job.last_event then
+    return nil, 'JOB_CHANGED'
+  end
   if job.unique_key and Unique.holder(ctx, job.project, job.kind, job.unique_key) then
     return nil, 'UNIQUE_KEY_IN_USE'
   end
   if job.state == 'failed' then -- an exhausted job is unfinished, so it already counts
     local problem = Controls.charge_requeue(ctx, job)
-    if problem then return nil, problem end
+    if problem then
+      return nil, problem
+    end
   end
 
   Transitions.requeue(ctx, job)

@@ -10,10 +10,14 @@ local Idempotency = require('lib.idempotency')
 local Script = require('lib.script')
 
 return Script.operator(function(ctx, state, reason)
-  if ctx.replay then return { 'replayed' } end
+  if ctx.replay then
+    return { 'replayed' }
+  end
   local pause = state == 'paused'
   local paused = redis.call('HEXISTS', ctx.profile_key, 'paused') == 1
-  if paused == pause then return { 'unchanged' } end
+  if paused == pause then
+    return { 'unchanged' }
+  end
 
   Events.record_for_profile(ctx, pause and 'profile.paused' or 'profile.resumed', { reason = reason })
   Context.set_control(ctx, 'paused', pause and (reason == '' and '1' or reason))

@@ -18,10 +18,16 @@ local function run(ctx, name, ...)
 end
 
 return Script.operator(Index.buffered(function(ctx, reason, ...)
-  if ctx.replay then return { 'replayed', ctx.replay } end
+  if ctx.replay then
+    return { 'replayed', ctx.replay }
+  end
   local digits = ''
-  for _, request in ipairs({ ... }) do digits = digits .. run(ctx, unpack(cjson.decode(request))) end
-  if not digits:find('1') then return { 'unchanged', '0 ' .. digits } end
+  for _, request in ipairs({ ... }) do
+    digits = digits .. run(ctx, unpack(cjson.decode(request)))
+  end
+  if not digits:find('1') then
+    return { 'unchanged', '0 ' .. digits }
+  end
   local result = Events.record_for_profile(ctx, 'profile.repaired', { reason = reason }) .. ' ' .. digits
   Idempotency.store(ctx, result)
   return { 'written', result }

@@ -7,36 +7,61 @@ local Stats = require('engine.stats')
 local Text = require('cli.text')
 local Views = require('engine.views')
 local USAGE = {
-  'status [FROM cursor]', 'failures [kind] [FROM cursor]', 'job id', 'explain id', 'retry id [BY name]',
-  'run_now id [BY name]', 'cancel id [reason] [BY name]', 'pause kind [BY name]', 'resume kind [BY name]',
-  'pause_profile [reason] [BY name]', 'resume_profile [BY name]',
+  'status [FROM cursor]',
+  'failures [kind] [FROM cursor]',
+  'job id',
+  'explain id',
+  'retry id [BY name]',
+  'run_now id [BY name]',
+  'cancel id [reason] [BY name]',
+  'pause kind [BY name]',
+  'resume kind [BY name]',
+  'pause_profile [reason] [BY name]',
+  'resume_profile [BY name]',
 }
 local MAX_LENGTHS = { id = Limits.link, kind = Limits.kind, reason = Limits.reason, name = Limits.project }
 local HINTS = {
-  JOB_NOT_FOUND = 'this profile has no job with that ID', JOB_ALREADY_TERMINAL = 'the job has already finished',
-  JOB_NOT_RETRYABLE = 'the job is neither failed nor exhausted', PAUSED = 'run resume_profile first',
-  UNIQUE_KEY_IN_USE = 'another job holds its unique key', LIMIT_REACHED = 'too many kinds are limited or paused',
+  JOB_NOT_FOUND = 'this profile has no job with that ID',
+  JOB_ALREADY_TERMINAL = 'the job has already finished',
+  JOB_NOT_RETRYABLE = 'the job is neither failed nor exhausted',
+  PAUSED = 'run resume_profile first',
+  UNIQUE_KEY_IN_USE = 'another job holds its unique key',
+  LIMIT_REACHED = 'too many kinds are limited or paused',
   JOB_NOT_DELAYED = 'the job is neither delayed nor retrying, and its group is not delayed',
   QUOTA_EXCEEDED = 'the project has no room for the job; wait, or raise max_jobs or max_bytes',
 }
 local STATUSES = {
-  'queued', 'delayed', 'retrying', 'blocked', 'claimed', 'expired', 'exhausted', 'completed', 'failed',
+  'queued',
+  'delayed',
+  'retrying',
+  'blocked',
+  'claimed',
+  'expired',
+  'exhausted',
+  'completed',
+  'failed',
 }
 local FAILURE_ORDER = { retrying = '1', exhausted = '-1', failed = '-1' } -- next due first, or else newest first
 local MAX_FAILURES, PAYLOAD_BYTES = 20, 1000
 local Commands = {}
 
-local function fail(message) error(message, 0) end
+local function fail(message)
+  error(message, 0)
+end
 
 local function show(ctx, label, value)
-  if value and value ~= '' then table.insert(ctx.lines, Text.line(label .. ': ' .. value)) end
+  if value and value ~= '' then
+    table.insert(ctx.lines, Text.line(label .. ': ' .. value))
+  end
 end
 
 -- Runs a script as the operator and returns the fields of its reply. A rejection ends the command.
 local function run(ctx, script, ...)
   local reply = script({ ctx.profile_key }, { ctx.actor, ctx.holder, '', '', '', ... })
   local code = reply.err and reply.err:match('%S+')
-  if code then fail(HINTS[code] and code .. ' ' .. HINTS[code] or reply.err) end
+  if code then
+    fail(HINTS[code] and code .. ' ' .. HINTS[code] or reply.err)
+  end
   return unpack(reply)
 end
 
@@ -51,7 +76,9 @@ end
 -- Includes the kinds that have no jobs, and therefore no queue.
 local function show_paused_kinds(ctx)
   local limits = redis.call('HGETALL', ctx.prefix .. 'limits')
-  for n = 1, #limits, 2 do show(ctx, 'paused kind', limits[n + 1] == '0' and limits[n]) end
+  for n = 1, #limits, 2 do
+    show(ctx, 'paused kind', limits[n + 1] == '0' and limits[n])
+  end
 end
 
 function Commands.status(ctx, input)
@@ -62,11 +89,19 @@ function Commands.status(ctx, input)
   for _, row in ipairs(rows) do
     local parts, counts, limit, paused, stopped, rate = {}, unpack(row)
     for n, status in ipairs(STATUSES) do
-      if n == 1 or counts[n + 2] > 0 then table.insert(parts, counts[n + 2] .. ' ' .. status) end
+      if n == 1 or counts[n + 2] > 0 then
+        table.insert(parts, counts[n + 2] .. ' ' .. status)
+      end
     end
-    if limit > 0 then table.insert(parts, 'limit ' .. limit) end
-    if rate ~= '' then table.insert(parts, 'rate ' .. rate) end
-    if stopped == 1 then table.insert(parts, (paused == 1 or ctx.controls.paused) and 'paused' or 'drained') end
+    if limit > 0 then
+      table.insert(parts, 'limit ' .. limit)
+    end
+    if rate ~= '' then
+      table.insert(parts, 'rate ' .. rate)
+    end
+    if stopped == 1 then
+      table.insert(parts, (paused == 1 or ctx.controls.paused) and 'paused' or 'drained')
+    end
     show(ctx, counts[2] .. (counts[1] ~= '' and ' in ' or '') .. counts[1], table.concat(parts, ', '))
   end
   show(ctx, 'more', cursor ~= '' and 'repeat with FROM ' .. cursor)
@@ -75,7 +110,9 @@ end
 -- A cursor is `<status>/<cursor of jobs>/<cursor of queues>`.
 function Commands.failures(ctx, input)
   local only, from, page = (input.cursor or ''):match('^(%l+)/(.-)/(.*)')
-  if input.cursor and not FAILURE_ORDER[only] then fail('ERR FROM needs a cursor from a reply') end
+  if input.cursor and not FAILURE_ORDER[only] then
+    fail('ERR FROM needs a cursor from a reply')
+  end
   for _, status in ipairs(only and { only } or { 'retrying', 'exhausted', 'failed' }) do
     local filters = cjson.encode({ status = status, kind = input.kind, cancelled = false })
     local script, order = require('queries.job_list_by_status'), FAILURE_ORDER[status]
@@ -105,7 +142,9 @@ function Commands.job(ctx, input)
   show(ctx, 'result', result)
   show(ctx, 'error', Views.last_error(ctx, job))
   local ok, latest = pcall(cjson.decode, (errors[#errors] or ''):match('{.*'))
-  for line in tostring(ok and latest.detail or ''):gmatch('[^\n]+') do show(ctx, 'detail', line) end
+  for line in tostring(ok and latest.detail or ''):gmatch('[^\n]+') do
+    show(ctx, 'detail', line)
+  end
 end
 
 function Commands.explain(ctx, input)
@@ -126,7 +165,9 @@ function Commands.retry(ctx, input)
   change(ctx, input.id, 'requeued', require('admin.job_requeue'), 'operator', input.id, '')
 end
 
-function Commands.run_now(ctx, input) change(ctx, input.id, 'due now', require('admin.job_run_now'), input.id) end
+function Commands.run_now(ctx, input)
+  change(ctx, input.id, 'due now', require('admin.job_run_now'), input.id)
+end
 
 function Commands.cancel(ctx, input)
   change(ctx, input.id, 'cancelled', require('admin.job_cancel'), 'operator', input.id, input.reason or 'cancelled')
@@ -136,20 +177,28 @@ local function set_kind(ctx, kind, state, paused)
   local script = require('admin.kind_set')
   local cursor = change(ctx, kind, state, script, kind, 'paused', paused, '')
   -- Finish in this call: a person might not repeat it, which would leave the kind's leases miscounted.
-  while cursor ~= '' do cursor = select(2, run(ctx, script, kind, 'paused', paused, cursor)) end
+  while cursor ~= '' do
+    cursor = select(2, run(ctx, script, kind, 'paused', paused, cursor))
+  end
   local queues, more = Stats.queues(ctx, '', nil, kind)
   show(ctx, 'warning', not queues[1] and more == '' and 'there are no jobs of this kind')
 end
 
-function Commands.pause(ctx, input) set_kind(ctx, input.kind, 'paused', '1') end
+function Commands.pause(ctx, input)
+  set_kind(ctx, input.kind, 'paused', '1')
+end
 
-function Commands.resume(ctx, input) set_kind(ctx, input.kind, 'running', '') end
+function Commands.resume(ctx, input)
+  set_kind(ctx, input.kind, 'running', '')
+end
 
 function Commands.pause_profile(ctx, input)
   change(ctx, 'profile', 'paused', require('admin.profile_pause'), 'paused', input.reason or '')
 end
 
-function Commands.resume_profile(ctx) change(ctx, 'profile', 'running', require('admin.profile_pause'), '', '') end
+function Commands.resume_profile(ctx)
+  change(ctx, 'profile', 'running', require('admin.profile_pause'), '', '')
+end
 
 -- Returns the arguments by their names in a line of USAGE.
 local function parse(usage, args)
@@ -160,9 +209,13 @@ local function parse(usage, args)
   end
   for optional, name in usage:gsub(' %[%u.*', ''):gmatch(' (%[?)(%l+)') do
     input[name] = table.remove(args, 1)
-    if not input[name] and optional == '' then fail('ERR missing ' .. name .. '; usage: ' .. usage) end
+    if not input[name] and optional == '' then
+      fail('ERR missing ' .. name .. '; usage: ' .. usage)
+    end
   end
-  if args[1] then fail('ERR too many arguments; usage: ' .. usage) end
+  if args[1] then
+    fail('ERR too many arguments; usage: ' .. usage)
+  end
   for name, limit in pairs(MAX_LENGTHS) do
     if input[name] and not Text.is_printable(input[name], limit) then
       fail('ERR ' .. name .. ' must be 1 to ' .. limit .. ' printable characters')
@@ -190,7 +243,9 @@ local function dispatch(keys, name, ...)
   local help = { Text.line('FCALL shampoo_<command> 1 <profile> <arguments>, where the commands are:') }
   for _, usage in ipairs(USAGE) do
     if usage:match('%S+') == name then
-      if #keys ~= 1 then fail('ERR name one profile, as in FCALL shampoo_' .. name .. ' 1 default') end
+      if #keys ~= 1 then
+        fail('ERR name one profile, as in FCALL shampoo_' .. name .. ' 1 default')
+      end
       local input = parse(usage, { ... })
       local ctx = open(keys[1], input.name or 'redis-cli')
       Commands[name](ctx, input)
@@ -204,7 +259,9 @@ end
 -- Returns errors instead of raising them, because Redis would append a source location.
 return function(...)
   local _, reply = pcall(dispatch, ...)
-  if type(reply) == 'table' then return reply end
+  if type(reply) == 'table' then
+    return reply
+  end
   if reply:find('ACL failure', 1, true) or reply:find('The user executing the script', 1, true) then
     reply = reply .. '; the ACL may be outdated: see the rules in deploy/redis/'
   end

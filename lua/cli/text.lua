@@ -1,12 +1,14 @@
 -- Text to and from a terminal.
 local MAX_LINE_BYTES = 300
-local UTF8_SEQUENCES = { '[\194-\223][\128-\191]', '[\224-\239][\128-\191][\128-\191]',
-  '[\240-\244][\128-\191][\128-\191][\128-\191]' }
+local UTF8_SEQUENCES =
+  { '[\194-\223][\128-\191]', '[\224-\239][\128-\191][\128-\191]', '[\240-\244][\128-\191][\128-\191][\128-\191]' }
 local Text = {}
 
 -- Whether `text` is 1 to `limit` characters of UTF-8, without control characters.
 function Text.is_printable(text, limit)
-  for _, sequence in ipairs(UTF8_SEQUENCES) do text = text:gsub(sequence, '.') end
+  for _, sequence in ipairs(UTF8_SEQUENCES) do
+    text = text:gsub(sequence, '.')
+  end
   return #text <= limit and text:find('^[ -~]+$')
 end
 
@@ -18,7 +20,9 @@ end
 
 -- Returns a status reply, which redis-cli prints unquoted. Job data must not be able to send terminal escapes.
 function Text.line(text)
-  if #text > MAX_LINE_BYTES then text = text:sub(1, MAX_LINE_BYTES):gsub('[\192-\255][\128-\191]*$', '') .. '...' end
+  if #text > MAX_LINE_BYTES then
+    text = text:sub(1, MAX_LINE_BYTES):gsub('[\192-\255][\128-\191]*$', '') .. '...'
+  end
   return redis.status_reply((text:gsub('%c', ' '):gsub('\194[\128-\159]', ' ')))
 end
 

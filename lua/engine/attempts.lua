@@ -9,11 +9,15 @@ local Attempts = {}
 -- Returns the log with the attempt that `job` describes, if it has an owner. Earlier lines make room for it.
 local function with_latest(log, job)
   local fence = tonumber(job.fence)
-  if not (job.owner and fence) then return log end
+  if not (job.owner and fence) then
+    return log
+  end
   -- A fence is the time of its claim, but runs ahead after claims within a millisecond, or if the clock stepped back.
   local started_at = math.min(fence, tonumber(job.changed_at) or fence)
   local _, count = log:gsub('\n', '')
-  if count >= Limits.attempt_log then log = log:sub(log:find('\n', 1, true) + 1) end
+  if count >= Limits.attempt_log then
+    log = log:sub(log:find('\n', 1, true) + 1)
+  end
   local entry = { job.attempts or '0', string.format('%.0f', started_at), job.owner, job.holder or '' }
   return log .. cjson.encode(entry) .. '\n'
 end
@@ -27,6 +31,8 @@ function Attempts.read(key)
 end
 
 -- Stores the latest attempt. Call it once, before the job loses its owner or gets another.
-function Attempts.save(key) redis.call('HSET', key, 'attempt_log', Attempts.read(key)) end
+function Attempts.save(key)
+  redis.call('HSET', key, 'attempt_log', Attempts.read(key))
+end
 
 return Attempts

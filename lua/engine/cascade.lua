@@ -22,7 +22,9 @@ end
 
 local function unblock(ctx, job)
   call('HDEL', job.key, 'blocked_by')
-  if job.state ~= 'queued' then return end
+  if job.state ~= 'queued' then
+    return
+  end
   local queue, due_at = Queues.get(ctx, job.project, job.kind), tonumber(call('HGET', job.key, 'due_at'))
   Index.remove(ctx, queue, job)
   call('HSET', job.key, 'ready_at', ctx.now_text)
@@ -46,14 +48,20 @@ local function visit(ctx, job_id, parent_id, status)
   local job = Records.read(ctx, job_id)
   local parents = ' ' .. (job and job.blocked_by or '')
   local first, last = parents:find(' ' .. parent_id, 1, true)
-  if not first then return end
+  if not first then
+    return
+  end
   if status ~= 'completed' and not Dependencies.accepts_failure(job, parent_id) then
-    if job.state == 'queued' then Cascade.fail(ctx, job, parent_id, status) end
+    if job.state == 'queued' then
+      Cascade.fail(ctx, job, parent_id, status)
+    end
     return true
   end
   local others = (parents:sub(1, first - 1) .. parents:sub(last + 1)):sub(2)
   if others == '' then
-    if not (job.after_any and wait_for_retried(ctx, job, parent_id)) then unblock(ctx, job) end
+    if not (job.after_any and wait_for_retried(ctx, job, parent_id)) then
+      unblock(ctx, job)
+    end
   else
     call('HSET', job.key, 'blocked_by', others)
   end
@@ -68,7 +76,11 @@ local function visit_dependents(ctx, entry, ended_at, count)
     redis.pcall('ZRANGE', key, final and 0 or 1, final and '+inf' or ended_at, 'BYSCORE', 'LIMIT', 0, count)
   for _, job_id in ipairs(job_ids) do
     local is_needed = visit(ctx, job_id, parent_id, status)
-    if final or not is_needed then call('ZREM', key, job_id) else call('ZADD', key, 0, job_id) end
+    if final or not is_needed then
+      call('ZREM', key, job_id)
+    else
+      call('ZADD', key, 0, job_id)
+    end
   end
   return #job_ids
 end
@@ -79,14 +91,20 @@ function Cascade.step(ctx)
     Timers.promote(ctx)
     Deadlines.step(ctx)
   end
-  if not Dependencies.pending(ctx) then return end
+  if not Dependencies.pending(ctx) then
+    return
+  end
   Timers.promote(ctx) -- jobs that are already due go first
   local key, budget = ctx.prefix .. 'ended_parents', LINKS_PER_STEP
   while budget > 0 do
     local entry, ended_at = unpack(call('ZRANGE', key, 0, 0, 'WITHSCORES'))
-    if not entry then break end
+    if not entry then
+      break
+    end
     local visited = visit_dependents(ctx, entry, ended_at, budget)
-    if visited < budget then call('ZREM', key, entry) end
+    if visited < budget then
+      call('ZREM', key, entry)
+    end
     budget = budget - math.max(1, visited)
   end
   Index.flush(ctx)
@@ -94,7 +112,9 @@ end
 
 -- Like Timers.promote, followed by a step.
 function Cascade.advance(ctx)
-  if ctx.next_due > ctx.now and ctx.next_deadline > ctx.now then return end
+  if ctx.next_due > ctx.now and ctx.next_deadline > ctx.now then
+    return
+  end
   local promoted = Timers.promote(ctx)
   Cascade.step(ctx)
   return promoted

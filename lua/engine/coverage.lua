@@ -24,11 +24,16 @@ local function read_fleet(ctx)
   local since = '(' .. string.format('%.0f', ctx.now - Heartbeats.TTL_MS)
   for _, client_id in ipairs(call('ZRANGE', ctx.prefix .. 'workers', since, '+inf', 'BYSCORE', 'LIMIT', 0, MAX_READ)) do
     local fields = call('HGETALL', Heartbeats.key(ctx, client_id))
-    if not spend(fleet, 1 + #fields / 2) then break end
+    if not spend(fleet, 1 + #fields / 2) then
+      break
+    end
     for n = 2, #fields, 2 do
       local worker = Heartbeats.is_live(ctx, fields[n]) and Heartbeats.decode(fields[n])
-      if worker and not Controls.is_drained(ctx, 'principal', client_id)
-        and not Controls.is_drained(ctx, 'holder', worker.holder) then
+      if
+        worker
+        and not Controls.is_drained(ctx, 'principal', client_id)
+        and not Controls.is_drained(ctx, 'holder', worker.holder)
+      then
         worker.client_id = client_id
         fleet[#fleet + 1] = worker
       end
@@ -43,35 +48,52 @@ local function has_worker(ctx, queue)
   for _, worker in ipairs(ctx.fleet) do
     if not checked[worker.client_id] and Heartbeats.asks_for(worker, queue.project, queue.kind) then
       checked[worker.client_id] = true
-      if not spend(ctx.fleet, 1) then break end
+      if not spend(ctx.fleet, 1) then
+        break
+      end
       local key = ctx.prefix .. 'principal:' .. worker.client_id
       local state, star, grant = unpack(call('HMGET', key, 'state', 'grant:*', 'grant:' .. queue.project))
-      if state == 'live' and (star or grant) then return true end
+      if state == 'live' and (star or grant) then
+        return true
+      end
     end
   end
   return ctx.fleet.budget <= 0
 end
 
 local function has_live_lease(ctx, queue)
-  local function has(index) return call('ZCOUNT', Queues.key(ctx, index, queue), '(' .. ctx.now_text, '+inf') > 0 end
+  local function has(index)
+    return call('ZCOUNT', Queues.key(ctx, index, queue), '(' .. ctx.now_text, '+inf') > 0
+  end
   return has('leases') or has('last_leases')
 end
 
 local function is_at_limit(ctx, kind)
   ctx.kind_blockers = ctx.kind_blockers or {}
-  if ctx.kind_blockers[kind] == nil then ctx.kind_blockers[kind] = Blockers.kind(ctx, kind) or false end
+  if ctx.kind_blockers[kind] == nil then
+    ctx.kind_blockers[kind] = Blockers.kind(ctx, kind) or false
+  end
   return ctx.kind_blockers[kind]
 end
 
 -- Returns the number of a queue's due jobs if some are claimable and nobody is there to claim them. Otherwise 0.
 function Coverage.count_unserved(ctx, queue)
-  local is_stopped = ctx.controls and ctx.controls.paused or Controls.is_drained(ctx, 'project', queue.project)
+  local is_stopped = ctx.controls and ctx.controls.paused
+    or Controls.is_drained(ctx, 'project', queue.project)
     or Controls.limit(ctx, queue.kind) == 0
-  if is_stopped then return 0 end
+  if is_stopped then
+    return 0
+  end
   local _, due, grouped = Stats.count(ctx, queue)
-  if due <= grouped and call('ZCARD', Queues.key(ctx, 'ready', queue)) == 0 then return 0 end -- no group is open
-  local is_served = has_live_lease(ctx, queue) or Metrics.was_claimed_lately(ctx, queue)
-    or Subscriptions.has_live_worker(ctx, queue) or has_worker(ctx, queue) or is_at_limit(ctx, queue.kind)
+  -- No group is open.
+  if due <= grouped and call('ZCARD', Queues.key(ctx, 'ready', queue)) == 0 then
+    return 0
+  end
+  local is_served = has_live_lease(ctx, queue)
+    or Metrics.was_claimed_lately(ctx, queue)
+    or Subscriptions.has_live_worker(ctx, queue)
+    or has_worker(ctx, queue)
+    or is_at_limit(ctx, queue.kind)
   return is_served and 0 or due
 end
 

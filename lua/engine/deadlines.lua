@@ -16,8 +16,12 @@ local Deadlines = {}
 function Deadlines.enforce(ctx, job_id)
   local job = Records.read(ctx, job_id)
   local deadline = job and job.state == 'queued' and Records.deadline(job)
-  if not deadline then return call('ZREM', ctx.prefix .. 'deadlines', job_id) end
-  if deadline > ctx.now then return call('ZADD', ctx.prefix .. 'deadlines', job.start_by, job_id) end
+  if not deadline then
+    return call('ZREM', ctx.prefix .. 'deadlines', job_id)
+  end
+  if deadline > ctx.now then
+    return call('ZADD', ctx.prefix .. 'deadlines', job.start_by, job_id)
+  end
   Transitions.fail_as_system(ctx, job, 'not started within its ttl_seconds')
 end
 

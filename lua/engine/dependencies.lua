@@ -11,10 +11,14 @@ local Records = require('engine.records')
 local call = redis.call
 local Dependencies = {}
 
-function Dependencies.key(ctx, parent_id) return ctx.prefix .. 'dependents:' .. parent_id end
+function Dependencies.key(ctx, parent_id)
+  return ctx.prefix .. 'dependents:' .. parent_id
+end
 
 -- Iterates over the IDs of a job's parents. One that is in both lists comes twice.
-function Dependencies.parents(job) return ((job.after or '') .. ' ' .. (job.after_any or '')):gmatch('%S+') end
+function Dependencies.parents(job)
+  return ((job.after or '') .. ' ' .. (job.after_any or '')):gmatch('%S+')
+end
 
 -- Whether any end of one of its parents will do for a job. A parent that is in both lists must complete.
 function Dependencies.accepts_failure(job, parent_id)
@@ -43,16 +47,22 @@ function Dependencies.refresh(ctx, job, ended_id)
     end
   end
   job.blocked_by = pending[1] and table.concat(pending, ' ')
-  if not job.blocked_by then return call('HDEL', job.key, 'blocked_by') end
+  if not job.blocked_by then
+    return call('HDEL', job.key, 'blocked_by')
+  end
   call('HSET', job.key, 'blocked_by', job.blocked_by)
 end
 
 -- Whether dependents are left to visit. The profile's `next_due` is 0 meanwhile, so this normally costs no command.
-function Dependencies.pending(ctx) return ctx.next_due == 0 and call('EXISTS', ctx.prefix .. 'ended_parents') == 1 end
+function Dependencies.pending(ctx)
+  return ctx.next_due == 0 and call('EXISTS', ctx.prefix .. 'ended_parents') == 1
+end
 
 -- Schedules a visit to a job's dependents. `status` is as in engine.hooks, or 'missing'.
 function Dependencies.parent_ended(ctx, parent_id, status)
-  if call('EXISTS', Dependencies.key(ctx, parent_id)) == 0 then return end
+  if call('EXISTS', Dependencies.key(ctx, parent_id)) == 0 then
+    return
+  end
   call('ZADD', ctx.prefix .. 'ended_parents', Events.newest(ctx), parent_id .. ' ' .. status)
   call('HSET', ctx.profile_key, 'next_due', '0')
   ctx.next_due, ctx.check_timer_polls = 0, true
@@ -70,7 +80,9 @@ end
 
 -- Removes the links of a failed job that is deleted. Its parents may stay unfinished for any length of time.
 function Dependencies.unlink(ctx, job)
-  for parent_id in job.blocked_by:gmatch('%S+') do redis.pcall('ZREM', Dependencies.key(ctx, parent_id), job.id) end
+  for parent_id in job.blocked_by:gmatch('%S+') do
+    redis.pcall('ZREM', Dependencies.key(ctx, parent_id), job.id)
+  end
 end
 
 return Dependencies

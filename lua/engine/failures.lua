@@ -4,13 +4,18 @@ local Counters = require('engine.counters')
 local Limits = require('limits')
 local Failures = {}
 
-function Failures.key(ctx, job_id) return ctx.prefix .. 'errors:' .. job_id end
+function Failures.key(ctx, job_id)
+  return ctx.prefix .. 'errors:' .. job_id
+end
 
 -- Stores the error of the current attempt. Returns the job's growth; see Counters.resize.
 function Failures.add(ctx, queue, job, encoded)
   local key, entry = Failures.key(ctx, job.id), (job.attempts or '0') .. ' ' .. ctx.now_text .. ' ' .. encoded
   local length = tonumber(redis.pcall('RPUSH', key, entry))
-  if not length then return nil end -- a corrupt list must not prevent the outcome
+  -- A corrupt list must not prevent the outcome.
+  if not length then
+    return nil
+  end
   local growth = #entry - (length > Limits.errors and #redis.call('LPOP', key) or 0)
   return Counters.resize(queue, job, growth)
 end
@@ -18,8 +23,12 @@ end
 -- Returns the entries and their total size.
 function Failures.read(ctx, job_id)
   local entries, bytes = redis.pcall('LRANGE', Failures.key(ctx, job_id), -Limits.errors, -1), 0
-  if entries.err then return {}, 0 end
-  for _, entry in ipairs(entries) do bytes = bytes + #entry end
+  if entries.err then
+    return {}, 0
+  end
+  for _, entry in ipairs(entries) do
+    bytes = bytes + #entry
+  end
   return entries, bytes
 end
 
@@ -27,7 +36,9 @@ end
 function Failures.summary(ctx, job)
   local entry = redis.pcall('LRANGE', Failures.key(ctx, job.id), -1, -1)[1] or ''
   local attempt, at, start = entry:match('^(%d+) (%d+) ()')
-  if attempt ~= job.attempts or at ~= job.changed_at then return nil end
+  if attempt ~= job.attempts or at ~= job.changed_at then
+    return nil
+  end
   local ok, text = pcall(function() -- the entry may be corrupt
     local stored = cjson.decode(entry:sub(start))
     local text = stored.type .. (stored.message ~= '' and ': ' or '') .. stored.message

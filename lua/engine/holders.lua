@@ -27,7 +27,9 @@ function Holders.list(ctx)
 end
 
 function Holders.is_drained(ctx, holder)
-  if not (ctx.controls and ctx.controls.holders_due) then return false end
+  if not (ctx.controls and ctx.controls.holders_due) then
+    return false
+  end
   return (tonumber(call('HGET', ctx.profile_key, 'holder:' .. holder)) or 0) > ctx.now
 end
 
@@ -42,19 +44,27 @@ end
 
 -- Drains a holder for the full time, or resumes it.
 function Holders.set(ctx, holder, drain)
-  if drain then restart(ctx, holder) else call('HDEL', ctx.profile_key, 'holder:' .. holder) end
+  if drain then
+    restart(ctx, holder)
+  else
+    call('HDEL', ctx.profile_key, 'holder:' .. holder)
+  end
   update_due(ctx)
 end
 
 -- Gives the caller's drain the full time again. One that has expired stays so.
 function Holders.renew(ctx)
-  if Holders.is_drained(ctx, ctx.holder) then restart(ctx, ctx.holder) end
+  if Holders.is_drained(ctx, ctx.holder) then
+    restart(ctx, ctx.holder)
+  end
 end
 
 -- Removes the expired entries, with an event for each. Nobody needs waking: a holder that waits would have renewed.
 function Holders.remove_expired(ctx)
   local due = ctx.controls and ctx.controls.holders_due
-  if not due or (tonumber(due) or 0) > ctx.now then return end
+  if not due or (tonumber(due) or 0) > ctx.now then
+    return
+  end
   local _, expired = Holders.list(ctx)
   local caller = ctx.caller
   ctx.caller = Events.SYSTEM_CALLER

@@ -37,12 +37,17 @@ local Metrics = {}
 
 -- Counts a claim (`wait`) or an outcome, with its duration if it has one. Buffered until `flush`.
 function Metrics.add(queue, series, ms)
-  if not queue.metrics then queue.metrics = { first = nil } end -- sized for one job
+  -- Sized for one job.
+  if not queue.metrics then
+    queue.metrics = { first = nil }
+  end
   local buffer, fields = queue.metrics, FIELDS[series]
   local field, amount = fields.untimed, 1
   if ms then
     local n = 1
-    while ms > BOUNDS[n] do n = n + 1 end
+    while ms > BOUNDS[n] do
+      n = n + 1
+    end
     field = fields[n]
     if ms > MAX_PACKED_MS then
       buffer[fields.sum] = (buffer[fields.sum] or 0) + ms
@@ -55,7 +60,9 @@ end
 
 local function parse_entry(field, value)
   local minute, series, bucket, queue_name = field:match('^(%d+) (%l+) (%S+) (.*)$')
-  if not minute then return nil end
+  if not minute then
+    return nil
+  end
   local project, kind = Codec.split(queue_name)
   local entry = { minute = tonumber(minute), series = series, bucket = bucket, project = project, kind = kind }
   entry.queue_name = queue_name
@@ -71,7 +78,9 @@ end
 -- Returns the entries that are not yet in the totals and the rates: minute, series, bucket, project, kind, count, ms.
 function Metrics.read_recent(ctx)
   local stored, entries = call('HGETALL', ctx.prefix .. 'metrics_recent'), {}
-  for n = 1, #stored, 2 do entries[#entries + 1] = parse_entry(stored[n], stored[n + 1]) end
+  for n = 1, #stored, 2 do
+    entries[#entries + 1] = parse_entry(stored[n], stored[n + 1])
+  end
   return entries
 end
 
@@ -79,7 +88,9 @@ end
 function Metrics.sum_by_field(entries)
   local amounts = {}
   local function add(field, amount)
-    if amount > 0 then amounts[field] = (amounts[field] or 0) + amount end
+    if amount > 0 then
+      amounts[field] = (amounts[field] or 0) + amount
+    end
   end
   for _, entry in ipairs(entries) do
     if entry.series ~= 'created' then
@@ -90,9 +101,13 @@ function Metrics.sum_by_field(entries)
   return amounts
 end
 
-local function current_minute(ctx) return math.floor(ctx.now / MINUTE_MS) end
+local function current_minute(ctx)
+  return math.floor(ctx.now / MINUTE_MS)
+end
 
-local function claimed_key(ctx, minute) return ctx.prefix .. 'rates:claimed:minute:' .. format('%d', minute) end
+local function claimed_key(ctx, minute)
+  return ctx.prefix .. 'rates:claimed:minute:' .. format('%d', minute)
+end
 
 -- Returns, by queue name, the latest minute with a claim or the end of a run, if that was lately.
 local function latest_claims(ctx, entries)
@@ -109,11 +124,15 @@ end
 -- Whether one of a queue's jobs was claimed, or ended a run, in this minute or the LATELY_MINUTES before it.
 function Metrics.was_claimed_lately(ctx, queue)
   ctx.latest_claims = ctx.latest_claims or latest_claims(ctx, Metrics.read_recent(ctx))
-  if ctx.latest_claims[queue.name] then return true end
+  if ctx.latest_claims[queue.name] then
+    return true
+  end
   local since = current_minute(ctx) - LATELY_MINUTES
   for minute = current_minute(ctx), since, -1 do
     local latest = tonumber(call('HGET', claimed_key(ctx, minute), queue.name))
-    if latest then return latest >= since end
+    if latest then
+      return latest >= since
+    end
   end
   return false
 end
@@ -124,7 +143,9 @@ local function keep_latest_claims(ctx, entries)
     table.insert(fields, name)
     table.insert(fields, format('%d', minute))
   end
-  if not fields[1] then return end
+  if not fields[1] then
+    return
+  end
   call('HSET', key, unpack(fields))
   call('PEXPIRE', key, format('%d', (LATELY_MINUTES + 1) * MINUTE_MS))
 end
@@ -141,7 +162,9 @@ end
 
 local function register_kind(ctx, kind)
   local key, field = ctx.prefix .. 'metrics', 'order - ' .. kind
-  if try_call('HEXISTS', key, field) == 0 then call('HSET', key, field, call('HLEN', key)) end
+  if try_call('HEXISTS', key, field) == 0 then
+    call('HSET', key, field, call('HLEN', key))
+  end
 end
 
 -- Returns whether the field is new.
@@ -151,20 +174,28 @@ local function increment(ctx, queue, middle, amount)
 end
 
 local function empty_if_full(ctx)
-  if call('HLEN', ctx.prefix .. 'metrics_recent') > MAX_RECENT_FIELDS then empty_recent(ctx) end
+  if call('HLEN', ctx.prefix .. 'metrics_recent') > MAX_RECENT_FIELDS then
+    empty_recent(ctx)
+  end
 end
 
 function Metrics.count_created(ctx, queue, count)
-  if increment(ctx, queue, FIELDS.created.untimed, count) then pcall(empty_if_full, ctx) end
+  if increment(ctx, queue, FIELDS.created.untimed, count) then
+    pcall(empty_if_full, ctx)
+  end
 end
 
 function Metrics.flush(ctx, queue)
   local buffer, has_grown = queue.metrics, false
   queue.metrics = false
   for middle, amount in pairs(buffer) do
-    if increment(ctx, queue, middle, amount) then has_grown = true end
+    if increment(ctx, queue, middle, amount) then
+      has_grown = true
+    end
   end
-  if not has_grown then return end
+  if not has_grown then
+    return
+  end
   pcall(register_kind, ctx, queue.kind)
   pcall(empty_if_full, ctx)
 end
@@ -172,7 +203,9 @@ end
 -- To a scraper this is a counter reset. Only kinds that are still in use come back.
 function Metrics.bound(ctx)
   local key = ctx.prefix .. 'metrics'
-  if (tonumber(try_call('HLEN', key)) or 0) <= MAX_FIELDS then return end
+  if (tonumber(try_call('HLEN', key)) or 0) <= MAX_FIELDS then
+    return
+  end
   pcall(empty_recent, ctx)
   call('UNLINK', key)
 end

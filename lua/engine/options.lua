@@ -27,27 +27,45 @@ function Options.is_trace(value)
 end
 
 local function is_valid(name, value)
-  if name == 'trace' then return Options.is_trace(value) end
+  if name == 'trace' then
+    return Options.is_trace(value)
+  end
   local rule = JobOptions.RULES[name] or OTHER_RULES[name]
-  if not rule then return false end
+  if not rule then
+    return false
+  end
   local measure, minimum, maximum = unpack(rule)
-  if measure == 'number' then return type(value) == 'number' and Options.in_range(value, minimum, maximum) end
-  if type(value) ~= 'string' then return false end
-  if measure == 'bytes' then return Options.in_range(#value, minimum, maximum) end
+  if measure == 'number' then
+    return type(value) == 'number' and Options.in_range(value, minimum, maximum)
+  end
+  if type(value) ~= 'string' then
+    return false
+  end
+  if measure == 'bytes' then
+    return Options.in_range(#value, minimum, maximum)
+  end
   local _, ids = value:gsub('%S+', '')
   return Options.in_range(ids, minimum, maximum)
 end
 
 -- Returns the options, with `due_at` set if there is a delay, or nil and an error.
 function Options.decode(ctx, text)
-  if text == '' then return Options.NONE end
+  if text == '' then
+    return Options.NONE
+  end
   local ok, options = pcall(cjson.decode, text)
-  if not ok or type(options) ~= 'table' then return nil, 'INVALID_ARGUMENT options' end
+  if not ok or type(options) ~= 'table' then
+    return nil, 'INVALID_ARGUMENT options'
+  end
   for name, value in pairs(options) do
-    if not is_valid(name, value) then return nil, 'INVALID_ARGUMENT options' end
+    if not is_valid(name, value) then
+      return nil, 'INVALID_ARGUMENT options'
+    end
   end
   options.due_at = options.run_at_ms or options.delay_ms and ctx.now + options.delay_ms
-  if options.due_at and options.due_at > ctx.now + MAX_DELAY_MS then return nil, 'INVALID_ARGUMENT run_at' end
+  if options.due_at and options.due_at > ctx.now + MAX_DELAY_MS then
+    return nil, 'INVALID_ARGUMENT run_at'
+  end
   return options
 end
 

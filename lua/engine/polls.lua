@@ -15,7 +15,9 @@ local Polls = {}
 
 local function is_awaited(ctx, queue)
   local is_paused = Controls.limit(ctx, queue.kind) == 0
-  if is_paused or Controls.is_drained(ctx, 'project', queue.project) then return false end
+  if is_paused or Controls.is_drained(ctx, 'project', queue.project) then
+    return false
+  end
   return Subscriptions.has_idle_worker(ctx, queue)
 end
 
@@ -29,7 +31,9 @@ end
 local function awaited_in_kind(ctx, kind)
   for _, project in ipairs(call('ZRANGE', ctx.prefix .. 'rotation:' .. kind, 0, PAGE_SIZE - 1)) do
     local queue = Queues.get(ctx, project, kind)
-    if is_awaited(ctx, queue) then return queue end
+    if is_awaited(ctx, queue) then
+      return queue
+    end
   end
 end
 
@@ -37,13 +41,17 @@ local function awaited_in_group(ctx, name)
   local project = Codec.split(name)
   for _, kind in ipairs(call('ZRANGE', ctx.prefix .. 'group_kinds:' .. name, 0, PAGE_SIZE - 1)) do
     local queue = Queues.get(ctx, project, kind)
-    if is_awaited(ctx, queue) then return queue end
+    if is_awaited(ctx, queue) then
+      return queue
+    end
   end
 end
 
 local function awaited_in_recheck(ctx, member)
   local target, name = member:match('^(%S*) ?(.*)')
-  if target == 'kind' then return awaited_in_kind(ctx, name) end
+  if target == 'kind' then
+    return awaited_in_kind(ctx, name)
+  end
   return awaited_in_group(ctx, name)
 end
 
@@ -59,25 +67,35 @@ local function first_in_index(ctx, index, horizon)
   local timers = call('ZRANGE', key, '-inf', '(' .. int(horizon), 'BYSCORE', 'LIMIT', 0, PAGE_SIZE, 'WITHSCORES')
   for n = 1, #timers, 2 do
     local queue = index.find(ctx, timers[n])
-    if queue then return tonumber(timers[n + 1]), queue end
+    if queue then
+      return tonumber(timers[n + 1]), queue
+    end
   end
-  if #timers < 2 * PAGE_SIZE then return math.huge end
+  if #timers < 2 * PAGE_SIZE then
+    return math.huge
+  end
   -- One of the timers beyond the page may be awaited. Polling for each page of them would be a busy loop.
   return math.max(tonumber(timers[#timers]), ctx.now + UNCHECKED_POLL_MS)
 end
 
 -- Returns the time of the first awaited timer, or else `horizon`, and the timer's queue if that is known.
 local function first_awaited(ctx, horizon)
-  if ctx.next_due == 0 or ctx.next_due >= horizon then return math.min(ctx.next_due, horizon) end
+  if ctx.next_due == 0 or ctx.next_due >= horizon then
+    return math.min(ctx.next_due, horizon)
+  end
   local due, due_queue = horizon, nil
   for _, index in ipairs(INDEXES) do
     local at, queue = first_in_index(ctx, index, due)
-    if at < due then due, due_queue = at, queue end
+    if at < due then
+      due, due_queue = at, queue
+    end
   end
   for kind in pairs(Throttle.rates(ctx)) do
     local at = Throttle.blocked_until(ctx, kind)
     local queue = at and at < due and awaited_in_kind(ctx, kind)
-    if queue then due, due_queue = at, queue end
+    if queue then
+      due, due_queue = at, queue
+    end
   end
   return due, due_queue
 end
@@ -88,20 +106,32 @@ function Polls.unassigned(ctx)
   -- An overdue job may release a dependent of any kind when it fails, so any waiter polls for it.
   local deadline = math.max(ctx.next_deadline, ctx.now + DEADLINE_POLL_MS)
   local due, queue = first_awaited(ctx, math.min(horizon, deadline))
-  if due >= horizon then return nil end
+  if due >= horizon then
+    return nil
+  end
   due = math.max(due, ctx.now)
-  if call('ZCOUNT', key, ctx.now_text, int(due)) == 0 then return due, queue end
-  if call('ZCOUNT', key, ctx.now_text, int(due + BACKUP_DELAY_MS)) < 2 then return due + BACKUP_DELAY_MS, queue end
+  if call('ZCOUNT', key, ctx.now_text, int(due)) == 0 then
+    return due, queue
+  end
+  if call('ZCOUNT', key, ctx.now_text, int(due + BACKUP_DELAY_MS)) < 2 then
+    return due + BACKUP_DELAY_MS, queue
+  end
 end
 
 -- Returns when a new waiter polls next. `list` is the key of its list in engine.subscriptions, if it is in one.
 function Polls.next_for(ctx, list)
   local routine = ctx.now + Limits.wait_poll
   local at, queue = Polls.unassigned(ctx)
-  if not at then return routine end
-  if not queue then return math.min(at, routine) end
+  if not at then
+    return routine
+  end
+  if not queue then
+    return math.min(at, routine)
+  end
   for candidate in Subscriptions.idle_lists(ctx, queue) do
-    if candidate == list then return math.min(at, routine) end
+    if candidate == list then
+      return math.min(at, routine)
+    end
   end
   ctx.check_timer_polls = true
   return routine
@@ -110,11 +140,15 @@ end
 -- Returns a waiter that would otherwise poll later than `at`, and that waits for the queue if there is one.
 function Polls.choose_waiter(ctx, at, queue)
   local sleepers = ctx.prefix .. 'sleepers'
-  if not queue then return call('ZRANGE', sleepers, '+inf', '(' .. int(at), 'BYSCORE', 'REV', 'LIMIT', '0', '1')[1] end
+  if not queue then
+    return call('ZRANGE', sleepers, '+inf', '(' .. int(at), 'BYSCORE', 'REV', 'LIMIT', '0', '1')[1]
+  end
   for list in Subscriptions.idle_lists(ctx, queue) do
     for _, member in ipairs(call('ZRANGE', list, '0', '2', 'REV')) do -- at most two of them poll earlier
       local waiter = member:match('^%S*')
-      if (tonumber(call('ZSCORE', sleepers, waiter)) or 0) > at then return waiter end
+      if (tonumber(call('ZSCORE', sleepers, waiter)) or 0) > at then
+        return waiter
+      end
     end
   end
 end

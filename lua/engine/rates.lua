@@ -14,42 +14,65 @@ local MINUTE_MS, HOUR_MS = 60000, 3600000
 local PERIODS = { minute = { ms = MINUTE_MS, slots = 60 }, hour = { ms = HOUR_MS, slots = 24 } }
 local OPEN_TTL_MS = 25 * HOUR_MS
 local COUNTERS = {
-  'created', 'claimed', 'completed', 'failed', 'cancelled', 'completed_untimed',
-  'claimed_ms', 'completed_ms', 'failed_ms',
+  'created',
+  'claimed',
+  'completed',
+  'failed',
+  'cancelled',
+  'completed_untimed',
+  'claimed_ms',
+  'completed_ms',
+  'failed_ms',
 }
 local TIMED_COUNTER = { wait = 'claimed', completed = 'completed', failed = 'failed' } -- by series
 local UNTIMED_COUNTER = { created = 'created', completed = 'completed_untimed', cancelled = 'cancelled' }
 local ALL = 'all:'
 local Rates = {}
 
-local function key_of(ctx, part, scope) return ctx.prefix .. 'rates:' .. part .. ':' .. scope end
+local function key_of(ctx, part, scope)
+  return ctx.prefix .. 'rates:' .. part .. ':' .. scope
+end
 
-local function project_scope(project) return 'project:' .. project end
+local function project_scope(project)
+  return 'project:' .. project
+end
 
 local function get_table(parent, key)
   parent[key] = parent[key] or {}
   return parent[key]
 end
 
-local function add_to(counters, counter, amount) counters[counter] = (counters[counter] or 0) + (amount or 0) end
+local function add_to(counters, counter, amount)
+  counters[counter] = (counters[counter] or 0) + (amount or 0)
+end
 
 local function add_entry(counters, entry)
   local counter = (entry.bucket == '-' and UNTIMED_COUNTER or TIMED_COUNTER)[entry.series]
-  if not counter then return end
-  if entry.count > 0 then add_to(counters, counter, entry.count) end
-  if entry.ms > 0 then add_to(counters, counter .. '_ms', entry.ms) end
+  if not counter then
+    return
+  end
+  if entry.count > 0 then
+    add_to(counters, counter, entry.count)
+  end
+  if entry.ms > 0 then
+    add_to(counters, counter .. '_ms', entry.ms)
+  end
 end
 
 local function encode_row(index, counters)
   local words = { int(index) }
-  for n, counter in ipairs(COUNTERS) do words[n + 1] = int(counters[counter] or 0) end
+  for n, counter in ipairs(COUNTERS) do
+    words[n + 1] = int(counters[counter] or 0)
+  end
   return table.concat(words, ' ')
 end
 
 local function decode_row(row)
   local next_word, counters = row:gmatch('%d+'), {}
   local index = tonumber(next_word() or '')
-  for _, counter in ipairs(COUNTERS) do counters[counter] = tonumber(next_word() or '') end
+  for _, counter in ipairs(COUNTERS) do
+    counters[counter] = tonumber(next_word() or '')
+  end
   return index, counters
 end
 
@@ -58,19 +81,27 @@ local function read_open(key)
   local fields, by_minute = call('HGETALL', key), {}
   for n = 1, #fields, 2 do
     local minute, counter = fields[n]:match('^(%d+) (.+)$')
-    if minute then add_to(get_table(by_minute, tonumber(minute)), counter, tonumber(fields[n + 1])) end
+    if minute then
+      add_to(get_table(by_minute, tonumber(minute)), counter, tonumber(fields[n + 1]))
+    end
   end
   return by_minute
 end
 
-local function index_in(period, minute) return math.floor(minute * MINUTE_MS / period.ms) end
+local function index_in(period, minute)
+  return math.floor(minute * MINUTE_MS / period.ms)
+end
 
 local function add_to_ring(key, period, minute, counters)
   local index = index_in(period, minute)
   local slot = int(index % period.slots)
   local stored_index, sums = decode_row(call('HGET', key, slot) or '')
-  if stored_index ~= index then sums = {} end
-  for counter, amount in pairs(counters) do add_to(sums, counter, amount) end
+  if stored_index ~= index then
+    sums = {}
+  end
+  for counter, amount in pairs(counters) do
+    add_to(sums, counter, amount)
+  end
   call('HSET', key, slot, encode_row(index, sums))
   call('PEXPIRE', key, int(period.ms * period.slots))
 end
@@ -80,9 +111,13 @@ local function close_other_minutes(ctx, scope, key, current_minute)
   for minute, counters in pairs(read_open(key)) do
     if minute ~= current_minute then
       local fields = {}
-      for counter in pairs(counters) do table.insert(fields, int(minute) .. ' ' .. counter) end
+      for counter in pairs(counters) do
+        table.insert(fields, int(minute) .. ' ' .. counter)
+      end
       call('HDEL', key, unpack(fields))
-      for name, period in pairs(PERIODS) do add_to_ring(key_of(ctx, name, scope), period, minute, counters) end
+      for name, period in pairs(PERIODS) do
+        add_to_ring(key_of(ctx, name, scope), period, minute, counters)
+      end
     end
   end
 end
@@ -90,23 +125,31 @@ end
 local function write(ctx, scope, minute, counters)
   local key, has_grown = key_of(ctx, 'open', scope), false
   for counter, amount in pairs(counters) do
-    if call('HINCRBY', key, int(minute) .. ' ' .. counter, int(amount)) == amount then has_grown = true end
+    if call('HINCRBY', key, int(minute) .. ' ' .. counter, int(amount)) == amount then
+      has_grown = true
+    end
   end
-  if has_grown then close_other_minutes(ctx, scope, key, minute) end
+  if has_grown then
+    close_other_minutes(ctx, scope, key, minute)
+  end
 end
 
 -- Stores entries of engine.metrics, oldest first. One scope's corrupt hash must not affect the others, hence pcall.
 function Rates.add(ctx, entries)
   local by_minute, minutes = {}, {}
   for _, entry in ipairs(entries) do
-    if not by_minute[entry.minute] then table.insert(minutes, entry.minute) end
+    if not by_minute[entry.minute] then
+      table.insert(minutes, entry.minute)
+    end
     local by_scope = get_table(by_minute, entry.minute)
     add_entry(get_table(by_scope, project_scope(entry.project)), entry)
     add_entry(get_table(by_scope, ALL), entry)
   end
   table.sort(minutes)
   for _, minute in ipairs(minutes) do
-    for scope, counters in pairs(by_minute[minute]) do pcall(write, ctx, scope, minute, counters) end
+    for scope, counters in pairs(by_minute[minute]) do
+      pcall(write, ctx, scope, minute, counters)
+    end
   end
 end
 
@@ -114,8 +157,12 @@ end
 -- that engine.metrics has not stored yet. Some rows may be outdated, and several may have the same index.
 function Rates.read(ctx, projects, period_name, recent)
   local scopes, rows, by_minute = {}, {}, {}
-  if not projects then scopes[ALL] = true end
-  for _, project in ipairs(projects or {}) do scopes[project_scope(project)] = true end
+  if not projects then
+    scopes[ALL] = true
+  end
+  for _, project in ipairs(projects or {}) do
+    scopes[project_scope(project)] = true
+  end
   local function add_rows(counters_by_minute)
     for minute, counters in pairs(counters_by_minute) do
       table.insert(rows, encode_row(index_in(PERIODS[period_name], minute), counters))
@@ -123,11 +170,15 @@ function Rates.read(ctx, projects, period_name, recent)
   end
   for scope in pairs(scopes) do
     local ring = call('HGETALL', key_of(ctx, period_name, scope))
-    for n = 2, #ring, 2 do table.insert(rows, ring[n]) end
+    for n = 2, #ring, 2 do
+      table.insert(rows, ring[n])
+    end
     add_rows(read_open(key_of(ctx, 'open', scope)))
   end
   for _, entry in ipairs(recent) do
-    if scopes[ALL] or scopes[project_scope(entry.project)] then add_entry(get_table(by_minute, entry.minute), entry) end
+    if scopes[ALL] or scopes[project_scope(entry.project)] then
+      add_entry(get_table(by_minute, entry.minute), entry)
+    end
   end
   add_rows(by_minute)
   return rows

@@ -9,15 +9,21 @@ local Rechecks = {}
 -- Sets the profile's `next_due`, the lower bound of all its timers.
 function Rechecks.set_next_due(ctx, at)
   ctx.next_due, ctx.check_timer_polls = at, true
-  if at == math.huge then return call('HDEL', ctx.profile_key, 'next_due') end
+  if at == math.huge then
+    return call('HDEL', ctx.profile_key, 'next_due')
+  end
   call('HSET', ctx.profile_key, 'next_due', int(at))
 end
 
 -- `target` is 'group' or 'kind'. An earlier recheck stays in force.
 function Rechecks.add(ctx, target, name, at)
-  if call('ZADD', ctx.prefix .. 'rechecks', 'LT', 'CH', int(at), target .. ' ' .. name) == 0 then return end
+  if call('ZADD', ctx.prefix .. 'rechecks', 'LT', 'CH', int(at), target .. ' ' .. name) == 0 then
+    return
+  end
   ctx.check_timer_polls = true
-  if at < ctx.next_due then Rechecks.set_next_due(ctx, at) end
+  if at < ctx.next_due then
+    Rechecks.set_next_due(ctx, at)
+  end
 end
 
 -- Removes some of the rechecks that are due, and returns their targets and names.

@@ -12,13 +12,17 @@ local Records = {}
 -- Returns the reply of a pcall that read a job. A key of the wrong type is a corrupt job. Any other error, such as an
 -- ACL denial, is raised. On fakeredis the error is not a Lua string.
 function Records.checked(reply)
-  if reply and reply.err and not tostring(reply.err):find('WRONGTYPE', 1, true) then error(reply) end
+  if reply and reply.err and not tostring(reply.err):find('WRONGTYPE', 1, true) then
+    error(reply)
+  end
   return reply
 end
 
 local function read_optional_fields(job)
   local values = redis.call('HMGET', job.key, unpack(OPTIONAL_FIELDS))
-  for n = 1, #OPTIONAL_FIELDS do job[OPTIONAL_FIELDS[n]] = values[n] end
+  for n = 1, #OPTIONAL_FIELDS do
+    job[OPTIONAL_FIELDS[n]] = values[n]
+  end
   job.extended = true
   job.priority = NUMBER[job.priority]
   job.group_limit = NUMBER[job.group_limit]
@@ -27,16 +31,45 @@ end
 -- Returns the fields that a state change needs; unset ones are falsy. Returns nil for a missing or unreadable job.
 function Records.read(ctx, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
-  local state, project, kind, last_event, bytes, owner, fence, lease_until, attempts, due_at, extended =
-    unpack(try_call('HMGET', key, 'state', 'project', 'kind', 'last_event', 'bytes', 'owner', 'fence', 'lease_until',
-      'attempts', 'due_at', 'extended'))
-  if not (state and project and kind) then return nil end
+  local state, project, kind, last_event, bytes, owner, fence, lease_until, attempts, due_at, extended = unpack(
+    try_call(
+      'HMGET',
+      key,
+      'state',
+      'project',
+      'kind',
+      'last_event',
+      'bytes',
+      'owner',
+      'fence',
+      'lease_until',
+      'attempts',
+      'due_at',
+      'extended'
+    )
+  )
+  if not (state and project and kind) then
+    return nil
+  end
   local job = {
-    id = job_id, key = key, state = state, project = project, kind = kind, last_event = last_event or '',
-    bytes = NUMBER[bytes] or 0, owner = owner, fence = fence, lease_until = lease_until, attempts = attempts,
+    id = job_id,
+    key = key,
+    state = state,
+    project = project,
+    kind = kind,
+    last_event = last_event or '',
+    bytes = NUMBER[bytes] or 0,
+    owner = owner,
+    fence = fence,
+    lease_until = lease_until,
+    attempts = attempts,
   }
-  if due_at then job.due_at = tonumber(due_at) end
-  if extended then read_optional_fields(job) end
+  if due_at then
+    job.due_at = tonumber(due_at)
+  end
+  if extended then
+    read_optional_fields(job)
+  end
   return job
 end
 
@@ -44,7 +77,9 @@ end
 function Records.read_visible(ctx, job_id)
   local job = Records.read(ctx, job_id)
   -- Dummy read, so that the response time does not reveal whether the job exists.
-  if not job then redis.call('HMGET', ctx.profile_key, 'schema', 'offset') end
+  if not job then
+    redis.call('HMGET', ctx.profile_key, 'schema', 'offset')
+  end
   return Auth.covers(ctx, job and job.project or '') and job or nil
 end
 
@@ -52,19 +87,24 @@ function Records.has_live_lease(ctx, job)
   return job.state == 'claimed' and (tonumber(job.lease_until) or 0) > ctx.now
 end
 
-function Records.is_finished(job) return job.state == 'completed' or job.state == 'failed' end
+function Records.is_finished(job)
+  return job.state == 'completed' or job.state == 'failed'
+end
 
 function Records.has_attempts_left(attempts, max_attempts)
   return (attempts and NUMBER[attempts] or 0) < (max_attempts and NUMBER[max_attempts] or Limits.attempts)
 end
 
 function Records.is_exhausted(ctx, job)
-  return not Records.is_finished(job) and not Records.has_live_lease(ctx, job)
+  return not Records.is_finished(job)
+    and not Records.has_live_lease(ctx, job)
     and not Records.has_attempts_left(job.attempts, job.max_attempts)
 end
 
 -- Returns the time at which a job fails unless it has started. There is none once it has used an attempt.
-function Records.deadline(job) return job.start_by and (job.attempts or '0') == '0' and tonumber(job.start_by) end
+function Records.deadline(job)
+  return job.start_by and (job.attempts or '0') == '0' and tonumber(job.start_by)
+end
 
 function Records.is_overdue(ctx, job)
   return job.state == 'queued' and (Records.deadline(job) or math.huge) <= ctx.now
@@ -77,11 +117,21 @@ end
 
 -- Returns an error unless the caller holds the job's live lease, under this fence unless it is ''.
 function Records.check_lease(ctx, job, fence)
-  if Records.is_finished(job) then return Records.finished_error(job) end
-  if job.state ~= 'claimed' then return 'JOB_NOT_CLAIMED' end
-  if fence ~= '' and fence ~= job.fence then return 'LEASE_EXPIRED' end
-  if job.owner ~= ctx.actor then return 'JOB_NOT_CLAIMED' end
-  if not Records.has_live_lease(ctx, job) then return 'LEASE_EXPIRED' end
+  if Records.is_finished(job) then
+    return Records.finished_error(job)
+  end
+  if job.state ~= 'claimed' then
+    return 'JOB_NOT_CLAIMED'
+  end
+  if fence ~= '' and fence ~= job.fence then
+    return 'LEASE_EXPIRED'
+  end
+  if job.owner ~= ctx.actor then
+    return 'JOB_NOT_CLAIMED'
+  end
+  if not Records.has_live_lease(ctx, job) then
+    return 'LEASE_EXPIRED'
+  end
 end
 
 return Records

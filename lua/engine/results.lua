@@ -4,13 +4,19 @@ local Limits = require('limits')
 local MAX_MEMORY_RATIO = 1.1
 local Results = {}
 
-function Results.key(ctx, job_id) return ctx.prefix .. 'result:' .. job_id end
+function Results.key(ctx, job_id)
+  return ctx.prefix .. 'result:' .. job_id
+end
 
 -- Jobs may finish on a full server, but large results would then grow it until the operating system kills it.
 function Results.fits(result)
   local info = #result > Limits.error and redis.pcall('INFO', 'memory') -- an ACL may deny it
-  if type(info) ~= 'string' then return true end
-  local function read(field) return tonumber(info:match('\n' .. field .. ':(%d+)') or 0) end
+  if type(info) ~= 'string' then
+    return true
+  end
+  local function read(field)
+    return tonumber(info:match('\n' .. field .. ':(%d+)') or 0)
+  end
   local maximum = read('maxmemory')
   return maximum == 0 or read('used_memory') - read('mem_not_counted_for_evict') <= maximum * MAX_MEMORY_RATIO
 end

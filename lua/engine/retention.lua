@@ -31,12 +31,26 @@ local JOBS_PER_STEP, MAX_JOBS_PER_CALL = 200, 600
 local EVENTS_BY_AGE = 1000 -- trimmed per call because of their age
 local MAX_ERROR_BYTES = 300
 local SETTINGS = {
-  'keep_jobs', 'keep_jobs_bytes', 'keep_jobs_seconds', 'keep_failed', 'keep_failed_bytes', 'keep_failed_seconds',
-  'keep_history', 'keep_history_seconds',
+  'keep_jobs',
+  'keep_jobs_bytes',
+  'keep_jobs_seconds',
+  'keep_failed',
+  'keep_failed_bytes',
+  'keep_failed_seconds',
+  'keep_history',
+  'keep_history_seconds',
 }
 local FIELDS = {
-  'hold_until', 'retention_error', 'completed_bytes', 'completed_held_bytes', 'failed_bytes', 'failed_held_bytes',
-  'completed_pruned', 'failed_pruned', 'never_ran_pruned', unpack(SETTINGS),
+  'hold_until',
+  'retention_error',
+  'completed_bytes',
+  'completed_held_bytes',
+  'failed_bytes',
+  'failed_held_bytes',
+  'completed_pruned',
+  'failed_pruned',
+  'never_ran_pruned',
+  unpack(SETTINGS),
 }
 local SETTING_OF = { completed = 'keep_jobs', failed = 'keep_failed' }
 local Retention = {}
@@ -47,9 +61,15 @@ Retention.INDEXES = { completed = { 'completed' }, failed = { 'never_ran', 'fail
 -- Returns the profile's FIELDS by name. Settings are numbers, and infinite if they are turned off.
 function Retention.read(ctx)
   local values, profile = call('HMGET', ctx.profile_key, unpack(FIELDS)), {}
-  for n, name in ipairs(FIELDS) do profile[name] = values[n] end
+  for n, name in ipairs(FIELDS) do
+    profile[name] = values[n]
+  end
   for _, name in ipairs(SETTINGS) do
-    if profile[name] then profile[name] = NUMBER[profile[name]] or math.huge else profile[name] = Limits[name] end
+    if profile[name] then
+      profile[name] = NUMBER[profile[name]] or math.huge
+    else
+      profile[name] = Limits[name]
+    end
   end
   return profile
 end
@@ -77,16 +97,27 @@ local function select_job(ctx, selection, excess, job_id)
     try_call('HMGET', key, 'state', 'project', 'kind', 'bytes', 'changed_at', 'lane_id', 'has_dependents', 'log')
   local state, project, kind, bytes, changed_at, lane_id, has_dependents, log = unpack(Records.checked(reply))
   -- The hash must confirm the index, so a wrong entry is dropped and never deletes an unfinished job.
-  if state ~= selection.state or not (project and kind) then return true end
+  if state ~= selection.state or not (project and kind) then
+    return true
+  end
   local is_too_old = (tonumber(changed_at) or 0) <= excess.before
-  if excess.jobs <= 0 and excess.bytes <= 0 and not is_too_old then return false end
+  if excess.jobs <= 0 and excess.bytes <= 0 and not is_too_old then
+    return false
+  end
   bytes = NUMBER[bytes] or 0
   excess.bytes = excess.bytes - bytes
   local job = {
-    id = job_id, project = project, kind = kind, bytes = bytes, lane_id = lane_id, is_parent = has_dependents,
+    id = job_id,
+    project = project,
+    kind = kind,
+    bytes = bytes,
+    lane_id = lane_id,
+    is_parent = has_dependents,
     has_log = log,
   }
-  if state == 'failed' then job.blocked_by = call('HGET', key, 'blocked_by') end
+  if state == 'failed' then
+    job.blocked_by = call('HGET', key, 'blocked_by')
+  end
   local is_read = has_dependents and Finished.has_readers(ctx, job_id, state)
   table.insert(is_read and selection.to_hold or selection.to_delete, job)
   return true
@@ -100,7 +131,9 @@ local function select_oldest(ctx, state, index, excess, budget)
     -- How many are too many is known only for the limit on their number. For the others, the pages double.
     local last = min(budget - 1, selection.count + max(excess.jobs, selection.count))
     for _, job_id in ipairs(call('ZRANGE', Finished.key(ctx, index), int(selection.count), int(last))) do
-      if not select_job(ctx, selection, excess, job_id) then break end
+      if not select_job(ctx, selection, excess, job_id) then
+        break
+      end
       selection.count = selection.count + 1
       excess.jobs = excess.jobs - 1
     end
@@ -115,7 +148,9 @@ local function unlink(ctx, jobs)
     keys[4 * n - 2] = prefix .. 'payload:' .. job.id
     keys[4 * n - 1] = prefix .. 'errors:' .. job.id
     keys[4 * n] = prefix .. 'result:' .. job.id
-    if job.has_log then Logs.delete(ctx, job.project, job.id) end
+    if job.has_log then
+      Logs.delete(ctx, job.project, job.id)
+    end
   end
   call('UNLINK', unpack(keys))
 end
@@ -124,10 +159,16 @@ local function unindex(ctx, job, state)
   local queue = Queues.get(ctx, job.project, job.kind)
   Counters.stored(queue, -1, job.bytes)
   Counters.finished(queue, -1, job.bytes, state)
-  if job.lane_id then try_call('ZREM', ctx.prefix .. 'jobs_of:' .. job.lane_id, job.id) end
-  if state ~= 'failed' then return end
+  if job.lane_id then
+    try_call('ZREM', ctx.prefix .. 'jobs_of:' .. job.lane_id, job.id)
+  end
+  if state ~= 'failed' then
+    return
+  end
   try_call('ZREM', Queues.key(ctx, 'failed', queue), job.id)
-  if job.blocked_by then Dependencies.unlink(ctx, job) end
+  if job.blocked_by then
+    Dependencies.unlink(ctx, job)
+  end
   if job.is_parent then
     call('DEL', Finished.readers_key(ctx, job.id))
     Dependencies.parent_ended(ctx, job.id, 'missing')
@@ -145,23 +186,31 @@ local function delete(ctx, profile, state, index, jobs)
   try_call('ZREM', ctx.prefix .. 'jobs', unpack(job_ids))
   local field = index .. '_pruned'
   local last_event = tonumber(call('ZSCORE', Finished.key(ctx, index), job_ids[#job_ids]))
-  if last_event > (tonumber(profile[field]) or 0) then call('HSET', ctx.profile_key, field, int(last_event)) end
+  if last_event > (tonumber(profile[field]) or 0) then
+    call('HSET', ctx.profile_key, field, int(last_event))
+  end
 end
 
 local function remove_selected(ctx, profile, index, selection)
   local key = Finished.key(ctx, index)
-  if selection.to_delete[1] then delete(ctx, profile, selection.state, index, selection.to_delete) end
+  if selection.to_delete[1] then
+    delete(ctx, profile, selection.state, index, selection.to_delete)
+  end
   for _, job in ipairs(selection.to_hold) do
     Finished.hold(ctx, job.id, selection.state, call('ZSCORE', key, job.id), job.bytes)
   end
-  if selection.count > 0 then call('ZREMRANGEBYRANK', key, '0', int(selection.count - 1)) end
+  if selection.count > 0 then
+    call('ZREMRANGEBYRANK', key, '0', int(selection.count - 1))
+  end
 end
 
 -- Returns how many jobs of a state it looked at, and how many it deleted.
 -- Each index gets the excess and the budget that the one before it leaves. The age limit applies to each by itself.
 local function apply_limits(ctx, profile, state, budget)
   local excess = Retention.excess(ctx, profile, state)
-  if excess.stored == 0 then return 0, 0 end
+  if excess.stored == 0 then
+    return 0, 0
+  end
   local seen = 0
   local deleted = 0
   for _, index in ipairs(Retention.INDEXES[state]) do
@@ -169,7 +218,9 @@ local function apply_limits(ctx, profile, state, budget)
     remove_selected(ctx, profile, index, selection)
     seen = seen + selection.count
     deleted = deleted + #selection.to_delete
-    if seen == budget then break end
+    if seen == budget then
+      break
+    end
   end
   return seen, deleted
 end
@@ -179,7 +230,9 @@ local function remove_queue(ctx, queue)
   call('ZREM', ctx.prefix .. 'queues', queue.name)
   call('ZREM', ctx.prefix .. 'timers', queue.name)
   call('HDEL', counts, 'completed:' .. queue.kind, 'grouped:' .. queue.kind, 'markers:' .. queue.kind)
-  if call('HGET', counts, 'jobs') == '0' then call('UNLINK', counts) end
+  if call('HGET', counts, 'jobs') == '0' then
+    call('UNLINK', counts)
+  end
 end
 
 -- Each state gets half of the budget, and completed jobs also what the failed ones leave.
@@ -191,11 +244,17 @@ local function delete_jobs(ctx, profile, budget)
   local completed_seen, completed_deleted = apply_limits(ctx, profile, 'completed', budget - failed_seen)
   Index.flush(ctx)
   for _, queue in ipairs(ctx.queues or {}) do
-    if Index.is_empty(ctx, queue) then remove_queue(ctx, queue) end
+    if Index.is_empty(ctx, queue) then
+      remove_queue(ctx, queue)
+    end
   end
   local deleted = failed_deleted + completed_deleted
-  if deleted > 0 then try_call('HINCRBY', ctx.profile_key, 'pruned', '1') end
-  if ctx.has_waiters and ctx.check_timer_polls then Waiters.assign_timer_polls(ctx) end
+  if deleted > 0 then
+    try_call('HINCRBY', ctx.profile_key, 'pruned', '1')
+  end
+  if ctx.has_waiters and ctx.check_timer_polls then
+    Waiters.assign_timer_polls(ctx)
+  end
   return deleted, failed_seen == budget / 2 or failed_seen + completed_seen == budget
 end
 
@@ -209,7 +268,9 @@ local function trim_history(ctx, profile)
   if event and event.at <= too_old then
     first_kept = History.search(ctx, too_old + 1, kept_by_count, min(newest, kept_by_count + EVENTS_BY_AGE))
   end
-  if first_kept <= oldest then return 0 end
+  if first_kept <= oldest then
+    return 0
+  end
   -- `~` frees only whole nodes of the stream, up to 10,000 events. An event that is too old must go in any case.
   local is_exact = first_kept > kept_by_count and first_kept - oldest <= 2 * EVENTS_BY_AGE
   return call('XTRIM', ctx.history_key, 'MINID', is_exact and '=' or '~', '0-' .. int(first_kept))
@@ -218,11 +279,15 @@ end
 -- Runs the work of a number of steps. Returns the jobs and events deleted, and whether more may be over the limits.
 local function run(ctx, steps)
   local profile = Retention.read(ctx)
-  if (tonumber(profile.hold_until) or 0) > ctx.now then return { jobs = 0, events = 0, suspended = true } end
+  if (tonumber(profile.hold_until) or 0) > ctx.now then
+    return { jobs = 0, events = 0, suspended = true }
+  end
   local jobs, more_jobs = delete_jobs(ctx, profile, min(MAX_JOBS_PER_CALL, JOBS_PER_STEP * steps))
   local events = trim_history(ctx, profile)
   Metrics.bound(ctx)
-  if profile.retention_error then call('HDEL', ctx.profile_key, 'retention_error') end
+  if profile.retention_error then
+    call('HDEL', ctx.profile_key, 'retention_error')
+  end
   -- On a busy profile every step finds something new, so only one that reached a bound asks for another.
   return { jobs = jobs, events = events, more = more_jobs or events >= EVENTS_BY_AGE }
 end
@@ -230,7 +295,9 @@ end
 -- Never fails. Returns `jobs`, `events`, `more` and `suspended`, or else the `error`, which it also stores.
 function Retention.step(ctx, steps)
   local ok, result = pcall(run, ctx, steps)
-  if ok then return result end
+  if ok then
+    return result
+  end
   local message = tostring(type(result) == 'table' and result.err or result):sub(1, MAX_ERROR_BYTES)
   try_call('HSET', ctx.profile_key, 'retention_error', message)
   return { jobs = 0, events = 0, error = message }

@@ -13,17 +13,23 @@ local FEW_PROJECTS, ROTATIONS_PER_STEP = 16, 50
 local Rotations = {}
 
 -- Returns the caller's projects if they are few, or if it has named them.
-function Rotations.listed_projects(ctx, demand) return demand.projects or not ctx.star and Auth.few_projects(ctx) end
+function Rotations.listed_projects(ctx, demand)
+  return demand.projects or not ctx.star and Auth.few_projects(ctx)
+end
 
 -- Returns the set of the kinds that have work, or nil if that would take more than a few commands.
 local function kinds_with_work(ctx, demand, kinds)
   local projects = Rotations.listed_projects(ctx, demand)
     or call('ZRANGE', ctx.prefix .. 'rotation:', '0', TEXT[FEW_PROJECTS])
-  if #projects > FEW_PROJECTS then return nil end
+  if #projects > FEW_PROJECTS then
+    return nil
+  end
   local found = { [''] = true }
   for _, project in ipairs(projects) do
     for n, bound in ipairs(call('ZMSCORE', ctx.prefix .. 'kinds:' .. project, unpack(kinds))) do
-      if bound then found[kinds[n]] = true end
+      if bound then
+        found[kinds[n]] = true
+      end
     end
   end
   return found
@@ -33,7 +39,9 @@ end
 -- slot at the limit, and lead to the parked projects.
 function Rotations.open(ctx, batch)
   local kinds = batch.demand.kinds
-  if batch.is_any_kind and ctx.controls then kinds = { '', unpack(Controls.limited_kinds(ctx)) } end
+  if batch.is_any_kind and ctx.controls then
+    kinds = { '', unpack(Controls.limited_kinds(ctx)) }
+  end
   local with_work = kinds[2] and kinds_with_work(ctx, batch.demand, kinds)
   local after = tonumber(batch.cursor) or 0
   local rotations = {}
@@ -45,19 +53,25 @@ function Rotations.open(ctx, batch)
   return rotations
 end
 
-local function is_later(a, b) return a.position > b.position end
+local function is_later(a, b)
+  return a.position > b.position
+end
 
 -- Returns a page for a caller whose projects are known, by looking each of them up.
 local function look_up_page(key, projects, after, size)
   local page = {}
-  if not projects[1] then return page end
+  if not projects[1] then
+    return page
+  end
   for n, score in ipairs(call('ZMSCORE', key, unpack(projects))) do
     local position = tonumber(score) or 0
     if position > after and position < Queues.PARKED then
       page[#page + 1] = { project = projects[n], position = position }
     end
   end
-  if not page[2] then return page end
+  if not page[2] then
+    return page
+  end
   table.sort(page, is_later)
   return { unpack(page, max(1, #page - size + 1)) }
 end
@@ -67,12 +81,16 @@ local function read_page(ctx, demand, rotation, size)
   local key = ctx.prefix .. 'rotation:' .. rotation.kind
   -- Starting from the grants also keeps the response time from revealing whether other projects have work.
   local listed = Rotations.listed_projects(ctx, demand)
-  if listed then return look_up_page(key, listed, rotation.after, size) end
+  if listed then
+    return look_up_page(key, listed, rotation.after, size)
+  end
   local after = '(' .. int(rotation.after)
   local entries = call('ZRANGE', key, after, BEFORE_PARKED, 'BYSCORE', 'LIMIT', '0', TEXT[size], 'WITHSCORES')
   local page = {}
   for n = #entries - 1, 1, -2 do
-    if not Auth.covers(ctx, entries[n]) then return look_up_page(key, Auth.projects(ctx), rotation.after, size) end
+    if not Auth.covers(ctx, entries[n]) then
+      return look_up_page(key, Auth.projects(ctx), rotation.after, size)
+    end
     page[#page + 1] = { project = entries[n], position = tonumber(entries[n + 1]) }
   end
   return page
@@ -81,8 +99,12 @@ end
 -- Returns a rotation's next entry, or nil if it has none, or if the caller or the kind's limits have no room.
 local function peek(ctx, batch, rotation)
   local room = Demand.free(batch.demand, rotation.n)
-  if rotation.is_closed or room <= 0 then return nil end
-  if ctx.controls then room = min(room, Controls.capacity(ctx, rotation.kind)) end
+  if rotation.is_closed or room <= 0 then
+    return nil
+  end
+  if ctx.controls then
+    room = min(room, Controls.capacity(ctx, rotation.kind))
+  end
   if room <= 0 then
     batch.met_limit = true
     return nil
@@ -107,12 +129,16 @@ function Rotations.next_turn(ctx, batch)
     if entry then
       open[#open + 1] = rotation
       turns = turns + rotation.projects
-      if entry.position < oldest_position then oldest, oldest_position = rotation, entry.position end
+      if entry.position < oldest_position then
+        oldest, oldest_position = rotation, entry.position
+      end
     end
   end
   batch.rotations = open
   batch.steps = batch.steps - #open / ROTATIONS_PER_STEP
-  if not oldest then return nil end
+  if not oldest then
+    return nil
+  end
   oldest.after = oldest_position
   -- Equal shares: if A has emails and reports and B has emails, each turn gets 4 jobs of a batch of 12.
   local share = math.floor(min(batch.size / turns, oldest.room / oldest.projects))
@@ -129,7 +155,9 @@ end
 function Rotations.move_out_of_turn(ctx, batch, kind, project)
   Rotations.move_to_back(ctx, kind, project)
   for _, rotation in ipairs(batch.rotations) do
-    if rotation.kind == kind then rotation.page = {} end
+    if rotation.kind == kind then
+      rotation.page = {}
+    end
   end
 end
 

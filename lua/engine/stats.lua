@@ -15,14 +15,18 @@ function Stats.queues(ctx, cursor, project, kind)
   local names, next_cursor = Pages.read(ctx, 'queues', cursor, PAGE_SIZE, project)
   for _, name in ipairs(names) do
     local queue = Queues.get(ctx, Codec.split(name))
-    if not kind or queue.kind == kind then queues[#queues + 1] = queue end
+    if not kind or queue.kind == kind then
+      queues[#queues + 1] = queue
+    end
   end
   return queues, next_cursor
 end
 
 -- Returns the job that an entry of the ready queue stands for, if any.
 function Stats.resolve(ctx, queue, entry)
-  if entry:sub(1, 1) ~= Groups.MARKER then return entry end
+  if entry:sub(1, 1) ~= Groups.MARKER then
+    return entry
+  end
   return (Groups.head(ctx, queue, entry:sub(2)))
 end
 
@@ -30,7 +34,9 @@ end
 local function count_timers(ctx, index, queue)
   local key = Queues.key(ctx, index, queue)
   local first = Queues.first_score(key)
-  if not first then return 0, 0, math.huge end
+  if not first then
+    return 0, 0, math.huge
+  end
   local due = call('ZCOUNT', key, '-inf', ctx.now_text)
   return due, call('ZCARD', key) - due, first
 end
@@ -40,7 +46,9 @@ local function oldest_ready(ctx, queue)
   local key, oldest, below = Queues.key(ctx, 'ready', queue), math.huge, '+inf'
   for _ = 1, MAX_PRIORITIES do
     local last = tonumber(call('ZRANGE', key, below, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, 1, 'WITHSCORES')[2])
-    if not last then break end
+    if not last then
+      break
+    end
     local start = Codec.int(last - last % Queues.PRIORITY_STEP)
     local entry = call('ZRANGE', key, start, '+inf', 'BYSCORE', 'LIMIT', 0, 1)[1]
     local job = Views.job(ctx, entry and Stats.resolve(ctx, queue, entry) or '')
@@ -51,10 +59,14 @@ end
 
 -- Returns the fields of QueueCounts in operations/reports/stats.py, then the number of due jobs and of grouped ones.
 function Stats.count(ctx, queue)
-  local function size(index) return call('ZCARD', Queues.key(ctx, index, queue)) end
+  local function size(index)
+    return call('ZCARD', Queues.key(ctx, index, queue))
+  end
   local key, kind = ctx.prefix .. 'counts:' .. queue.project, queue.kind
   local counters = call('HMGET', key, 'completed:' .. kind, 'grouped:' .. kind, 'markers:' .. kind)
-  for n = 1, #counters do counters[n] = tonumber(counters[n]) or 0 end
+  for n = 1, #counters do
+    counters[n] = tonumber(counters[n]) or 0
+  end
   local completed, grouped, markers = unpack(counters)
   local due_delays, delayed, first_delay = count_timers(ctx, 'delayed', queue)
   local due_retries, retrying, first_retry = count_timers(ctx, 'retrying', queue)
@@ -65,10 +77,23 @@ function Stats.count(ctx, queue)
   local ready_at = math.min(first_delay, first_retry, first_lease, due > 0 and oldest_ready(ctx, queue) or math.huge)
   local project_jobs, project_bytes = Counters.backlog(ctx, queue.project)
   return {
-    queue.project, kind, math.max(0, due - expired), delayed, retrying, size('blocked'), leases + last_leases, expired,
-    size('exhausted') + due_last_leases, completed, size('failed'), ready_at < math.huge and ready_at or 0,
-    project_jobs, project_bytes,
-  }, due, grouped
+    queue.project,
+    kind,
+    math.max(0, due - expired),
+    delayed,
+    retrying,
+    size('blocked'),
+    leases + last_leases,
+    expired,
+    size('exhausted') + due_last_leases,
+    completed,
+    size('failed'),
+    ready_at < math.huge and ready_at or 0,
+    project_jobs,
+    project_bytes,
+  },
+    due,
+    grouped
 end
 
 return Stats

@@ -30,7 +30,9 @@ function Subscriptions.renew(ctx, demand)
   local projects = demand.projects or ctx.star and ANY_PROJECT or Auth.few_projects(ctx) or Auth.projects(ctx)
   local id = sha1(#projects .. '\t' .. concat(projects, '\t') .. '\n' .. concat(demand.kinds, '\t')):sub(1, 20)
   local key = ctx.prefix .. 'subscription:' .. id
-  if is_fresh(ctx, key) then return id end
+  if is_fresh(ctx, key) then
+    return id
+  end
   call('SET', key, ctx.now_text, 'PX', Codec.TEXT[TTL_MS])
   for _, kind in ipairs(demand.kinds) do
     Expiring.add(ctx, ctx.prefix .. 'kind_subscribers:' .. kind, id, ctx.now + TTL_MS, TTL_MS)
@@ -42,15 +44,21 @@ function Subscriptions.renew(ctx, demand)
 end
 
 -- Records that a worker has stopped. If others share the subscription, their next claim renews it.
-function Subscriptions.cancel(ctx, id) call('DEL', ctx.prefix .. 'subscription:' .. id) end
+function Subscriptions.cancel(ctx, id)
+  call('DEL', ctx.prefix .. 'subscription:' .. id)
+end
 
 -- Returns the kinds for which the caller has no free slot left, each between tabs, and whether it runs a suspect.
 function Subscriptions.full_kinds(demand)
   local full = {}
   for n, kind in ipairs(demand.kinds) do
-    if Demand.free(demand, n) <= 0 then full[#full + 1] = kind .. '\t' end
+    if Demand.free(demand, n) <= 0 then
+      full[#full + 1] = kind .. '\t'
+    end
   end
-  if (demand.suspect_delay or 0) > 0 then full[#full + 1] = HAS_SUSPECT end
+  if (demand.suspect_delay or 0) > 0 then
+    full[#full + 1] = HAS_SUSPECT
+  end
   return '\t' .. concat(full)
 end
 
@@ -62,21 +70,29 @@ local function add_matches(ctx, ids, kind, project_key)
   local kind_key = ctx.prefix .. 'kind_subscribers:' .. kind
   local entries = call('ZINTER', '2', kind_key, project_key, 'AGGREGATE', 'MIN', 'WITHSCORES')
   for n = #entries, 2, -2 do -- the newest first
-    if tonumber(entries[n]) > ctx.now then ids[#ids + 1] = entries[n - 1] end
+    if tonumber(entries[n]) > ctx.now then
+      ids[#ids + 1] = entries[n - 1]
+    end
   end
 end
 
 -- Returns the IDs of the subscriptions that include a queue, the most specific first. They are read once per call.
 local function find(ctx, queue)
-  if queue.subscriptions then return queue.subscriptions end
+  if queue.subscriptions then
+    return queue.subscriptions
+  end
   -- Starting from the project keeps the response time from revealing whether other tenants have workers of the kind.
   local ids, project_keys = {}, {}
   for _, project in ipairs({ queue.project, '*' }) do
     local key = ctx.prefix .. 'project_subscribers:' .. project
-    if call('EXISTS', key) == 1 then project_keys[#project_keys + 1] = key end
+    if call('EXISTS', key) == 1 then
+      project_keys[#project_keys + 1] = key
+    end
   end
   for _, kind in ipairs({ queue.kind, '' }) do
-    for _, key in ipairs(project_keys) do add_matches(ctx, ids, kind, key) end
+    for _, key in ipairs(project_keys) do
+      add_matches(ctx, ids, kind, key)
+    end
   end
   queue.subscriptions = ids
   return ids
@@ -85,7 +101,9 @@ end
 -- Whether a worker has recently asked for a queue's jobs.
 function Subscriptions.has_live_worker(ctx, queue)
   for _, id in ipairs(find(ctx, queue)) do
-    if call('EXISTS', ctx.prefix .. 'subscription:' .. id) == 1 then return true end
+    if call('EXISTS', ctx.prefix .. 'subscription:' .. id) == 1 then
+      return true
+    end
   end
   return false
 end
@@ -118,7 +136,9 @@ end
 -- For 100 waiting projects that takes four commands, where a look at each would take 500.
 function Subscriptions.merge(ctx, kind, projects)
   local keys = { ctx.prefix .. 'project_subscribers:*' }
-  for n, project in ipairs(projects) do keys[n + 1] = ctx.prefix .. 'project_subscribers:' .. project end
+  for n, project in ipairs(projects) do
+    keys[n + 1] = ctx.prefix .. 'project_subscribers:' .. project
+  end
   local candidates = call('ZUNION', #keys, unpack(keys))
   local ids = {}
   for first = 1, #candidates, IDS_PER_COMMAND do
@@ -126,7 +146,9 @@ function Subscriptions.merge(ctx, kind, projects)
     for _, name in ipairs({ kind, '' }) do
       local expiries = call('ZMSCORE', ctx.prefix .. 'kind_subscribers:' .. name, unpack(candidates, first, last))
       for n, expires_at in ipairs(expiries) do
-        if expires_at and tonumber(expires_at) > ctx.now then table.insert(ids, candidates[first + n - 1]) end
+        if expires_at and tonumber(expires_at) > ctx.now then
+          table.insert(ids, candidates[first + n - 1])
+        end
       end
     end
   end

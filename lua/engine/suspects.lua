@@ -15,7 +15,9 @@ local Suspects = {}
 -- Returns whether the caller may have a job with so many expired leases. If not, lists the job for `defer`.
 function Suspects.admit(batch, job_id, expiries)
   local demand = batch.demand
-  if not demand.suspect_delay or (NUMBER[expiries] or 0) < Limits.expiries then return true end
+  if not demand.suspect_delay or (NUMBER[expiries] or 0) < Limits.expiries then
+    return true
+  end
   if demand.suspect_delay == 0 then
     demand.suspect_delay = 1 -- the caller now has a suspect
     return true

@@ -12,15 +12,22 @@ local Throttle = {}
 
 -- Returns the rate limits by kind. They are read at most once per call.
 function Throttle.rates(ctx)
-  if not (ctx.controls and ctx.controls.throttled) then return NONE end
-  if ctx.controls.rates then return ctx.controls.rates end
+  if not (ctx.controls and ctx.controls.throttled) then
+    return NONE
+  end
+  if ctx.controls.rates then
+    return ctx.controls.rates
+  end
   local rates, fields = {}, call('HGETALL', ctx.prefix .. 'rate_limits')
   for n = 1, #fields, 2 do
     local count, units, unit = fields[n + 1]:match('^([1-9]%d*)/(%d*)([smhd])$')
-    rates[fields[n]] = count and {
-      text = fields[n + 1], count = tonumber(count), period_ms = (tonumber(units) or 1) * UNIT_MS[unit],
-      log = ctx.prefix .. 'rate_log:' .. fields[n],
-    }
+    rates[fields[n]] = count
+      and {
+        text = fields[n + 1],
+        count = tonumber(count),
+        period_ms = (tonumber(units) or 1) * UNIT_MS[unit],
+        log = ctx.prefix .. 'rate_log:' .. fields[n],
+      }
   end
   ctx.controls.rates = rates
   return rates
@@ -29,14 +36,18 @@ end
 -- Returns how many more claims a kind's rate allows now.
 function Throttle.allowance(ctx, kind)
   local rate = Throttle.rates(ctx)[kind]
-  if not rate then return math.huge end
+  if not rate then
+    return math.huge
+  end
   rate.used = rate.used or call('ZCOUNT', rate.log, '(' .. int(ctx.now - rate.period_ms), '+inf')
   return rate.count - rate.used
 end
 
 -- If a kind has used up its rate, returns when the next claim is allowed, and the job whose claim ages out then.
 function Throttle.blocked_until(ctx, kind)
-  if Throttle.allowance(ctx, kind) > 0 then return nil end
+  if Throttle.allowance(ctx, kind) > 0 then
+    return nil
+  end
   local rate = Throttle.rates(ctx)[kind]
   local claim, at = unpack(call('ZRANGE', rate.log, int(-rate.count), int(-rate.count), 'WITHSCORES'))
   return at + rate.period_ms, claim:match('^%S*')
@@ -45,10 +56,16 @@ end
 -- Counts a batch's claims (see engine.claims) from the `first` on. Returns whether the kind has a rate limit.
 function Throttle.charge(ctx, kind, claims, first)
   local rate, entries = Throttle.rates(ctx)[kind], {}
-  if not rate then return false end
-  for n = first, #claims do entries[#entries + 1], entries[#entries + 2] = ctx.now_text, claims[n]:match('^%S+ %S+') end
+  if not rate then
+    return false
+  end
+  for n = first, #claims do
+    entries[#entries + 1], entries[#entries + 2] = ctx.now_text, claims[n]:match('^%S+ %S+')
+  end
   local aged = call('ZCOUNT', rate.log, '-inf', int(ctx.now - rate.period_ms))
-  if aged > 0 then call('ZREMRANGEBYRANK', rate.log, '0', int(math.min(aged, MAX_TRIMMED) - 1)) end
+  if aged > 0 then
+    call('ZREMRANGEBYRANK', rate.log, '0', int(math.min(aged, MAX_TRIMMED) - 1))
+  end
   call('ZADD', rate.log, unpack(entries))
   rate.used = nil
   return true
@@ -57,7 +74,9 @@ end
 -- Stops counting a job's current claim. Returns whether the kind has a rate limit.
 function Throttle.refund(ctx, job)
   local rate = Throttle.rates(ctx)[job.kind]
-  if not rate then return false end
+  if not rate then
+    return false
+  end
   call('ZREM', rate.log, job.id .. ' ' .. job.fence)
   rate.used = nil
   return true

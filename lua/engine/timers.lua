@@ -24,7 +24,10 @@ local function find_due(ctx)
   local names = call('ZRANGE', ctx.prefix .. 'timers', '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, MAX_PROMOTED)
   for _, name in ipairs(names) do
     local queue = Queues.get(ctx, Codec.split(name))
-    if queue.name ~= name then call('ZREM', ctx.prefix .. 'timers', name) end -- malformed; it would stay due forever
+    -- Malformed; it would stay due forever.
+    if queue.name ~= name then
+      call('ZREM', ctx.prefix .. 'timers', name)
+    end
     queues[#queues + 1] = queue
     for _, index in ipairs(TIMER_INDEXES) do
       local key, count = Queues.key(ctx, index, queue), MAX_PROMOTED - #due
@@ -33,9 +36,13 @@ local function find_due(ctx)
         due[#due + 1] = { job_id = entries[n], at = tonumber(entries[n + 1]), index = index, queue = queue }
       end
     end
-    if #due == MAX_PROMOTED then break end
+    if #due == MAX_PROMOTED then
+      break
+    end
   end
-  table.sort(due, function(a, b) return a.at < b.at or a.at == b.at and a.job_id < b.job_id end)
+  table.sort(due, function(a, b)
+    return a.at < b.at or a.at == b.at and a.job_id < b.job_id
+  end)
   return due, queues
 end
 
@@ -43,8 +50,12 @@ end
 local function discard(ctx, timer, job)
   local project = timer.queue.project
   local group = IS_LEASE[timer.index] and call('HGET', Groups.slots_key(ctx, project), timer.job_id)
-  if group then Groups.free_slots(ctx, project, group, { timer.job_id }) end
-  if not job then Index.quarantine(ctx, timer.job_id) end
+  if group then
+    Groups.free_slots(ctx, project, group, { timer.job_id })
+  end
+  if not job then
+    Index.quarantine(ctx, timer.job_id)
+  end
 end
 
 local function promote(ctx, timer)
@@ -52,14 +63,22 @@ local function promote(ctx, timer)
   local key, is_lease = Queues.key(ctx, timer.index, queue), IS_LEASE[timer.index]
   call('ZREM', key, timer.job_id)
   -- The job's hash is the authority: a wrong index entry must never end a live lease.
-  if not job or job.state ~= (is_lease and 'claimed' or 'queued') then return discard(ctx, timer, job) end
-  if Records.has_live_lease(ctx, job) then return call('ZADD', key, job.lease_until, job.id) end
+  if not job or job.state ~= (is_lease and 'claimed' or 'queued') then
+    return discard(ctx, timer, job)
+  end
+  if Records.has_live_lease(ctx, job) then
+    return call('ZADD', key, job.lease_until, job.id)
+  end
 
   call('HSET', job.key, 'ready_at', int(timer.at))
   call('HDEL', job.key, 'due_at', 'retrying', 'lease_until')
   job.lease_until = int(timer.at)
-  if is_lease then Index.remove(ctx, queue, job) end
-  if timer.index == 'leases' then call('ZADD', Queues.key(ctx, 'expired', queue), job.lease_until, job.id) end
+  if is_lease then
+    Index.remove(ctx, queue, job)
+  end
+  if timer.index == 'leases' then
+    call('ZADD', Queues.key(ctx, 'expired', queue), job.lease_until, job.id)
+  end
   Index.add(ctx, queue, job)
 end
 
@@ -70,7 +89,9 @@ local function reschedule(ctx, queue)
   for _, index in ipairs(TIMER_INDEXES) do
     at = math.min(at, Queues.first_score(Queues.key(ctx, index, queue)) or at)
   end
-  if at == math.huge then return call('ZREM', key, queue.name) end
+  if at == math.huge then
+    return call('ZREM', key, queue.name)
+  end
   if at < ctx.now then
     local last_due = call('ZRANGE', key, ctx.now_text, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, 1, 'WITHSCORES')[2]
     at = math.min(ctx.now, math.max(at, (tonumber(last_due) or 0) + 1))
@@ -91,18 +112,24 @@ local function run_rechecks(ctx)
 end
 
 -- Whether timers may be due that have not been promoted, or overdue jobs that have not been failed.
-function Timers.pending(ctx) return ctx.next_due <= ctx.now or ctx.next_deadline <= ctx.now end
+function Timers.pending(ctx)
+  return ctx.next_due <= ctx.now or ctx.next_deadline <= ctx.now
+end
 
 -- Promotes one bounded batch, at most once per call. Returns its size, or nil if nothing was checked.
 function Timers.promote(ctx)
-  if ctx.next_due > ctx.now or ctx.promoted then return end
+  if ctx.next_due > ctx.now or ctx.promoted then
+    return
+  end
   ctx.promoted = true
   Index.flush(ctx)
   local due, queues = find_due(ctx)
   for _, timer in ipairs(due) do
     promote(ctx, timer)
     -- Projects join the rotation in the order in which they get work.
-    if queues[2] then Index.flush_queue(ctx, timer.queue) end
+    if queues[2] then
+      Index.flush_queue(ctx, timer.queue)
+    end
   end
   Index.flush(ctx)
   local next_delay_end = Groups.end_delays(ctx)
@@ -115,7 +142,9 @@ function Timers.promote(ctx)
   local next_timer = unfinished and 0 or Queues.first_score(ctx.prefix .. 'timers') or math.huge
   local next_recheck = Queues.first_score(ctx.prefix .. 'rechecks') or math.huge
   Rechecks.set_next_due(ctx, math.min(next_delay_end, next_timer, next_recheck))
-  for kind in pairs(Throttle.rates(ctx)) do Index.watch_rate(ctx, kind, math.huge) end
+  for kind in pairs(Throttle.rates(ctx)) do
+    Index.watch_rate(ctx, kind, math.huge)
+  end
   return #due
 end
 

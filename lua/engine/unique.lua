@@ -4,15 +4,21 @@ local Records = require('engine.records')
 local call = redis.call
 local Unique = {}
 
-local function index_key(ctx, project, kind) return Queues.key(ctx, 'unique', Queues.get(ctx, project, kind)) end
+local function index_key(ctx, project, kind)
+  return Queues.key(ctx, 'unique', Queues.get(ctx, project, kind))
+end
 
 -- Returns the ID of the job that holds a key, if any. The job's hash decides, because no script runs at the moment
 -- when its last lease expires, or its `ttl_seconds` end.
 function Unique.holder(ctx, project, kind, unique_key)
   local job_id = call('HGET', index_key(ctx, project, kind), unique_key)
   local job = job_id and Records.read(ctx, job_id)
-  return job and job.project == project and job.kind == kind and job.unique_key == unique_key
-    and not (Records.is_finished(job) or Records.is_exhausted(ctx, job) or Records.is_overdue(ctx, job)) and job_id
+  return job
+    and job.project == project
+    and job.kind == kind
+    and job.unique_key == unique_key
+    and not (Records.is_finished(job) or Records.is_exhausted(ctx, job) or Records.is_overdue(ctx, job))
+    and job_id
 end
 
 function Unique.take(ctx, queue, job_id, unique_key)
@@ -22,7 +28,9 @@ end
 -- Frees the key of a job that has ended, unless a newer job already has it.
 function Unique.free(ctx, job)
   local key = index_key(ctx, job.project, job.kind)
-  if call('HGET', key, job.unique_key) == job.id then call('HDEL', key, job.unique_key) end
+  if call('HGET', key, job.unique_key) == job.id then
+    call('HDEL', key, job.unique_key)
+  end
 end
 
 return Unique

@@ -7,15 +7,21 @@ local Watchers = {}
 -- Returns false if the job has too many watchers.
 function Watchers.add(job, listener)
   local watchers = job.watchers or ''
-  if (' ' .. watchers):find(' ' .. listener .. ' ', 1, true) then return true end
-  if select(2, watchers:gsub(' ', '')) >= MAX_WATCHERS then return false end
+  if (' ' .. watchers):find(' ' .. listener .. ' ', 1, true) then
+    return true
+  end
+  if select(2, watchers:gsub(' ', '')) >= MAX_WATCHERS then
+    return false
+  end
   redis.call('HSET', job.key, 'extended', '1', 'watchers', watchers .. listener .. ' ')
   return true
 end
 
 -- Notifies and removes the watchers. The empty field stays, so that `shampoo doctor` still expects `extended`.
 function Watchers.notify(ctx, job)
-  for listener in job.watchers:gmatch('%S+') do Waiters.notify(ctx, listener, job.id) end
+  for listener in job.watchers:gmatch('%S+') do
+    Waiters.notify(ctx, listener, job.id)
+  end
   redis.call('HSET', job.key, 'watchers', '')
 end
 

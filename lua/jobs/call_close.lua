@@ -11,9 +11,15 @@ local Idempotency = require('lib.idempotency')
 
 return function(keys, args)
   local ctx, mismatch = Context.open(keys, args)
-  if mismatch then return Codec.reject(mismatch) end
-  if ctx.controls and ctx.controls.paused then return Codec.reject('PAUSED') end
-  if Auth.has_token(ctx) and not Auth.principal(ctx) then return Codec.reject('UNAUTHENTICATED') end
+  if mismatch then
+    return Codec.reject(mismatch)
+  end
+  if ctx.controls and ctx.controls.paused then
+    return Codec.reject('PAUSED')
+  end
+  if Auth.has_token(ctx) and not Auth.principal(ctx) then
+    return Codec.reject('UNAUTHENTICATED')
+  end
   local result, reused = Idempotency.lookup(ctx)
   if ctx.request_number and not (result or reused) then
     ctx.digest = 'closed' -- matches no call

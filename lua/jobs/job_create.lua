@@ -25,7 +25,9 @@ local ARGUMENTS_PER_JOB, PAYLOAD_OFFSET = 5, 3
 local FAILS_DEPENDENTS = { failed = true, exhausted = true, damaged = true }
 
 local function is_within_limits(args, first)
-  if not Options.in_range((#args - first + 1) / ARGUMENTS_PER_JOB, 1, Limits.batch_jobs) then return false end
+  if not Options.in_range((#args - first + 1) / ARGUMENTS_PER_JOB, 1, Limits.batch_jobs) then
+    return false
+  end
   local bytes, option_bytes = 0, 0
   for n = first + PAYLOAD_OFFSET, #args, ARGUMENTS_PER_JOB do
     bytes, option_bytes = bytes + #args[n], option_bytes + #args[n + 1]
@@ -40,9 +42,13 @@ local function check_parents(ctx, project, options)
   local pending, seen = {}, {}
   for parent_id in Dependencies.parents(options) do
     local parent = Views.job(ctx, parent_id)
-    if not parent then return 'JOB_NOT_FOUND' end
+    if not parent then
+      return 'JOB_NOT_FOUND'
+    end
     local accepts_failure = Dependencies.accepts_failure(options, parent_id)
-    if parent.project ~= project then return 'INVALID_ARGUMENT ' .. (accepts_failure and 'after_any' or 'after') end
+    if parent.project ~= project then
+      return 'INVALID_ARGUMENT ' .. (accepts_failure and 'after_any' or 'after')
+    end
     local has_failed = FAILS_DEPENDENTS[parent.status]
     if not (parent.status == 'completed' or has_failed and accepts_failure or seen[parent_id]) then
       pending[#pending + 1] = parent_id
@@ -55,67 +61,106 @@ end
 
 -- Returns the job's project, or nil and an error.
 local function authorize(ctx, project, lane_id)
-  if not ctx.conductor then return nil, 'DENIED role' end
+  if not ctx.conductor then
+    return nil, 'DENIED role'
+  end
   if lane_id then
     local lane_project = call('HGET', ctx.prefix .. 'lane:' .. lane_id, 'project')
-    if not lane_project then return nil, 'LANE_NOT_FOUND' end
-    if project ~= '' and project ~= lane_project then return nil, 'PROJECT_MISMATCH' end
+    if not lane_project then
+      return nil, 'LANE_NOT_FOUND'
+    end
+    if project ~= '' and project ~= lane_project then
+      return nil, 'PROJECT_MISMATCH'
+    end
     project = lane_project
   end
-  if not Auth.granted(ctx, project) then return nil, 'DENIED grant' end
+  if not Auth.granted(ctx, project) then
+    return nil, 'DENIED grant'
+  end
   return project
 end
 
-local function exists(ctx, job_id) return call('EXISTS', ctx.prefix .. 'job:' .. job_id) == 1 end
+local function exists(ctx, job_id)
+  return call('EXISTS', ctx.prefix .. 'job:' .. job_id) == 1
+end
 
 -- Returns the effect and the job's ID, or nil and an error.
 local function create(ctx, job_id, project, kind, payload, encoded_options)
   local options, problem
-  if encoded_options ~= '' then options, problem = Options.decode(ctx, encoded_options) end
-  if problem then return nil, problem end
-  if kind == '' or project == '*' then return nil, 'INVALID_ARGUMENT job' end
+  if encoded_options ~= '' then
+    options, problem = Options.decode(ctx, encoded_options)
+  end
+  if problem then
+    return nil, problem
+  end
+  if kind == '' or project == '*' then
+    return nil, 'INVALID_ARGUMENT job'
+  end
   project, problem = authorize(ctx, project, options and options.lane_id)
   if project and options and (options.after or options.after_any) then
     problem = check_parents(ctx, project, options)
   end
-  local holder = options and options.unique_key and not problem
+  local holder = options
+    and options.unique_key
+    and not problem
     and Unique.holder(ctx, project, kind, options.unique_key)
   -- 'written' stores the result for a retry, and a durability check of that write also covers the holder's creation.
-  if holder and not exists(ctx, job_id) then return 'written', '=' .. holder end
+  if holder and not exists(ctx, job_id) then
+    return 'written', '=' .. holder
+  end
   problem = problem or ctx.controls and Controls.charge_quota(ctx, project, #payload)
   if not problem and Transitions.create(ctx, job_id, project, kind, payload, options) then
     local parent = options and options.failed_parent
-    if parent then Cascade.fail(ctx, Records.read(ctx, job_id), parent.id, parent.status) end
+    if parent then
+      Cascade.fail(ctx, Records.read(ctx, job_id), parent.id, parent.status)
+    end
     return 'written', job_id
   end
   -- A late retry must not report an error for a job that the first attempt created.
-  if not problem or exists(ctx, job_id) then return 'replayed', job_id end
+  if not problem or exists(ctx, job_id) then
+    return 'replayed', job_id
+  end
   return nil, problem
 end
 
 -- Returns the effect and the results, or nil and an error.
 local function create_all(ctx, args, first)
-  if not is_within_limits(args, first) then return nil, 'INVALID_ARGUMENT batch' end
+  if not is_within_limits(args, first) then
+    return nil, 'INVALID_ARGUMENT batch'
+  end
   local effect, results = 'unchanged', {}
   for n = first, #args, ARGUMENTS_PER_JOB do
     local job_effect, result = create(ctx, unpack(args, n, n + ARGUMENTS_PER_JOB - 1))
-    if effect ~= 'written' then effect = job_effect or effect end
+    if effect ~= 'written' then
+      effect = job_effect or effect
+    end
     results[#results + 1] = job_effect and result or '!' .. result
   end
   return effect, table.concat(results, ',')
 end
 
-return Script.tool(Index.buffered(function(ctx, args, first)
-  if ctx.replay then return { 'replayed', ctx.replay } end
-  local effect, result
-  if #args - first + 1 == ARGUMENTS_PER_JOB and #args[first + PAYLOAD_OFFSET] <= Limits.batch_bytes then
-    effect, result = create(ctx, unpack(args, first))
-  else
-    effect, result = create_all(ctx, args, first)
-  end
-  if not effect then return nil, result end
-  if effect == 'written' then Idempotency.store(ctx, result) end
-  -- Overdue jobs must not pile up while only producers are running.
-  if ctx.next_deadline <= ctx.now and effect == 'written' then Cascade.step(ctx) end
-  return { effect, result }
-end), { batch = true, project_argument = 2 })
+return Script.tool(
+  Index.buffered(function(ctx, args, first)
+    if ctx.replay then
+      return { 'replayed', ctx.replay }
+    end
+    local effect, result
+    if #args - first + 1 == ARGUMENTS_PER_JOB and #args[first + PAYLOAD_OFFSET] <= Limits.batch_bytes then
+      effect, result = create(ctx, unpack(args, first))
+    else
+      effect, result = create_all(ctx, args, first)
+    end
+    if not effect then
+      return nil, result
+    end
+    if effect == 'written' then
+      Idempotency.store(ctx, result)
+    end
+    -- Overdue jobs must not pile up while only producers are running.
+    if ctx.next_deadline <= ctx.now and effect == 'written' then
+      Cascade.step(ctx)
+    end
+    return { effect, result }
+  end),
+  { batch = true, project_argument = 2 }
+)

@@ -12,23 +12,33 @@ local Script = require('lib.script')
 local ARGUMENTS_PER_CLAIM = 3
 
 local function report(ctx, job_id, fence, progress)
-  if #progress > Limits.progress then return 'INVALID_ARGUMENT progress' end
+  if #progress > Limits.progress then
+    return 'INVALID_ARGUMENT progress'
+  end
   local job = Records.read_visible(ctx, job_id)
-  if not job then return 'JOB_NOT_FOUND' end
+  if not job then
+    return 'JOB_NOT_FOUND'
+  end
   local problem = Records.check_lease(ctx, job, fence)
-  if problem or progress == '' then return problem end
+  if problem or progress == '' then
+    return problem
+  end
   -- The fence ties the value to this attempt, so the next claim need not clear it.
   redis.call('HSET', job.key, 'progress', job.fence .. ' ' .. progress)
 end
 
 return Script.tool(function(ctx, args, first)
   local count = (#args - first + 1) / ARGUMENTS_PER_CLAIM
-  if not Options.in_range(count, 1, Limits.batch_jobs) then return nil, 'INVALID_ARGUMENT batch' end
+  if not Options.in_range(count, 1, Limits.batch_jobs) then
+    return nil, 'INVALID_ARGUMENT batch'
+  end
   local effect, problems = 'unchanged', {}
   for n = first, #args, ARGUMENTS_PER_CLAIM do
     local job_id, fence, progress = unpack(args, n, n + ARGUMENTS_PER_CLAIM - 1)
     local problem = report(ctx, job_id, fence, progress)
-    if not problem and progress ~= '' then effect = 'written' end
+    if not problem and progress ~= '' then
+      effect = 'written'
+    end
     problems[#problems + 1] = problem or ''
   end
   return { effect, unpack(problems) }

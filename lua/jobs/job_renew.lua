@@ -25,22 +25,40 @@ end
 
 return Script.tool(Index.buffered(function(ctx, job_id, fence, lease_ms, progress)
   local may_shorten = lease_ms ~= ''
-  if not may_shorten then lease_ms = Limits.lease_default * 1000 end
-  if not Options.in_range(tonumber(lease_ms), 1, Limits.lease_max * 1000) then return nil, 'INVALID_ARGUMENT lease' end
-  if progress and #progress > Limits.progress then return nil, 'INVALID_ARGUMENT progress' end
+  if not may_shorten then
+    lease_ms = Limits.lease_default * 1000
+  end
+  if not Options.in_range(tonumber(lease_ms), 1, Limits.lease_max * 1000) then
+    return nil, 'INVALID_ARGUMENT lease'
+  end
+  if progress and #progress > Limits.progress then
+    return nil, 'INVALID_ARGUMENT progress'
+  end
   local job = Records.read_visible(ctx, job_id)
-  if not job then return nil, 'JOB_NOT_FOUND' end
+  if not job then
+    return nil, 'JOB_NOT_FOUND'
+  end
   local problem = Records.check_lease(ctx, job, fence)
-  if problem then return nil, problem end
-  if ctx.replay then return { 'replayed', job.lease_until } end
+  if problem then
+    return nil, problem
+  end
+  if ctx.replay then
+    return { 'replayed', job.lease_until }
+  end
 
   local queue, lease_until = Queues.get(ctx, job.project, job.kind), ctx.now + lease_ms
-  if not may_shorten then lease_until = math.max(lease_until, tonumber(job.lease_until)) end
+  if not may_shorten then
+    lease_until = math.max(lease_until, tonumber(job.lease_until))
+  end
   local text = int(lease_until)
   redis.call('ZADD', Queues.key(ctx, Index.for_lease(job.attempts, job.max_attempts), queue), text, job_id)
   redis.call('HSET', job.key, 'lease_until', text)
-  if lease_until < tonumber(job.lease_until) then Index.set_timer(ctx, queue, lease_until, text) end
-  if progress then store_progress(job, progress) end
+  if lease_until < tonumber(job.lease_until) then
+    Index.set_timer(ctx, queue, lease_until, text)
+  end
+  if progress then
+    store_progress(job, progress)
+  end
   Idempotency.store(ctx, '')
   return { 'written', text }
 end))

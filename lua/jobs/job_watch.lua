@@ -17,24 +17,35 @@ local Watchers = require('engine.watchers')
 local ENDED = { completed = true, failed = true, exhausted = true, damaged = true }
 local MAX_LISTENER_LENGTH, UNREGISTERED_POLL_MS, BLOCKED_POLL_MS = 32, 500, 3000
 
-return Script.tool(Index.buffered(function(ctx, job_id, listener)
-  if #listener > MAX_LISTENER_LENGTH or not listener:find('^%S+$') then return nil, 'INVALID_ARGUMENT waiter' end
-  local view = Views.job(ctx, job_id)
-  if not view then return nil, 'JOB_NOT_FOUND' end
-  if ENDED[view.status] then return { 'unchanged', 0 } end
-  if ctx.controls and ctx.controls.paused then return { 'unchanged', UNREGISTERED_POLL_MS } end
-  if Records.is_overdue(ctx, view) then -- it need not wait for other overdue jobs
-    Deadlines.enforce(ctx, job_id)
-    Cascade.step(ctx)
-    return { 'unchanged', 0 }
-  end
+return Script.tool(
+  Index.buffered(function(ctx, job_id, listener)
+    if #listener > MAX_LISTENER_LENGTH or not listener:find('^%S+$') then
+      return nil, 'INVALID_ARGUMENT waiter'
+    end
+    local view = Views.job(ctx, job_id)
+    if not view then
+      return nil, 'JOB_NOT_FOUND'
+    end
+    if ENDED[view.status] then
+      return { 'unchanged', 0 }
+    end
+    if ctx.controls and ctx.controls.paused then
+      return { 'unchanged', UNREGISTERED_POLL_MS }
+    end
+    if Records.is_overdue(ctx, view) then -- it need not wait for other overdue jobs
+      Deadlines.enforce(ctx, job_id)
+      Cascade.step(ctx)
+      return { 'unchanged', 0 }
+    end
 
-  local poll_ms = Watchers.add(Records.read(ctx, job_id), listener) and Limits.wait_poll or UNREGISTERED_POLL_MS
-  if view.status == 'blocked' then -- there may be no worker left to pass on the failure of a dependency
-    Cascade.advance(ctx)
-    poll_ms = Timers.pending(ctx) and 0 or math.min(poll_ms, BLOCKED_POLL_MS)
-  elseif not Records.has_attempts_left(view.attempts, view.max_attempts) then -- no script runs when a lease expires
-    poll_ms = math.min(poll_ms, view.lease_until - ctx.now)
-  end
-  return { 'unchanged', math.min(poll_ms, (Records.deadline(view) or math.huge) - ctx.now) }
-end), { while_paused = true })
+    local poll_ms = Watchers.add(Records.read(ctx, job_id), listener) and Limits.wait_poll or UNREGISTERED_POLL_MS
+    if view.status == 'blocked' then -- there may be no worker left to pass on the failure of a dependency
+      Cascade.advance(ctx)
+      poll_ms = Timers.pending(ctx) and 0 or math.min(poll_ms, BLOCKED_POLL_MS)
+    elseif not Records.has_attempts_left(view.attempts, view.max_attempts) then -- no script runs when a lease expires
+      poll_ms = math.min(poll_ms, view.lease_until - ctx.now)
+    end
+    return { 'unchanged', math.min(poll_ms, (Records.deadline(view) or math.huge) - ctx.now) }
+  end),
+  { while_paused = true }
+)

@@ -12,13 +12,25 @@ local Script = require('lib.script')
 local MAX_DIGITS = 15
 
 return Script.tool(function(ctx, job_id, fence, sequence, text)
-  if fence == '' then return nil, 'INVALID_ARGUMENT fence' end
-  if #sequence > MAX_DIGITS or not sequence:find('^%d+$') then return nil, 'INVALID_ARGUMENT sequence' end
-  if #text > Limits.log_entry then return nil, 'INVALID_ARGUMENT text' end
+  if fence == '' then
+    return nil, 'INVALID_ARGUMENT fence'
+  end
+  if #sequence > MAX_DIGITS or not sequence:find('^%d+$') then
+    return nil, 'INVALID_ARGUMENT sequence'
+  end
+  if #text > Limits.log_entry then
+    return nil, 'INVALID_ARGUMENT text'
+  end
   local job = Records.read_visible(ctx, job_id)
-  if not job then return nil, 'JOB_NOT_FOUND' end
+  if not job then
+    return nil, 'JOB_NOT_FOUND'
+  end
   local problem = Records.check_lease(ctx, job, fence)
-  if problem then return nil, problem end
-  if text ~= '' then Logs.append(ctx, job, sequence, text) end
+  if problem then
+    return nil, problem
+  end
+  if text ~= '' then
+    Logs.append(ctx, job, sequence, text)
+  end
   return { 'unchanged' }
 end)

@@ -16,18 +16,28 @@ local Waiters = require('engine.waiters')
 local function undo_claim(ctx, slot, request_id)
   ctx.slot, ctx.request_id, ctx.digest = slot, request_id, 'closed'
   local result, reused = Idempotency.lookup(ctx)
-  if not (result or reused) then Idempotency.store(ctx, '') end
+  if not (result or reused) then
+    Idempotency.store(ctx, '')
+  end
   local job_id, fence = (result or ''):match(';(%S+) (%d+)')
   local job = job_id and Records.read_visible(ctx, job_id)
-  if not job or Records.check_lease(ctx, job, fence) then return false end
+  if not job or Records.check_lease(ctx, job, fence) then
+    return false
+  end
   Transitions.defer(ctx, job, { reason = 'the claim was cancelled' })
   return true
 end
 
 return Script.tool(Index.buffered(function(ctx, waiter, interrupt, slot, request_id)
   local record = Waiters.read(ctx, waiter)
-  if record then Waiters.remove(ctx, record) end
-  if record and record.subscription then Subscriptions.cancel(ctx, record.subscription) end
-  if interrupt == 'interrupt' then Waiters.notify(ctx, waiter, 'work') end
+  if record then
+    Waiters.remove(ctx, record)
+  end
+  if record and record.subscription then
+    Subscriptions.cancel(ctx, record.subscription)
+  end
+  if interrupt == 'interrupt' then
+    Waiters.notify(ctx, waiter, 'work')
+  end
   return { request_id and undo_claim(ctx, slot, request_id) and 'written' or 'unchanged' }
 end))

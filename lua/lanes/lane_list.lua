@@ -10,14 +10,28 @@ local Lanes = require('lib.lanes')
 local Limits = require('limits')
 local Script = require('lib.script')
 local call = redis.call
-local FIELDS = { 'quorum_id', 'project', 'state', 'review_state', 'merge_state', 'assignee', 'task_id',
-  'result_commit', 'created_at', 'changed_at', 'branch', 'seq' }
+local FIELDS = {
+  'quorum_id',
+  'project',
+  'state',
+  'review_state',
+  'merge_state',
+  'assignee',
+  'task_id',
+  'result_commit',
+  'created_at',
+  'changed_at',
+  'branch',
+  'seq',
+}
 local MAX_UNPACK = 1000
 
 -- Returns the scope of the indexes to read, and their names.
 local function find_scopes(ctx, quorum_id, project)
   if Lanes.sees_all(ctx) then
-    if not quorum_id then return project and 'project' or 'all', { project or '' } end
+    if not quorum_id then
+      return project and 'project' or 'all', { project or '' }
+    end
     local matches = not project or call('HGET', ctx.prefix .. 'quorum:' .. quorum_id, 'project') == project
     return 'quorum', matches and { quorum_id } or {}
   end
@@ -25,19 +39,25 @@ local function find_scopes(ctx, quorum_id, project)
   for n = 1, #joined, 2 do
     local joined_id, joined_project = joined[n], joined[n + 1]
     local matches = (not quorum_id or joined_id == quorum_id) and (not project or joined_project == project)
-    if matches and Auth.granted(ctx, joined_project) then quorums[#quorums + 1] = joined_id end
+    if matches and Auth.granted(ctx, joined_project) then
+      quorums[#quorums + 1] = joined_id
+    end
   end
   return 'quorum', quorums
 end
 
 -- Returns a heap with a placeholder per name. A quorum's indexes are read only once its newest lane could be next.
 local function build_placeholders(ctx, names)
-  if #names == 1 then return { { score = math.huge, name = names[1] } } end
+  if #names == 1 then
+    return { { score = math.huge, name = names[1] } }
+  end
   local placeholders = {}
   for first = 1, #names, MAX_UNPACK do
     local last = math.min(first + MAX_UNPACK - 1, #names)
     for n, seq in ipairs(call('ZMSCORE', ctx.prefix .. 'newest', unpack(names, first, last))) do
-      if seq then placeholders[#placeholders + 1] = { score = tonumber(seq), name = names[first + n - 1] } end
+      if seq then
+        placeholders[#placeholders + 1] = { score = tonumber(seq), name = names[first + n - 1] }
+      end
     end
   end
   return Heap.build(placeholders)
@@ -46,12 +66,16 @@ end
 local function push_next(heap, index, below)
   local lane_id, seq =
     unpack(call('ZRANGE', index, '(' .. below, '0', 'BYSCORE', 'REV', 'LIMIT', '0', '1', 'WITHSCORES'))
-  if lane_id then Heap.push(heap, { score = tonumber(seq), seq = seq, lane_id = lane_id, index = index }) end
+  if lane_id then
+    Heap.push(heap, { score = tonumber(seq), seq = seq, lane_id = lane_id, index = index })
+  end
 end
 
 local function read_row(ctx, lane_id)
   local values, row = call('HMGET', ctx.prefix .. 'lane:' .. lane_id, unpack(FIELDS)), { lane_id }
-  for n = 1, #FIELDS do row[n + 1] = values[n] or '' end
+  for n = 1, #FIELDS do
+    row[n + 1] = values[n] or ''
+  end
   return values[1] and row or nil
 end
 
@@ -66,7 +90,9 @@ return Script.query(function(ctx, by_quorum, quorum_id, by_project, project, by_
       rows[#rows + 1] = read_row(ctx, top.lane_id)
       push_next(heap, top.index, top.seq)
     else
-      for _, name in ipairs(states) do push_next(heap, Lanes.index_key(ctx, name, scope, top.name), below) end
+      for _, name in ipairs(states) do
+        push_next(heap, Lanes.index_key(ctx, name, scope, top.name), below)
+      end
     end
   end
   return { ctx.now_text, rows }

@@ -20,14 +20,24 @@ return Script.tool(function(ctx, lane_id, text, key)
     local number, duplicate = ctx.replay:match('^(%d+) (%d)$')
     return { 'replayed', tonumber(number), tonumber(duplicate) }
   end
-  if key ~= '' and not ctx.conductor then return nil, 'DENIED key' end
+  if key ~= '' and not ctx.conductor then
+    return nil, 'DENIED key'
+  end
   local lane = Lanes.read_visible(ctx, lane_id)
-  if not lane then return nil, 'UNKNOWN_LANE' end
-  if not Notes.may_write(ctx, lane) then return nil, 'DENIED note' end
+  if not lane then
+    return nil, 'UNKNOWN_LANE'
+  end
+  if not Notes.may_write(ctx, lane) then
+    return nil, 'DENIED note'
+  end
   local existing = key ~= '' and Notes.find(ctx, lane_id, key)
   -- Storing the result makes this a write, so a caller that asks for durability also waits for the existing note.
-  if existing then return store_result(ctx, existing, 1) end
-  if Notes.is_full(ctx, lane_id) then return nil, 'LIMIT_REACHED notes' end
+  if existing then
+    return store_result(ctx, existing, 1)
+  end
+  if Notes.is_full(ctx, lane_id) then
+    return nil, 'LIMIT_REACHED notes'
+  end
 
   return store_result(ctx, Notes.append(ctx, lane, key, text), 0)
 end)

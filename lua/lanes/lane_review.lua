@@ -12,21 +12,35 @@ local Script = require('lib.script')
 local STATE_AFTER = { submit = 'pending', approve = 'approved', ['request-changes'] = 'changes_requested' }
 
 return Script.tool(function(ctx, lane_id, decision, comment)
-  if ctx.replay then return { 'replayed', ctx.replay } end
-  if decision ~= 'submit' and not ctx.conductor then return nil, 'DENIED role' end
+  if ctx.replay then
+    return { 'replayed', ctx.replay }
+  end
+  if decision ~= 'submit' and not ctx.conductor then
+    return nil, 'DENIED role'
+  end
   local lane = Lanes.read_visible(ctx, lane_id)
-  if not lane then return nil, 'UNKNOWN_LANE' end
+  if not lane then
+    return nil, 'UNKNOWN_LANE'
+  end
   if decision == 'submit' then
-    if not ctx.conductor and lane.assignee ~= ctx.actor then return nil, 'DENIED assignee' end
+    if not ctx.conductor and lane.assignee ~= ctx.actor then
+      return nil, 'DENIED assignee'
+    end
     if lane.review_state ~= '' and lane.review_state ~= 'changes_requested' then
       return nil, 'REVIEW_CLOSED ' .. lane.review_state
     end
   elseif lane.review_state ~= 'pending' then
     return nil, lane.review_state == 'approved' and 'NOTHING_UNDER_REVIEW approved' or 'NOTHING_UNDER_REVIEW submit'
   end
-  if comment and not Notes.may_write(ctx, lane) then return nil, 'DENIED note' end
-  if comment and Notes.is_full(ctx, lane_id) then return nil, 'LIMIT_REACHED notes' end
+  if comment and not Notes.may_write(ctx, lane) then
+    return nil, 'DENIED note'
+  end
+  if comment and Notes.is_full(ctx, lane_id) then
+    return nil, 'LIMIT_REACHED notes'
+  end
 
-  if comment then Notes.append(ctx, lane, '', comment) end
+  if comment then
+    Notes.append(ctx, lane, '', comment)
+  end
   return Lanes.change(ctx, lane, 'lane.reviewed', 'review_state', STATE_AFTER[decision])
 end)

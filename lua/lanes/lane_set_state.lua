@@ -17,14 +17,24 @@ local ALLOWED_FROM = {
 }
 
 return Script.tool(function(ctx, lane_id, state)
-  if ctx.replay then return { 'replayed', ctx.replay } end
-  if not ctx.conductor then return nil, 'DENIED role' end
+  if ctx.replay then
+    return { 'replayed', ctx.replay }
+  end
+  if not ctx.conductor then
+    return nil, 'DENIED role'
+  end
   local lane = Lanes.read(ctx, lane_id)
-  if not (lane and ALLOWED_FROM[state]) then return nil, 'UNKNOWN_LANE' end
-  if not ALLOWED_FROM[state][lane.state] then return nil, 'ILLEGAL_LANE_TRANSITION ' .. lane.state end
+  if not (lane and ALLOWED_FROM[state]) then
+    return nil, 'UNKNOWN_LANE'
+  end
+  if not ALLOWED_FROM[state][lane.state] then
+    return nil, 'ILLEGAL_LANE_TRANSITION ' .. lane.state
+  end
 
   local reply = Lanes.change(ctx, lane, 'lane.state_changed', 'state', state)
   Lanes.index(ctx, lane, state)
-  if state == 'failed' or state == 'cancelled' then Notes.expire(ctx, lane_id) end
+  if state == 'failed' or state == 'cancelled' then
+    Notes.expire(ctx, lane_id)
+  end
   return reply
 end)

@@ -4,11 +4,15 @@ local TEXT = require('lib.codec').TEXT
 local byte, call = string.byte, redis.call
 local TOKEN_BYTE = 0
 local FEW_FIELDS = 15
-local PROJECT_OF = Memo.new(function(field) return field:match('^grant:(.*)') or false end)
+local PROJECT_OF = Memo.new(function(field)
+  return field:match('^grant:(.*)') or false
+end)
 local Auth = {}
 
 -- Whether the identity is a token: a NUL byte, the token's ID, a space and its digest.
-function Auth.has_token(ctx) return byte(ctx.actor) == TOKEN_BYTE end
+function Auth.has_token(ctx)
+  return byte(ctx.actor) == TOKEN_BYTE
+end
 
 -- Both digests are hashes of the secret, so the time it takes to compare them reveals nothing about it.
 local function token_owner(ctx)
@@ -22,28 +26,45 @@ end
 -- Returns whether the caller is a live principal, and sets ctx.actor, ctx.conductor and ctx.star.
 -- A script that accepts only explicit grants passes `likely_project`, whose grant is then read in place of star scope.
 function Auth.principal(ctx, likely_project)
-  if byte(ctx.actor) == TOKEN_BYTE then ctx.actor = token_owner(ctx) end
-  if not ctx.actor then return false end
+  if byte(ctx.actor) == TOKEN_BYTE then
+    ctx.actor = token_owner(ctx)
+  end
+  if not ctx.actor then
+    return false
+  end
   local key = ctx.prefix .. 'principal:' .. ctx.actor
   local fields = call('HMGET', key, 'state', 'conductor', likely_project and 'grant:' .. likely_project or 'grant:*')
   ctx.principal_key, ctx.conductor = key, fields[2] == '1'
-  if likely_project then ctx.granted_project = fields[3] and likely_project else ctx.star = fields[3] end
+  if likely_project then
+    ctx.granted_project = fields[3] and likely_project
+  else
+    ctx.star = fields[3]
+  end
   return fields[1] == 'live'
 end
 
 -- Gives full rights to a caller with direct access to Redis. Returns false for a token.
 -- Reading `guard_key` first lets an ACL that denies this key stop the script before any write.
 function Auth.operator(ctx, guard_key)
-  if Auth.has_token(ctx) then return false end
-  if guard_key then call('EXISTS', ctx.prefix .. guard_key) end
+  if Auth.has_token(ctx) then
+    return false
+  end
+  if guard_key then
+    call('EXISTS', ctx.prefix .. guard_key)
+  end
   ctx.operator, ctx.conductor, ctx.star = true, true, true
   return true
 end
 
 -- Whether the principal has an explicit grant for the project. Star scope does not count.
 function Auth.granted(ctx, project)
-  if project and project == ctx.granted_project then return true end -- most calls concern only one project
-  if ctx.grants and ctx.grants[project] ~= nil then return ctx.grants[project] end
+  -- Most calls concern only one project.
+  if project and project == ctx.granted_project then
+    return true
+  end
+  if ctx.grants and ctx.grants[project] ~= nil then
+    return ctx.grants[project]
+  end
   local granted = call('HEXISTS', ctx.principal_key, 'grant:' .. project) == 1
   if granted and not ctx.granted_project then
     ctx.granted_project = project
@@ -55,11 +76,15 @@ function Auth.granted(ctx, project)
 end
 
 -- Whether the caller may see the project's jobs.
-function Auth.covers(ctx, project) return ctx.star or Auth.granted(ctx, project) end
+function Auth.covers(ctx, project)
+  return ctx.star or Auth.granted(ctx, project)
+end
 
 local function projects_in(fields)
   local projects = { nil } -- sized for one grant
-  for n = 1, #fields do projects[#projects + 1] = PROJECT_OF[fields[n]] or nil end
+  for n = 1, #fields do
+    projects[#projects + 1] = PROJECT_OF[fields[n]] or nil
+  end
   return projects
 end
 
@@ -71,7 +96,9 @@ end
 
 -- Like `projects`, but at a constant cost: returns false for a principal with more than about ten grants.
 function Auth.few_projects(ctx)
-  if ctx.projects ~= nil then return ctx.projects end
+  if ctx.projects ~= nil then
+    return ctx.projects
+  end
   local fields = call('HRANDFIELD', ctx.principal_key, TEXT[FEW_FIELDS + 1])
   ctx.projects = #fields <= FEW_FIELDS and projects_in(fields)
   return ctx.projects

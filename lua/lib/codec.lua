@@ -4,7 +4,9 @@ local find, format = string.find, string.format
 local Codec = {}
 
 -- Formats a whole number. Redis would format a Lua number itself, but several times more slowly.
-function Codec.int(number) return format('%d', number) end
+function Codec.int(number)
+  return format('%d', number)
+end
 
 -- Cached conversions, for values that recur, such as counts and settings. NUMBER is false for malformed text.
 Codec.TEXT = Memo.new(Codec.int)
@@ -15,7 +17,9 @@ end)
 
 -- Escapes a key part that is followed by another, so that ('a:b', 'c') and ('a', 'b:c') get different keys.
 function Codec.escape(part)
-  if not (find(part, ':', 1, true) or find(part, '%', 1, true)) then return part end
+  if not (find(part, ':', 1, true) or find(part, '%', 1, true)) then
+    return part
+  end
   return (part:gsub('[%%:]', { ['%'] = '%25', [':'] = '%3A' }))
 end
 

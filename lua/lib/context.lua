@@ -9,8 +9,12 @@ local Codec = require('lib.codec')
 local Limits = require('limits')
 local Memo = require('lib.memo')
 local call, format, NUMBER, NEVER = redis.call, string.format, Codec.NUMBER, math.huge
-local PREFIX = Memo.new(function(profile_key) return profile_key:sub(1, -#'profile' - 1) end)
-local HISTORY_KEY = Memo.new(function(prefix) return prefix .. 'history' end)
+local PREFIX = Memo.new(function(profile_key)
+  return profile_key:sub(1, -#'profile' - 1)
+end)
+local HISTORY_KEY = Memo.new(function(prefix)
+  return prefix .. 'history'
+end)
 local Context = { FIRST_ARGUMENT = 6 }
 
 -- `controls` marks a profile that has a pause, drain, limit or quota. Other profiles never pay for reading them.
@@ -18,7 +22,11 @@ local function read_controls(profile_key)
   local paused, drained, holders_due, limited, throttled, quotas =
     unpack(call('HMGET', profile_key, 'paused', 'drained', 'holders_due', 'limited', 'throttled', 'quotas'))
   return {
-    paused = paused, drained = drained, holders_due = holders_due, limited = limited, throttled = throttled,
+    paused = paused,
+    drained = drained,
+    holders_due = holders_due,
+    limited = limited,
+    throttled = throttled,
     quotas = quotas,
   }
 end
@@ -28,37 +36,69 @@ function Context.open(keys, args)
   local profile_key = keys[1]
   local prefix = PREFIX[profile_key]
   local now = Clock.now(prefix)
-  local profile = call('HMGET', profile_key, 'offset', 'next_due', 'idle_until', 'controls', 'schema', 'next_deadline',
-    'group_waits_until')
+  local profile = call(
+    'HMGET',
+    profile_key,
+    'offset',
+    'next_due',
+    'idle_until',
+    'controls',
+    'schema',
+    'next_deadline',
+    'group_waits_until'
+  )
   local schema = NUMBER[profile[5]] or 0 -- 0 until the profile's first event
-  local mismatch = schema ~= Limits.schema and schema ~= 0
+  local mismatch = schema ~= Limits.schema
+    and schema ~= 0
     and format('SCHEMA the profile now has schema %s, but this process needs schema %d', profile[5], Limits.schema)
   -- Some fields that other modules fill in are declared here: growing a table costs as much as a command.
   return {
-    prefix = prefix, profile_key = profile_key, history_key = HISTORY_KEY[prefix],
-    now = now, now_text = format('%d', now),
-    actor = args[1], holder = args[2], request_id = args[3], slot = args[4], digest = args[5],
+    prefix = prefix,
+    profile_key = profile_key,
+    history_key = HISTORY_KEY[prefix],
+    now = now,
+    now_text = format('%d', now),
+    actor = args[1],
+    holder = args[2],
+    request_id = args[3],
+    slot = args[4],
+    digest = args[5],
     offset = NUMBER[profile[1]] or 0, -- see engine.queues
     next_due = NUMBER[profile[2]] or NEVER, -- see engine.timers
     next_deadline = profile[6] and NUMBER[profile[6]] or NEVER, -- see engine.deadlines
     has_waiters = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see engine.waiters
     group_waits_until = profile[7] and NUMBER[profile[7]], -- see engine.groups
     controls = profile[4] and read_controls(profile_key),
-    conductor = false, granted_project = false, principal_key = false, -- see lib.auth
-  }, mismatch
+    conductor = false,
+    granted_project = false,
+    principal_key = false, -- see lib.auth
+  },
+    mismatch
 end
 
-function Context.profile_name(ctx) return ctx.prefix:match('{(.*)}') end
+function Context.profile_name(ctx)
+  return ctx.prefix:match('{(.*)}')
+end
 
 -- Sets one of the profile's control fields, or clears it if `value` is false, and keeps the `controls` marker in step.
 function Context.set_control(ctx, field, value)
-  if value then call('HSET', ctx.profile_key, field, value) else call('HDEL', ctx.profile_key, field) end
+  if value then
+    call('HSET', ctx.profile_key, field, value)
+  else
+    call('HDEL', ctx.profile_key, field)
+  end
   local controls = read_controls(ctx.profile_key)
   ctx.controls = false
   for _, setting in pairs(controls) do
-    if setting then ctx.controls = controls end
+    if setting then
+      ctx.controls = controls
+    end
   end
-  if ctx.controls then call('HSET', ctx.profile_key, 'controls', '1') else call('HDEL', ctx.profile_key, 'controls') end
+  if ctx.controls then
+    call('HSET', ctx.profile_key, 'controls', '1')
+  else
+    call('HDEL', ctx.profile_key, 'controls')
+  end
 end
 
 return Context

@@ -7,7 +7,9 @@ local Expiring = {}
 -- Adds an entry. An unused set expires after `ttl_ms`. One that stays in use loses a few expired entries each time.
 function Expiring.add(ctx, key, member, at, ttl_ms)
   local expired = call('ZRANGE', key, '-inf', '(' .. ctx.now_text, 'BYSCORE', 'LIMIT', '0', TEXT[MAX_DROPPED])
-  if expired[1] then call('ZREM', key, unpack(expired)) end
+  if expired[1] then
+    call('ZREM', key, unpack(expired))
+  end
   call('ZADD', key, Codec.int(at), member)
   call('PEXPIRE', key, TEXT[ttl_ms])
 end

@@ -4,8 +4,12 @@ local Heap = {}
 local function sift_down(heap, n)
   while heap[2 * n] do
     local child = 2 * n
-    if heap[child + 1] and heap[child + 1].score > heap[child].score then child = child + 1 end
-    if heap[n].score >= heap[child].score then return end
+    if heap[child + 1] and heap[child + 1].score > heap[child].score then
+      child = child + 1
+    end
+    if heap[n].score >= heap[child].score then
+      return
+    end
     heap[n], heap[child] = heap[child], heap[n]
     n = child
   end
@@ -13,7 +17,9 @@ end
 
 -- Turns a list into a heap, in linear time.
 function Heap.build(list)
-  for n = math.floor(#list / 2), 1, -1 do sift_down(list, n) end
+  for n = math.floor(#list / 2), 1, -1 do
+    sift_down(list, n)
+  end
   return list
 end
 
@@ -21,7 +27,9 @@ function Heap.push(heap, entry)
   local n = #heap + 1
   while n > 1 do
     local parent = math.floor(n / 2)
-    if heap[parent].score >= entry.score then break end
+    if heap[parent].score >= entry.score then
+      break
+    end
     heap[n] = heap[parent]
     n = parent
   end

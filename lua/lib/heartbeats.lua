@@ -5,13 +5,19 @@
 --   workers                  client IDs by the time of their latest heartbeat
 local Heartbeats = { TTL_MS = 30000 }
 
-function Heartbeats.key(ctx, client_id) return ctx.prefix .. 'heartbeats:' .. client_id end
+function Heartbeats.key(ctx, client_id)
+  return ctx.prefix .. 'heartbeats:' .. client_id
+end
 
-function Heartbeats.is_live(ctx, entry) return (tonumber(entry:match('%d+')) or 0) > ctx.now - Heartbeats.TTL_MS end
+function Heartbeats.is_live(ctx, entry)
+  return (tonumber(entry:match('%d+')) or 0) > ctx.now - Heartbeats.TTL_MS
+end
 
 local function to_set(list)
   local set = {}
-  for _, name in ipairs(list) do set[name] = true end
+  for _, name in ipairs(list) do
+    set[name] = true
+  end
   return set
 end
 
@@ -19,7 +25,9 @@ local function decode(entry)
   local fields = cjson.decode(entry)
   local demand = cjson.decode(fields[5])
   return {
-    holder = fields[2], kinds = to_set(demand.kinds), projects = demand.projects and to_set(demand.projects),
+    holder = fields[2],
+    kinds = to_set(demand.kinds),
+    projects = demand.projects and to_set(demand.projects),
     may_have_any_kind = demand.more_kinds and fields[4] ~= '0',
   }
 end

@@ -22,31 +22,43 @@ end
 
 local function find_in_bucket(ctx, bucket)
   for request_id, expires_at, digest, result in bucket:gmatch('(%S+) (%d+) (%S+) ([^\n]*)\n') do
-    if request_id == ctx.request_id and tonumber(expires_at) > ctx.now then return result, digest ~= ctx.digest end
+    if request_id == ctx.request_id and tonumber(expires_at) > ctx.now then
+      return result, digest ~= ctx.digest
+    end
   end
 end
 
 -- Returns the stored result, if any, and whether the request ID belongs to a different call.
 function Idempotency.lookup(ctx)
   local slot = ctx.slot
-  if slot == '' then return nil end
+  if slot == '' then
+    return nil
+  end
   local key = ctx.prefix .. 'replay:' .. slot .. ':' .. ctx.actor
   local record, number = call('GET', key), #slot > #'ids-000' and sub(ctx.request_id, #slot + 3)
   ctx.record_key, ctx.request_number = key, number
-  if not record then return nil end
-  if number then return find_in_slot(ctx, record, number) end
+  if not record then
+    return nil
+  end
+  if number then
+    return find_in_slot(ctx, record, number)
+  end
   ctx.bucket = record
   return find_in_bucket(ctx, record)
 end
 
 local function store_in_bucket(ctx, result)
   local window = (tonumber(call('HGET', ctx.profile_key, 'replay_seconds')) or 0) * 1000
-  if not (window >= 1 and window <= MAX_WINDOW_MS) then window = Limits.replay_caller end
+  if not (window >= 1 and window <= MAX_WINDOW_MS) then
+    window = Limits.replay_caller
+  end
   local lines, ttl = {}, window
   for line, expires_at in (ctx.bucket or ''):gmatch('(%S+ (%d+) [^\n]*\n)') do
     local remaining = expires_at - ctx.now
     -- An older line can outlive the new one if `replay_seconds` was lowered.
-    if remaining > 0 then lines[#lines + 1], ttl = line, math.max(ttl, remaining) end
+    if remaining > 0 then
+      lines[#lines + 1], ttl = line, math.max(ttl, remaining)
+    end
   end
   lines[#lines + 1] = ctx.request_id .. ' ' .. int(ctx.now + window) .. ' ' .. ctx.digest .. ' ' .. result .. '\n'
   local bucket = table.concat(lines, '', math.max(1, #lines - Limits.replay_bucket + 1))

@@ -14,21 +14,31 @@ function Lanes.read(ctx, lane_id)
   local lane = { id = lane_id, key = ctx.prefix .. 'lane:' .. lane_id }
   local values = redis.pcall('HMGET', lane.key, unpack(FIELDS))
   -- Dummy read, so that the response time does not reveal whether the lane exists.
-  if not values[1] then call('HMGET', ctx.profile_key, 'schema') end
-  for n, field in ipairs(FIELDS) do lane[field] = values[n] or '' end
+  if not values[1] then
+    call('HMGET', ctx.profile_key, 'schema')
+  end
+  for n, field in ipairs(FIELDS) do
+    lane[field] = values[n] or ''
+  end
   return lane.state ~= '' and lane or nil
 end
 
 -- Conductors and star principals see every lane. Others need a grant for its project and must be in its quorum.
-function Lanes.sees_all(ctx) return ctx.conductor or ctx.star end
+function Lanes.sees_all(ctx)
+  return ctx.conductor or ctx.star
+end
 
 -- Whether the caller is a participant of the quorum.
-function Lanes.joined(ctx, quorum_id) return call('HEXISTS', ctx.prefix .. 'joined:' .. ctx.actor, quorum_id) == 1 end
+function Lanes.joined(ctx, quorum_id)
+  return call('HEXISTS', ctx.prefix .. 'joined:' .. ctx.actor, quorum_id) == 1
+end
 
 -- Like `read`, but also returns nil for a lane that the caller may not see.
 function Lanes.read_visible(ctx, lane_id)
   local lane = Lanes.read(ctx, lane_id)
-  if Lanes.sees_all(ctx) then return lane end
+  if Lanes.sees_all(ctx) then
+    return lane
+  end
   local granted = Auth.granted(ctx, lane and lane.project or '')
   local joined = Lanes.joined(ctx, lane and lane.quorum_id or '')
   return granted and joined and lane or nil
@@ -46,15 +56,21 @@ end
 -- Adds the lane to the indexes of `state`, and removes it from those of its previous state, if it has one.
 function Lanes.index(ctx, lane, state)
   for scope, name in pairs({ all = '', project = lane.project, quorum = lane.quorum_id }) do
-    if lane.state then call('ZREM', Lanes.index_key(ctx, lane.state, scope, name), lane.id) end
+    if lane.state then
+      call('ZREM', Lanes.index_key(ctx, lane.state, scope, name), lane.id)
+    end
     call('ZADD', Lanes.index_key(ctx, state, scope, name), lane.seq, lane.id)
   end
 end
 
 -- Changes one of the lane's three states, and returns the script's reply.
 function Lanes.change(ctx, lane, event_name, field, value)
-  local event = Events.record(ctx, event_name, lane.id,
-    { project = lane.project, from = lane[field], to = value, prev = lane.last_event })
+  local event = Events.record(
+    ctx,
+    event_name,
+    lane.id,
+    { project = lane.project, from = lane[field], to = value, prev = lane.last_event }
+  )
   call('HSET', lane.key, field, value, 'changed_at', ctx.now_text, 'last_event', event)
   Idempotency.store(ctx, value)
   return { 'written', value }

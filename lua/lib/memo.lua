@@ -7,11 +7,16 @@ function Memo.new(compute)
   local size = 0
   local function fill(cache, key)
     if size == MAX_ENTRIES then
-      for cached in pairs(cache) do cache[cached] = nil end
+      for cached in pairs(cache) do
+        cache[cached] = nil
+      end
       size = 0
     end
     local value = compute(key)
-    if key == key then cache[key], size = value, size + 1 end -- NaN cannot be a key
+    -- NaN cannot be a key.
+    if key == key then
+      cache[key], size = value, size + 1
+    end
     return value
   end
   return setmetatable({}, { __index = fill })

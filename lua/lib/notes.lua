@@ -9,9 +9,13 @@ local call = redis.call
 local CHUNK = 8 -- the longest notes that fit in about one page
 local Notes = { TTL_MS = int(Limits.keep_notes_seconds * 1000) }
 
-local function list_key(ctx, lane_id) return ctx.prefix .. 'notes:' .. lane_id end
+local function list_key(ctx, lane_id)
+  return ctx.prefix .. 'notes:' .. lane_id
+end
 
-function Notes.count(ctx, lane_id) return call('LLEN', list_key(ctx, lane_id)) end
+function Notes.count(ctx, lane_id)
+  return call('LLEN', list_key(ctx, lane_id))
+end
 
 -- Whether the caller may add notes to the lane.
 function Notes.may_write(ctx, lane)
@@ -26,7 +30,9 @@ end
 -- Returns the number of the note with this key, if there is one.
 function Notes.find(ctx, lane_id, key)
   for number, entry in ipairs(call('LRANGE', list_key(ctx, lane_id), '0', int(Limits.notes - 1))) do
-    if entry:match('^%d+\n[^\n]*\n([^\n]*)\n') == key then return number end
+    if entry:match('^%d+\n[^\n]*\n([^\n]*)\n') == key then
+      return number
+    end
   end
 end
 
@@ -37,10 +43,14 @@ function Notes.page(ctx, lane_id, after)
     local chunk = call('LRANGE', list_key(ctx, lane_id), int(first), int(first + CHUNK - 1))
     for _, entry in ipairs(chunk) do
       bytes = bytes + #entry
-      if bytes > Limits.note_page then return entries end
+      if bytes > Limits.note_page then
+        return entries
+      end
       entries[#entries + 1] = entry
     end
-    if #chunk < CHUNK then break end
+    if #chunk < CHUNK then
+      break
+    end
   end
   return entries
 end
@@ -51,13 +61,17 @@ function Notes.has_ended(lane)
 end
 
 -- Starts the retention period of a lane that has ended.
-function Notes.expire(ctx, lane_id) call('PEXPIRE', list_key(ctx, lane_id), Notes.TTL_MS) end
+function Notes.expire(ctx, lane_id)
+  call('PEXPIRE', list_key(ctx, lane_id), Notes.TTL_MS)
+end
 
 -- Adds a note by the caller, and returns its number.
 function Notes.append(ctx, lane, key, text)
   local number = call('RPUSH', list_key(ctx, lane.id), table.concat({ ctx.now_text, ctx.actor, key, text }, '\n'))
   -- If the list existed when the lane ended, it already has its TTL.
-  if number == 1 and Notes.has_ended(lane) then Notes.expire(ctx, lane.id) end
+  if number == 1 and Notes.has_ended(lane) then
+    Notes.expire(ctx, lane.id)
+  end
   return number
 end
 

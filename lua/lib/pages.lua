@@ -5,10 +5,16 @@ local Pages = {}
 
 -- Returns the sorted prefixes of the caller's entries.
 local function name_prefixes(ctx, project)
-  if project then return Auth.covers(ctx, project) and { Codec.escape(project) .. ':' } or {} end
-  if ctx.star then return { '' } end
+  if project then
+    return Auth.covers(ctx, project) and { Codec.escape(project) .. ':' } or {}
+  end
+  if ctx.star then
+    return { '' }
+  end
   local prefixes = {}
-  for n, granted in ipairs(Auth.projects(ctx)) do prefixes[n] = Codec.escape(granted) .. ':' end
+  for n, granted in ipairs(Auth.projects(ctx)) do
+    prefixes[n] = Codec.escape(granted) .. ':'
+  end
   table.sort(prefixes)
   return prefixes
 end
@@ -21,10 +27,14 @@ function Pages.read(ctx, index, cursor, size, project)
     if from and #names <= size then
       local to = prefix == '' and '+' or '(' .. prefix:sub(1, -2) .. ';' -- the character after ':'
       local page = redis.call('ZRANGE', ctx.prefix .. index, '(' .. from, to, 'BYLEX', 'LIMIT', 0, size + 1 - #names)
-      for _, name in ipairs(page) do names[#names + 1] = name end
+      for _, name in ipairs(page) do
+        names[#names + 1] = name
+      end
     end
   end
-  if #names <= size then return names, '' end
+  if #names <= size then
+    return names, ''
+  end
   table.remove(names)
   return names, names[size]
 end

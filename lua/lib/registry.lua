@@ -13,23 +13,35 @@ local Registry = {}
 -- Makes a change safe to retry. `body` returns an effect, or nil and an error.
 function Registry.once(body)
   return function(ctx, ...)
-    if ctx.replay then return { 'replayed', 1 } end
+    if ctx.replay then
+      return { 'replayed', 1 }
+    end
     local effect, problem = body(ctx, ...)
     -- The earlier call that made this change may not be durable yet. 'replayed' makes the client wait for it.
-    if effect == 'unchanged' then return { 'replayed', 0 } end
-    if effect == 'written' then Idempotency.store(ctx, '') end
+    if effect == 'unchanged' then
+      return { 'replayed', 0 }
+    end
+    if effect == 'written' then
+      Idempotency.store(ctx, '')
+    end
     return effect and { effect, 1 }, problem
   end
 end
 
-function Registry.script(body, options) return Script.operator(Registry.once(body), options) end
+function Registry.script(body, options)
+  return Script.operator(Registry.once(body), options)
+end
 
 -- Returns a record with its state, project, last event and any further fields named; or nil and an error.
 function Registry.read(ctx, family, id, ...)
   local record = { family = family, id = id, key = ctx.prefix .. family .. ':' .. id }
   local fields = { 'state', 'project', 'last_event', ... }
-  for n, value in ipairs(call('HMGET', record.key, unpack(fields))) do record[fields[n]] = value end
-  if not record.state then return nil, 'UNKNOWN_' .. family:upper() end
+  for n, value in ipairs(call('HMGET', record.key, unpack(fields))) do
+    record[fields[n]] = value
+  end
+  if not record.state then
+    return nil, 'UNKNOWN_' .. family:upper()
+  end
   return record
 end
 
@@ -48,9 +60,13 @@ function Registry.create(ctx, family, id, verb, event, ...)
   return record
 end
 
-local function member_field(record, member) return MEMBER_PREFIX[record.family] .. member end
+local function member_field(record, member)
+  return MEMBER_PREFIX[record.family] .. member
+end
 
-function Registry.has_member(record, member) return call('HEXISTS', record.key, member_field(record, member)) == 1 end
+function Registry.has_member(record, member)
+  return call('HEXISTS', record.key, member_field(record, member)) == 1
+end
 
 function Registry.count_members(record)
   return call('HLEN', record.key) - OWN_FIELDS - call('HEXISTS', record.key, 'drained')

@@ -19,8 +19,12 @@ local HAS_END = { group_delayed = true, slot_reserved = true }
 local function impersonate(ctx, client_id, holder)
   ctx.operator, ctx.actor, ctx.holder = false, client_id, holder
   local live, control = Auth.principal(ctx), Blockers.controls(ctx)[1]
-  if control == 'profile_paused' then return control end
-  if not live then return call('HEXISTS', ctx.principal_key, 'state') == 1 and 'disabled' or 'unknown_principal' end
+  if control == 'profile_paused' then
+    return control
+  end
+  if not live then
+    return call('HEXISTS', ctx.principal_key, 'state') == 1 and 'disabled' or 'unknown_principal'
+  end
   return control or not Auth.projects(ctx)[1] and 'no_grants'
 end
 
@@ -40,7 +44,9 @@ local function find_blocked_groups(ctx)
   end
   for _, recheck in first_members(ctx.prefix .. 'rechecks', '+inf', MAX_CHECKED) do
     local project, group = Codec.split(recheck:match('^group (.*)') or '')
-    if group ~= '' then found[#found + 1] = { project = project, group = group } end
+    if group ~= '' then
+      found[#found + 1] = { project = project, group = group }
+    end
   end
   for _, name in first_members(ctx.prefix .. 'group_delays', '+inf', MAX_CHECKED) do
     local project, group = Codec.split(name)
@@ -60,7 +66,9 @@ local function find_candidates(ctx, search, queue, grouped)
   end
   search.groups = search.groups or grouped > 0 and find_blocked_groups(ctx)
   for _, item in ipairs(grouped > 0 and search.groups or {}) do
-    if item.group and item.project == queue.project then entries[#entries + 1] = Groups.MARKER .. item.group end
+    if item.group and item.project == queue.project then
+      entries[#entries + 1] = Groups.MARKER .. item.group
+    end
   end
   return entries
 end
@@ -68,20 +76,30 @@ end
 -- Returns the reason for a queue that has due jobs, and when it ends. Sets `search.job_id` if a job is claimable.
 local function explain_queue(ctx, search, queue, grouped)
   local control = Blockers.controls(ctx, queue)[1]
-  if control then return control end
+  if control then
+    return control
+  end
   search.kinds[queue.kind] = search.kinds[queue.kind] or { Blockers.kind(ctx, queue.kind) }
   local reason, ends_at = unpack(search.kinds[queue.kind])
-  if reason or search.job_id then return reason, ends_at end
+  if reason or search.job_id then
+    return reason, ends_at
+  end
   for _, entry in ipairs(find_candidates(ctx, search, queue, grouped)) do
-    if search.budget == 0 then break end
+    if search.budget == 0 then
+      break
+    end
     search.budget = search.budget - 1
     local job_id = Stats.resolve(ctx, queue, entry)
     local job = job_id and Views.job(ctx, job_id)
     if job then
       local blocker, blocked_until = Blockers.job(ctx, job)
-      if not blocker then blocker, blocked_until = Blockers.reservation(ctx, queue, job) end
+      if not blocker then
+        blocker, blocked_until = Blockers.reservation(ctx, queue, job)
+      end
       reason = blocker or 'claimable'
-      if HAS_END[reason] and blocked_until then ends_at = math.min(ends_at or blocked_until, blocked_until) end
+      if HAS_END[reason] and blocked_until then
+        ends_at = math.min(ends_at or blocked_until, blocked_until)
+      end
     elseif job_id then
       reason = 'damaged'
     end
@@ -97,21 +115,29 @@ local function count_damaged(ctx, kind)
   local count = 0
   for _, job_id in first_members(ctx.prefix .. 'damaged', '+inf', MAX_CHECKED) do
     local job = Views.job(ctx, job_id)
-    if job and (kind == '' or job.kind == kind) then count = count + 1 end
+    if job and (kind == '' or job.kind == kind) then
+      count = count + 1
+    end
   end
   return count
 end
 
 return Script.query(function(ctx, client_id, holder, kind, cursor)
-  if not ctx.operator then return nil, 'UNAUTHENTICATED' end
+  if not ctx.operator then
+    return nil, 'UNAUTHENTICATED'
+  end
   local rejection = impersonate(ctx, client_id, holder)
-  if rejection then return { ctx.now_text, rejection } end
+  if rejection then
+    return { ctx.now_text, rejection }
+  end
   local queues, next_cursor = Stats.queues(ctx, cursor, nil, kind ~= '' and kind)
   local search, rows = { budget = MAX_CHECKED, kinds = {} }, {}
   for n, queue in ipairs(queues) do
     local counts, due, grouped = Stats.count(ctx, queue)
     local reason, ends_at
-    if due > 0 then reason, ends_at = explain_queue(ctx, search, queue, grouped) end
+    if due > 0 then
+      reason, ends_at = explain_queue(ctx, search, queue, grouped)
+    end
     rows[n] = { counts, reason or '', ends_at or '' }
     if search.budget == 0 then
       next_cursor = queue.name

@@ -8,6 +8,8 @@ local History = require('lib.history')
 local Script = require('lib.script')
 
 return Script.query(function(ctx, mode, ms)
-  if not ctx.star then return nil, 'DENIED' end
+  if not ctx.star then
+    return nil, 'DENIED'
+  end
   return History.last_before(ctx, mode == 'ago' and ctx.now - ms or tonumber(ms))
 end)

@@ -16,21 +16,33 @@ local TYPES = { 'job', 'lane', 'kind', 'principal', 'quorum', 'task', 'token', '
 -- Entities of different types can share a name, so a cursor lists the next event of each chain.
 local function chain_heads(ctx, entity_type, entity_id, cursor)
   local keys, heads = {}, {}
-  for number in cursor:gmatch('%d+') do heads[#heads + 1] = number end
-  if heads[1] then return heads end
+  for number in cursor:gmatch('%d+') do
+    heads[#heads + 1] = number
+  end
+  if heads[1] then
+    return heads
+  end
   for n, name in ipairs(entity_type == '' and TYPES or { entity_type }) do
     keys[n] = ctx.prefix .. name .. ':' .. entity_id
   end
-  if entity_type == '' and entity_id == Context.profile_name(ctx) then keys[#keys + 1] = ctx.profile_key end
-  for _, key in ipairs(keys) do heads[#heads + 1] = redis.call('HGET', key, 'last_event') or nil end
+  if entity_type == '' and entity_id == Context.profile_name(ctx) then
+    keys[#keys + 1] = ctx.profile_key
+  end
+  for _, key in ipairs(keys) do
+    heads[#heads + 1] = redis.call('HGET', key, 'last_event') or nil
+  end
   return heads
 end
 
 return Script.query(function(ctx, cursor, count, entity_type, entity_id, floor)
   if entity_type == 'job' then
-    if not Views.job(ctx, entity_id) then return nil, 'JOB_NOT_FOUND' end
+    if not Views.job(ctx, entity_id) then
+      return nil, 'JOB_NOT_FOUND'
+    end
   elseif entity_type == 'lane' then
-    if not Lanes.read_visible(ctx, entity_id) then return nil, 'UNKNOWN_LANE' end
+    if not Lanes.read_visible(ctx, entity_id) then
+      return nil, 'UNKNOWN_LANE'
+    end
   elseif not ctx.operator then
     return nil, 'UNAUTHENTICATED'
   end
@@ -38,10 +50,16 @@ return Script.query(function(ctx, cursor, count, entity_type, entity_id, floor)
   while heads[1] and #entries < math.min(MAX_EVENTS, tonumber(count)) do
     local event = History.get(ctx, tonumber((table.remove(heads))))
     -- A forged cursor must not reach another entity's events.
-    if event and event.entity_id == entity_id and event.name:sub(1, #entity_type) == entity_type
-      and event.number > (tonumber(floor) or 0) then
+    if
+      event
+      and event.entity_id == entity_id
+      and event.name:sub(1, #entity_type) == entity_type
+      and event.number > (tonumber(floor) or 0)
+    then
       entries[#entries + 1] = event.entry
-      if event.prev and event.prev < event.number then heads[#heads + 1] = int(event.prev) end
+      if event.prev and event.prev < event.number then
+        heads[#heads + 1] = int(event.prev)
+      end
     end
   end
   return { ctx.now_text, table.concat(heads, ' '), heads[1] and 1 or 0, entries }

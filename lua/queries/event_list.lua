@@ -11,7 +11,8 @@ local int = require('lib.codec').int
 local MAX_EVENTS, MAX_SCANNED = 200, 1000
 
 local function is_visible(ctx, event)
-  return ctx.star or event.name:find('^job%.') and Auth.covers(ctx, event.project)
+  return ctx.star
+    or event.name:find('^job%.') and Auth.covers(ctx, event.project)
     or event.name:find('^lane%.') and Lanes.sees(ctx, event.project, event.entity_id)
 end
 
@@ -26,8 +27,12 @@ return Script.query(function(ctx, cursor, count, direction, filters)
   local entries, scanned = {}, 0
   for event in History.scan(ctx, cursor, direction == 'back') do
     cursor, scanned = int(event.number), scanned + 1
-    if matches(event, filters) and is_visible(ctx, event) then entries[#entries + 1] = event.entry end
-    if #entries == count or scanned == MAX_SCANNED then return { ctx.now_text, cursor, 1, entries } end
+    if matches(event, filters) and is_visible(ctx, event) then
+      entries[#entries + 1] = event.entry
+    end
+    if #entries == count or scanned == MAX_SCANNED then
+      return { ctx.now_text, cursor, 1, entries }
+    end
   end
   return { ctx.now_text, cursor, 0, entries }
 end)

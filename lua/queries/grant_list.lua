@@ -6,4 +6,6 @@
 local Auth = require('lib.auth')
 local Script = require('lib.script')
 
-return Script.query(function(ctx) return ctx.operator and { '*' } or Auth.projects(ctx) end)
+return Script.query(function(ctx)
+  return ctx.operator and { '*' } or Auth.projects(ctx)
+end)

@@ -7,7 +7,9 @@ local Holders = require('engine.holders')
 local Script = require('lib.script')
 
 return Script.query(function(ctx)
-  if not ctx.star then return {} end
+  if not ctx.star then
+    return {}
+  end
   local drained = Holders.list(ctx)
   return drained
 end)

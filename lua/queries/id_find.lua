@@ -10,15 +10,21 @@ local MAX_READ, MAX_MATCHES = 2500, 20
 
 return Script.query(function(ctx, lane_state, prefix, cursor)
   local key, read = ctx.prefix .. 'jobs', Views.job
-  if lane_state ~= '' then key, read = Lanes.index_key(ctx, lane_state, 'all', ''), Lanes.read_visible end
+  if lane_state ~= '' then
+    key, read = Lanes.index_key(ctx, lane_state, 'all', ''), Lanes.read_visible
+  end
   local from = cursor == '' and '+inf' or '(' .. cursor
   local found, matches = {}, 0
   for n, id in ipairs(redis.call('ZRANGE', key, from, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, MAX_READ)) do
     if id:sub(1, #prefix) == prefix then
       matches = matches + 1
-      if read(ctx, id) then found[#found + 1] = id end
+      if read(ctx, id) then
+        found[#found + 1] = id
+      end
     end
-    if n == MAX_READ or matches == MAX_MATCHES then return { redis.call('ZSCORE', key, id), found } end
+    if n == MAX_READ or matches == MAX_MATCHES then
+      return { redis.call('ZSCORE', key, id), found }
+    end
   end
   return { '', found }
 end)

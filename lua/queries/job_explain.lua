@@ -24,7 +24,9 @@ local function find_claimer(ctx, project)
     local state, star, grant =
       unpack(call('HMGET', ctx.prefix .. 'principal:' .. principals[n], 'state', 'grant:*', 'grant:' .. project))
     if state == 'live' and (star or grant) then
-      if not Controls.is_drained(ctx, 'principal', principals[n]) then return principals[n] end
+      if not Controls.is_drained(ctx, 'principal', principals[n]) then
+        return principals[n]
+      end
       reason = 'principal_drained'
     end
   end
@@ -37,32 +39,53 @@ local function count_ahead(ctx, queue, job)
   local score = call('ZSCORE', grouped or ready, job.id) or int(Queues.next_score(ctx, tonumber(job.priority)))
   local ahead = call('ZCOUNT', ready, '-inf', '(' .. score)
   local in_group = grouped and call('ZCOUNT', grouped, '-inf', '(' .. score) or 0
-  if in_group > 0 and call('ZSCORE', ready, Groups.MARKER .. job.group) then ahead = ahead - 1 end
+  if in_group > 0 and call('ZSCORE', ready, Groups.MARKER .. job.group) then
+    ahead = ahead - 1
+  end
   return ahead + in_group
 end
 
 return Script.query(function(ctx, job_id)
   local job = Views.job(ctx, job_id)
-  if not job then return nil, 'JOB_NOT_FOUND' end
+  if not job then
+    return nil, 'JOB_NOT_FOUND'
+  end
   local queue, others, claimer, partial = Queues.get(ctx, job.project or '', job.kind or ''), {}, nil, nil
   local reason, ends_at = Blockers.job(ctx, job)
   local is_due = not reason or reason == 'group_full' or reason == 'group_delayed'
   if reason ~= 'terminal' and reason ~= 'damaged' then
     others = Blockers.controls(ctx, queue)
-    if ctx.operator then claimer, others[#others + 1], partial = find_claimer(ctx, job.project) end
+    if ctx.operator then
+      claimer, others[#others + 1], partial = find_claimer(ctx, job.project)
+    end
   end
-  if not reason and others[1] then reason = table.remove(others, 1) end
-  if not reason then reason, ends_at = Blockers.kind(ctx, job.kind) end
-  if not reason then reason, ends_at = Blockers.reservation(ctx, queue, job) end
+  if not reason and others[1] then
+    reason = table.remove(others, 1)
+  end
+  if not reason then
+    reason, ends_at = Blockers.kind(ctx, job.kind)
+  end
+  if not reason then
+    reason, ends_at = Blockers.reservation(ctx, queue, job)
+  end
   local group_delay_end = Blockers.group_delay_end(ctx, job)
   if group_delay_end and reason ~= 'group_delayed' and reason ~= 'terminal' then
     table.insert(others, 'group_delayed')
   end
   local event = History.get(ctx, tonumber(job.last_event))
   return {
-    ctx.now_text, Views.row(ctx, job), reason or 'claimable', ends_at or '', others, is_due and job.ready_at or '',
-    is_due and count_ahead(ctx, queue, job) or 0, Controls.limit(ctx, queue.kind) or -1, event and event.name or '',
-    claimer or '', partial and 1 or 0, group_delay_end or '',
+    ctx.now_text,
+    Views.row(ctx, job),
+    reason or 'claimable',
+    ends_at or '',
+    others,
+    is_due and job.ready_at or '',
+    is_due and count_ahead(ctx, queue, job) or 0,
+    Controls.limit(ctx, queue.kind) or -1,
+    event and event.name or '',
+    claimer or '',
+    partial and 1 or 0,
+    group_delay_end or '',
     not reason and Coverage.count_unserved(ctx, queue) or 0,
   }
 end)

@@ -9,7 +9,9 @@ local Views = require('engine.views')
 
 return Script.query(function(ctx, job_id, bytes)
   local job = Views.job(ctx, job_id)
-  if not job then return nil, 'JOB_NOT_FOUND' end
+  if not job then
+    return nil, 'JOB_NOT_FOUND'
+  end
   local payload, size = Views.payload(ctx, job, bytes)
   local details = Views.details(ctx, job)
   return { ctx.now_text, Views.row(ctx, job), details, payload, size }

@@ -16,7 +16,9 @@ local function scan_index(ctx, page, key)
   for n = 1, #entries, 2 do
     page.cursor = entries[n + 1]
     Views.add_to_page(ctx, page, page.cursor, entries[n])
-    if Views.is_full(page) then return true end
+    if Views.is_full(page) then
+      return true
+    end
   end
   return #entries == 2 * MAX_READ
 end

@@ -26,7 +26,11 @@ local INDEXES = {
 local function bisect(low, high, test)
   while low < high do
     local middle = math.floor((low + high) / 2)
-    if test(middle) then low = middle + 1 else high = middle end
+    if test(middle) then
+      low = middle + 1
+    else
+      high = middle
+    end
   end
   return low
 end
@@ -34,29 +38,45 @@ end
 -- Returns the range of ranks, [low, high), that is left to list in a part of an index.
 local function open_range(ctx, merge, key, part)
   local low, high = 0, call('ZCOUNT', key, '-inf', part == 'due' and ctx.now_text or '+inf')
-  if high > 0 and part == 'future' then low = call('ZCOUNT', key, '-inf', ctx.now_text) end
+  if high > 0 and part == 'future' then
+    low = call('ZCOUNT', key, '-inf', ctx.now_text)
+  end
   local score, job_id = merge.cursor:match('^(%d+):(.*)')
   if score and low < high then
     local rank = bisect(call('ZCOUNT', key, '-inf', '(' .. score), call('ZCOUNT', key, '-inf', score), function(n)
       local member = call('ZRANGE', key, n, n)[1]
       return member < job_id or merge.ascending and member == job_id
     end)
-    if merge.ascending then low = math.max(low, rank) else high = math.min(high, rank) end
+    if merge.ascending then
+      low = math.max(low, rank)
+    else
+      high = math.min(high, rank)
+    end
   end
   return { key = key, low = low, high = high }
 end
 
 -- Reads a range's next entry, and inserts the range into `merge.ranges`, which has the next one to list at its end.
 local function advance(merge, range)
-  if range.low >= range.high then return end
+  if range.low >= range.high then
+    return
+  end
   local ranges, rank = merge.ranges, merge.ascending and range.low or range.high - 1
-  if merge.ascending then range.low = rank + 1 else range.high = rank end
+  if merge.ascending then
+    range.low = rank + 1
+  else
+    range.high = rank
+  end
   local job_id, score = unpack(call('ZRANGE', range.key, rank, rank, 'WITHSCORES'))
   range.job_id, range.score = job_id, tonumber(score)
-  table.insert(ranges, bisect(1, #ranges + 1, function(n)
-    local other = ranges[n]
-    return (range.score < other.score or range.score == other.score and job_id < other.job_id) == merge.ascending
-  end), range)
+  table.insert(
+    ranges,
+    bisect(1, #ranges + 1, function(n)
+      local other = ranges[n]
+      return (range.score < other.score or range.score == other.score and job_id < other.job_id) == merge.ascending
+    end),
+    range
+  )
 end
 
 return Script.query(function(ctx, direction, cursor, count, filters, queue_cursor, details)
@@ -74,7 +94,9 @@ return Script.query(function(ctx, direction, cursor, count, filters, queue_curso
     end
   end
   for _ = 1, MAX_READ do
-    if not merge.ranges[1] or Views.is_full(page) then break end
+    if not merge.ranges[1] or Views.is_full(page) then
+      break
+    end
     local range = table.remove(merge.ranges)
     cursor = int(range.score) .. ':' .. range.job_id
     Views.add_to_page(ctx, page, cursor, range.job_id)

@@ -13,7 +13,9 @@ local function take(entries, max_bytes)
   local taken = {}
   for entry in entries do
     max_bytes = max_bytes - entry.size
-    if max_bytes < 0 then break end
+    if max_bytes < 0 then
+      break
+    end
     taken[#taken + 1] = entry
   end
   return taken
@@ -21,13 +23,17 @@ end
 
 local function read_tail(key)
   local newest_first, entries = take(Logs.entries(key, nil, true), Limits.log_entry), {}
-  for n = #newest_first, 1, -1 do entries[#entries + 1] = newest_first[n] end
+  for n = #newest_first, 1, -1 do
+    entries[#entries + 1] = newest_first[n]
+  end
   return entries
 end
 
 return Script.query(function(ctx, job_id, cursor)
   local job = Views.job(ctx, job_id)
-  if not job then return nil, 'JOB_NOT_FOUND' end
+  if not job then
+    return nil, 'JOB_NOT_FOUND'
+  end
   local key, dropped = Logs.key(ctx, job_id), false
   local entries
   if cursor == '' then

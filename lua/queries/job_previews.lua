@@ -15,7 +15,9 @@ return Script.query(function(ctx, bytes, ...)
     local job = Views.job(ctx, job_id)
     rows[n] = job and { Views.progress(ctx, job), Views.payload(ctx, job, bytes) } or { '', '', 0 }
     total = total + #rows[n][2]
-    if n == MAX_JOBS or total >= Limits.batch_bytes then break end
+    if n == MAX_JOBS or total >= Limits.batch_bytes then
+      break
+    end
   end
   return rows
 end)

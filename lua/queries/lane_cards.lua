@@ -17,7 +17,9 @@ local MAX_LANES, MAX_JOBS, MAX_ENTRIES = 25, 10, 4
 
 local function read_fields(lane)
   local values = call('HMGET', lane.key, unpack(FIELDS))
-  for n = 1, #FIELDS do values[n] = values[n] or '' end
+  for n = 1, #FIELDS do
+    values[n] = values[n] or ''
+  end
   return values
 end
 
@@ -25,7 +27,9 @@ local function read_output(ctx, job, bytes)
   local output, next_entry = '', Logs.entries(Logs.key(ctx, job.id), nil, true)
   for _ = 1, MAX_ENTRIES do
     local entry = #output < bytes and next_entry()
-    if not entry or entry.id:match('^%d+') ~= job.fence then break end
+    if not entry or entry.id:match('^%d+') ~= job.fence then
+      break
+    end
     output = entry.text:sub(-bytes) .. output
   end
   return output:sub(-bytes)
@@ -34,27 +38,37 @@ end
 local function find_running(ctx, lane_id, bytes)
   for _, job_id in ipairs(call('ZRANGE', ctx.prefix .. 'jobs_of:' .. lane_id, 0, MAX_JOBS - 1, 'REV')) do
     local job = redis.pcall('HGET', ctx.prefix .. 'job:' .. job_id, 'state') == 'claimed' and Views.job(ctx, job_id)
-    if job and job.status == 'claimed' then return { job_id, job.kind, read_output(ctx, job, bytes) } end
+    if job and job.status == 'claimed' then
+      return { job_id, job.kind, read_output(ctx, job, bytes) }
+    end
   end
   return {}
 end
 
 local function read_card(ctx, lane_id, bytes)
   local lane = Lanes.read_visible(ctx, lane_id)
-  if not lane then return {} end
+  if not lane then
+    return {}
+  end
   local fields = read_fields(lane)
   local dependency = fields[1] ~= '' and Lanes.read_visible(ctx, fields[1])
   local dependency_fields = dependency and read_fields(dependency) or {}
   -- A conductor sees every lane, but notes and jobs only within its grants.
-  if not Auth.covers(ctx, lane.project) then return { fields, dependency_fields, 0, '', {} } end
+  if not Auth.covers(ctx, lane.project) then
+    return { fields, dependency_fields, 0, '', {} }
+  end
   local count = Notes.count(ctx, lane_id)
-  if Notes.has_ended(lane) then return { fields, dependency_fields, count, '', {} } end
+  if Notes.has_ended(lane) then
+    return { fields, dependency_fields, count, '', {} }
+  end
   local note = count > 0 and Notes.page(ctx, lane_id, count - 1)[1] or ''
   return { fields, dependency_fields, count, note:sub(1, bytes), find_running(ctx, lane_id, bytes) }
 end
 
 return Script.query(function(ctx, bytes, ...)
   local lane_ids, cards = { ... }, {}
-  for n = 1, math.min(#lane_ids, MAX_LANES) do cards[n] = read_card(ctx, lane_ids[n], tonumber(bytes)) end
+  for n = 1, math.min(#lane_ids, MAX_LANES) do
+    cards[n] = read_card(ctx, lane_ids[n], tonumber(bytes))
+  end
   return cards
 end)

@@ -18,10 +18,16 @@ end
 return Script.query(function(ctx, lane_id, job_id, notes_after, ...)
   local read = holds_lease(ctx, lane_id, job_id) and Lanes.read or Lanes.read_visible
   local lane = read(ctx, lane_id)
-  if not lane then return nil, 'UNKNOWN_LANE' end
+  if not lane then
+    return nil, 'UNKNOWN_LANE'
+  end
   local values = redis.call('HMGET', ctx.prefix .. 'lane:' .. lane_id, ...)
-  for n = 1, #values do values[n] = values[n] or '' end
+  for n = 1, #values do
+    values[n] = values[n] or ''
+  end
   -- A conductor sees every lane, but notes are content, like payloads.
-  if notes_after == '' or not Auth.covers(ctx, lane.project) then return { ctx.now_text, values, 0, {} } end
+  if notes_after == '' or not Auth.covers(ctx, lane.project) then
+    return { ctx.now_text, values, 0, {} }
+  end
   return { ctx.now_text, values, Notes.count(ctx, lane_id), Notes.page(ctx, lane_id, tonumber(notes_after)) }
 end)

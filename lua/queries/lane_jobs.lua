@@ -12,20 +12,26 @@ local PAGE_SIZE = 100
 -- Most jobs of a large lane are finished, and one field gives their status.
 local function read_job(ctx, job_id)
   local state = redis.pcall('HGET', ctx.prefix .. 'job:' .. job_id, 'state')
-  if state == 'completed' or state == 'failed' then return { status = state } end
+  if state == 'completed' or state == 'failed' then
+    return { status = state }
+  end
   return Views.job(ctx, job_id) or {}
 end
 
 return Script.query(function(ctx, lane_id, cursor)
   local project = redis.pcall('HMGET', ctx.prefix .. 'lane:' .. lane_id, 'project')[1]
   -- Read the index of an impossible ID, so that a missing lane costs as much as a hidden one of the caller's project.
-  if not (Auth.covers(ctx, project or '') and project) then lane_id = '-' end
+  if not (Auth.covers(ctx, project or '') and project) then
+    lane_id = '-'
+  end
   local key, statuses, held = ctx.prefix .. 'jobs_of:' .. lane_id, {}, ''
   local job_ids = call('ZRANGE', key, '(' .. cursor, '+inf', 'BYSCORE', 'LIMIT', '0', PAGE_SIZE)
   for _, job_id in ipairs(job_ids) do
     local job = read_job(ctx, job_id)
     statuses[#statuses + 1] = job.status
-    if job.status == 'claimed' and job.owner == ctx.actor then held = job_id end
+    if job.status == 'claimed' and job.owner == ctx.actor then
+      held = job_id
+    end
   end
   return { statuses, held, job_ids[PAGE_SIZE] and call('ZSCORE', key, job_ids[PAGE_SIZE]) or '' }
 end)

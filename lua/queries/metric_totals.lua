@@ -8,7 +8,9 @@ local Script = require('lib.script')
 local int = require('lib.codec').int
 
 return Script.query(function(ctx)
-  if not ctx.operator then return nil, 'DENIED' end
+  if not ctx.operator then
+    return nil, 'DENIED'
+  end
   local reply = redis.call('HGETALL', ctx.prefix .. 'metrics')
   for field, amount in pairs(Metrics.sum_by_field(Metrics.read_recent(ctx))) do
     table.insert(reply, field)

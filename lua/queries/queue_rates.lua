@@ -12,7 +12,9 @@ local PAGE_SIZE = 25
 return Script.query(function(ctx, period, skip)
   skip = tonumber(skip)
   local recent = Metrics.read_recent(ctx)
-  if ctx.star and skip == 0 then return { ctx.now_text, 0, Rates.read(ctx, nil, period, recent) } end
+  if ctx.star and skip == 0 then
+    return { ctx.now_text, 0, Rates.read(ctx, nil, period, recent) }
+  end
   local projects = Auth.projects(ctx)
   table.sort(projects)
   local last = math.min(#projects, skip + PAGE_SIZE)

@@ -18,7 +18,9 @@ return Script.query(function(ctx, cursor)
   for n, queue in ipairs(queues) do
     local limit = Controls.limit(ctx, queue.kind)
     local paused = limit == 0
-    if paused then limit = tonumber(call('HGET', ctx.prefix .. 'kind:' .. queue.kind, 'limit')) end
+    if paused then
+      limit = tonumber(call('HGET', ctx.prefix .. 'kind:' .. queue.kind, 'limit'))
+    end
     local stopped, rate = Blockers.controls(ctx, queue)[1], Throttle.rates(ctx)[queue.kind]
     rows[n] = { Stats.count(ctx, queue), limit or 0, paused and 1 or 0, stopped and 1 or 0, rate and rate.text or '' }
   end

@@ -12,7 +12,9 @@ return Script.query(function(ctx, cursor)
   local rows = {}
   for _, queue in ipairs(queues) do
     local jobs = Coverage.count_unserved(ctx, queue)
-    if jobs > 0 then rows[#rows + 1] = { queue.project, queue.kind, jobs } end
+    if jobs > 0 then
+      rows[#rows + 1] = { queue.project, queue.kind, jobs }
+    end
   end
   return { next_cursor, rows }
 end)

@@ -16,7 +16,9 @@ local call, floor = redis.call, math.floor
 local SLACK_JOBS, SLACK_EVENTS, SLACK_BYTES, SLACK_SECONDS = 500, 1000, 16 * 2 ^ 20, 3600
 
 local function check(overruns, setting, excess, slack)
-  if excess > slack then table.insert(overruns, { setting, floor(excess) }) end
+  if excess > slack then
+    table.insert(overruns, { setting, floor(excess) })
+  end
 end
 
 -- Returns when the job at a rank finished, counted from the oldest. Returns nil if there is none.
@@ -37,7 +39,10 @@ end
 
 local function check_history(ctx, overruns, profile)
   local length = call('XLEN', ctx.history_key)
-  if length <= 1 then return end -- the newest event always stays
+  -- The newest event always stays.
+  if length <= 1 then
+    return
+  end
   check(overruns, 'keep_history', length - profile.keep_history, SLACK_EVENTS)
   local oldest = History.parse(call('XRANGE', ctx.history_key, '-', '+', 'COUNT', '1')[1])
   local age_seconds = (ctx.now - oldest.at) / 1000
@@ -45,13 +50,17 @@ local function check_history(ctx, overruns, profile)
 end
 
 local function covered_ms(ctx, completed)
-  if completed.jobs < 0 then return -1 end
+  if completed.jobs < 0 then
+    return -1
+  end
   local oldest_kept_at = finished_at(ctx, 'completed', completed.jobs)
   return oldest_kept_at and math.max(0, ctx.now - oldest_kept_at) or -1
 end
 
 return Script.query(function(ctx)
-  if not ctx.operator then return nil, 'DENIED' end
+  if not ctx.operator then
+    return nil, 'DENIED'
+  end
   local profile, overruns = Retention.read(ctx), {}
   local completed = Retention.excess(ctx, profile, 'completed')
   check_jobs(ctx, overruns, 'keep_jobs', 'completed', completed)

@@ -12,10 +12,14 @@ local MAX_PRINCIPALS, MAX_READ = 1000, 2000
 -- A worker's kinds and load describe every project that it serves, so the caller must cover them all.
 -- Also returns the number of grants read.
 local function is_visible(ctx, client_id)
-  if ctx.star or client_id == ctx.actor then return true, 0 end
+  if ctx.star or client_id == ctx.actor then
+    return true, 0
+  end
   local projects = Auth.projects({ principal_key = ctx.prefix .. 'principal:' .. client_id })
   for _, project in ipairs(projects) do
-    if not Auth.granted(ctx, project) then return false, #projects end
+    if not Auth.granted(ctx, project) then
+      return false, #projects
+    end
   end
   return #projects > 0, #projects
 end
@@ -29,10 +33,14 @@ return Script.query(function(ctx, cursor)
       local visible, grants = is_visible(ctx, client_id)
       local fields = visible and redis.call('HGETALL', Heartbeats.key(ctx, client_id)) or {}
       for n = 2, #fields, 2 do
-        if Heartbeats.is_live(ctx, fields[n]) then rows[#rows + 1] = { client_id, fields[n] } end
+        if Heartbeats.is_live(ctx, fields[n]) then
+          rows[#rows + 1] = { client_id, fields[n] }
+        end
       end
       read = read + grants + #fields / 2
-      if read >= MAX_READ then return { truncated, rows, client_id } end
+      if read >= MAX_READ then
+        return { truncated, rows, client_id }
+      end
     end
   end
   return { truncated, rows, '' }

@@ -11,9 +11,15 @@ local Waiters = require('engine.waiters')
 
 return Registry.script(function(ctx, client_id, project)
   local record, problem = Registry.read(ctx, 'principal', client_id)
-  if not record then return nil, problem end
-  if Registry.has_member(record, project) then return 'unchanged' end
-  if Registry.count_members(record) >= Limits.grants then return nil, 'LIMIT_REACHED' end
+  if not record then
+    return nil, problem
+  end
+  if Registry.has_member(record, project) then
+    return 'unchanged'
+  end
+  if Registry.count_members(record) >= Limits.grants then
+    return nil, 'LIMIT_REACHED'
+  end
 
   Registry.add_member(ctx, record, project)
   Waiters.request_polls(ctx, 'client_id', client_id) -- they are registered for their old projects

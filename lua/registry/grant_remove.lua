@@ -9,8 +9,12 @@ local Registry = require('lib.registry')
 
 return Registry.script(function(ctx, client_id, project)
   local record, problem = Registry.read(ctx, 'principal', client_id)
-  if not record then return nil, problem end
-  if not Registry.has_member(record, project) then return 'unchanged' end
+  if not record then
+    return nil, problem
+  end
+  if not Registry.has_member(record, project) then
+    return 'unchanged'
+  end
 
   Registry.remove_member(ctx, record, project)
   return 'written'

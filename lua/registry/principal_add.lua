@@ -9,19 +9,27 @@ local Registry = require('lib.registry')
 
 local function is_identical(principal, conductor, grants)
   for _, project in ipairs(grants) do
-    if not Registry.has_member(principal, project) then return false end
+    if not Registry.has_member(principal, project) then
+      return false
+    end
   end
   return principal.state == 'live' and principal.conductor == conductor and Registry.count_members(principal) == #grants
 end
 
 return Registry.script(function(ctx, client_id, conductor, ...)
   local grants, existing = { ... }, Registry.read(ctx, 'principal', client_id, 'conductor')
-  if existing and is_identical(existing, conductor, grants) then return 'unchanged' end
-  if existing then return nil, 'PRINCIPAL_EXISTS' end
+  if existing and is_identical(existing, conductor, grants) then
+    return 'unchanged'
+  end
+  if existing then
+    return nil, 'PRINCIPAL_EXISTS'
+  end
 
   local event = { to = conductor == '1' and 'conductor' or 'live' }
   local principal =
     Registry.create(ctx, 'principal', client_id, 'added', event, 'state', 'live', 'conductor', conductor)
-  for _, project in ipairs(grants) do Registry.add_member(ctx, principal, project) end
+  for _, project in ipairs(grants) do
+    Registry.add_member(ctx, principal, project)
+  end
   return 'written'
 end)

@@ -12,29 +12,45 @@ local Script = require('lib.script')
 local CHANGES = {}
 
 function CHANGES.close(ctx, quorum)
-  if quorum.state == 'closed' then return 'unchanged' end
+  if quorum.state == 'closed' then
+    return 'unchanged'
+  end
   Registry.update(ctx, quorum, 'closed', { from = quorum.state, to = 'closed' }, 'state', 'closed')
   return 'written'
 end
 
 function CHANGES.add(ctx, quorum, client_id)
-  if not Registry.read(ctx, 'principal', client_id) then return nil, 'UNKNOWN_PRINCIPAL' end
-  if Registry.has_member(quorum, client_id) then return 'unchanged' end
-  if Registry.count_members(quorum) >= Limits.participants then return nil, 'LIMIT_REACHED' end
+  if not Registry.read(ctx, 'principal', client_id) then
+    return nil, 'UNKNOWN_PRINCIPAL'
+  end
+  if Registry.has_member(quorum, client_id) then
+    return 'unchanged'
+  end
+  if Registry.count_members(quorum) >= Limits.participants then
+    return nil, 'LIMIT_REACHED'
+  end
   Registry.add_member(ctx, quorum, client_id)
   return 'written'
 end
 
 function CHANGES.remove(ctx, quorum, client_id)
-  if not Registry.has_member(quorum, client_id) then return 'unchanged' end
+  if not Registry.has_member(quorum, client_id) then
+    return 'unchanged'
+  end
   Registry.remove_member(ctx, quorum, client_id)
   return 'written'
 end
 
 return Script.scoped(Registry.once(function(ctx, quorum_id, change, client_id)
-  if not ctx.conductor then return nil, 'DENIED role' end
+  if not ctx.conductor then
+    return nil, 'DENIED role'
+  end
   local quorum = Registry.read(ctx, 'quorum', quorum_id)
-  if not (Auth.covers(ctx, quorum and quorum.project or '') and quorum) then return nil, 'UNKNOWN_QUORUM' end
-  if not (ctx.operator or Auth.granted(ctx, quorum.project)) then return nil, 'DENIED grant' end
+  if not (Auth.covers(ctx, quorum and quorum.project or '') and quorum) then
+    return nil, 'UNKNOWN_QUORUM'
+  end
+  if not (ctx.operator or Auth.granted(ctx, quorum.project)) then
+    return nil, 'DENIED grant'
+  end
   return CHANGES[change](ctx, quorum, client_id)
 end))

@@ -13,18 +13,32 @@ local Script = require('lib.script')
 
 return Script.scoped(function(ctx, quorum_id, project, ...)
   local participants = { ... }
-  if project == '*' or #participants > Limits.participants then return nil, 'INVALID_ARGUMENT quorum' end
-  if ctx.replay then return { 'replayed', ctx.replay } end
-  if not ctx.conductor then return nil, 'DENIED role' end
-  if not (ctx.operator or Auth.granted(ctx, project)) then return nil, 'DENIED grant' end
-  if Registry.read(ctx, 'quorum', quorum_id) then return { 'replayed', quorum_id } end
+  if project == '*' or #participants > Limits.participants then
+    return nil, 'INVALID_ARGUMENT quorum'
+  end
+  if ctx.replay then
+    return { 'replayed', ctx.replay }
+  end
+  if not ctx.conductor then
+    return nil, 'DENIED role'
+  end
+  if not (ctx.operator or Auth.granted(ctx, project)) then
+    return nil, 'DENIED grant'
+  end
+  if Registry.read(ctx, 'quorum', quorum_id) then
+    return { 'replayed', quorum_id }
+  end
   for _, client_id in ipairs(participants) do
-    if not Registry.read(ctx, 'principal', client_id) then return nil, 'UNKNOWN_PRINCIPAL' end
+    if not Registry.read(ctx, 'principal', client_id) then
+      return nil, 'UNKNOWN_PRINCIPAL'
+    end
   end
 
   local event = { project = project, to = 'open' }
   local quorum = Registry.create(ctx, 'quorum', quorum_id, 'opened', event, 'state', 'open', 'project', project)
-  for _, client_id in ipairs(participants) do Registry.add_member(ctx, quorum, client_id) end
+  for _, client_id in ipairs(participants) do
+    Registry.add_member(ctx, quorum, client_id)
+  end
   Idempotency.store(ctx, quorum_id)
   return { 'written', quorum_id }
 end)

@@ -8,10 +8,16 @@ local int = require('lib.codec').int
 local call = redis.call
 
 return Script.query(function(ctx, family, after, limit)
-  local function read_row(cursor, id) return { int(cursor), id, call('HGETALL', ctx.prefix .. family .. ':' .. id) } end
-  if not ctx.star then return family == 'principal' and { read_row(after, ctx.actor) } or {} end
+  local function read_row(cursor, id)
+    return { int(cursor), id, call('HGETALL', ctx.prefix .. family .. ':' .. id) }
+  end
+  if not ctx.star then
+    return family == 'principal' and { read_row(after, ctx.actor) } or {}
+  end
   local index, rows = ctx.prefix .. family .. 's', {}
   local page = call('ZRANGE', index, '(' .. after, '+inf', 'BYSCORE', 'LIMIT', '0', limit, 'WITHSCORES')
-  for n = 1, #page, 2 do rows[#rows + 1] = read_row(page[n + 1], page[n]) end
+  for n = 1, #page, 2 do
+    rows[#rows + 1] = read_row(page[n + 1], page[n])
+  end
   return rows
 end)

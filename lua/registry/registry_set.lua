@@ -13,8 +13,12 @@ local EVENT_VERBS = {
 
 return Registry.script(function(ctx, family, id, field, value)
   local record, problem = Registry.read(ctx, family, id, field)
-  if not record then return nil, problem end
-  if record[field] == value then return 'unchanged' end
+  if not record then
+    return nil, problem
+  end
+  if record[field] == value then
+    return 'unchanged'
+  end
 
   Registry.update(ctx, record, EVENT_VERBS[field][value], { from = record[field], to = value }, field, value)
   return 'written'

@@ -9,8 +9,12 @@ local Registry = require('lib.registry')
 
 return Registry.script(function(ctx, task_id)
   local task = Registry.read(ctx, 'task', task_id)
-  if task and task.state == 'live' then return 'unchanged' end
-  if task then return nil, 'UNKNOWN_TASK' end
+  if task and task.state == 'live' then
+    return 'unchanged'
+  end
+  if task then
+    return nil, 'UNKNOWN_TASK'
+  end
 
   Registry.create(ctx, 'task', task_id, 'added', { to = 'live' }, 'state', 'live')
   return 'written'

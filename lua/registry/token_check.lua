@@ -4,4 +4,6 @@
 -- Cost:      O(1)
 local Script = require('lib.script')
 
-return Script.query(function(ctx) return { ctx.actor, ctx.conductor and '1' or '', ctx.star and '1' or '' } end)
+return Script.query(function(ctx)
+  return { ctx.actor, ctx.conductor and '1' or '', ctx.star and '1' or '' }
+end)

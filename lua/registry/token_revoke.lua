@@ -10,10 +10,20 @@ local Registry = require('lib.registry')
 return Registry.script(function(ctx, token_id)
   local token = Registry.read(ctx, 'token', token_id, 'client_id')
   local allowed = token and (token.client_id == ctx.actor or ctx.conductor and ctx.star)
-  if not allowed then return nil, 'UNKNOWN_TOKEN' end
-  if token.state ~= 'live' then return 'unchanged' end
+  if not allowed then
+    return nil, 'UNKNOWN_TOKEN'
+  end
+  if token.state ~= 'live' then
+    return 'unchanged'
+  end
 
-  Registry.update(ctx, token, 'revoked', { from = 'live', to = 'revoked', reason = token.client_id },
-    'state', 'revoked')
+  Registry.update(
+    ctx,
+    token,
+    'revoked',
+    { from = 'live', to = 'revoked', reason = token.client_id },
+    'state',
+    'revoked'
+  )
   return 'written'
 end, { tokens = true })

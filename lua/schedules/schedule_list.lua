@@ -10,13 +10,17 @@ local Script = require('lib.script')
 local PAGE_SIZE = 100
 
 local function is_wanted(ctx, id, within_ms)
-  if within_ms == '' then return true end
+  if within_ms == '' then
+    return true
+  end
   local times = redis.pcall('HMGET', ctx.prefix .. 'schedule:' .. id, 'next_at', 'declared_at')
   return times[2] ~= '0' or (tonumber(times[1] or '') or 0) <= ctx.now + within_ms
 end
 
 return Script.query(function(ctx, cursor, within_ms)
-  if not cursor then return { ctx.now_text, '', {} } end
+  if not cursor then
+    return { ctx.now_text, '', {} }
+  end
   local rows = {}
   local ids, next_cursor = Pages.read(ctx, 'schedules', cursor, PAGE_SIZE)
   for _, id in ipairs(ids) do

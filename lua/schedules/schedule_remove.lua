@@ -10,7 +10,11 @@ local Schedules = require('engine.schedules')
 local Script = require('lib.script')
 
 return Script.scoped(function(ctx, project, name)
-  if not ctx.conductor then return nil, 'DENIED role' end
-  if not (ctx.operator or Auth.granted(ctx, project)) then return nil, 'DENIED grant' end
+  if not ctx.conductor then
+    return nil, 'DENIED role'
+  end
+  if not (ctx.operator or Auth.granted(ctx, project)) then
+    return nil, 'DENIED grant'
+  end
   return { Schedules.remove(ctx, Schedules.read(ctx, Schedules.id(project, name))) }
 end)

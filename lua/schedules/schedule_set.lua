@@ -21,28 +21,70 @@ end
 
 return Script.tool(function(ctx, project, name, tick, declared, cron, timezone, kind, payload, options)
   local decoded = Options.decode(ctx, options)
-  if kind == '' or project == '*' or #payload > Limits.schedule_payload or not Schedules.is_tick(ctx, tick)
-    or not decoded or decoded.after or decoded.after_any or decoded.lane_id then
+  if
+    kind == ''
+    or project == '*'
+    or #payload > Limits.schedule_payload
+    or not Schedules.is_tick(ctx, tick)
+    or not decoded
+    or decoded.after
+    or decoded.after_any
+    or decoded.lane_id
+  then
     return nil, 'INVALID_ARGUMENT schedule'
   end
-  if not ctx.conductor then return nil, 'DENIED role' end
-  if not Auth.granted(ctx, project) then return nil, 'DENIED grant' end
+  if not ctx.conductor then
+    return nil, 'DENIED role'
+  end
+  if not Auth.granted(ctx, project) then
+    return nil, 'DENIED grant'
+  end
   local old, index = Schedules.read(ctx, Schedules.id(project, name)), ctx.prefix .. 'schedules'
-  if not call('ZSCORE', index, old.id) and is_full(index, project) then return nil, 'QUOTA_EXCEEDED schedules' end
+  if not call('ZSCORE', index, old.id) and is_full(index, project) then
+    return nil, 'QUOTA_EXCEEDED schedules'
+  end
 
   local next_at = tonumber(tick)
   local same_ticks = not old.damaged and old.cron == cron and old.timezone == timezone
   -- Keep the pending tick, unless a faulty client has put it too late.
-  if same_ticks and (old.next_at < next_at or next_at <= old.last_at) then next_at = old.next_at end
+  if same_ticks and (old.next_at < next_at or next_at <= old.last_at) then
+    next_at = old.next_at
+  end
   -- Workers that run the same code as different principals must not keep taking the schedule from each other.
   local same_owner = old.owner == ctx.actor or declared ~= '' and Schedules.is_authorized(ctx, old)
   local same = same_ticks and same_owner and old.kind == kind and old.payload == payload and old.options == options
-  call('HSET', old.key, 'next_at', int(next_at), 'last_at', int(old.last_at),
-    'declared_at', declared ~= '' and ctx.now_text or '0')
+  call(
+    'HSET',
+    old.key,
+    'next_at',
+    int(next_at),
+    'last_at',
+    int(old.last_at),
+    'declared_at',
+    declared ~= '' and ctx.now_text or '0'
+  )
   call('ZADD', index, '0', old.id)
-  if same then return { 'written', 0 } end
+  if same then
+    return { 'written', 0 }
+  end
   local event = { project = project, reason = name, to = cron .. ' ' .. timezone }
-  call('HSET', old.key, 'cron', cron, 'timezone', timezone, 'kind', kind, 'payload', payload, 'options', options,
-    'owner', ctx.actor, 'version', Events.record_for_profile(ctx, 'profile.scheduled', event))
+  call(
+    'HSET',
+    old.key,
+    'cron',
+    cron,
+    'timezone',
+    timezone,
+    'kind',
+    kind,
+    'payload',
+    payload,
+    'options',
+    options,
+    'owner',
+    ctx.actor,
+    'version',
+    Events.record_for_profile(ctx, 'profile.scheduled', event)
+  )
   return { 'written', 1 }
 end)

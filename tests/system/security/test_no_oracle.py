@@ -40,11 +40,11 @@ Worlds = tuple[World, World]
 
 # Deliberate leaks that prove the comparisons can fail: Lua file, old text, new text.
 _READ = "local job = Records.read(ctx, job_id)"
-_WAKE_FOR_ANY_PROJECT = """if count <= 0 or not ctx.has_waiters then return 0 end
-if queue.project == 'hidden' then queue = Queues.get(ctx, 'p', queue.kind) end"""
+_WAKE = "local woken = wake_idle("
+_WAKE_FOR_ANY_PROJECT = f"if queue.project == 'hidden' then queue = Queues.get(ctx, 'p', queue.kind) end {_WAKE}"
 LEAKS = {
     "response": ("engine/records", "Auth.covers(ctx, job and job.project or '') and job", "job"),
-    "wakeup": ("engine/waiters", "if count <= 0 or not ctx.has_waiters then return 0 end", _WAKE_FOR_ANY_PROJECT),
+    "wakeup": ("engine/waiters", _WAKE, _WAKE_FOR_ANY_PROJECT),
     "write": ("engine/records", _READ, f"{_READ} if job then redis.call('HINCRBY', job.key, 'reads', 1) end"),
     "cost": ("engine/records", _READ, f"{_READ} if job then redis.call('EXISTS', job.key) end"),
 }

@@ -15,13 +15,17 @@ end
 
 -- Takes the place of redis.pcall. Commands are counted in the key `test-commands` while it exists.
 function Clock.pcall(...)
-  if counter then redis.call('INCR', counter) end
+  if counter then
+    redis.call('INCR', counter)
+  end
   return redis.pcall(...)
 end
 
 -- Takes the place of redis.call, to set a time to live or make a random choice.
 function Clock.call(command, key, ...)
-  if counter then redis.call('INCR', counter) end
+  if counter then
+    redis.call('INCR', counter)
+  end
   if command == 'PEXPIRE' then
     redis.call('ZADD', deadlines, now + ..., key)
     return redis.call(command, key, REAL_TTL_MS)

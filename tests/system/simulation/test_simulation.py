@@ -60,7 +60,7 @@ FAULTS = {
         "although it is unfinished", 0, "engine/retention.lua", "  unlink(ctx, jobs)\n", UNLINK_NEWEST_JOB
     ),
     "no reservation for plain claims": Fault(
-        "was passed over", 6, "jobs/finish_and_claim.lua", "then subscribe(ctx, demand) end", "then end"
+        "was passed over", 6, "jobs/finish_and_claim.lua", "    subscribe(ctx, demand)\n", ""
     ),
     "two suspects at once": Fault("second suspect", 2, f"{STATE}.slots.Slots._suspect_delay", "", lambda *_: 0),
     "one suspect for ever": Fault("refuses suspects", 39, f"{STATE}.slots.SUSPECT_SECONDS", "", 3600),
