@@ -15,6 +15,7 @@ CORE_TESTS = $(addprefix tests/,admin app cli client contract operations storage
 IMPORT_EXTRAS = tests/transport/test_http.py tests/worker/test_server_loss.py
 QUICK = not integration and not slow
 TESTS ?= tests
+STYLUA = @johnnymorganz/stylua-bin@2.5.2
 SEEDS ?= 2000
 EXAMPLES ?= 20000
 FUZZ_SECONDS ?= 60
@@ -91,7 +92,7 @@ fuzz: $(VENV)/.test ## fuzz each parser for FUZZ_SECONDS
 	$(PIP) install atheris==3.0.0
 	$(BIN)/python -m tests.system.security.fuzz --seconds $(FUZZ_SECONDS)
 
-check: $(VENV)/.dev ## check formatting, lint, types, import layers and generated files; needs luacheck
+check: $(VENV)/.dev ## check formatting, lint, types, import layers and generated files; needs luacheck and StyLua
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
@@ -99,6 +100,8 @@ check: $(VENV)/.dev ## check formatting, lint, types, import layers and generate
 	$(BIN)/python -m scripts.generate --check
 	@command -v luacheck >/dev/null || { echo "luacheck is missing (Debian: apt-get install lua-check)" >&2; exit 1; }
 	luacheck -q lua
+	@command -v stylua >/dev/null || { echo "stylua is missing (npm install -g $(STYLUA))" >&2; exit 1; }
+	stylua --check lua tests
 
 generate: $(VENV)/.dev ## regenerate the ACL files and the snapshot of the stable API
 	$(BIN)/python -m scripts.generate

@@ -23,13 +23,14 @@ jobs:
 
   integration:
     runs-on: ubuntu-latest
-    timeout-minutes: 30
+    timeout-minutes: 45
     container:
       image: python:3.11-bookworm # Debian 12 ships Redis 7.0, the oldest supported version
       options: --init
     steps:
       - uses: actions/checkout@v4
       - run: apt-get update && apt-get install -y --no-install-recommends redis-server lua-check chromium nginx-light prometheus npm
+      - run: npm install -g "$(sed -n 's/^STYLUA = //p' Makefile)"
       - run: make check
       - run: make docs
       - run: make test-integration
