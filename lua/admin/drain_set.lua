@@ -14,6 +14,7 @@ local Index = require('engine.index')
 local Limits = require('limits')
 local Script = require('lib.script')
 local Waiters = require('engine.waiters')
+
 local call = redis.call
 
 local function is_full(ctx)
@@ -22,7 +23,8 @@ end
 
 -- Principals and projects have a record, and an entry in `drained`.
 local function set_in_record(ctx, target, name, drain, event_name)
-  local entry, index = target .. ':' .. name, ctx.prefix .. 'drained'
+  local entry = target .. ':' .. name
+  local index = ctx.prefix .. 'drained'
   local key = ctx.prefix .. entry
   local fields = { project = target == 'project' and name, prev = call('HGET', key, 'last_event') }
   call('HSET', key, 'last_event', Events.record(ctx, event_name, name, fields))
@@ -40,7 +42,8 @@ return Script.operator(Index.buffered(function(ctx, target, name, state)
   if ctx.replay then
     return { 'replayed' }
   end
-  local key, drain = ctx.prefix .. target .. ':' .. name, state == 'drained'
+  local key = ctx.prefix .. target .. ':' .. name
+  local drain = state == 'drained'
   if target == 'principal' and call('HEXISTS', key, 'state') == 0 then
     return nil, 'UNKNOWN_PRINCIPAL'
   end

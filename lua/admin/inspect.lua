@@ -8,6 +8,7 @@
 local Checks = require('engine.checks')
 local Findings = require('engine.findings')
 local Script = require('lib.script')
+
 local READS = {
   EXISTS = 1,
   GET = 1,

@@ -16,6 +16,7 @@ local Records = require('engine.records')
 local Script = require('lib.script')
 local Transitions = require('engine.transitions')
 local Views = require('engine.views')
+
 local WAITING = { queued = true, delayed = true, retrying = true, blocked = true, expired = true }
 
 -- The event belongs to the profile, because the job does not change: it keeps its state and its place in the group.

@@ -12,7 +12,9 @@ local Index = require('engine.index')
 local Script = require('lib.script')
 
 local function run(ctx, name, ...)
-  ctx.repair, ctx.findings, ctx.fixed = true, {}, false
+  ctx.repair = true
+  ctx.findings = {}
+  ctx.fixed = false
   Findings.try(Checks[name], ctx, ...)
   return ctx.fixed and '1' or '0'
 end

@@ -8,6 +8,7 @@ local Context = require('lib.context')
 local Events = require('lib.events')
 local Idempotency = require('lib.idempotency')
 local Script = require('lib.script')
+
 local call = redis.call
 
 local QUOTAS = { payload_max = true, max_jobs = true, max_bytes = true }

@@ -13,6 +13,7 @@ local Finished = require('engine.finished')
 local Holders = require('engine.holders')
 local Limits = require('limits')
 local reject = require('lib.codec').reject
+
 local call = redis.call
 local PAGE_SIZE = 500
 -- `turn` remains, but was a string and is now a hash. Losing one only ends a reservation early.

@@ -6,6 +6,7 @@ local Limits = require('limits')
 local Stats = require('engine.stats')
 local Text = require('cli.text')
 local Views = require('engine.views')
+
 local USAGE = {
   'status [FROM cursor]',
   'failures [kind] [FROM cursor]',
@@ -42,7 +43,8 @@ local STATUSES = {
   'failed',
 }
 local FAILURE_ORDER = { retrying = '1', exhausted = '-1', failed = '-1' } -- next due first, or else newest first
-local MAX_FAILURES, PAYLOAD_BYTES = 20, 1000
+local MAX_FAILURES = 20
+local PAYLOAD_BYTES = 1000
 local Commands = {}
 
 local function fail(message)
@@ -115,7 +117,8 @@ function Commands.failures(ctx, input)
   end
   for _, status in ipairs(only and { only } or { 'retrying', 'exhausted', 'failed' }) do
     local filters = cjson.encode({ status = status, kind = input.kind, cancelled = false })
-    local script, order = require('queries.job_list_by_status'), FAILURE_ORDER[status]
+    local script = require('queries.job_list_by_status')
+    local order = FAILURE_ORDER[status]
     local _, older, rows, next_page = run(ctx, script, 'operator', order, from or '', MAX_FAILURES, filters, page or '')
     show(ctx, status, #rows .. ' shown')
     for _, row in ipairs(rows) do

@@ -4,6 +4,7 @@
 -- A claim writes nothing here. The fields of a claim describe the latest attempt, which is logged only when they are
 -- about to be replaced. A deferred claim is no attempt.
 local Limits = require('limits')
+
 local Attempts = {}
 
 -- Returns the log with the attempt that `job` describes, if it has an owner. Earlier lines make room for it.

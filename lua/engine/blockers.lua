@@ -8,6 +8,7 @@ local Records = require('engine.records')
 local Throttle = require('engine.throttle')
 local Turns = require('engine.turns')
 local Views = require('engine.views')
+
 local call = redis.call
 local MAX_SAMPLED = 100
 local STATUS_REASONS = {
@@ -33,7 +34,8 @@ end
 
 -- `running` still includes the expired leases that have not been promoted.
 local function kind_full(ctx, kind)
-  local excess, leases = -Controls.free_slots(ctx, kind), {}
+  local excess = -Controls.free_slots(ctx, kind)
+  local leases = {}
   if excess < 0 then
     return
   end
@@ -66,7 +68,8 @@ end
 
 -- A job also waits while the first job of its group does, which may have a lower limit.
 local function group_full(ctx, queue, job)
-  local key, leases = Groups.key(ctx, 'group_leases', job.project, job.group), {}
+  local key = Groups.key(ctx, 'group_leases', job.project, job.group)
+  local leases = {}
   local head = Views.job(ctx, Groups.head(ctx, queue, job.group) or job.id) or job
   local stopping_key = Groups.key(ctx, 'group_stopping', job.project, job.group)
   local stopping =

@@ -10,6 +10,7 @@ local Queues = require('engine.queues')
 local Records = require('engine.records')
 local Timers = require('engine.timers')
 local Transitions = require('engine.transitions')
+
 local call = redis.call
 local LINKS_PER_STEP = 100
 local Cascade = {}
@@ -25,7 +26,8 @@ local function unblock(ctx, job)
   if job.state ~= 'queued' then
     return
   end
-  local queue, due_at = Queues.get(ctx, job.project, job.kind), tonumber(call('HGET', job.key, 'due_at'))
+  local queue = Queues.get(ctx, job.project, job.kind)
+  local due_at = tonumber(call('HGET', job.key, 'due_at'))
   Index.remove(ctx, queue, job)
   call('HSET', job.key, 'ready_at', ctx.now_text)
   job.blocked_by = nil
@@ -70,7 +72,8 @@ end
 -- Visits up to `count` dependents, and returns how many. A failure does not affect jobs requeued after it.
 local function visit_dependents(ctx, entry, ended_at, count)
   local parent_id, status = entry:match('^(%S*) ?(.*)')
-  local key, final = Dependencies.key(ctx, parent_id), status == 'completed' or status == 'missing'
+  local key = Dependencies.key(ctx, parent_id)
+  local final = status == 'completed' or status == 'missing'
   -- A key of the wrong type reads as empty, so that it cannot stop every claim.
   local job_ids =
     redis.pcall('ZRANGE', key, final and 0 or 1, final and '+inf' or ended_at, 'BYSCORE', 'LIMIT', 0, count)
@@ -95,7 +98,8 @@ function Cascade.step(ctx)
     return
   end
   Timers.promote(ctx) -- jobs that are already due go first
-  local key, budget = ctx.prefix .. 'ended_parents', LINKS_PER_STEP
+  local key = ctx.prefix .. 'ended_parents'
+  local budget = LINKS_PER_STEP
   while budget > 0 do
     local entry, ended_at = unpack(call('ZRANGE', key, 0, 0, 'WITHSCORES'))
     if not entry then

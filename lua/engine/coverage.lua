@@ -9,6 +9,7 @@ local Metrics = require('engine.metrics')
 local Queues = require('engine.queues')
 local Stats = require('engine.stats')
 local Subscriptions = require('engine.subscriptions')
+
 local call = redis.call
 local MAX_READ = 5000 -- principals, heartbeats and grants per call; beyond it, a queue is assumed to be served
 local Coverage = {}

@@ -8,6 +8,7 @@ local Index = require('engine.index')
 local Queues = require('engine.queues')
 local Records = require('engine.records')
 local Transitions = require('engine.transitions')
+
 local call = redis.call
 local JOBS_PER_STEP = 100
 local Deadlines = {}

@@ -8,6 +8,7 @@
 -- right if it is requeued after a parent was pruned. A link that `blocked_by` does not confirm is ignored.
 local Events = require('lib.events')
 local Records = require('engine.records')
+
 local call = redis.call
 local Dependencies = {}
 
@@ -65,7 +66,8 @@ function Dependencies.parent_ended(ctx, parent_id, status)
   end
   call('ZADD', ctx.prefix .. 'ended_parents', Events.newest(ctx), parent_id .. ' ' .. status)
   call('HSET', ctx.profile_key, 'next_due', '0')
-  ctx.next_due, ctx.check_timer_polls = 0, true
+  ctx.next_due = 0
+  ctx.check_timer_polls = true
 end
 
 -- Makes a blocked job wait for its parents, which engine.finished has marked with `has_dependents`.

@@ -2,6 +2,7 @@
 -- An entry is `<attempt> <time> <error>`. Clients encode the error as JSON, which only queries decode.
 local Counters = require('engine.counters')
 local Limits = require('limits')
+
 local Failures = {}
 
 function Failures.key(ctx, job_id)
@@ -10,7 +11,8 @@ end
 
 -- Stores the error of the current attempt. Returns the job's growth; see Counters.resize.
 function Failures.add(ctx, queue, job, encoded)
-  local key, entry = Failures.key(ctx, job.id), (job.attempts or '0') .. ' ' .. ctx.now_text .. ' ' .. encoded
+  local key = Failures.key(ctx, job.id)
+  local entry = (job.attempts or '0') .. ' ' .. ctx.now_text .. ' ' .. encoded
   local length = tonumber(redis.pcall('RPUSH', key, entry))
   -- A corrupt list must not prevent the outcome.
   if not length then
@@ -22,7 +24,8 @@ end
 
 -- Returns the entries and their total size.
 function Failures.read(ctx, job_id)
-  local entries, bytes = redis.pcall('LRANGE', Failures.key(ctx, job_id), -Limits.errors, -1), 0
+  local entries = redis.pcall('LRANGE', Failures.key(ctx, job_id), -Limits.errors, -1)
+  local bytes = 0
   if entries.err then
     return {}, 0
   end

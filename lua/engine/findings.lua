@@ -1,6 +1,7 @@
 -- Compares stored entries with their expected values for engine.checks, and corrects them if ctx.repair is set.
 local Events = require('lib.events')
 local int = require('lib.codec').int
+
 local call = redis.call
 local Findings = {
   ZSET = {
@@ -50,7 +51,8 @@ end
 
 -- `value` is text, a whole number, or false if the entry must not exist. A member of a set has the value 1.
 function Findings.expect(ctx, collection, key, member, value)
-  local actual, entry = call(collection.read, key, member), "entry '" .. member .. "'"
+  local actual = call(collection.read, key, member)
+  local entry = "entry '" .. member .. "'"
   if collection == Findings.SET and actual == 0 then
     actual = false
   end

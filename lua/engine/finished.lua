@@ -11,7 +11,10 @@
 local Codec = require('lib.codec')
 local Dependencies = require('engine.dependencies')
 local Queues = require('engine.queues')
-local call, try_call, int = redis.call, redis.pcall, Codec.int
+
+local call = redis.call
+local try_call = redis.pcall
+local int = Codec.int
 local BYTES_PER_STEP = 65536
 local Finished = {}
 
@@ -126,7 +129,8 @@ function Finished.add(ctx, queue, job, state, event)
       queue.completed = {}
     end
     local size = #queue.completed
-    queue.completed[size + 1], queue.completed[size + 2] = event, job.id
+    queue.completed[size + 1] = event
+    queue.completed[size + 2] = job.id
   end
   if job.after or job.after_any then
     release_parents(ctx, job)

@@ -8,12 +8,15 @@ local Context = require('lib.context')
 local Events = require('lib.events')
 local Limits = require('limits')
 local int = require('lib.codec').int
+
 local call = redis.call
 local Holders = {}
 
 -- Returns the names of the drained holders, those whose drain has expired, and the earliest time of any entry.
 function Holders.list(ctx)
-  local drained, expired, first = {}, {}, nil
+  local drained = {}
+  local expired = {}
+  local first
   local fields = call('HGETALL', ctx.profile_key)
   for n = 1, #fields, 2 do
     local holder = fields[n]:match('^holder:(.*)')

@@ -2,6 +2,7 @@
 local Dependencies = require('engine.dependencies')
 local Unique = require('engine.unique')
 local Watchers = require('engine.watchers')
+
 local Hooks = {}
 
 -- Runs after a job has become 'completed', 'failed', 'exhausted' or 'damaged'. A job can end more than once: an

@@ -9,7 +9,11 @@
 -- of them one append can displace.
 local Codec = require('lib.codec')
 local Limits = require('limits')
-local call, try_call, int, max = redis.call, redis.pcall, Codec.int, math.max
+
+local call = redis.call
+local try_call = redis.pcall
+local int = Codec.int
+local max = math.max
 local MAX_EVICTIONS = 32 -- more than an append can need; the rest catches up with a lowered setting
 local ENTRIES_PER_READ = 16
 local Logs = { TOTAL = '*' }
@@ -37,7 +41,9 @@ end
 
 -- Iterates over a log's entries from the oldest, from the one after an ID, or backwards from the newest.
 function Logs.entries(key, after_id, backwards)
-  local page, position, last_id = {}, 0, after_id
+  local page = {}
+  local position = 0
+  local last_id = after_id
   return function()
     if position == #page then
       local start = last_id and '(' .. last_id or backwards and '+' or '-'
@@ -58,7 +64,8 @@ end
 
 -- Deletes a job's log. Corrupt bookkeeping does not stop that, nor the deletion of the job.
 function Logs.delete(ctx, project, job_id)
-  local index, sizes = Logs.index_key(ctx, project), Logs.sizes_key(ctx, project)
+  local index = Logs.index_key(ctx, project)
+  local sizes = Logs.sizes_key(ctx, project)
   call('UNLINK', Logs.key(ctx, job_id))
   try_call('ZREM', index, job_id)
   if call('EXISTS', index) == 0 then
@@ -98,7 +105,8 @@ end
 
 -- Returns how many of a log's oldest entries must go for `size` to be at most `max_bytes`, and the size that is left.
 local function count_excess(key, size, max_bytes)
-  local count, next_entry = 0, Logs.entries(key)
+  local count = 0
+  local next_entry = Logs.entries(key)
   while size > max_bytes do
     local entry = next_entry()
     if not entry then
@@ -132,7 +140,9 @@ end
 
 -- Adds an entry to the log of a claimed job, unless it has this one or a later one, and makes room for it.
 function Logs.append(ctx, job, sequence, text)
-  local key, sizes, budget = Logs.key(ctx, job.id), Logs.sizes_key(ctx, job.project), read_budget(ctx)
+  local key = Logs.key(ctx, job.id)
+  local sizes = Logs.sizes_key(ctx, job.project)
+  local budget = read_budget(ctx)
   if Logs.charge(size_of(text)) > budget then
     return evict(ctx, job.project, budget)
   end

@@ -15,14 +15,22 @@
 local Codec = require('lib.codec')
 local Memo = require('lib.memo')
 local Rates = require('engine.rates')
-local call, try_call, format, pairs, TEXT = redis.call, redis.pcall, string.format, pairs, Codec.TEXT
+
+local call = redis.call
+local try_call = redis.pcall
+local format = string.format
+local pairs = pairs
+local TEXT = Codec.TEXT
 local BOUNDS = { 5, 25, 100, 250, 500, 1000, 2500, 5000, 10000, 30000, 60000, 300000, 900000, 3600000, math.huge }
-local MAX_RECENT_FIELDS, MAX_FIELDS, MINUTE_MS = 100, 10000, 60000
+local MAX_RECENT_FIELDS = 100
+local MAX_FIELDS = 10000
+local MINUTE_MS = 60000
 local LATELY_MINUTES = 5
 
 -- A recent value has a count in its last seven digits, and the sum of the durations in the digits before them.
 -- Longer durations could overflow that number, so they go to the bucket `sum`, whose value is plain.
-local COUNT_DIGITS, MAX_PACKED_MS = 7, 60000
+local COUNT_DIGITS = 7
+local MAX_PACKED_MS = 60000
 local PACKED_MS = 10 ^ COUNT_DIGITS
 
 -- By series, the middle part of its fields: one per bound, `untimed` and `sum`.
@@ -41,8 +49,10 @@ function Metrics.add(queue, series, ms)
   if not queue.metrics then
     queue.metrics = { first = nil }
   end
-  local buffer, fields = queue.metrics, FIELDS[series]
-  local field, amount = fields.untimed, 1
+  local buffer = queue.metrics
+  local fields = FIELDS[series]
+  local field = fields.untimed
+  local amount = 1
   if ms then
     local n = 1
     while ms > BOUNDS[n] do
@@ -67,7 +77,8 @@ local function parse_entry(field, value)
   local entry = { minute = tonumber(minute), series = series, bucket = bucket, project = project, kind = kind }
   entry.queue_name = queue_name
   if bucket == 'sum' then
-    entry.count, entry.ms = 0, tonumber(value) or 0
+    entry.count = 0
+    entry.ms = tonumber(value) or 0
   else
     entry.count = tonumber(value:sub(-COUNT_DIGITS)) or 0
     entry.ms = tonumber(value:sub(1, -COUNT_DIGITS - 1)) or 0
@@ -77,7 +88,8 @@ end
 
 -- Returns the entries that are not yet in the totals and the rates: minute, series, bucket, project, kind, count, ms.
 function Metrics.read_recent(ctx)
-  local stored, entries = call('HGETALL', ctx.prefix .. 'metrics_recent'), {}
+  local stored = call('HGETALL', ctx.prefix .. 'metrics_recent')
+  local entries = {}
   for n = 1, #stored, 2 do
     entries[#entries + 1] = parse_entry(stored[n], stored[n + 1])
   end
@@ -111,7 +123,8 @@ end
 
 -- Returns, by queue name, the latest minute with a claim or the end of a run, if that was lately.
 local function latest_claims(ctx, entries)
-  local minutes, since = {}, current_minute(ctx) - LATELY_MINUTES
+  local minutes = {}
+  local since = current_minute(ctx) - LATELY_MINUTES
   for _, entry in ipairs(entries) do
     local is_claimer = entry.bucket ~= '-' and entry.series ~= 'expired'
     if is_claimer and entry.minute >= (minutes[entry.queue_name] or since) then
@@ -138,7 +151,8 @@ function Metrics.was_claimed_lately(ctx, queue)
 end
 
 local function keep_latest_claims(ctx, entries)
-  local key, fields = claimed_key(ctx, current_minute(ctx)), {}
+  local key = claimed_key(ctx, current_minute(ctx))
+  local fields = {}
   for name, minute in pairs(latest_claims(ctx, entries)) do
     table.insert(fields, name)
     table.insert(fields, format('%d', minute))
@@ -161,7 +175,8 @@ local function empty_recent(ctx)
 end
 
 local function register_kind(ctx, kind)
-  local key, field = ctx.prefix .. 'metrics', 'order - ' .. kind
+  local key = ctx.prefix .. 'metrics'
+  local field = 'order - ' .. kind
   if try_call('HEXISTS', key, field) == 0 then
     call('HSET', key, field, call('HLEN', key))
   end
@@ -186,7 +201,8 @@ function Metrics.count_created(ctx, queue, count)
 end
 
 function Metrics.flush(ctx, queue)
-  local buffer, has_grown = queue.metrics, false
+  local buffer = queue.metrics
+  local has_grown = false
   queue.metrics = false
   for middle, amount in pairs(buffer) do
     if increment(ctx, queue, middle, amount) then

@@ -1,6 +1,7 @@
 -- The optional arguments of one item in a batch: a JSON object, or '' for none, so that plain jobs pay nothing.
 local JobOptions = require('job_options')
 local Limits = require('limits')
+
 local MAX_DELAY_MS = Limits.delay * 1000
 local BYTES_PER_CHARACTER = 4
 local MAX_TRACE_BYTES = 1024

@@ -7,8 +7,11 @@ local Limits = require('limits')
 local Queues = require('engine.queues')
 local Subscriptions = require('engine.subscriptions')
 local Throttle = require('engine.throttle')
-local call, int = redis.call, Codec.int
-local BACKUP_DELAY_MS, UNCHECKED_POLL_MS = 1000, 1000
+
+local call = redis.call
+local int = Codec.int
+local BACKUP_DELAY_MS = 1000
+local UNCHECKED_POLL_MS = 1000
 local DEADLINE_POLL_MS = 500 -- the least wait, because a deadline may pass in every millisecond
 local PAGE_SIZE = 16
 local Polls = {}
@@ -83,18 +86,21 @@ local function first_awaited(ctx, horizon)
   if ctx.next_due == 0 or ctx.next_due >= horizon then
     return math.min(ctx.next_due, horizon)
   end
-  local due, due_queue = horizon, nil
+  local due = horizon
+  local due_queue
   for _, index in ipairs(INDEXES) do
     local at, queue = first_in_index(ctx, index, due)
     if at < due then
-      due, due_queue = at, queue
+      due = at
+      due_queue = queue
     end
   end
   for kind in pairs(Throttle.rates(ctx)) do
     local at = Throttle.blocked_until(ctx, kind)
     local queue = at and at < due and awaited_in_kind(ctx, kind)
     if queue then
-      due, due_queue = at, queue
+      due = at
+      due_queue = queue
     end
   end
   return due, due_queue
@@ -102,7 +108,8 @@ end
 
 -- Returns the time at which another waiter has to poll, if one has to, and the queue that it should wait for, if any.
 function Polls.unassigned(ctx)
-  local key, horizon = ctx.prefix .. 'sleepers', ctx.now + Limits.wait_poll
+  local key = ctx.prefix .. 'sleepers'
+  local horizon = ctx.now + Limits.wait_poll
   -- An overdue job may release a dependent of any kind when it fails, so any waiter polls for it.
   local deadline = math.max(ctx.next_deadline, ctx.now + DEADLINE_POLL_MS)
   local due, queue = first_awaited(ctx, math.min(horizon, deadline))

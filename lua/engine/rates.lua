@@ -9,8 +9,12 @@
 --
 -- The first write for a new minute moves the open one into both rings.
 local Codec = require('lib.codec')
-local call, int, pairs = redis.call, Codec.int, pairs
-local MINUTE_MS, HOUR_MS = 60000, 3600000
+
+local call = redis.call
+local int = Codec.int
+local pairs = pairs
+local MINUTE_MS = 60000
+local HOUR_MS = 3600000
 local PERIODS = { minute = { ms = MINUTE_MS, slots = 60 }, hour = { ms = HOUR_MS, slots = 24 } }
 local OPEN_TTL_MS = 25 * HOUR_MS
 local COUNTERS = {
@@ -68,7 +72,8 @@ local function encode_row(index, counters)
 end
 
 local function decode_row(row)
-  local next_word, counters = row:gmatch('%d+'), {}
+  local next_word = row:gmatch('%d+')
+  local counters = {}
   local index = tonumber(next_word() or '')
   for _, counter in ipairs(COUNTERS) do
     counters[counter] = tonumber(next_word() or '')
@@ -78,7 +83,8 @@ end
 
 -- Returns the counters of an open hash by minute. It has two minutes only while the older one is being closed.
 local function read_open(key)
-  local fields, by_minute = call('HGETALL', key), {}
+  local fields = call('HGETALL', key)
+  local by_minute = {}
   for n = 1, #fields, 2 do
     local minute, counter = fields[n]:match('^(%d+) (.+)$')
     if minute then
@@ -123,7 +129,8 @@ local function close_other_minutes(ctx, scope, key, current_minute)
 end
 
 local function write(ctx, scope, minute, counters)
-  local key, has_grown = key_of(ctx, 'open', scope), false
+  local key = key_of(ctx, 'open', scope)
+  local has_grown = false
   for counter, amount in pairs(counters) do
     if call('HINCRBY', key, int(minute) .. ' ' .. counter, int(amount)) == amount then
       has_grown = true
@@ -136,7 +143,8 @@ end
 
 -- Stores entries of engine.metrics, oldest first. One scope's corrupt hash must not affect the others, hence pcall.
 function Rates.add(ctx, entries)
-  local by_minute, minutes = {}, {}
+  local by_minute = {}
+  local minutes = {}
   for _, entry in ipairs(entries) do
     if not by_minute[entry.minute] then
       table.insert(minutes, entry.minute)
@@ -156,7 +164,9 @@ end
 -- Returns the rows of some projects, or with nil of all, for the period 'minute' or 'hour'. `recent` has the entries
 -- that engine.metrics has not stored yet. Some rows may be outdated, and several may have the same index.
 function Rates.read(ctx, projects, period_name, recent)
-  local scopes, rows, by_minute = {}, {}, {}
+  local scopes = {}
+  local rows = {}
+  local by_minute = {}
   if not projects then
     scopes[ALL] = true
   end

@@ -4,9 +4,12 @@
 local Auth = require('lib.auth')
 local Limits = require('limits')
 local NUMBER = require('lib.codec').NUMBER
+
 local OPTIONAL_FIELDS =
   { 'blocked_by', 'has_dependents', 'watchers', 'start_by', unpack(require('job_options').STORED) }
-local tonumber, try_call, unpack = tonumber, redis.pcall, unpack
+local tonumber = tonumber
+local try_call = redis.pcall
+local unpack = unpack
 local Records = {}
 
 -- Returns the reply of a pcall that read a job. A key of the wrong type is a corrupt job. Any other error, such as an

@@ -1,6 +1,7 @@
 -- The result of a completed job, in the string `result:<job ID>`. Scripts never look inside it.
 local Counters = require('engine.counters')
 local Limits = require('limits')
+
 local MAX_MEMORY_RATIO = 1.1
 local Results = {}
 

@@ -25,9 +25,16 @@ local Metrics = require('engine.metrics')
 local Queues = require('engine.queues')
 local Records = require('engine.records')
 local Waiters = require('engine.waiters')
-local int, NUMBER = Codec.int, Codec.NUMBER
-local call, try_call, unpack, min, max = redis.call, redis.pcall, unpack, math.min, math.max
-local JOBS_PER_STEP, MAX_JOBS_PER_CALL = 200, 600
+
+local int = Codec.int
+local NUMBER = Codec.NUMBER
+local call = redis.call
+local try_call = redis.pcall
+local unpack = unpack
+local min = math.min
+local max = math.max
+local JOBS_PER_STEP = 200
+local MAX_JOBS_PER_CALL = 600
 local EVENTS_BY_AGE = 1000 -- trimmed per call because of their age
 local MAX_ERROR_BYTES = 300
 local SETTINGS = {
@@ -60,7 +67,8 @@ Retention.INDEXES = { completed = { 'completed' }, failed = { 'never_ran', 'fail
 
 -- Returns the profile's FIELDS by name. Settings are numbers, and infinite if they are turned off.
 function Retention.read(ctx)
-  local values, profile = call('HMGET', ctx.profile_key, unpack(FIELDS)), {}
+  local values = call('HMGET', ctx.profile_key, unpack(FIELDS))
+  local profile = {}
   for n, name in ipairs(FIELDS) do
     profile[name] = values[n]
   end
@@ -76,7 +84,8 @@ end
 
 -- Returns by how many jobs and bytes a state exceeds its limits, and the time up to which its jobs are too old.
 function Retention.excess(ctx, profile, state)
-  local setting, bytes = SETTING_OF[state], tonumber(profile[state .. '_bytes']) or 0
+  local setting = SETTING_OF[state]
+  local bytes = tonumber(profile[state .. '_bytes']) or 0
   bytes = bytes - (tonumber(profile[state .. '_held_bytes']) or 0)
   local stored = 0
   for _, index in ipairs(Retention.INDEXES[state]) do
@@ -142,7 +151,8 @@ local function select_oldest(ctx, state, index, excess, budget)
 end
 
 local function unlink(ctx, jobs)
-  local prefix, keys = ctx.prefix, {}
+  local prefix = ctx.prefix
+  local keys = {}
   for n, job in ipairs(jobs) do
     keys[4 * n - 3] = prefix .. 'job:' .. job.id
     keys[4 * n - 2] = prefix .. 'payload:' .. job.id
@@ -238,7 +248,10 @@ end
 -- Each state gets half of the budget, and completed jobs also what the failed ones leave.
 -- Returns how many jobs it deleted, and whether a state used up its budget.
 local function delete_jobs(ctx, profile, budget)
-  ctx.queues, ctx.last_queue, ctx.check_timer_polls = nil, nil, nil -- the call's own changes are written
+  -- The call's own changes are written by now.
+  ctx.queues = nil
+  ctx.last_queue = nil
+  ctx.check_timer_polls = nil
   local failed_seen, failed_deleted = apply_limits(ctx, profile, 'failed', budget / 2)
   Index.flush(ctx)
   local completed_seen, completed_deleted = apply_limits(ctx, profile, 'completed', budget - failed_seen)
@@ -260,8 +273,10 @@ end
 
 -- Returns how many events it deleted. The newest always stays, because it holds the count.
 local function trim_history(ctx, profile)
-  local newest, length = tonumber(Events.newest(ctx)), call('XLEN', ctx.history_key)
-  local oldest, kept_by_count = newest - length + 1, newest - min(length, max(1, profile.keep_history)) + 1
+  local newest = tonumber(Events.newest(ctx))
+  local length = call('XLEN', ctx.history_key)
+  local oldest = newest - length + 1
+  local kept_by_count = newest - min(length, max(1, profile.keep_history)) + 1
   local too_old = ctx.now - profile.keep_history_seconds * 1000
   local event = too_old > 0 and History.get(ctx, kept_by_count)
   local first_kept = kept_by_count

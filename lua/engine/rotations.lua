@@ -7,9 +7,15 @@ local Codec = require('lib.codec')
 local Controls = require('engine.controls')
 local Demand = require('engine.demand')
 local Queues = require('engine.queues')
-local call, int, TEXT, max, min = redis.call, Codec.int, Codec.TEXT, math.max, math.min
+
+local call = redis.call
+local int = Codec.int
+local TEXT = Codec.TEXT
+local max = math.max
+local min = math.min
 local BEFORE_PARKED = '(' .. int(Queues.PARKED)
-local FEW_PROJECTS, ROTATIONS_PER_STEP = 16, 50
+local FEW_PROJECTS = 16
+local ROTATIONS_PER_STEP = 50
 local Rotations = {}
 
 -- Returns the caller's projects if they are few, or if it has named them.
@@ -122,7 +128,9 @@ end
 -- Returns the rotation and the project whose turn it is, and how many jobs that project may take in it.
 -- Rotations that have nothing more to offer leave `batch.rotations`.
 function Rotations.next_turn(ctx, batch)
-  local open, oldest, oldest_position = {}, nil, math.huge
+  local open = {}
+  local oldest
+  local oldest_position = math.huge
   local turns = 0 -- in one round
   for _, rotation in ipairs(batch.rotations) do
     local entry = peek(ctx, batch, rotation)
@@ -130,7 +138,8 @@ function Rotations.next_turn(ctx, batch)
       open[#open + 1] = rotation
       turns = turns + rotation.projects
       if entry.position < oldest_position then
-        oldest, oldest_position = rotation, entry.position
+        oldest = rotation
+        oldest_position = entry.position
       end
     end
   end

@@ -9,6 +9,7 @@ local Controls = require('engine.controls')
 local Events = require('lib.events')
 local Limits = require('limits')
 local Options = require('engine.options')
+
 local call = redis.call
 local MAX_GAP_MS = 41 * 366 * 86400000 -- February 29 can take 40 years to fall on the same weekday again
 local FIELDS =
@@ -30,7 +31,8 @@ function Schedules.read(ctx, id)
     if value and is_time then
       value = #value < 15 and tonumber(value:match('^%d+$') or '')
     end
-    schedule[field], schedule.damaged = value or is_time and 0 or '', schedule.damaged or not value
+    schedule[field] = value or is_time and 0 or ''
+    schedule.damaged = schedule.damaged or not value
   end
   return schedule
 end

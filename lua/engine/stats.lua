@@ -5,8 +5,10 @@ local Groups = require('engine.groups')
 local Pages = require('lib.pages')
 local Queues = require('engine.queues')
 local Views = require('engine.views')
+
 local call = redis.call
-local PAGE_SIZE, MAX_PRIORITIES = 250, 10
+local PAGE_SIZE = 250
+local MAX_PRIORITIES = 10
 local Stats = {}
 
 -- Returns a page of the caller's queues, optionally of one project or kind, and the next cursor ('' at the end).
@@ -43,7 +45,9 @@ end
 
 -- The oldest job is the first of some priority. Starts with the lowest priorities, whose jobs wait longest.
 local function oldest_ready(ctx, queue)
-  local key, oldest, below = Queues.key(ctx, 'ready', queue), math.huge, '+inf'
+  local key = Queues.key(ctx, 'ready', queue)
+  local oldest = math.huge
+  local below = '+inf'
   for _ = 1, MAX_PRIORITIES do
     local last = tonumber(call('ZRANGE', key, below, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, 1, 'WITHSCORES')[2])
     if not last then
@@ -52,7 +56,8 @@ local function oldest_ready(ctx, queue)
     local start = Codec.int(last - last % Queues.PRIORITY_STEP)
     local entry = call('ZRANGE', key, start, '+inf', 'BYSCORE', 'LIMIT', 0, 1)[1]
     local job = Views.job(ctx, entry and Stats.resolve(ctx, queue, entry) or '')
-    oldest, below = math.min(oldest, job and tonumber(job.ready_at) or math.huge), '(' .. start
+    oldest = math.min(oldest, job and tonumber(job.ready_at) or math.huge)
+    below = '(' .. start
   end
   return oldest
 end
@@ -62,7 +67,8 @@ function Stats.count(ctx, queue)
   local function size(index)
     return call('ZCARD', Queues.key(ctx, index, queue))
   end
-  local key, kind = ctx.prefix .. 'counts:' .. queue.project, queue.kind
+  local key = ctx.prefix .. 'counts:' .. queue.project
+  local kind = queue.kind
   local counters = call('HMGET', key, 'completed:' .. kind, 'grouped:' .. kind, 'markers:' .. kind)
   for n = 1, #counters do
     counters[n] = tonumber(counters[n]) or 0

@@ -13,9 +13,14 @@ local Auth = require('lib.auth')
 local Codec = require('lib.codec')
 local Demand = require('engine.demand')
 local Expiring = require('lib.expiring')
-local call, concat, sha1 = redis.call, table.concat, redis.sha1hex
-local TTL_MS, REFRESH_MS = 30000, 10000
-local MAX_LISTS, IDS_PER_COMMAND = 1000, 1000
+
+local call = redis.call
+local concat = table.concat
+local sha1 = redis.sha1hex
+local TTL_MS = 30000
+local REFRESH_MS = 10000
+local MAX_LISTS = 1000
+local IDS_PER_COMMAND = 1000
 local ANY_PROJECT = { '*' }
 local HAS_SUSPECT = '\n' -- no kind contains this character
 local Subscriptions = {}
@@ -82,7 +87,8 @@ local function find(ctx, queue)
     return queue.subscriptions
   end
   -- Starting from the project keeps the response time from revealing whether other tenants have workers of the kind.
-  local ids, project_keys = {}, {}
+  local ids = {}
+  local project_keys = {}
   for _, project in ipairs({ queue.project, '*' }) do
     local key = ctx.prefix .. 'project_subscribers:' .. project
     if call('EXISTS', key) == 1 then
@@ -111,8 +117,10 @@ end
 -- Returns an iterator over the keys of the lists whose waiters have a free slot for a queue's jobs.
 -- With `is_suspect`, it leaves out the waiters that already run a suspect.
 function Subscriptions.idle_lists(ctx, queue, is_suspect)
-  local ids, needle = find(ctx, queue), '\t' .. queue.kind .. '\t'
-  local position, lists = 0, {}
+  local ids = find(ctx, queue)
+  local needle = '\t' .. queue.kind .. '\t'
+  local position = 0
+  local lists = {}
   return function()
     while lists[1] or ids[position + 1] do
       local full_kinds = table.remove(lists)

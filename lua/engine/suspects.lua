@@ -8,6 +8,7 @@ local Queues = require('engine.queues')
 local Records = require('engine.records')
 local Transitions = require('engine.transitions')
 local Waiters = require('engine.waiters')
+
 local SPACING_MS = 100 -- between the delays of one call, so that short jobs come back one by one
 local REASON = 'its lease has expired twice, and the worker is running another such job'
 local Suspects = {}

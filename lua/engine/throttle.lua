@@ -4,6 +4,7 @@
 --   rate_log:<kind>   `<job ID> <fence>` of recent claims, by time; it grows no larger than the rate's count
 local Limits = require('limits')
 local int = require('lib.codec').int
+
 local call = redis.call
 local UNIT_MS = { s = 1000, m = 60000, h = 3600000, d = 86400000 }
 local MAX_TRIMMED = 2 * Limits.batch_jobs -- more than a call adds, so the log shrinks after a rate is lowered
@@ -18,16 +19,18 @@ function Throttle.rates(ctx)
   if ctx.controls.rates then
     return ctx.controls.rates
   end
-  local rates, fields = {}, call('HGETALL', ctx.prefix .. 'rate_limits')
+  local rates = {}
+  local fields = call('HGETALL', ctx.prefix .. 'rate_limits')
   for n = 1, #fields, 2 do
     local count, units, unit = fields[n + 1]:match('^([1-9]%d*)/(%d*)([smhd])$')
-    rates[fields[n]] = count
-      and {
+    if count then
+      rates[fields[n]] = {
         text = fields[n + 1],
         count = tonumber(count),
         period_ms = (tonumber(units) or 1) * UNIT_MS[unit],
         log = ctx.prefix .. 'rate_log:' .. fields[n],
       }
+    end
   end
   ctx.controls.rates = rates
   return rates
@@ -55,12 +58,14 @@ end
 
 -- Counts a batch's claims (see engine.claims) from the `first` on. Returns whether the kind has a rate limit.
 function Throttle.charge(ctx, kind, claims, first)
-  local rate, entries = Throttle.rates(ctx)[kind], {}
+  local rate = Throttle.rates(ctx)[kind]
+  local entries = {}
   if not rate then
     return false
   end
   for n = first, #claims do
-    entries[#entries + 1], entries[#entries + 2] = ctx.now_text, claims[n]:match('^%S+ %S+')
+    entries[#entries + 1] = ctx.now_text
+    entries[#entries + 1] = claims[n]:match('^%S+ %S+')
   end
   local aged = call('ZCOUNT', rate.log, '-inf', int(ctx.now - rate.period_ms))
   if aged > 0 then

@@ -12,7 +12,9 @@ local Queues = require('engine.queues')
 local Rechecks = require('engine.rechecks')
 local Records = require('engine.records')
 local Throttle = require('engine.throttle')
-local call, int = redis.call, Codec.int
+
+local call = redis.call
+local int = Codec.int
 local MAX_PROMOTED = 100
 local TIMER_INDEXES = { 'leases', 'last_leases', 'delayed', 'retrying' }
 local IS_LEASE = { leases = true, last_leases = true }
@@ -20,7 +22,8 @@ local Timers = {}
 
 -- Returns up to MAX_PROMOTED due timers, earliest first, and the queues that were checked.
 local function find_due(ctx)
-  local due, queues = {}, {}
+  local due = {}
+  local queues = {}
   local names = call('ZRANGE', ctx.prefix .. 'timers', '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, MAX_PROMOTED)
   for _, name in ipairs(names) do
     local queue = Queues.get(ctx, Codec.split(name))
@@ -30,7 +33,8 @@ local function find_due(ctx)
     end
     queues[#queues + 1] = queue
     for _, index in ipairs(TIMER_INDEXES) do
-      local key, count = Queues.key(ctx, index, queue), MAX_PROMOTED - #due
+      local key = Queues.key(ctx, index, queue)
+      local count = MAX_PROMOTED - #due
       local entries = call('ZRANGE', key, '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, count, 'WITHSCORES')
       for n = 1, #entries, 2 do
         due[#due + 1] = { job_id = entries[n], at = tonumber(entries[n + 1]), index = index, queue = queue }
@@ -59,8 +63,10 @@ local function discard(ctx, timer, job)
 end
 
 local function promote(ctx, timer)
-  local queue, job = timer.queue, Records.read(ctx, timer.job_id)
-  local key, is_lease = Queues.key(ctx, timer.index, queue), IS_LEASE[timer.index]
+  local queue = timer.queue
+  local job = Records.read(ctx, timer.job_id)
+  local key = Queues.key(ctx, timer.index, queue)
+  local is_lease = IS_LEASE[timer.index]
   call('ZREM', key, timer.job_id)
   -- The job's hash is the authority: a wrong index entry must never end a live lease.
   if not job or job.state ~= (is_lease and 'claimed' or 'queued') then
@@ -85,7 +91,8 @@ end
 -- A queue that still has due timers goes behind the other due queues, so that a burst delays only its own queue.
 -- It goes only just behind them: a score of `now` would hide its overdue jobs if the clock stepped back.
 local function reschedule(ctx, queue)
-  local key, at = ctx.prefix .. 'timers', math.huge
+  local key = ctx.prefix .. 'timers'
+  local at = math.huge
   for _, index in ipairs(TIMER_INDEXES) do
     at = math.min(at, Queues.first_score(Queues.key(ctx, index, queue)) or at)
   end

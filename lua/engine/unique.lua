@@ -1,6 +1,7 @@
 -- Unique keys. `unique:<project>:<kind>` maps each `unique_key` to the unfinished job that holds it.
 local Queues = require('engine.queues')
 local Records = require('engine.records')
+
 local call = redis.call
 local Unique = {}
 

@@ -7,6 +7,7 @@ local JobOptions = require('job_options')
 local Limits = require('limits')
 local Records = require('engine.records')
 local Results = require('engine.results')
+
 local FIELDS = {
   'kind',
   'project',
@@ -79,7 +80,8 @@ function Views.job(ctx, job_id)
     return nil
   end
   job.status = derive_status(ctx, job)
-  job.changed_at, job.max_attempts = job.changed_at or job.created_at, job.max_attempts or tostring(Limits.attempts)
+  job.changed_at = job.changed_at or job.created_at
+  job.max_attempts = job.max_attempts or tostring(Limits.attempts)
   job.ready_at = job.lease_until or job.due_at or job.ready_at or job.changed_at
   job.lease_until = job.state == 'claimed' and job.ready_at
   job.due_at = (job.status == 'delayed' or job.status == 'retrying' or job.status == 'blocked') and job.due_at
@@ -171,7 +173,8 @@ function Views.add_to_page(ctx, page, cursor, job_id)
   local entry = { cursor, Views.row(ctx, job) }
   if page.details then
     local details, bytes = Views.details(ctx, job)
-    entry[3], page.bytes = details, page.bytes + bytes
+    entry[3] = details
+    page.bytes = page.bytes + bytes
   end
   table.insert(page.rows, entry)
 end

@@ -1,6 +1,7 @@
 -- Clients that wait for a job to end. Its field `watchers` lists their listener IDs, each followed by a space.
 -- A listener blocks on `wake:<listener>`, which receives the IDs of the jobs that it should read again.
 local Waiters = require('engine.waiters')
+
 local MAX_WATCHERS = 100
 local Watchers = {}
 

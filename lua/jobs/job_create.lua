@@ -20,17 +20,22 @@ local Script = require('lib.script')
 local Transitions = require('engine.transitions')
 local Unique = require('engine.unique')
 local Views = require('engine.views')
-local call, unpack = redis.call, unpack
-local ARGUMENTS_PER_JOB, PAYLOAD_OFFSET = 5, 3
+
+local call = redis.call
+local unpack = unpack
+local ARGUMENTS_PER_JOB = 5
+local PAYLOAD_OFFSET = 3
 local FAILS_DEPENDENTS = { failed = true, exhausted = true, damaged = true }
 
 local function is_within_limits(args, first)
   if not Options.in_range((#args - first + 1) / ARGUMENTS_PER_JOB, 1, Limits.batch_jobs) then
     return false
   end
-  local bytes, option_bytes = 0, 0
+  local bytes = 0
+  local option_bytes = 0
   for n = first + PAYLOAD_OFFSET, #args, ARGUMENTS_PER_JOB do
-    bytes, option_bytes = bytes + #args[n], option_bytes + #args[n + 1]
+    bytes = bytes + #args[n]
+    option_bytes = option_bytes + #args[n + 1]
   end
   -- Bounds the parents too: each takes a job ID's length, and the first that does not exist ends its job's checks.
   return bytes <= Limits.batch_bytes and option_bytes <= Limits.batch_options
@@ -39,7 +44,8 @@ end
 -- Sets `blocked_by` and `failed_parent` in the options, or returns an error.
 local function check_parents(ctx, project, options)
   ctx.star = Auth.granted(ctx, '*') -- not read at authentication, because other jobs do not need it
-  local pending, seen = {}, {}
+  local pending = {}
+  local seen = {}
   for parent_id in Dependencies.parents(options) do
     local parent = Views.job(ctx, parent_id)
     if not parent then
@@ -128,7 +134,8 @@ local function create_all(ctx, args, first)
   if not is_within_limits(args, first) then
     return nil, 'INVALID_ARGUMENT batch'
   end
-  local effect, results = 'unchanged', {}
+  local effect = 'unchanged'
+  local results = {}
   for n = first, #args, ARGUMENTS_PER_JOB do
     local job_effect, result = create(ctx, unpack(args, n, n + ARGUMENTS_PER_JOB - 1))
     if effect ~= 'written' then

@@ -9,6 +9,7 @@ local Limits = require('limits')
 local Options = require('engine.options')
 local Records = require('engine.records')
 local Script = require('lib.script')
+
 local ARGUMENTS_PER_CLAIM = 3
 
 local function report(ctx, job_id, fence, progress)
@@ -32,7 +33,8 @@ return Script.tool(function(ctx, args, first)
   if not Options.in_range(count, 1, Limits.batch_jobs) then
     return nil, 'INVALID_ARGUMENT batch'
   end
-  local effect, problems = 'unchanged', {}
+  local effect = 'unchanged'
+  local problems = {}
   for n = first, #args, ARGUMENTS_PER_CLAIM do
     local job_id, fence, progress = unpack(args, n, n + ARGUMENTS_PER_CLAIM - 1)
     local problem = report(ctx, job_id, fence, progress)

@@ -46,7 +46,8 @@ return Script.tool(Index.buffered(function(ctx, job_id, fence, lease_ms, progres
     return { 'replayed', job.lease_until }
   end
 
-  local queue, lease_until = Queues.get(ctx, job.project, job.kind), ctx.now + lease_ms
+  local queue = Queues.get(ctx, job.project, job.kind)
+  local lease_until = ctx.now + lease_ms
   if not may_shorten then
     lease_until = math.max(lease_until, tonumber(job.lease_until))
   end

@@ -14,8 +14,11 @@ local Script = require('lib.script')
 local Timers = require('engine.timers')
 local Views = require('engine.views')
 local Watchers = require('engine.watchers')
+
 local ENDED = { completed = true, failed = true, exhausted = true, damaged = true }
-local MAX_LISTENER_LENGTH, UNREGISTERED_POLL_MS, BLOCKED_POLL_MS = 32, 500, 3000
+local MAX_LISTENER_LENGTH = 32
+local UNREGISTERED_POLL_MS = 500
+local BLOCKED_POLL_MS = 3000
 
 return Script.tool(
   Index.buffered(function(ctx, job_id, listener)

@@ -9,6 +9,7 @@ local Limits = require('limits')
 local Logs = require('engine.logs')
 local Records = require('engine.records')
 local Script = require('lib.script')
+
 local MAX_DIGITS = 15
 
 return Script.tool(function(ctx, job_id, fence, sequence, text)

@@ -14,7 +14,9 @@ local Waiters = require('engine.waiters')
 
 -- Defers the job that a claim took, and returns whether there was one. A claim still in the network will be rejected.
 local function undo_claim(ctx, slot, request_id)
-  ctx.slot, ctx.request_id, ctx.digest = slot, request_id, 'closed'
+  ctx.slot = slot
+  ctx.request_id = request_id
+  ctx.digest = 'closed'
   local result, reused = Idempotency.lookup(ctx)
   if not (result or reused) then
     Idempotency.store(ctx, '')

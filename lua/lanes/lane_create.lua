@@ -10,6 +10,7 @@ local Events = require('lib.events')
 local Idempotency = require('lib.idempotency')
 local Lanes = require('lib.lanes')
 local Script = require('lib.script')
+
 local call = redis.call
 local OPTIONAL_FIELDS = { 'assignee', 'task_id', 'depends_on', 'repo', 'branch', 'base_ref', 'worktree' }
 
@@ -56,32 +57,23 @@ return Script.tool(function(ctx, lane_id, quorum_id, ...)
   for n, field in ipairs(OPTIONAL_FIELDS) do
     local value = select(n, ...)
     if value ~= '' then
-      optional[#optional + 1], optional[#optional + 2] = field, value
+      table.insert(optional, field)
+      table.insert(optional, value)
     end
   end
 
   local event = Events.record(ctx, 'lane.created', lane_id, { project = project, to = 'open' })
-  call(
-    'HSET',
-    key,
-    'quorum_id',
-    quorum_id,
-    'project',
-    project,
-    'state',
-    'open',
-    'review_state',
-    '',
-    'merge_state',
-    '',
-    'created_at',
-    ctx.now_text,
-    'changed_at',
-    ctx.now_text,
-    'seq',
-    event,
-    'last_event',
-    event,
+  -- stylua: ignore
+  call('HSET', key,
+    'quorum_id', quorum_id,
+    'project', project,
+    'state', 'open',
+    'review_state', '',
+    'merge_state', '',
+    'created_at', ctx.now_text,
+    'changed_at', ctx.now_text,
+    'seq', event,
+    'last_event', event,
     unpack(optional)
   )
   Lanes.index(ctx, { id = lane_id, project = project, quorum_id = quorum_id, seq = event }, 'open')

@@ -9,6 +9,7 @@ local Heap = require('lib.heap')
 local Lanes = require('lib.lanes')
 local Limits = require('limits')
 local Script = require('lib.script')
+
 local call = redis.call
 local FIELDS = {
   'quorum_id',
@@ -35,9 +36,11 @@ local function find_scopes(ctx, quorum_id, project)
     local matches = not project or call('HGET', ctx.prefix .. 'quorum:' .. quorum_id, 'project') == project
     return 'quorum', matches and { quorum_id } or {}
   end
-  local joined, quorums = call('HGETALL', ctx.prefix .. 'joined:' .. ctx.actor), {}
+  local joined = call('HGETALL', ctx.prefix .. 'joined:' .. ctx.actor)
+  local quorums = {}
   for n = 1, #joined, 2 do
-    local joined_id, joined_project = joined[n], joined[n + 1]
+    local joined_id = joined[n]
+    local joined_project = joined[n + 1]
     local matches = (not quorum_id or joined_id == quorum_id) and (not project or joined_project == project)
     if matches and Auth.granted(ctx, joined_project) then
       quorums[#quorums + 1] = joined_id
@@ -72,7 +75,8 @@ local function push_next(heap, index, below)
 end
 
 local function read_row(ctx, lane_id)
-  local values, row = call('HMGET', ctx.prefix .. 'lane:' .. lane_id, unpack(FIELDS)), { lane_id }
+  local values = call('HMGET', ctx.prefix .. 'lane:' .. lane_id, unpack(FIELDS))
+  local row = { lane_id }
   for n = 1, #FIELDS do
     row[n + 1] = values[n] or ''
   end
@@ -82,8 +86,10 @@ end
 return Script.query(function(ctx, by_quorum, quorum_id, by_project, project, by_state, state, limit, below)
   local scope, names = find_scopes(ctx, by_quorum ~= '' and quorum_id, by_project ~= '' and project)
   local states = by_state ~= '' and { state } or Lanes.STATES
-  limit, below = math.min(limit, Limits.list_max), below ~= '' and below or '+inf'
-  local heap, rows = build_placeholders(ctx, names), {}
+  limit = math.min(limit, Limits.list_max)
+  below = below ~= '' and below or '+inf'
+  local heap = build_placeholders(ctx, names)
+  local rows = {}
   while heap[1] and #rows < limit do
     local top = Heap.pop(heap)
     if top.lane_id then

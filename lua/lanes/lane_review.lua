@@ -9,6 +9,7 @@
 local Lanes = require('lib.lanes')
 local Notes = require('lib.notes')
 local Script = require('lib.script')
+
 local STATE_AFTER = { submit = 'pending', approve = 'approved', ['request-changes'] = 'changes_requested' }
 
 return Script.tool(function(ctx, lane_id, decision, comment)

@@ -8,6 +8,7 @@
 local Lanes = require('lib.lanes')
 local Notes = require('lib.notes')
 local Script = require('lib.script')
+
 local ALLOWED_FROM = {
   open = {},
   in_progress = { open = true },

@@ -1,7 +1,9 @@
 -- Authentication and grants. They are checked in the script that acts, so a revocation applies to the very next call.
 local Memo = require('lib.memo')
 local TEXT = require('lib.codec').TEXT
-local byte, call = string.byte, redis.call
+
+local byte = string.byte
+local call = redis.call
 local TOKEN_BYTE = 0
 local FEW_FIELDS = 15
 local PROJECT_OF = Memo.new(function(field)
@@ -34,7 +36,8 @@ function Auth.principal(ctx, likely_project)
   end
   local key = ctx.prefix .. 'principal:' .. ctx.actor
   local fields = call('HMGET', key, 'state', 'conductor', likely_project and 'grant:' .. likely_project or 'grant:*')
-  ctx.principal_key, ctx.conductor = key, fields[2] == '1'
+  ctx.principal_key = key
+  ctx.conductor = fields[2] == '1'
   if likely_project then
     ctx.granted_project = fields[3] and likely_project
   else
@@ -52,7 +55,9 @@ function Auth.operator(ctx, guard_key)
   if guard_key then
     call('EXISTS', ctx.prefix .. guard_key)
   end
-  ctx.operator, ctx.conductor, ctx.star = true, true, true
+  ctx.operator = true
+  ctx.conductor = true
+  ctx.star = true
   return true
 end
 

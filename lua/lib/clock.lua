@@ -1,5 +1,6 @@
 -- The server's clock. Tests replace this module when they load the scripts, and use `_prefix` to find their own clock.
 local NUMBER = require('lib.codec').NUMBER
+
 local call = redis.call
 local Clock = {}
 

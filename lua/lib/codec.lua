@@ -1,6 +1,8 @@
 -- Encoding of numbers, key parts and error replies.
 local Memo = require('lib.memo')
-local find, format = string.find, string.format
+
+local find = string.find
+local format = string.format
 local Codec = {}
 
 -- Formats a whole number. Redis would format a Lua number itself, but several times more slowly.

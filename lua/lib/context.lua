@@ -8,13 +8,18 @@ local Clock = require('lib.clock')
 local Codec = require('lib.codec')
 local Limits = require('limits')
 local Memo = require('lib.memo')
-local call, format, NUMBER, NEVER = redis.call, string.format, Codec.NUMBER, math.huge
+
+local call = redis.call
+local format = string.format
+local NUMBER = Codec.NUMBER
+local NEVER = math.huge
 local PREFIX = Memo.new(function(profile_key)
   return profile_key:sub(1, -#'profile' - 1)
 end)
 local HISTORY_KEY = Memo.new(function(prefix)
   return prefix .. 'history'
 end)
+local MISMATCH = 'SCHEMA the profile now has schema %s, but this process needs schema %d'
 local Context = { FIRST_ARGUMENT = 6 }
 
 -- `controls` marks a profile that has a pause, drain, limit or quota. Other profiles never pay for reading them.
@@ -48,11 +53,12 @@ function Context.open(keys, args)
     'group_waits_until'
   )
   local schema = NUMBER[profile[5]] or 0 -- 0 until the profile's first event
-  local mismatch = schema ~= Limits.schema
-    and schema ~= 0
-    and format('SCHEMA the profile now has schema %s, but this process needs schema %d', profile[5], Limits.schema)
+  local mismatch
+  if schema ~= Limits.schema and schema ~= 0 then
+    mismatch = format(MISMATCH, profile[5], Limits.schema)
+  end
   -- Some fields that other modules fill in are declared here: growing a table costs as much as a command.
-  return {
+  local ctx = {
     prefix = prefix,
     profile_key = profile_key,
     history_key = HISTORY_KEY[prefix],
@@ -72,8 +78,8 @@ function Context.open(keys, args)
     conductor = false,
     granted_project = false,
     principal_key = false, -- see lib.auth
-  },
-    mismatch
+  }
+  return ctx, mismatch
 end
 
 function Context.profile_name(ctx)

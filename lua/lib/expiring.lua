@@ -1,6 +1,8 @@
 -- Sorted sets of short-lived entries, scored by a time after which they no longer count.
 local Codec = require('lib.codec')
-local call, TEXT = redis.call, Codec.TEXT
+
+local call = redis.call
+local TEXT = Codec.TEXT
 local MAX_DROPPED = 16
 local Expiring = {}
 

@@ -5,7 +5,10 @@
 -- a bounded number of lines: `<request ID> <expiry> <digest> <result>`.
 local Limits = require('limits')
 local int = require('lib.codec').int
-local call, match, sub = redis.call, string.match, string.sub
+
+local call = redis.call
+local match = string.match
+local sub = string.sub
 local SLOT_TTL_MS = int(Limits.replay_library)
 local MAX_WINDOW_MS = 86400000
 local Idempotency = {}
@@ -35,8 +38,10 @@ function Idempotency.lookup(ctx)
     return nil
   end
   local key = ctx.prefix .. 'replay:' .. slot .. ':' .. ctx.actor
-  local record, number = call('GET', key), #slot > #'ids-000' and sub(ctx.request_id, #slot + 3)
-  ctx.record_key, ctx.request_number = key, number
+  local record = call('GET', key)
+  local number = #slot > #'ids-000' and sub(ctx.request_id, #slot + 3)
+  ctx.record_key = key
+  ctx.request_number = number
   if not record then
     return nil
   end
@@ -52,12 +57,14 @@ local function store_in_bucket(ctx, result)
   if not (window >= 1 and window <= MAX_WINDOW_MS) then
     window = Limits.replay_caller
   end
-  local lines, ttl = {}, window
+  local lines = {}
+  local ttl = window
   for line, expires_at in (ctx.bucket or ''):gmatch('(%S+ (%d+) [^\n]*\n)') do
     local remaining = expires_at - ctx.now
     -- An older line can outlive the new one if `replay_seconds` was lowered.
     if remaining > 0 then
-      lines[#lines + 1], ttl = line, math.max(ttl, remaining)
+      lines[#lines + 1] = line
+      ttl = math.max(ttl, remaining)
     end
   end
   lines[#lines + 1] = ctx.request_id .. ' ' .. int(ctx.now + window) .. ' ' .. ctx.digest .. ' ' .. result .. '\n'

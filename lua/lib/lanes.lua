@@ -5,6 +5,7 @@
 local Auth = require('lib.auth')
 local Events = require('lib.events')
 local Idempotency = require('lib.idempotency')
+
 local call = redis.call
 local FIELDS = { 'state', 'review_state', 'merge_state', 'project', 'quorum_id', 'assignee', 'seq', 'last_event' }
 local Lanes = { STATES = { 'open', 'in_progress', 'done', 'failed', 'cancelled' } }

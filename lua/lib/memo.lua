@@ -15,7 +15,8 @@ function Memo.new(compute)
     local value = compute(key)
     -- NaN cannot be a key.
     if key == key then
-      cache[key], size = value, size + 1
+      cache[key] = value
+      size = size + 1
     end
     return value
   end

@@ -5,6 +5,7 @@ local Auth = require('lib.auth')
 local Lanes = require('lib.lanes')
 local Limits = require('limits')
 local int = require('lib.codec').int
+
 local call = redis.call
 local CHUNK = 8 -- the longest notes that fit in about one page
 local Notes = { TTL_MS = int(Limits.keep_notes_seconds * 1000) }
@@ -38,7 +39,8 @@ end
 
 -- Returns the entries that follow note number `after`, as many as fit in a page.
 function Notes.page(ctx, lane_id, after)
-  local entries, bytes = {}, 0
+  local entries = {}
+  local bytes = 0
   for first = after, Limits.notes - 1, CHUNK do
     local chunk = call('LRANGE', list_key(ctx, lane_id), int(first), int(first + CHUNK - 1))
     for _, entry in ipairs(chunk) do

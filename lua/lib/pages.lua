@@ -1,6 +1,7 @@
 -- Pages through an index of `<project>:<name>` entries. Hidden projects affect neither the cost nor the cursor.
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')
+
 local Pages = {}
 
 -- Returns the sorted prefixes of the caller's entries.

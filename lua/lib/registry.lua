@@ -5,6 +5,7 @@
 local Events = require('lib.events')
 local Idempotency = require('lib.idempotency')
 local Script = require('lib.script')
+
 local call = redis.call
 local MEMBER_PREFIX = { principal = 'grant:', quorum = 'participant:' }
 local OWN_FIELDS = 4 -- state, created_at, last_event, and conductor or project
@@ -47,7 +48,8 @@ end
 
 -- Records the event `<family>.<verb>`. Further arguments are fields and values to set.
 function Registry.update(ctx, record, verb, event, ...)
-  event.project, event.prev = event.project or record.project, record.last_event
+  event.project = event.project or record.project
+  event.prev = record.last_event
   record.last_event = Events.record(ctx, record.family .. '.' .. verb, record.id, event)
   call('HSET', record.key, 'last_event', record.last_event, ...)
 end

@@ -11,14 +11,18 @@ local Queues = require('engine.queues')
 local Script = require('lib.script')
 local Stats = require('engine.stats')
 local Views = require('engine.views')
+
 local call = redis.call
 local MAX_CHECKED = 100
 local HAS_END = { group_delayed = true, slot_reserved = true }
 
 -- Continues the call as the principal. Returns the reason if it cannot claim at all.
 local function impersonate(ctx, client_id, holder)
-  ctx.operator, ctx.actor, ctx.holder = false, client_id, holder
-  local live, control = Auth.principal(ctx), Blockers.controls(ctx)[1]
+  ctx.operator = false
+  ctx.actor = client_id
+  ctx.holder = holder
+  local live = Auth.principal(ctx)
+  local control = Blockers.controls(ctx)[1]
   if control == 'profile_paused' then
     return control
   end
@@ -131,7 +135,8 @@ return Script.query(function(ctx, client_id, holder, kind, cursor)
     return { ctx.now_text, rejection }
   end
   local queues, next_cursor = Stats.queues(ctx, cursor, nil, kind ~= '' and kind)
-  local search, rows = { budget = MAX_CHECKED, kinds = {} }, {}
+  local search = { budget = MAX_CHECKED, kinds = {} }
+  local rows = {}
   for n, queue in ipairs(queues) do
     local counts, due, grouped = Stats.count(ctx, queue)
     local reason, ends_at

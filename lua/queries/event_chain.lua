@@ -10,12 +10,14 @@ local Lanes = require('lib.lanes')
 local Script = require('lib.script')
 local Views = require('engine.views')
 local int = require('lib.codec').int
+
 local MAX_EVENTS = 200
 local TYPES = { 'job', 'lane', 'kind', 'principal', 'quorum', 'task', 'token', 'project' }
 
 -- Entities of different types can share a name, so a cursor lists the next event of each chain.
 local function chain_heads(ctx, entity_type, entity_id, cursor)
-  local keys, heads = {}, {}
+  local keys = {}
+  local heads = {}
   for number in cursor:gmatch('%d+') do
     heads[#heads + 1] = number
   end
@@ -46,7 +48,8 @@ return Script.query(function(ctx, cursor, count, entity_type, entity_id, floor)
   elseif not ctx.operator then
     return nil, 'UNAUTHENTICATED'
   end
-  local heads, entries = chain_heads(ctx, entity_type, entity_id, cursor), {}
+  local heads = chain_heads(ctx, entity_type, entity_id, cursor)
+  local entries = {}
   while heads[1] and #entries < math.min(MAX_EVENTS, tonumber(count)) do
     local event = History.get(ctx, tonumber((table.remove(heads))))
     -- A forged cursor must not reach another entity's events.

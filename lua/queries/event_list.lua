@@ -8,7 +8,9 @@ local History = require('lib.history')
 local Lanes = require('lib.lanes')
 local Script = require('lib.script')
 local int = require('lib.codec').int
-local MAX_EVENTS, MAX_SCANNED = 200, 1000
+
+local MAX_EVENTS = 200
+local MAX_SCANNED = 1000
 
 local function is_visible(ctx, event)
   return ctx.star
@@ -23,10 +25,13 @@ local function matches(event, filters)
 end
 
 return Script.query(function(ctx, cursor, count, direction, filters)
-  count, filters = math.min(MAX_EVENTS, tonumber(count)), cjson.decode(filters)
-  local entries, scanned = {}, 0
+  count = math.min(MAX_EVENTS, tonumber(count))
+  filters = cjson.decode(filters)
+  local entries = {}
+  local scanned = 0
   for event in History.scan(ctx, cursor, direction == 'back') do
-    cursor, scanned = int(event.number), scanned + 1
+    cursor = int(event.number)
+    scanned = scanned + 1
     if matches(event, filters) and is_visible(ctx, event) then
       entries[#entries + 1] = event.entry
     end

@@ -6,15 +6,20 @@
 local Lanes = require('lib.lanes')
 local Script = require('lib.script')
 local Views = require('engine.views')
-local MAX_READ, MAX_MATCHES = 2500, 20
+
+local MAX_READ = 2500
+local MAX_MATCHES = 20
 
 return Script.query(function(ctx, lane_state, prefix, cursor)
-  local key, read = ctx.prefix .. 'jobs', Views.job
+  local key = ctx.prefix .. 'jobs'
+  local read = Views.job
   if lane_state ~= '' then
-    key, read = Lanes.index_key(ctx, lane_state, 'all', ''), Lanes.read_visible
+    key = Lanes.index_key(ctx, lane_state, 'all', '')
+    read = Lanes.read_visible
   end
   local from = cursor == '' and '+inf' or '(' .. cursor
-  local found, matches = {}, 0
+  local found = {}
+  local matches = 0
   for n, id in ipairs(redis.call('ZRANGE', key, from, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, MAX_READ)) do
     if id:sub(1, #prefix) == prefix then
       matches = matches + 1

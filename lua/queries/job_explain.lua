@@ -14,12 +14,14 @@ local Queues = require('engine.queues')
 local Script = require('lib.script')
 local Views = require('engine.views')
 local int = require('lib.codec').int
+
 local call = redis.call
 local MAX_PRINCIPALS = 1000
 
 -- Returns a principal that may claim from the project; or nil, the reason, and whether some were not checked.
 local function find_claimer(ctx, project)
-  local principals, reason = call('ZRANGE', ctx.prefix .. 'principals', 0, MAX_PRINCIPALS), 'no_principal_covers'
+  local principals = call('ZRANGE', ctx.prefix .. 'principals', 0, MAX_PRINCIPALS)
+  local reason = 'no_principal_covers'
   for n = 1, math.min(#principals, MAX_PRINCIPALS) do
     local state, star, grant =
       unpack(call('HMGET', ctx.prefix .. 'principal:' .. principals[n], 'state', 'grant:*', 'grant:' .. project))
@@ -35,7 +37,8 @@ end
 
 -- A job that awaits promotion will join the back of its priority. Each other group counts as one job.
 local function count_ahead(ctx, queue, job)
-  local ready, grouped = Queues.key(ctx, 'ready', queue), job.group and Groups.queue_key(ctx, queue, job.group)
+  local ready = Queues.key(ctx, 'ready', queue)
+  local grouped = job.group and Groups.queue_key(ctx, queue, job.group)
   local score = call('ZSCORE', grouped or ready, job.id) or int(Queues.next_score(ctx, tonumber(job.priority)))
   local ahead = call('ZCOUNT', ready, '-inf', '(' .. score)
   local in_group = grouped and call('ZCOUNT', grouped, '-inf', '(' .. score) or 0
@@ -50,7 +53,10 @@ return Script.query(function(ctx, job_id)
   if not job then
     return nil, 'JOB_NOT_FOUND'
   end
-  local queue, others, claimer, partial = Queues.get(ctx, job.project or '', job.kind or ''), {}, nil, nil
+  local queue = Queues.get(ctx, job.project or '', job.kind or '')
+  local others = {}
+  local claimer
+  local partial
   local reason, ends_at = Blockers.job(ctx, job)
   local is_due = not reason or reason == 'group_full' or reason == 'group_delayed'
   if reason ~= 'terminal' and reason ~= 'damaged' then

@@ -7,6 +7,7 @@
 local Auth = require('lib.auth')
 local Script = require('lib.script')
 local Views = require('engine.views')
+
 local MAX_READ = 200
 
 -- Lists the matching jobs of a sorted set that is scored by creation event. Returns whether there may be more.
@@ -25,7 +26,8 @@ end
 
 return Script.query(function(ctx, cursor, count, filters, details)
   local page = Views.new_page(count, filters, details)
-  page.cursor, filters = cursor, page.filters
+  page.cursor = cursor
+  filters = page.filters
   local more
   if filters.lane_id then
     local project = redis.call('HGET', ctx.prefix .. 'lane:' .. filters.lane_id, 'project')

@@ -10,6 +10,7 @@ local Script = require('lib.script')
 local Stats = require('engine.stats')
 local Views = require('engine.views')
 local int = require('lib.codec').int
+
 local call = redis.call
 local MAX_READ = 250
 local INDEXES = {
@@ -37,7 +38,8 @@ end
 
 -- Returns the range of ranks, [low, high), that is left to list in a part of an index.
 local function open_range(ctx, merge, key, part)
-  local low, high = 0, call('ZCOUNT', key, '-inf', part == 'due' and ctx.now_text or '+inf')
+  local low = 0
+  local high = call('ZCOUNT', key, '-inf', part == 'due' and ctx.now_text or '+inf')
   if high > 0 and part == 'future' then
     low = call('ZCOUNT', key, '-inf', ctx.now_text)
   end
@@ -61,14 +63,16 @@ local function advance(merge, range)
   if range.low >= range.high then
     return
   end
-  local ranges, rank = merge.ranges, merge.ascending and range.low or range.high - 1
+  local ranges = merge.ranges
+  local rank = merge.ascending and range.low or range.high - 1
   if merge.ascending then
     range.low = rank + 1
   else
     range.high = rank
   end
   local job_id, score = unpack(call('ZRANGE', range.key, rank, rank, 'WITHSCORES'))
-  range.job_id, range.score = job_id, tonumber(score)
+  range.job_id = job_id
+  range.score = tonumber(score)
   table.insert(
     ranges,
     bisect(1, #ranges + 1, function(n)
@@ -82,7 +86,8 @@ end
 return Script.query(function(ctx, direction, cursor, count, filters, queue_cursor, details)
   local page = Views.new_page(count, filters, details)
   filters = page.filters
-  local merge, queues = { ascending = direction == '1', cursor = cursor, ranges = {} }, {}
+  local merge = { ascending = direction == '1', cursor = cursor, ranges = {} }
+  local queues = {}
   if filters.status == 'damaged' then
     advance(merge, open_range(ctx, merge, ctx.prefix .. 'damaged', 'all'))
   else

@@ -22,7 +22,8 @@ local function take(entries, max_bytes)
 end
 
 local function read_tail(key)
-  local newest_first, entries = take(Logs.entries(key, nil, true), Limits.log_entry), {}
+  local newest_first = take(Logs.entries(key, nil, true), Limits.log_entry)
+  local entries = {}
   for n = #newest_first, 1, -1 do
     entries[#entries + 1] = newest_first[n]
   end
@@ -34,7 +35,8 @@ return Script.query(function(ctx, job_id, cursor)
   if not job then
     return nil, 'JOB_NOT_FOUND'
   end
-  local key, dropped = Logs.key(ctx, job_id), false
+  local key = Logs.key(ctx, job_id)
+  local dropped = false
   local entries
   if cursor == '' then
     entries = read_tail(key)

@@ -7,10 +7,12 @@
 local Limits = require('limits')
 local Script = require('lib.script')
 local Views = require('engine.views')
+
 local MAX_JOBS = 250
 
 return Script.query(function(ctx, bytes, ...)
-  local rows, total = {}, 0
+  local rows = {}
+  local total = 0
   for n, job_id in ipairs({ ... }) do
     local job = Views.job(ctx, job_id)
     rows[n] = job and { Views.progress(ctx, job), Views.payload(ctx, job, bytes) } or { '', '', 0 }

@@ -11,9 +11,12 @@ local Logs = require('engine.logs')
 local Notes = require('lib.notes')
 local Script = require('lib.script')
 local Views = require('engine.views')
+
 local call = redis.call
 local FIELDS = { 'depends_on', 'repo', 'branch', 'task_id', 'project', 'state', 'merge_state' }
-local MAX_LANES, MAX_JOBS, MAX_ENTRIES = 25, 10, 4
+local MAX_LANES = 25
+local MAX_JOBS = 10
+local MAX_ENTRIES = 4
 
 local function read_fields(lane)
   local values = call('HMGET', lane.key, unpack(FIELDS))
@@ -24,7 +27,8 @@ local function read_fields(lane)
 end
 
 local function read_output(ctx, job, bytes)
-  local output, next_entry = '', Logs.entries(Logs.key(ctx, job.id), nil, true)
+  local output = ''
+  local next_entry = Logs.entries(Logs.key(ctx, job.id), nil, true)
   for _ = 1, MAX_ENTRIES do
     local entry = #output < bytes and next_entry()
     if not entry or entry.id:match('^%d+') ~= job.fence then
@@ -66,7 +70,8 @@ local function read_card(ctx, lane_id, bytes)
 end
 
 return Script.query(function(ctx, bytes, ...)
-  local lane_ids, cards = { ... }, {}
+  local lane_ids = { ... }
+  local cards = {}
   for n = 1, math.min(#lane_ids, MAX_LANES) do
     cards[n] = read_card(ctx, lane_ids[n], tonumber(bytes))
   end

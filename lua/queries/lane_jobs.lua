@@ -6,6 +6,7 @@
 local Auth = require('lib.auth')
 local Script = require('lib.script')
 local Views = require('engine.views')
+
 local call = redis.call
 local PAGE_SIZE = 100
 
@@ -24,7 +25,9 @@ return Script.query(function(ctx, lane_id, cursor)
   if not (Auth.covers(ctx, project or '') and project) then
     lane_id = '-'
   end
-  local key, statuses, held = ctx.prefix .. 'jobs_of:' .. lane_id, {}, ''
+  local key = ctx.prefix .. 'jobs_of:' .. lane_id
+  local statuses = {}
+  local held = ''
   local job_ids = call('ZRANGE', key, '(' .. cursor, '+inf', 'BYSCORE', 'LIMIT', '0', PAGE_SIZE)
   for _, job_id in ipairs(job_ids) do
     local job = read_job(ctx, job_id)

@@ -7,6 +7,7 @@ local Auth = require('lib.auth')
 local Metrics = require('engine.metrics')
 local Rates = require('engine.rates')
 local Script = require('lib.script')
+
 local PAGE_SIZE = 25
 
 return Script.query(function(ctx, period, skip)

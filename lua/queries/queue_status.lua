@@ -10,6 +10,7 @@ local Controls = require('engine.controls')
 local Script = require('lib.script')
 local Stats = require('engine.stats')
 local Throttle = require('engine.throttle')
+
 local call = redis.call
 
 return Script.query(function(ctx, cursor)
@@ -21,7 +22,8 @@ return Script.query(function(ctx, cursor)
     if paused then
       limit = tonumber(call('HGET', ctx.prefix .. 'kind:' .. queue.kind, 'limit'))
     end
-    local stopped, rate = Blockers.controls(ctx, queue)[1], Throttle.rates(ctx)[queue.kind]
+    local stopped = Blockers.controls(ctx, queue)[1]
+    local rate = Throttle.rates(ctx)[queue.kind]
     rows[n] = { Stats.count(ctx, queue), limit or 0, paused and 1 or 0, stopped and 1 or 0, rate and rate.text or '' }
   end
   return { ctx.now_text, next_cursor, ctx.star and call('ZCARD', ctx.prefix .. 'damaged') or -1, rows }

@@ -9,11 +9,16 @@ local History = require('lib.history')
 local Retention = require('engine.retention')
 local Script = require('lib.script')
 local int = require('lib.codec').int
-local call, floor = redis.call, math.floor
+
+local call = redis.call
+local floor = math.floor
 
 -- Well above what accumulates between two steps: 100 events, or as many jobs of up to 64 KiB.
 -- The history is trimmed in whole nodes, and an idle profile relies on heartbeats or `shampoo serve`.
-local SLACK_JOBS, SLACK_EVENTS, SLACK_BYTES, SLACK_SECONDS = 500, 1000, 16 * 2 ^ 20, 3600
+local SLACK_JOBS = 500
+local SLACK_EVENTS = 1000
+local SLACK_BYTES = 16 * 2 ^ 20
+local SLACK_SECONDS = 3600
 
 local function check(overruns, setting, excess, slack)
   if excess > slack then
@@ -61,7 +66,8 @@ return Script.query(function(ctx)
   if not ctx.operator then
     return nil, 'DENIED'
   end
-  local profile, overruns = Retention.read(ctx), {}
+  local profile = Retention.read(ctx)
+  local overruns = {}
   local completed = Retention.excess(ctx, profile, 'completed')
   check_jobs(ctx, overruns, 'keep_jobs', 'completed', completed)
   check_jobs(ctx, overruns, 'keep_failed', 'failed', Retention.excess(ctx, profile, 'failed'))

@@ -7,7 +7,9 @@
 local Auth = require('lib.auth')
 local Heartbeats = require('lib.heartbeats')
 local Script = require('lib.script')
-local MAX_PRINCIPALS, MAX_READ = 1000, 2000
+
+local MAX_PRINCIPALS = 1000
+local MAX_READ = 2000
 
 -- A worker's kinds and load describe every project that it serves, so the caller must cover them all.
 -- Also returns the number of grants read.
@@ -26,7 +28,9 @@ end
 
 return Script.query(function(ctx, cursor)
   local principals = redis.call('ZRANGE', ctx.prefix .. 'workers', 0, MAX_PRINCIPALS - 1, 'REV')
-  local truncated, rows, read = ctx.star and #principals == MAX_PRINCIPALS and 1 or 0, {}, 0
+  local truncated = ctx.star and #principals == MAX_PRINCIPALS and 1 or 0
+  local rows = {}
+  local read = 0
   table.sort(principals) -- every heartbeat reorders the index, so pages go by client ID
   for _, client_id in ipairs(principals) do
     if client_id > cursor then

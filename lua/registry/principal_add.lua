@@ -17,7 +17,8 @@ local function is_identical(principal, conductor, grants)
 end
 
 return Registry.script(function(ctx, client_id, conductor, ...)
-  local grants, existing = { ... }, Registry.read(ctx, 'principal', client_id, 'conductor')
+  local grants = { ... }
+  local existing = Registry.read(ctx, 'principal', client_id, 'conductor')
   if existing and is_identical(existing, conductor, grants) then
     return 'unchanged'
   end

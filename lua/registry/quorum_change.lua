@@ -9,6 +9,7 @@ local Auth = require('lib.auth')
 local Limits = require('limits')
 local Registry = require('lib.registry')
 local Script = require('lib.script')
+
 local CHANGES = {}
 
 function CHANGES.close(ctx, quorum)

@@ -5,6 +5,7 @@
 -- Cost:      O(log N + fields returned)
 local Script = require('lib.script')
 local int = require('lib.codec').int
+
 local call = redis.call
 
 return Script.query(function(ctx, family, after, limit)
@@ -14,7 +15,8 @@ return Script.query(function(ctx, family, after, limit)
   if not ctx.star then
     return family == 'principal' and { read_row(after, ctx.actor) } or {}
   end
-  local index, rows = ctx.prefix .. family .. 's', {}
+  local index = ctx.prefix .. family .. 's'
+  local rows = {}
   local page = call('ZRANGE', index, '(' .. after, '+inf', 'BYSCORE', 'LIMIT', '0', limit, 'WITHSCORES')
   for n = 1, #page, 2 do
     rows[#rows + 1] = read_row(page[n + 1], page[n])

@@ -6,6 +6,7 @@
 -- Cost:      O(1)
 -- Retry:     returns the first result
 local Registry = require('lib.registry')
+
 local EVENT_VERBS = {
   state = { live = 'enabled', disabled = 'disabled', closed = 'closed' },
   conductor = { ['0'] = 'conductor_set', ['1'] = 'conductor_set' },

@@ -35,7 +35,8 @@ return Script.scoped(
       return { 'unchanged' }
     end
 
-    ctx.actor, ctx.holder = schedule.owner, 'schedule/' .. schedule.name
+    ctx.actor = schedule.owner
+    ctx.holder = 'schedule/' .. schedule.name
     local options = schedule.options ~= '' and Options.decode(ctx, schedule.options) or nil
     local duplicate = options
       and options.unique_key

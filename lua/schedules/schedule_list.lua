@@ -7,6 +7,7 @@
 local Pages = require('lib.pages')
 local Schedules = require('engine.schedules')
 local Script = require('lib.script')
+
 local PAGE_SIZE = 100
 
 local function is_wanted(ctx, id, within_ms)

@@ -12,7 +12,9 @@ local Limits = require('limits')
 local Options = require('engine.options')
 local Schedules = require('engine.schedules')
 local Script = require('lib.script')
-local call, int = redis.call, Codec.int
+
+local call = redis.call
+local int = Codec.int
 
 local function is_full(index, project)
   local prefix = '[' .. Codec.escape(project)
@@ -39,7 +41,8 @@ return Script.tool(function(ctx, project, name, tick, declared, cron, timezone, 
   if not Auth.granted(ctx, project) then
     return nil, 'DENIED grant'
   end
-  local old, index = Schedules.read(ctx, Schedules.id(project, name)), ctx.prefix .. 'schedules'
+  local old = Schedules.read(ctx, Schedules.id(project, name))
+  local index = ctx.prefix .. 'schedules'
   if not call('ZSCORE', index, old.id) and is_full(index, project) then
     return nil, 'QUOTA_EXCEEDED schedules'
   end
@@ -53,38 +56,26 @@ return Script.tool(function(ctx, project, name, tick, declared, cron, timezone, 
   -- Workers that run the same code as different principals must not keep taking the schedule from each other.
   local same_owner = old.owner == ctx.actor or declared ~= '' and Schedules.is_authorized(ctx, old)
   local same = same_ticks and same_owner and old.kind == kind and old.payload == payload and old.options == options
-  call(
-    'HSET',
-    old.key,
-    'next_at',
-    int(next_at),
-    'last_at',
-    int(old.last_at),
-    'declared_at',
-    declared ~= '' and ctx.now_text or '0'
+  -- stylua: ignore
+  call('HSET', old.key,
+    'next_at', int(next_at),
+    'last_at', int(old.last_at),
+    'declared_at', declared ~= '' and ctx.now_text or '0'
   )
   call('ZADD', index, '0', old.id)
   if same then
     return { 'written', 0 }
   end
   local event = { project = project, reason = name, to = cron .. ' ' .. timezone }
-  call(
-    'HSET',
-    old.key,
-    'cron',
-    cron,
-    'timezone',
-    timezone,
-    'kind',
-    kind,
-    'payload',
-    payload,
-    'options',
-    options,
-    'owner',
-    ctx.actor,
-    'version',
-    Events.record_for_profile(ctx, 'profile.scheduled', event)
+  -- stylua: ignore
+  call('HSET', old.key,
+    'cron', cron,
+    'timezone', timezone,
+    'kind', kind,
+    'payload', payload,
+    'options', options,
+    'owner', ctx.actor,
+    'version', Events.record_for_profile(ctx, 'profile.scheduled', event)
   )
   return { 'written', 1 }
 end)

@@ -30,7 +30,7 @@ _RECORD_DELETIONS = f"""
 def copy_scripts(folder: Path) -> None:
     """Write the copy."""
     shutil.copytree(scripts.folder(), folder)
-    _insert_after(folder / "lib" / "events.lua", "ctx.caller, ctx.newest_event = caller, number", _RECORD_EVENT)
+    _insert_after(folder / "lib" / "events.lua", "ctx.newest_event = number", _RECORD_EVENT)
     _insert_after(folder / "engine" / "retention.lua", "call('UNLINK', unpack(keys))", _RECORD_DELETIONS)
 
 

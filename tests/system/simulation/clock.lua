@@ -4,7 +4,8 @@ local Clock = {}
 local now, deadlines, counter
 
 function Clock.now(prefix)
-  now, deadlines = tonumber(redis.call('GET', prefix .. 'test-clock')), 'test-deadlines:' .. prefix
+  now = tonumber(redis.call('GET', prefix .. 'test-clock'))
+  deadlines = 'test-deadlines:' .. prefix
   counter = redis.call('EXISTS', prefix .. 'test-commands') == 1 and prefix .. 'test-commands'
   for _, key in ipairs(redis.call('ZRANGE', deadlines, '-inf', now - 1, 'BYSCORE')) do
     redis.call('DEL', key)

@@ -57,7 +57,7 @@ def test_passes_with_another_reply_field_operation_and_script(copy: Path) -> Non
     with (copy / "shampoo_queue/operations/jobs/workers.py").open("a") as module:
         module.write(NEW_OPERATION)
     (copy / "lua/queries/ping.lua").write_text(NEW_SCRIPT)
-    replace(copy / "lua/lib/events.lua", "'claim', claim, ", "'claim', claim, 'added', '1', ")
+    replace(copy / "lua/lib/events.lua", "'claim', claim,", "'claim', claim, 'added', '1',")
 
     result = commit_and_run(copy)
     assert result.exit_code == 0, result.output
