@@ -1,5 +1,5 @@
 -- Stops or resumes new claims for a principal, a holder or a project. Running jobs continue.
--- Draining a holder again is 'unchanged', but restarts its time (see engine.holders).
+-- Draining a holder again is 'unchanged', but restarts its time (see holders.lua).
 -- Flags:     allow-oom
 -- Arguments: 'principal', 'holder' or 'project'; its name; 'drained' or ''
 -- Reply:     effect
@@ -8,12 +8,12 @@
 -- Retry:     returns the first result
 local Context = require('lib.context')
 local Events = require('lib.events')
-local Holders = require('engine.holders')
+local Holders = require('engine.scheduling.holders')
 local Idempotency = require('lib.idempotency')
-local Index = require('engine.index')
+local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
-local Script = require('lib.script')
-local Waiters = require('engine.waiters')
+local Script = require('entry.script')
+local Waiters = require('engine.scheduling.waiters')
 
 local call = redis.call
 

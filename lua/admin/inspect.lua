@@ -1,13 +1,13 @@
--- Runs reads and checks (see engine.checks) on one snapshot, for doctor and verify. Operators only.
+-- Runs reads and checks (see checks.lua) on one snapshot, for doctor and verify. Operators only.
 -- Flags:     no-writes
 -- Arguments: per request, a JSON array: a check and its arguments, or a read, a key without the prefix and arguments
 -- Reply:     per request: the findings or the value, or -1 if a key has the wrong type
 -- Errors:    DENIED
 -- Cost:      O(log N) per read, O(fields) for a hash
 -- Retry:     reads again
-local Checks = require('engine.checks')
-local Findings = require('engine.findings')
-local Script = require('lib.script')
+local Checks = require('engine.doctor.checks')
+local Findings = require('engine.doctor.findings')
+local Script = require('entry.script')
 
 local READS = {
   EXISTS = 1,

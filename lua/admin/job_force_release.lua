@@ -3,14 +3,14 @@
 -- Arguments: job ID, the fence of the claim to release, reason
 -- Reply:     effect
 -- Errors:    JOB_NOT_FOUND, JOB_NOT_CLAIMED, LEASE_EXPIRED
--- Cost:      O(log N), and one step of engine.cascade
+-- Cost:      O(log N), and one step of cascade.lua
 -- Retry:     returns the first result
-local Cascade = require('engine.cascade')
+local Cascade = require('engine.lifecycle.cascade')
 local Idempotency = require('lib.idempotency')
-local Index = require('engine.index')
-local Records = require('engine.records')
-local Script = require('lib.script')
-local Transitions = require('engine.transitions')
+local Index = require('engine.lifecycle.index')
+local Records = require('engine.store.records')
+local Script = require('entry.script')
+local Transitions = require('engine.lifecycle.transitions')
 
 return Script.operator(Index.buffered(function(ctx, job_id, fence, reason)
   if ctx.replay then

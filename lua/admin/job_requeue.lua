@@ -3,17 +3,17 @@
 -- Arguments: job ID; a fence that must still be the job's ('0' if it was never claimed), or ''; event as in job_cancel
 -- Reply:     effect
 -- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_RETRYABLE, JOB_CHANGED, UNIQUE_KEY_IN_USE, QUOTA_EXCEEDED
--- Cost:      O(log N), and one step of engine.cascade
+-- Cost:      O(log N), and one step of cascade.lua
 -- Retry:     returns the first result
 local Auth = require('lib.auth')
-local Cascade = require('engine.cascade')
-local Controls = require('engine.controls')
+local Cascade = require('engine.lifecycle.cascade')
+local Controls = require('engine.scheduling.controls')
 local Idempotency = require('lib.idempotency')
-local Index = require('engine.index')
-local Records = require('engine.records')
-local Script = require('lib.script')
-local Transitions = require('engine.transitions')
-local Unique = require('engine.unique')
+local Index = require('engine.lifecycle.index')
+local Records = require('engine.store.records')
+local Script = require('entry.script')
+local Transitions = require('engine.lifecycle.transitions')
+local Unique = require('engine.store.unique')
 
 return Script.scoped(Index.buffered(function(ctx, job_id, fence, event)
   if not ctx.conductor then

@@ -7,15 +7,15 @@
 -- Errors:    DENIED, JOB_NOT_FOUND, JOB_CHANGED, JOB_NOT_DELAYED
 -- Cost:      O(log N), and one step of unblocking the group's kinds
 -- Retry:     returns the first result
-local Blockers = require('engine.blockers')
+local Blockers = require('engine.views.blockers')
 local Events = require('lib.events')
-local Groups = require('engine.groups')
+local Groups = require('engine.scheduling.groups')
 local Idempotency = require('lib.idempotency')
-local Index = require('engine.index')
-local Records = require('engine.records')
-local Script = require('lib.script')
-local Transitions = require('engine.transitions')
-local Views = require('engine.views')
+local Index = require('engine.lifecycle.index')
+local Records = require('engine.store.records')
+local Script = require('entry.script')
+local Transitions = require('engine.lifecycle.transitions')
+local Views = require('engine.views.views')
 
 local WAITING = { queued = true, delayed = true, retrying = true, blocked = true, expired = true }
 

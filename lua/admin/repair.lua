@@ -1,15 +1,15 @@
--- Runs checks (see engine.checks) and applies their fixes in the same step. Records one event if anything was fixed.
+-- Runs checks (see checks.lua) and applies their fixes in the same step. Records one event if anything was fixed.
 -- Flags:     allow-oom
 -- Arguments: the event's reason; per check, a JSON array of its name and arguments
 -- Reply:     effect; the event's number (0 if none), a space, and a digit per check: 1 if it fixed something
 -- Cost:      O(log N) per index entry
 -- Retry:     returns the first result
-local Checks = require('engine.checks')
+local Checks = require('engine.doctor.checks')
 local Events = require('lib.events')
-local Findings = require('engine.findings')
+local Findings = require('engine.doctor.findings')
 local Idempotency = require('lib.idempotency')
-local Index = require('engine.index')
-local Script = require('lib.script')
+local Index = require('engine.lifecycle.index')
+local Script = require('entry.script')
 
 local function run(ctx, name, ...)
   ctx.repair = true

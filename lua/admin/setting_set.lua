@@ -7,7 +7,7 @@
 local Context = require('lib.context')
 local Events = require('lib.events')
 local Idempotency = require('lib.idempotency')
-local Script = require('lib.script')
+local Script = require('entry.script')
 
 local call = redis.call
 

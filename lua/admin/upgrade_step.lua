@@ -9,8 +9,8 @@
 -- Retry:     finds nothing more to change
 local Auth = require('lib.auth')
 local Context = require('lib.context')
-local Finished = require('engine.finished')
-local Holders = require('engine.holders')
+local Finished = require('engine.store.finished')
+local Holders = require('engine.scheduling.holders')
 local Limits = require('limits')
 local reject = require('lib.codec').reject
 

@@ -3,9 +3,9 @@
 local Auth = require('lib.auth')
 local Context = require('lib.context')
 local Limits = require('limits')
-local Stats = require('engine.stats')
+local Stats = require('engine.views.stats')
 local Text = require('cli.text')
-local Views = require('engine.views')
+local Views = require('engine.views.views')
 
 local USAGE = {
   'status [FROM cursor]',

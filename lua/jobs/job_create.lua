@@ -1,25 +1,25 @@
 -- Creates jobs. The tool job_create is a batch of one.
 -- Flags:     none
--- Arguments: per job: job ID, project, kind, payload, options (see engine.options)
+-- Arguments: per job: job ID, project, kind, payload, options (see options.lua)
 -- Reply:     effect; per job, separated by commas: its ID, '=' and the ID of the job that has its unique key, or '!'
 --            and its error. A single job's error is the call's.
 -- Errors:    INVALID_ARGUMENT, DENIED, LANE_NOT_FOUND, PROJECT_MISMATCH, JOB_NOT_FOUND, QUOTA_EXCEEDED
 -- Cost:      O(log N) per job and parent, for at most Limits.batch_jobs jobs and Limits.batch_bytes of payloads;
---            one step of engine.cascade if jobs are overdue
+--            one step of cascade.lua if jobs are overdue
 -- Retry:     returns the first result. The client chooses the IDs, so even a very late copy creates nothing twice.
 local Auth = require('lib.auth')
-local Cascade = require('engine.cascade')
-local Controls = require('engine.controls')
-local Dependencies = require('engine.dependencies')
+local Cascade = require('engine.lifecycle.cascade')
+local Controls = require('engine.scheduling.controls')
+local Dependencies = require('engine.store.dependencies')
 local Idempotency = require('lib.idempotency')
-local Index = require('engine.index')
+local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
-local Options = require('engine.options')
-local Records = require('engine.records')
-local Script = require('lib.script')
-local Transitions = require('engine.transitions')
-local Unique = require('engine.unique')
-local Views = require('engine.views')
+local Options = require('engine.store.options')
+local Records = require('engine.store.records')
+local Script = require('entry.script')
+local Transitions = require('engine.lifecycle.transitions')
+local Unique = require('engine.store.unique')
+local Views = require('engine.views.views')
 
 local call = redis.call
 local unpack = unpack

@@ -6,9 +6,9 @@
 -- Cost:      O(1) per claim, for at most Limits.batch_jobs claims
 -- Retry:     stores the same progress again
 local Limits = require('limits')
-local Options = require('engine.options')
-local Records = require('engine.records')
-local Script = require('lib.script')
+local Options = require('engine.store.options')
+local Records = require('engine.store.records')
+local Script = require('entry.script')
 
 local ARGUMENTS_PER_CLAIM = 3
 

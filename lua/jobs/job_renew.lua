@@ -7,12 +7,12 @@
 -- Cost:      O(log N)
 -- Retry:     with a request ID, returns the lease's end if it is still live; otherwise renews again
 local Idempotency = require('lib.idempotency')
-local Index = require('engine.index')
+local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
-local Options = require('engine.options')
-local Queues = require('engine.queues')
-local Records = require('engine.records')
-local Script = require('lib.script')
+local Options = require('engine.store.options')
+local Queues = require('engine.store.queues')
+local Records = require('engine.store.records')
+local Script = require('entry.script')
 local int = require('lib.codec').int
 
 local function store_progress(job, progress)

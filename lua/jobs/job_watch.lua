@@ -1,19 +1,19 @@
--- Registers a listener to be notified when a job ends (see engine.watchers).
+-- Registers a listener to be notified when a job ends (see watchers.lua).
 -- Flags:     allow-oom
 -- Arguments: job ID, listener
 -- Reply:     'unchanged', because a registration is safe to lose; ms after which to read the job even if not notified
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND
 -- Cost:      O(1), plus one bounded step for a blocked or overdue job
 -- Retry:     harmless
-local Cascade = require('engine.cascade')
-local Deadlines = require('engine.deadlines')
-local Index = require('engine.index')
+local Cascade = require('engine.lifecycle.cascade')
+local Deadlines = require('engine.lifecycle.deadlines')
+local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
-local Records = require('engine.records')
-local Script = require('lib.script')
-local Timers = require('engine.timers')
-local Views = require('engine.views')
-local Watchers = require('engine.watchers')
+local Records = require('engine.store.records')
+local Script = require('entry.script')
+local Timers = require('engine.lifecycle.timers')
+local Views = require('engine.views.views')
+local Watchers = require('engine.scheduling.watchers')
 
 local ENDED = { completed = true, failed = true, exhausted = true, damaged = true }
 local MAX_LISTENER_LENGTH = 32

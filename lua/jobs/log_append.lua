@@ -1,4 +1,4 @@
--- Adds an entry to the log of a job under a live lease (see engine.logs). Writes no event. A full server rejects it.
+-- Adds an entry to the log of a job under a live lease (see logs.lua). Writes no event. A full server rejects it.
 -- Flags:     none
 -- Arguments: job ID, fence, sequence number, text
 -- Reply:     'unchanged', because output is not worth the wait for a durability check
@@ -6,9 +6,9 @@
 -- Cost:      O(log N), plus the entries and up to 32 logs that it displaces
 -- Retry:     ignored, like any entry that is not the newest
 local Limits = require('limits')
-local Logs = require('engine.logs')
-local Records = require('engine.records')
-local Script = require('lib.script')
+local Logs = require('engine.store.logs')
+local Records = require('engine.store.records')
+local Script = require('entry.script')
 
 local MAX_DIGITS = 15
 

@@ -5,12 +5,12 @@
 -- Cost:      O(log N)
 -- Retry:     harmless
 local Idempotency = require('lib.idempotency')
-local Index = require('engine.index')
-local Records = require('engine.records')
-local Script = require('lib.script')
-local Subscriptions = require('engine.subscriptions')
-local Transitions = require('engine.transitions')
-local Waiters = require('engine.waiters')
+local Index = require('engine.lifecycle.index')
+local Records = require('engine.store.records')
+local Script = require('entry.script')
+local Subscriptions = require('engine.scheduling.subscriptions')
+local Transitions = require('engine.lifecycle.transitions')
+local Waiters = require('engine.scheduling.waiters')
 
 -- Defers the job that a claim took, and returns whether there was one. A claim still in the network will be rejected.
 local function undo_claim(ctx, slot, request_id)

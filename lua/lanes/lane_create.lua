@@ -9,7 +9,7 @@ local Auth = require('lib.auth')
 local Events = require('lib.events')
 local Idempotency = require('lib.idempotency')
 local Lanes = require('lib.lanes')
-local Script = require('lib.script')
+local Script = require('entry.script')
 
 local call = redis.call
 local OPTIONAL_FIELDS = { 'assignee', 'task_id', 'depends_on', 'repo', 'branch', 'base_ref', 'worktree' }

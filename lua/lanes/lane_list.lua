@@ -8,7 +8,7 @@ local Auth = require('lib.auth')
 local Heap = require('lib.heap')
 local Lanes = require('lib.lanes')
 local Limits = require('limits')
-local Script = require('lib.script')
+local Script = require('entry.script')
 
 local call = redis.call
 local FIELDS = {

@@ -7,7 +7,7 @@
 -- Retry:     returns the first result
 local Lanes = require('lib.lanes')
 local Notes = require('lib.notes')
-local Script = require('lib.script')
+local Script = require('entry.script')
 
 -- Returns the first condition for this outcome that the lane does not meet, if any.
 local function unmet_gate(lane, outcome, commit)

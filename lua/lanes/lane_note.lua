@@ -8,7 +8,7 @@
 local Idempotency = require('lib.idempotency')
 local Lanes = require('lib.lanes')
 local Notes = require('lib.notes')
-local Script = require('lib.script')
+local Script = require('entry.script')
 
 local function store_result(ctx, number, duplicate)
   Idempotency.store(ctx, string.format('%d %d', number, duplicate))

@@ -8,7 +8,7 @@
 -- Retry:     returns the first result
 local Lanes = require('lib.lanes')
 local Notes = require('lib.notes')
-local Script = require('lib.script')
+local Script = require('entry.script')
 
 local STATE_AFTER = { submit = 'pending', approve = 'approved', ['request-changes'] = 'changes_requested' }
 

@@ -1,9 +1,9 @@
--- The state of one call. A function library outlives the call, so modules keep no state other than lib.memo.
+-- The state of one call. A function library outlives the call, so modules keep no state other than memo.lua.
 --
 -- Every script takes the profile's key, and five arguments before its own:
---   identity    a client ID, an operator's name, or a token (see lib.auth)
+--   identity    a client ID, an operator's name, or a token (see auth.lua)
 --   holder      the calling process, for the history
---   request_id, slot, digest    see lib.idempotency; empty for a call that is safe to repeat
+--   request_id, slot, digest    see idempotency.lua; empty for a call that is safe to repeat
 local Clock = require('lib.clock')
 local Codec = require('lib.codec')
 local Limits = require('limits')
@@ -69,15 +69,15 @@ function Context.open(keys, args)
     request_id = args[3],
     slot = args[4],
     digest = args[5],
-    offset = NUMBER[profile[1]] or 0, -- see engine.queues
-    next_due = NUMBER[profile[2]] or NEVER, -- see engine.timers
-    next_deadline = profile[6] and NUMBER[profile[6]] or NEVER, -- see engine.deadlines
-    has_waiters = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see engine.waiters
-    group_waits_until = profile[7] and NUMBER[profile[7]], -- see engine.groups
+    offset = NUMBER[profile[1]] or 0, -- see queues.lua
+    next_due = NUMBER[profile[2]] or NEVER, -- see timers.lua
+    next_deadline = profile[6] and NUMBER[profile[6]] or NEVER, -- see deadlines.lua
+    has_waiters = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see waiters.lua
+    group_waits_until = profile[7] and NUMBER[profile[7]], -- see groups.lua
     controls = profile[4] and read_controls(profile_key),
     conductor = false,
     granted_project = false,
-    principal_key = false, -- see lib.auth
+    principal_key = false, -- see auth.lua
   }
   return ctx, mismatch
 end

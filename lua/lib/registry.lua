@@ -4,7 +4,7 @@
 -- `joined:<client ID>` maps a principal's quorums to their projects.
 local Events = require('lib.events')
 local Idempotency = require('lib.idempotency')
-local Script = require('lib.script')
+local Script = require('entry.script')
 
 local call = redis.call
 local MEMBER_PREFIX = { principal = 'grant:', quorum = 'participant:' }

@@ -2,15 +2,15 @@
 -- Flags:     no-writes
 -- Arguments: client ID, holder, kind ('' for any), cursor
 -- Reply:     the fields of _ClaimReply in operations/reports/explain.py
--- Cost:      O(grants), O(log N) per queue, and the checks of engine.blockers for at most MAX_CHECKED jobs
+-- Cost:      O(grants), O(log N) per queue, and the checks of blockers.lua for at most MAX_CHECKED jobs
 local Auth = require('lib.auth')
-local Blockers = require('engine.blockers')
+local Blockers = require('engine.views.blockers')
 local Codec = require('lib.codec')
-local Groups = require('engine.groups')
-local Queues = require('engine.queues')
-local Script = require('lib.script')
-local Stats = require('engine.stats')
-local Views = require('engine.views')
+local Groups = require('engine.scheduling.groups')
+local Queues = require('engine.store.queues')
+local Script = require('entry.script')
+local Stats = require('engine.views.stats')
+local Views = require('engine.views.views')
 
 local call = redis.call
 local MAX_CHECKED = 100

@@ -5,7 +5,7 @@
 -- Errors:    DENIED
 -- Cost:      O(log^2 N)
 local History = require('lib.history')
-local Script = require('lib.script')
+local Script = require('entry.script')
 
 return Script.query(function(ctx, mode, ms)
   if not ctx.star then

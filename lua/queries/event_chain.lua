@@ -7,8 +7,8 @@
 local Context = require('lib.context')
 local History = require('lib.history')
 local Lanes = require('lib.lanes')
-local Script = require('lib.script')
-local Views = require('engine.views')
+local Script = require('entry.script')
+local Views = require('engine.views.views')
 local int = require('lib.codec').int
 
 local MAX_EVENTS = 200

@@ -6,7 +6,7 @@
 local Auth = require('lib.auth')
 local History = require('lib.history')
 local Lanes = require('lib.lanes')
-local Script = require('lib.script')
+local Script = require('entry.script')
 local int = require('lib.codec').int
 
 local MAX_EVENTS = 200

@@ -4,7 +4,7 @@
 -- Reply:     project names, including '*' for star scope
 -- Cost:      O(grants)
 local Auth = require('lib.auth')
-local Script = require('lib.script')
+local Script = require('entry.script')
 
 return Script.query(function(ctx)
   return ctx.operator and { '*' } or Auth.projects(ctx)

@@ -3,8 +3,8 @@
 -- Arguments: none
 -- Reply:     their names
 -- Cost:      O(Limits.drained)
-local Holders = require('engine.holders')
-local Script = require('lib.script')
+local Holders = require('engine.scheduling.holders')
+local Script = require('entry.script')
 
 return Script.query(function(ctx)
   if not ctx.star then

@@ -4,8 +4,8 @@
 -- Reply:     next cursor ('' at the end), IDs
 -- Cost:      O(log N + MAX_READ); reads the records of at most MAX_MATCHES
 local Lanes = require('lib.lanes')
-local Script = require('lib.script')
-local Views = require('engine.views')
+local Script = require('entry.script')
+local Views = require('engine.views.views')
 
 local MAX_READ = 2500
 local MAX_MATCHES = 20

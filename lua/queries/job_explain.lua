@@ -4,15 +4,15 @@
 -- Reply:     the fields of _JobReply in operations/reports/explain.py
 -- Errors:    JOB_NOT_FOUND
 -- Cost:      O(log N), a sample of the leases of a full kind or group, for an operator O(MAX_PRINCIPALS), and for a
---            claimable job that of engine.coverage
-local Blockers = require('engine.blockers')
-local Controls = require('engine.controls')
-local Coverage = require('engine.coverage')
-local Groups = require('engine.groups')
+--            claimable job that of coverage.lua
+local Blockers = require('engine.views.blockers')
+local Controls = require('engine.scheduling.controls')
+local Coverage = require('engine.views.coverage')
+local Groups = require('engine.scheduling.groups')
 local History = require('lib.history')
-local Queues = require('engine.queues')
-local Script = require('lib.script')
-local Views = require('engine.views')
+local Queues = require('engine.store.queues')
+local Script = require('entry.script')
+local Views = require('engine.views.views')
 local int = require('lib.codec').int
 
 local call = redis.call

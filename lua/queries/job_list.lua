@@ -1,12 +1,12 @@
 -- Lists all jobs, or those of a lane, newest first. See also job_list_by_status.
 -- Flags:     no-writes
--- Arguments: cursor (an event number, or ''), count, filters as JSON: field values (see engine.views);
+-- Arguments: cursor (an event number, or ''), count, filters as JSON: field values (see views.lua);
 --            'details' or ''
 -- Reply:     time, next cursor ('' at the end); per job: its cursor, its row and, if asked for, its details
 -- Cost:      O(log N + MAX_READ); stops after Limits.batch_bytes of details
 local Auth = require('lib.auth')
-local Script = require('lib.script')
-local Views = require('engine.views')
+local Script = require('entry.script')
+local Views = require('engine.views.views')
 
 local MAX_READ = 200
 

@@ -1,14 +1,14 @@
--- Lists the jobs of one status in one page of the caller's queues, by merging their indexes (see engine.index).
+-- Lists the jobs of one status in one page of the caller's queues, by merging their indexes (see index.lua).
 -- A cursor is `<score>:<job ID>`. Promotion keeps a job's score, and a cursor stays valid after its job has left.
 -- Flags:     no-writes
 -- Arguments: direction (1 or -1), cursor, count, filters as in job_list, with a status; cursor of the page of queues;
 --            'details' or ''
 -- Reply:     time, next cursor ('' at the end); per job: the same as job_list; cursor of the next page of queues
 -- Cost:      O(grants), O(log^2 N) per queue, and O(log N) per job for at most MAX_READ
-local Queues = require('engine.queues')
-local Script = require('lib.script')
-local Stats = require('engine.stats')
-local Views = require('engine.views')
+local Queues = require('engine.store.queues')
+local Script = require('entry.script')
+local Stats = require('engine.views.stats')
+local Views = require('engine.views.views')
 local int = require('lib.codec').int
 
 local call = redis.call

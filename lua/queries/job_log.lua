@@ -1,13 +1,13 @@
--- Returns a page of a job's log (see engine.logs).
+-- Returns a page of a job's log (see logs.lua).
 -- Flags:     no-writes
 -- Arguments: job ID; the ID of the last entry read, '0' to start at the oldest, or '' for the newest entries
 -- Reply:     the job's status; 1 if the cursor's entry is gone, else 0; the next cursor; per entry: attempt, time, text
 -- Errors:    JOB_NOT_FOUND
 -- Cost:      O(bytes returned)
 local Limits = require('limits')
-local Logs = require('engine.logs')
-local Script = require('lib.script')
-local Views = require('engine.views')
+local Logs = require('engine.store.logs')
+local Script = require('entry.script')
+local Views = require('engine.views.views')
 
 local function take(entries, max_bytes)
   local taken = {}

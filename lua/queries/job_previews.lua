@@ -5,8 +5,8 @@
 --            size; '', '' and 0 for a job that is missing or outside the caller's grants
 -- Cost:      O(jobs + bytes returned)
 local Limits = require('limits')
-local Script = require('lib.script')
-local Views = require('engine.views')
+local Script = require('entry.script')
+local Views = require('engine.views.views')
 
 local MAX_JOBS = 250
 

@@ -7,10 +7,10 @@
 -- Cost:      O(lanes * (log N + MAX_JOBS + MAX_ENTRIES))
 local Auth = require('lib.auth')
 local Lanes = require('lib.lanes')
-local Logs = require('engine.logs')
+local Logs = require('engine.store.logs')
 local Notes = require('lib.notes')
-local Script = require('lib.script')
-local Views = require('engine.views')
+local Script = require('entry.script')
+local Views = require('engine.views.views')
 
 local call = redis.call
 local FIELDS = { 'depends_on', 'repo', 'branch', 'task_id', 'project', 'state', 'merge_state' }

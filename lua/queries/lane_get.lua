@@ -7,8 +7,8 @@
 local Auth = require('lib.auth')
 local Lanes = require('lib.lanes')
 local Notes = require('lib.notes')
-local Script = require('lib.script')
-local Views = require('engine.views')
+local Script = require('entry.script')
+local Views = require('engine.views.views')
 
 local function holds_lease(ctx, lane_id, job_id)
   local job = job_id ~= '' and Views.job(ctx, job_id)

@@ -4,8 +4,8 @@
 -- Reply:     the statuses, the ID of a job whose live lease the caller holds (or ''), the next cursor (or '')
 -- Cost:      O(log N + PAGE_SIZE)
 local Auth = require('lib.auth')
-local Script = require('lib.script')
-local Views = require('engine.views')
+local Script = require('entry.script')
+local Views = require('engine.views.views')
 
 local call = redis.call
 local PAGE_SIZE = 100

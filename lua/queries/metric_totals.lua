@@ -1,10 +1,10 @@
--- Reads the totals of engine.metrics. Operators only.
+-- Reads the totals of metrics.lua. Operators only.
 -- Flags:     no-writes
 -- Arguments: none
 -- Reply:     fields and amounts, alternating; a field that occurs twice has the sum of its amounts
--- Cost:      O(fields), of which engine.metrics keeps about 10,000 at most
-local Metrics = require('engine.metrics')
-local Script = require('lib.script')
+-- Cost:      O(fields), of which metrics.lua keeps about 10,000 at most
+local Metrics = require('engine.store.metrics')
+local Script = require('entry.script')
 local int = require('lib.codec').int
 
 return Script.query(function(ctx)

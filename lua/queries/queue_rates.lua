@@ -1,12 +1,12 @@
 -- Reads the activity in one page of the caller's projects. With star scope, the only page has the sum of all projects.
 -- Flags:     no-writes
 -- Arguments: 'minute' or 'hour'; how many projects to skip
--- Reply:     time, how many projects to skip for the next page (0 at the end), the rows of engine.rates
+-- Reply:     time, how many projects to skip for the next page (0 at the end), the rows of rates.lua
 -- Cost:      O(grants log grants), and two small hashes for each of at most PAGE_SIZE projects
 local Auth = require('lib.auth')
-local Metrics = require('engine.metrics')
-local Rates = require('engine.rates')
-local Script = require('lib.script')
+local Metrics = require('engine.store.metrics')
+local Rates = require('engine.store.rates')
+local Script = require('entry.script')
 
 local PAGE_SIZE = 25
 

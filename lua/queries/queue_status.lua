@@ -2,14 +2,14 @@
 -- Flags:     no-writes
 -- Arguments: cursor
 -- Reply:     time, next cursor ('' at the end), number of damaged jobs (-1 without star scope); per queue: its counts
---            (see engine.stats), its kind's concurrency limit (0 for none), whether the kind is paused, and
+--            (see stats.lua), its kind's concurrency limit (0 for none), whether the kind is paused, and
 --            whether any pause or drain keeps the caller from claiming (each 1 or 0), and its kind's rate limit or ''
 -- Cost:      O(grants), and O(log N) per queue
-local Blockers = require('engine.blockers')
-local Controls = require('engine.controls')
-local Script = require('lib.script')
-local Stats = require('engine.stats')
-local Throttle = require('engine.throttle')
+local Blockers = require('engine.views.blockers')
+local Controls = require('engine.scheduling.controls')
+local Script = require('entry.script')
+local Stats = require('engine.views.stats')
+local Throttle = require('engine.scheduling.throttle')
 
 local call = redis.call
 

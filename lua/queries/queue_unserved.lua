@@ -1,11 +1,11 @@
--- Finds the queues, in one page of the caller's, whose claimable jobs nobody is there to claim (see engine.coverage).
+-- Finds the queues, in one page of the caller's, whose claimable jobs nobody is there to claim (see coverage.lua).
 -- Flags:     no-writes
 -- Arguments: cursor
 -- Reply:     next cursor ('' at the end); per queue: its project, its kind and its number of due jobs
 -- Cost:      O(grants), O(log N) per queue, and a bounded read of the heartbeats if a queue shows no other claimer
-local Coverage = require('engine.coverage')
-local Script = require('lib.script')
-local Stats = require('engine.stats')
+local Coverage = require('engine.views.coverage')
+local Script = require('entry.script')
+local Stats = require('engine.views.stats')
 
 return Script.query(function(ctx, cursor)
   local queues, next_cursor = Stats.queues(ctx, cursor)

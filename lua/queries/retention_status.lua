@@ -4,10 +4,10 @@
 -- Reply:     the error of the latest step, or ''; the age in ms of the oldest job that `keep_jobs` keeps, or -1 while
 --            that limit is not reached; per limit that is exceeded by more than its slack: the setting and the excess
 -- Cost:      O(log N)
-local Finished = require('engine.finished')
+local Finished = require('engine.store.finished')
 local History = require('lib.history')
-local Retention = require('engine.retention')
-local Script = require('lib.script')
+local Retention = require('engine.lifecycle.retention')
+local Script = require('entry.script')
 local int = require('lib.codec').int
 
 local call = redis.call

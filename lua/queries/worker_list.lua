@@ -2,11 +2,11 @@
 -- Flags:     no-writes
 -- Arguments: cursor ('' at first); it may be the ID of any principal, so it must not be passed on to the caller
 -- Reply:     1 if there may be more than MAX_PRINCIPALS; per worker: its client ID and its heartbeat (see
---            lib.heartbeats); the next cursor ('' at the end)
+--            heartbeats.lua); the next cursor ('' at the end)
 -- Cost:      sorts at most MAX_PRINCIPALS, and reads them until it has seen MAX_READ grants and heartbeats
 local Auth = require('lib.auth')
 local Heartbeats = require('lib.heartbeats')
-local Script = require('lib.script')
+local Script = require('entry.script')
 
 local MAX_PRINCIPALS = 1000
 local MAX_READ = 2000

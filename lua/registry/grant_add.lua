@@ -7,7 +7,7 @@
 -- Retry:     returns the first result
 local Limits = require('limits')
 local Registry = require('lib.registry')
-local Waiters = require('engine.waiters')
+local Waiters = require('engine.scheduling.waiters')
 
 return Registry.script(function(ctx, client_id, project)
   local record, problem = Registry.read(ctx, 'principal', client_id)

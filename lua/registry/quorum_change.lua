@@ -8,7 +8,7 @@
 local Auth = require('lib.auth')
 local Limits = require('limits')
 local Registry = require('lib.registry')
-local Script = require('lib.script')
+local Script = require('entry.script')
 
 local CHANGES = {}
 

@@ -9,7 +9,7 @@ local Auth = require('lib.auth')
 local Idempotency = require('lib.idempotency')
 local Limits = require('limits')
 local Registry = require('lib.registry')
-local Script = require('lib.script')
+local Script = require('entry.script')
 
 return Script.scoped(function(ctx, quorum_id, project, ...)
   local participants = { ... }

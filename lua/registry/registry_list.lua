@@ -3,7 +3,7 @@
 -- Arguments: family, the cursor to start after, limit
 -- Reply:     per record: cursor, ID, the fields and values of its hash
 -- Cost:      O(log N + fields returned)
-local Script = require('lib.script')
+local Script = require('entry.script')
 local int = require('lib.codec').int
 
 local call = redis.call

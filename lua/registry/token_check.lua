@@ -2,7 +2,7 @@
 -- Flags:     no-writes
 -- Reply:     client ID, conductor ('1' or ''), star scope ('1' or '')
 -- Cost:      O(1)
-local Script = require('lib.script')
+local Script = require('entry.script')
 
 return Script.query(function(ctx)
   return { ctx.actor, ctx.conductor and '1' or '', ctx.star and '1' or '' }

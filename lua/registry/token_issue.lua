@@ -7,7 +7,7 @@
 -- Retry:     returns the first result
 local Idempotency = require('lib.idempotency')
 local Registry = require('lib.registry')
-local Script = require('lib.script')
+local Script = require('entry.script')
 local int = require('lib.codec').int
 
 return Script.operator(function(ctx, token_id, client_id, scope, digest, ttl_ms, replaced_id, overlap_ms)

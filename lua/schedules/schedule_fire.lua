@@ -6,13 +6,13 @@
 -- Cost:      O(log N)
 -- Retry:     safe: only one call finds the tick that it read
 local Auth = require('lib.auth')
-local Index = require('engine.index')
+local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
-local Options = require('engine.options')
-local Schedules = require('engine.schedules')
-local Script = require('lib.script')
-local Transitions = require('engine.transitions')
-local Unique = require('engine.unique')
+local Options = require('engine.store.options')
+local Schedules = require('engine.lifecycle.schedules')
+local Script = require('entry.script')
+local Transitions = require('engine.lifecycle.transitions')
+local Unique = require('engine.store.unique')
 local int = require('lib.codec').int
 
 return Script.scoped(

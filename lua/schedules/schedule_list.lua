@@ -5,8 +5,8 @@
 -- Reply:     time, next cursor ('' at the end), schedules as JSON
 -- Cost:      O(grants * log N + PAGE_SIZE)
 local Pages = require('lib.pages')
-local Schedules = require('engine.schedules')
-local Script = require('lib.script')
+local Schedules = require('engine.lifecycle.schedules')
+local Script = require('entry.script')
 
 local PAGE_SIZE = 100
 

@@ -6,8 +6,8 @@
 -- Cost:      O(log N)
 -- Retry:     safe: replies 'unchanged'
 local Auth = require('lib.auth')
-local Schedules = require('engine.schedules')
-local Script = require('lib.script')
+local Schedules = require('engine.lifecycle.schedules')
+local Script = require('entry.script')
 
 return Script.scoped(function(ctx, project, name)
   if not ctx.conductor then

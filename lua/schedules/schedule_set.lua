@@ -9,9 +9,9 @@ local Auth = require('lib.auth')
 local Codec = require('lib.codec')
 local Events = require('lib.events')
 local Limits = require('limits')
-local Options = require('engine.options')
-local Schedules = require('engine.schedules')
-local Script = require('lib.script')
+local Options = require('engine.store.options')
+local Schedules = require('engine.lifecycle.schedules')
+local Script = require('entry.script')
 
 local call = redis.call
 local int = Codec.int

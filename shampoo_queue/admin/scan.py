@@ -39,7 +39,7 @@ log = logging.getLogger(__name__)
 
 
 class IndexCheck(NamedTuple):
-    """A check from lua/engine/checks.lua.
+    """A check from lua/engine/doctor/checks.lua.
 
     ``request`` is its name and arguments. Its fixes are withheld if the key ``record`` is known to be lost or edited.
     """

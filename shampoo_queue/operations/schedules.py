@@ -39,7 +39,7 @@ STOP_REASONS = {
 _DEFINITION = ("cron", "timezone", "kind", "payload", "options")
 _CONFIRM_MS = limit("schedule_declared") // 3
 
-# The fields of a schedule as lua/engine/schedules.lua names them.
+# The fields of a schedule as lua/engine/lifecycle/schedules.lua names them.
 Record = dict[str, Any]
 
 

@@ -22,7 +22,7 @@ LIBRARY_NAME = re.compile(r"shampoo_[0-9a-f]{12}")
 # Profiles whose scripts this process loads from another folder. Tests use it to substitute the clock.
 folder_overrides: dict[str, Path | None] = {}
 
-_MODULE_FOLDERS = ("lib", "engine", "cli")
+_MODULE_FOLDERS = ("lib", "engine", "entry", "cli")
 _CLI_COMMANDS = {
     "no-writes": ("help", "status", "failures", "job", "explain"),
     "allow-oom": ("retry", "run_now", "cancel", "pause", "resume", "pause_profile", "resume_profile"),
@@ -65,12 +65,13 @@ class Library:
         self.modules = {"limits": {1: f"return {{ {schemas}, {limits} }}"}}
         self.modules["job_options"] = {1: _build_options_module()}
         self.scripts: dict[str, Script] = {}  # the scripts by name, which is the stem of their file
-        for path in sorted(source.glob("*/*.lua")):
-            module = f"{path.parent.name}.{path.stem}"
+        for path in sorted(source.rglob("*.lua")):
+            parts = path.relative_to(source).with_suffix("").parts
+            module = ".".join(parts)
             text = path.read_text("utf-8")
             lines = enumerate(map(str.strip, text.splitlines()), 1)
             self.modules[module] = {number: line for number, line in lines if line and not line.startswith("--")}
-            if path.parent.name not in _MODULE_FOLDERS:
+            if parts[0] not in _MODULE_FOLDERS:
                 header = _FLAGS.search(text)
                 if not header:
                     raise LinkError(f"{module} needs a header line '-- Flags: none', 'allow-oom' or 'no-writes'")

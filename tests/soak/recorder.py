@@ -31,7 +31,7 @@ def copy_scripts(folder: Path) -> None:
     """Write the copy."""
     shutil.copytree(scripts.folder(), folder)
     _insert_after(folder / "lib" / "events.lua", "ctx.newest_event = number", _RECORD_EVENT)
-    _insert_after(folder / "engine" / "retention.lua", "call('UNLINK', unpack(keys))", _RECORD_DELETIONS)
+    _insert_after(folder / "engine" / "lifecycle" / "retention.lua", "call('UNLINK', unpack(keys))", _RECORD_DELETIONS)
 
 
 def _insert_after(path: Path, statement: str, addition: str) -> None:

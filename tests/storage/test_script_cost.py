@@ -115,7 +115,7 @@ def metered(queue: Queue, folder: Path, claim_prefix: str = "") -> Iterator[Coun
     """Collect each script's highest cost per call, under keys such as "finish_and_claim commands"."""
     key, costs = queue.key("test-cost"), Counter[str]()
     shutil.copytree(scripts.folder(), folder, dirs_exist_ok=True)
-    for file in folder.glob("*/*.lua"):
+    for file in folder.rglob("*.lua"):
         source = file.read_text("utf-8")
         if f"{file.parent.name}.{file.stem}" in {script.module for script in scripts.library().scripts.values()}:
             prefix = claim_prefix.format(jobs=queue.key("jobs")) if file.stem == "finish_and_claim" else ""

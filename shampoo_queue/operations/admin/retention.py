@@ -1,4 +1,4 @@
-"""Retention runs inside the scripts that write; see ``lua/engine/retention.lua``. These are its manual controls."""
+"""Retention runs inside the scripts that write; see ``retention.lua``. These are its manual controls."""
 
 from __future__ import annotations
 

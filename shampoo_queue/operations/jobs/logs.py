@@ -1,4 +1,4 @@
-"""Write and read the log of a job. `lua/engine/logs.lua` describes how logs are stored and bounded."""
+"""Write and read the log of a job. `lua/engine/store/logs.lua` describes how logs are stored and bounded."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ _DECODERS = {
 
 
 def decode_job(row: Sequence[bytes], details: Sequence[Any] | None = None) -> JobInfo:
-    """Build a job from its row and, if they were read, its details. `engine/views.lua` describes both."""
+    """Build a job from its row and, if they were read, its details. `engine/views/views.lua` describes both."""
     stored = decode_hash(row)
     fields = {name: decode(stored.get(name, "")) for name, decode in _DECODERS.items()}
     if details is not None:

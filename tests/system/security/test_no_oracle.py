@@ -43,10 +43,10 @@ _READ = "local job = Records.read(ctx, job_id)"
 _WAKE = "local woken = wake_idle("
 _WAKE_FOR_ANY_PROJECT = f"if queue.project == 'hidden' then queue = Queues.get(ctx, 'p', queue.kind) end {_WAKE}"
 LEAKS = {
-    "response": ("engine/records", "Auth.covers(ctx, job and job.project or '') and job", "job"),
-    "wakeup": ("engine/waiters", _WAKE, _WAKE_FOR_ANY_PROJECT),
-    "write": ("engine/records", _READ, f"{_READ} if job then redis.call('HINCRBY', job.key, 'reads', 1) end"),
-    "cost": ("engine/records", _READ, f"{_READ} if job then redis.call('EXISTS', job.key) end"),
+    "response": ("engine/store/records", "Auth.covers(ctx, job and job.project or '') and job", "job"),
+    "wakeup": ("engine/scheduling/waiters", _WAKE, _WAKE_FOR_ANY_PROJECT),
+    "write": ("engine/store/records", _READ, f"{_READ} if job then redis.call('HINCRBY', job.key, 'reads', 1) end"),
+    "cost": ("engine/store/records", _READ, f"{_READ} if job then redis.call('EXISTS', job.key) end"),
 }
 
 

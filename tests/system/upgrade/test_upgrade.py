@@ -20,7 +20,7 @@ NEW_OPERATION = """
 def ping(caller: Caller) -> Operation[int]:
     return (yield from caller.run_script("ping", ""))
 """
-NEW_SCRIPT = "-- Flags: no-writes\nreturn require('lib.script').query(function() return 1 end)\n"
+NEW_SCRIPT = "-- Flags: no-writes\nreturn require('entry.script').query(function() return 1 end)\n"
 
 JOURNAL = ["expect a job.completed", "ran a old"]
 EVENTS = [("fleet", "principal.added"), ("a", "job.created"), ("a", "job.claimed"), ("a", "job.completed")]

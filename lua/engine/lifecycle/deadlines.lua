@@ -1,0 +1,38 @@
+-- Fails the jobs that have not started within their `ttl_seconds`. cascade.lua runs the steps.
+--
+--   deadlines   the waiting jobs that have used no attempt, by their `start_by`
+--
+-- The profile's `next_deadline` is a lower bound of those, so the check normally costs no command. A step is bounded,
+-- so an overdue job can still be in its queue. leases.lua therefore checks each job that it claims.
+local Index = require('engine.lifecycle.index')
+local Queues = require('engine.store.queues')
+local Records = require('engine.store.records')
+local Transitions = require('engine.lifecycle.transitions')
+
+local call = redis.call
+local JOBS_PER_STEP = 100
+local Deadlines = {}
+
+-- Fails a job if it is overdue. The job's hash is the authority, so a wrong index entry is corrected instead.
+function Deadlines.enforce(ctx, job_id)
+  local job = Records.read(ctx, job_id)
+  local deadline = job and job.state == 'queued' and Records.deadline(job)
+  if not deadline then
+    return call('ZREM', ctx.prefix .. 'deadlines', job_id)
+  end
+  if deadline > ctx.now then
+    return call('ZADD', ctx.prefix .. 'deadlines', job.start_by, job_id)
+  end
+  Transitions.fail_as_system(ctx, job, 'not started within its ttl_seconds')
+end
+
+function Deadlines.step(ctx)
+  local key = ctx.prefix .. 'deadlines'
+  for _, job_id in ipairs(call('ZRANGE', key, '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, JOBS_PER_STEP)) do
+    Deadlines.enforce(ctx, job_id)
+  end
+  Index.flush(ctx)
+  Index.set_next_deadline(ctx, Queues.first_score(key) or math.huge)
+end
+
+return Deadlines

@@ -1,0 +1,22 @@
+-- Lets optional features react when a job ends. Only `extended` jobs get here, so plain jobs pay nothing.
+local Dependencies = require('engine.store.dependencies')
+local Unique = require('engine.store.unique')
+local Watchers = require('engine.scheduling.watchers')
+
+local Hooks = {}
+
+-- Runs after a job has become 'completed', 'failed', 'exhausted' or 'damaged'. A job can end more than once: an
+-- exhausted one can still be completed or cancelled. A damaged job may have no fields but `id` and `key`.
+function Hooks.job_ended(ctx, job, status)
+  if job.has_dependents or status == 'damaged' then
+    Dependencies.parent_ended(ctx, job.id, status)
+  end
+  if job.unique_key then
+    Unique.free(ctx, job)
+  end
+  if job.watchers then
+    Watchers.notify(ctx, job)
+  end
+end
+
+return Hooks

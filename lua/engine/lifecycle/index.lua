@@ -1,0 +1,306 @@
+-- Which index holds a job. Each job that is not completed is in exactly one of these, per project and kind:
+--
+--   blocked       waiting for other jobs (see dependencies.lua), by the number of its last event
+--   delayed       queued and not yet promoted, by `due_at`
+--   retrying      the same after a release, which used an attempt; the job's hash then has the field `retrying`
+--   ready         claimable (see queues.lua), or `grouped` if it has a group (see groups.lua)
+--   leases        claimed and not yet promoted, by `lease_until`
+--   last_leases   the same on its last attempt, so that a query can count exhausted jobs without reading them
+--   exhausted     no attempts and no lease left, by the time that happened
+--   failed        by the number of its last event
+--
+-- In addition, `expired` lists the ready and grouped jobs whose state is still 'claimed'. Corrupt jobs go to `damaged`.
+-- A waiting job may also be in the profile's `deadlines` (see deadlines.lua).
+local Codec = require('lib.codec')
+local Controls = require('engine.scheduling.controls')
+local Counters = require('engine.store.counters')
+local Dependencies = require('engine.store.dependencies')
+local Finished = require('engine.store.finished')
+local Groups = require('engine.scheduling.groups')
+local Hooks = require('engine.lifecycle.hooks')
+local Limits = require('limits')
+local Metrics = require('engine.store.metrics')
+local Queues = require('engine.store.queues')
+local Rechecks = require('engine.scheduling.rechecks')
+local Records = require('engine.store.records')
+local Throttle = require('engine.scheduling.throttle')
+local Waiters = require('engine.scheduling.waiters')
+
+local int = Codec.int
+local call = redis.call
+local pcall = pcall
+local unpack = unpack
+local JOB_INDEXES = { 'failed', 'blocked', 'ready', 'delayed', 'leases', 'last_leases', 'exhausted', 'retrying' }
+local Index = {}
+
+-- Returns the name of the index for a job's lease.
+function Index.for_lease(attempts, max_attempts)
+  return Records.has_attempts_left(attempts, max_attempts) and 'leases' or 'last_leases'
+end
+
+-- Makes sure that timers.lua checks the queue at this time.
+function Index.set_timer(ctx, queue, at, at_text)
+  call('ZADD', ctx.prefix .. 'timers', 'LT', at_text, queue.name)
+  if at < ctx.next_due then
+    Rechecks.set_next_due(ctx, at)
+  end
+  if at < ctx.now + Limits.wait_poll then
+    ctx.check_timer_polls = true
+  end
+end
+
+-- Holds back a job's whole group until timers.lua ends the delay.
+function Index.delay_group(ctx, job, delay_ms)
+  local ends_at = ctx.now + delay_ms
+  Groups.delay(ctx, job.project, job.group, ends_at)
+  ctx.check_timer_polls = true
+  if ends_at < ctx.next_due then
+    Rechecks.set_next_due(ctx, ends_at)
+  end
+end
+
+-- Wakes up to `count` waiters after the call if a kind's rate allows claims, or else sets a timer for when it does.
+function Index.watch_rate(ctx, kind, count)
+  local at = Throttle.blocked_until(ctx, kind)
+  local rate = Throttle.rates(ctx)[kind]
+  if at then
+    ctx.check_timer_polls = true
+  end
+  if at and at < ctx.next_due then
+    Rechecks.set_next_due(ctx, at)
+  end
+  rate.wakeups = not at and math.min((rate.wakeups or 0) + count, Throttle.allowance(ctx, kind))
+end
+
+function Index.set_next_deadline(ctx, at)
+  ctx.next_deadline = at
+  ctx.check_timer_polls = true
+  if at == math.huge then
+    return call('HDEL', ctx.profile_key, 'next_deadline')
+  end
+  call('HSET', ctx.profile_key, 'next_deadline', int(at))
+end
+
+local function add_deadline(ctx, job)
+  local at = Records.deadline(job)
+  if not at then
+    return
+  end
+  call('ZADD', ctx.prefix .. 'deadlines', job.start_by, job.id)
+  if at < ctx.next_deadline then
+    Index.set_next_deadline(ctx, at)
+  end
+end
+
+-- Indexes an unfinished job that has no live lease. It is not claimable before `due_at`, if that is given.
+-- It goes to the back of its priority, unless it has a `score`. `is_retry` means that an attempt has just failed.
+function Index.add(ctx, queue, job, due_at, score, is_retry)
+  if job.start_by then
+    add_deadline(ctx, job)
+  end
+  if not Records.has_attempts_left(job.attempts, job.max_attempts) then
+    call('ZADD', Queues.key(ctx, 'exhausted', queue), job.lease_until or ctx.now_text, job.id)
+    if job.extended then
+      Hooks.job_ended(ctx, job, 'exhausted')
+    end
+  elseif job.blocked_by then
+    if due_at then
+      call('HSET', job.key, 'due_at', int(due_at))
+    end
+    call('ZADD', Queues.key(ctx, 'blocked', queue), job.last_event, job.id)
+    Queues.register(ctx, queue)
+    Dependencies.link(ctx, job)
+  elseif due_at and due_at > ctx.now then
+    local due_text = int(due_at)
+    if is_retry then
+      call('HSET', job.key, 'due_at', due_text, 'retrying', '1')
+    else
+      call('HSET', job.key, 'due_at', due_text)
+    end
+    call('ZADD', Queues.key(ctx, is_retry and 'retrying' or 'delayed', queue), due_text, job.id)
+    Index.set_timer(ctx, queue, due_at, due_text)
+    Queues.register(ctx, queue)
+  elseif job.group then
+    Groups.push(ctx, queue, job.group, job.id, score or Queues.next_score(ctx, job.priority))
+  else
+    Queues.push(queue, job.id, score or Queues.next_score(ctx, job.priority))
+  end
+end
+
+-- Removes a job from its lease index and frees its group slot, both buffered until `flush`.
+local function remove_lease(queue, job)
+  local index = Index.for_lease(job.attempts, job.max_attempts)
+  local ended = queue[index]
+  if ended then
+    ended[#ended + 1] = job.id
+  else
+    queue[index] = { job.id }
+  end
+  if not job.group then
+    return
+  end
+  local groups = queue.ended_by_group or {}
+  queue.ended_by_group = groups
+  groups[job.group] = groups[job.group] or {}
+  table.insert(groups[job.group], job.id)
+end
+
+-- Removes an unfinished job from its indexes.
+function Index.remove(ctx, queue, job)
+  if job.state == 'claimed' and job.lease_until then
+    return remove_lease(queue, job)
+  end
+  if job.start_by then
+    call('ZREM', ctx.prefix .. 'deadlines', job.id)
+  end
+  if job.blocked_by then
+    call('ZREM', Queues.key(ctx, 'blocked', queue), job.id)
+  else
+    if job.group then
+      Groups.remove(ctx, queue, job.group, { job.id })
+    else
+      Queues.remove(ctx, queue, job.id)
+    end
+    for _, index in ipairs({ 'delayed', 'retrying', 'expired', 'exhausted' }) do
+      call('ZREM', Queues.key(ctx, index, queue), job.id)
+    end
+  end
+  call('ZREM', ctx.prefix .. 'damaged', job.id)
+  call('HDEL', job.key, 'due_at', 'retrying')
+end
+
+-- Adds a new job to `jobs`, which lists every job by its creation event. Buffered until `flush`.
+function Index.list(queue, event, job_id)
+  if not queue.created then
+    queue.created = {}
+  end
+  local size = #queue.created
+  queue.created[size + 1] = event
+  queue.created[size + 2] = job_id
+end
+
+-- Whether a queue has no jobs in any state.
+function Index.is_empty(ctx, queue)
+  local counts = ctx.prefix .. 'counts:' .. queue.project
+  local completed, grouped = unpack(call('HMGET', counts, 'completed:' .. queue.kind, 'grouped:' .. queue.kind))
+  if (completed or '0') ~= '0' or (grouped or '0') ~= '0' then
+    return false
+  end
+  for _, index in ipairs(JOB_INDEXES) do
+    if call('EXISTS', Queues.key(ctx, index, queue)) == 1 then
+      return false
+    end
+  end
+  return true
+end
+
+-- Lists a corrupt job for `shampoo doctor`. The caller removes it from its queue, so that it blocks no other job.
+function Index.quarantine(ctx, job_id)
+  call('ZADD', ctx.prefix .. 'damaged', ctx.now_text, job_id)
+  Hooks.job_ended(ctx, Records.read(ctx, job_id) or { id = job_id, key = ctx.prefix .. 'job:' .. job_id }, 'damaged')
+end
+
+local function flush_ended_leases(ctx, queue, index)
+  local job_ids = queue[index]
+  queue[index] = nil
+  call('ZREM', Queues.key(ctx, index, queue), unpack(job_ids))
+  if ctx.controls then
+    Controls.recount(ctx, queue)
+  end
+end
+
+local function flush_group_slots(ctx, queue)
+  local groups = queue.ended_by_group
+  queue.ended_by_group = nil
+  for group, job_ids in pairs(groups) do
+    Groups.free_slots(ctx, queue.project, group, job_ids)
+  end
+end
+
+local function flush_queue(ctx, queue)
+  if queue.jobs or queue.finished then
+    Counters.flush(ctx, queue)
+  end
+  if queue.pushed then
+    Queues.flush(ctx, queue)
+  end
+  if queue.created then
+    call('ZADD', ctx.prefix .. 'jobs', unpack(queue.created))
+    Metrics.count_created(ctx, queue, #queue.created / 2)
+    queue.created = nil
+  end
+  if queue.metrics then
+    Metrics.flush(ctx, queue)
+  end
+  if queue.completed then
+    Finished.flush(ctx, queue)
+  end
+  if queue.leases then
+    flush_ended_leases(ctx, queue, 'leases')
+  end
+  if queue.last_leases then
+    flush_ended_leases(ctx, queue, 'last_leases')
+  end
+  if queue.ended_by_group then
+    flush_group_slots(ctx, queue)
+  end
+end
+Index.flush_queue = flush_queue
+
+-- Writes the buffered changes, with one command per index.
+function Index.flush(ctx)
+  for n = 1, ctx.queues and #ctx.queues or 0 do
+    flush_queue(ctx, ctx.queues[n])
+  end
+end
+
+local function wake_waiters(ctx)
+  for _, queue in ipairs(ctx.queues or {}) do
+    local woken = Waiters.wake(ctx, queue, queue.wakeups)
+    if queue.unused_wakeup then
+      woken = woken + Waiters.wake_for_backlog(ctx, queue, 1)
+    end
+    local unused_slots = queue.freed_slots and queue.freed_slots - woken or 0
+    if unused_slots > 0 then
+      Waiters.wake_for_kind(ctx, queue.kind, unused_slots)
+    end
+  end
+  for kind, rate in pairs(Throttle.rates(ctx)) do
+    if rate.wakeups then
+      Waiters.wake_for_kind(ctx, kind, rate.wakeups)
+    end
+  end
+  for _, kind in ipairs(ctx.rechecked_kinds or {}) do
+    Waiters.wake_for_kind(ctx, kind, math.huge)
+  end
+  if ctx.check_timer_polls then
+    Waiters.assign_timer_polls(ctx)
+  end
+end
+
+-- Wraps the function of a script that changes jobs: afterwards, writes the buffered changes and wakes waiters.
+-- If a command fails, for example on a key of the wrong type, the jobs written so far are still indexed.
+function Index.buffered(body)
+  return function(ctx, ...)
+    local ok, reply, problem = pcall(body, ctx, ...)
+    for n = 1, ctx.queues and #ctx.queues or 0 do
+      local flushed, failure = pcall(flush_queue, ctx, ctx.queues[n])
+      if ok and not flushed then
+        ok = false
+        reply = failure
+      end
+    end
+    if ctx.offset_changed then
+      call('HSET', ctx.profile_key, 'offset', int(ctx.offset))
+    end
+    if not ok then
+      return nil, type(reply) == 'table' and reply.err or tostring(reply)
+    end
+    if ctx.has_waiters then
+      wake_waiters(ctx)
+    end
+    return reply, problem
+  end
+end
+
+return Index

@@ -1,0 +1,81 @@
+-- Cron schedules. Clients evaluate the expressions; the scripts ensure that a tick creates only one job.
+--
+--   schedule:<ID>   FIELDS. The ID is `<project>:<name>`. `version` is the event that last changed the definition, and
+--                   `declared_at` is when a worker last confirmed that the schedule is in its code, if it ever was.
+--   schedules       all IDs, in lexical order
+local Auth = require('lib.auth')
+local Codec = require('lib.codec')
+local Controls = require('engine.scheduling.controls')
+local Events = require('lib.events')
+local Limits = require('limits')
+local Options = require('engine.store.options')
+
+local call = redis.call
+local MAX_GAP_MS = 41 * 366 * 86400000 -- February 29 can take 40 years to fall on the same weekday again
+local FIELDS =
+  { 'cron', 'timezone', 'kind', 'payload', 'options', 'owner', 'version', 'next_at', 'last_at', 'declared_at' }
+local Schedules = {}
+
+function Schedules.id(project, name)
+  return Codec.escape(project) .. ':' .. name
+end
+
+-- Returns a schedule. It is `damaged` if it lacks a field, or does not exist.
+function Schedules.read(ctx, id)
+  local schedule = { id = id, key = ctx.prefix .. 'schedule:' .. id }
+  schedule.project, schedule.name = Codec.split(id)
+  local values = redis.pcall('HMGET', schedule.key, unpack(FIELDS))
+  for n, field in ipairs(FIELDS) do
+    local is_time = field:sub(-3) == '_at'
+    local value = values[n]
+    if value and is_time then
+      value = #value < 15 and tonumber(value:match('^%d+$') or '')
+    end
+    schedule[field] = value or is_time and 0 or ''
+    schedule.damaged = schedule.damaged or not value
+  end
+  return schedule
+end
+
+function Schedules.is_tick(ctx, text)
+  return Options.in_range(tonumber(text), 1, ctx.now + MAX_GAP_MS)
+end
+
+-- Whether the owner could call job_create in the schedule's project.
+function Schedules.is_authorized(ctx, schedule)
+  local owner = { prefix = ctx.prefix, now = ctx.now, actor = schedule.owner }
+  return Auth.principal(owner, schedule.project) and owner.conductor and Auth.granted(owner, schedule.project)
+end
+
+-- Returns 'active', or the reason why the schedule cannot create a job now.
+function Schedules.status(ctx, schedule)
+  if schedule.damaged or not Options.decode(ctx, schedule.options) then
+    return 'damaged'
+  end
+  if not Schedules.is_authorized(ctx, schedule) then
+    return 'denied'
+  end
+  if ctx.controls and ctx.controls.paused then
+    return 'profile_paused'
+  end
+  if schedule.declared_at > 0 and ctx.now > schedule.declared_at + Limits.schedule_declared then
+    return 'undeclared'
+  end
+  if not ctx.controls then
+    return 'active'
+  end
+  local problem = Controls.charge_quota(ctx, schedule.project, #schedule.payload)
+  ctx.controls.remaining = nil -- nothing was created, so the charge must not count against the next schedule
+  return problem and 'quota_exceeded' or 'active'
+end
+
+-- Returns the effect.
+function Schedules.remove(ctx, schedule)
+  if call('ZREM', ctx.prefix .. 'schedules', schedule.id) + call('DEL', schedule.key) == 0 then
+    return 'unchanged'
+  end
+  Events.record_for_profile(ctx, 'profile.unscheduled', { project = schedule.project, reason = schedule.name })
+  return 'written'
+end
+
+return Schedules

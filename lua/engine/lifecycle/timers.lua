@@ -1,0 +1,158 @@
+-- Promotion of due jobs and expired leases. It runs before every enqueue and claim, so no daemon is needed.
+--
+-- `timers` scores each queue by a lower bound of its earliest timer, and the profile's `next_due` is a lower bound of
+-- those, so the check normally costs no command. Promotion renames the job's `due_at` or `lease_until` to `ready_at`,
+-- which makes it final even if the clock steps back. An expired job keeps its state and owner until it is taken over.
+local Codec = require('lib.codec')
+local Controls = require('engine.scheduling.controls')
+local Dependencies = require('engine.store.dependencies')
+local Groups = require('engine.scheduling.groups')
+local Index = require('engine.lifecycle.index')
+local Queues = require('engine.store.queues')
+local Rechecks = require('engine.scheduling.rechecks')
+local Records = require('engine.store.records')
+local Throttle = require('engine.scheduling.throttle')
+
+local call = redis.call
+local int = Codec.int
+local MAX_PROMOTED = 100
+local TIMER_INDEXES = { 'leases', 'last_leases', 'delayed', 'retrying' }
+local IS_LEASE = { leases = true, last_leases = true }
+local Timers = {}
+
+-- Returns up to MAX_PROMOTED due timers, earliest first, and the queues that were checked.
+local function find_due(ctx)
+  local due = {}
+  local queues = {}
+  local names = call('ZRANGE', ctx.prefix .. 'timers', '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, MAX_PROMOTED)
+  for _, name in ipairs(names) do
+    local queue = Queues.get(ctx, Codec.split(name))
+    -- Malformed; it would stay due forever.
+    if queue.name ~= name then
+      call('ZREM', ctx.prefix .. 'timers', name)
+    end
+    queues[#queues + 1] = queue
+    for _, index in ipairs(TIMER_INDEXES) do
+      local key = Queues.key(ctx, index, queue)
+      local count = MAX_PROMOTED - #due
+      local entries = call('ZRANGE', key, '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, count, 'WITHSCORES')
+      for n = 1, #entries, 2 do
+        due[#due + 1] = { job_id = entries[n], at = tonumber(entries[n + 1]), index = index, queue = queue }
+      end
+    end
+    if #due == MAX_PROMOTED then
+      break
+    end
+  end
+  table.sort(due, function(a, b)
+    return a.at < b.at or a.at == b.at and a.job_id < b.job_id
+  end)
+  return due, queues
+end
+
+-- Handles a timer whose job is unreadable or in another state. Such a job must not keep blocking its group.
+local function discard(ctx, timer, job)
+  local project = timer.queue.project
+  local group = IS_LEASE[timer.index] and call('HGET', Groups.slots_key(ctx, project), timer.job_id)
+  if group then
+    Groups.free_slots(ctx, project, group, { timer.job_id })
+  end
+  if not job then
+    Index.quarantine(ctx, timer.job_id)
+  end
+end
+
+local function promote(ctx, timer)
+  local queue = timer.queue
+  local job = Records.read(ctx, timer.job_id)
+  local key = Queues.key(ctx, timer.index, queue)
+  local is_lease = IS_LEASE[timer.index]
+  call('ZREM', key, timer.job_id)
+  -- The job's hash is the authority: a wrong index entry must never end a live lease.
+  if not job or job.state ~= (is_lease and 'claimed' or 'queued') then
+    return discard(ctx, timer, job)
+  end
+  if Records.has_live_lease(ctx, job) then
+    return call('ZADD', key, job.lease_until, job.id)
+  end
+
+  call('HSET', job.key, 'ready_at', int(timer.at))
+  call('HDEL', job.key, 'due_at', 'retrying', 'lease_until')
+  job.lease_until = int(timer.at)
+  if is_lease then
+    Index.remove(ctx, queue, job)
+  end
+  if timer.index == 'leases' then
+    call('ZADD', Queues.key(ctx, 'expired', queue), job.lease_until, job.id)
+  end
+  Index.add(ctx, queue, job)
+end
+
+-- A queue that still has due timers goes behind the other due queues, so that a burst delays only its own queue.
+-- It goes only just behind them: a score of `now` would hide its overdue jobs if the clock stepped back.
+local function reschedule(ctx, queue)
+  local key = ctx.prefix .. 'timers'
+  local at = math.huge
+  for _, index in ipairs(TIMER_INDEXES) do
+    at = math.min(at, Queues.first_score(Queues.key(ctx, index, queue)) or at)
+  end
+  if at == math.huge then
+    return call('ZREM', key, queue.name)
+  end
+  if at < ctx.now then
+    local last_due = call('ZRANGE', key, ctx.now_text, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, 1, 'WITHSCORES')[2]
+    at = math.min(ctx.now, math.max(at, (tonumber(last_due) or 0) + 1))
+  end
+  call('ZADD', key, at, queue.name)
+end
+
+-- The waiters for a kind are woken after the call (see index.lua), which may take the slots itself.
+local function run_rechecks(ctx)
+  ctx.rechecked_kinds = {}
+  for _, recheck in ipairs(Rechecks.pop_due(ctx)) do
+    if recheck.target == 'kind' then
+      table.insert(ctx.rechecked_kinds, recheck.name)
+    else
+      Groups.unblock(ctx, Codec.split(recheck.name))
+    end
+  end
+end
+
+-- Whether timers may be due that have not been promoted, or overdue jobs that have not been failed.
+function Timers.pending(ctx)
+  return ctx.next_due <= ctx.now or ctx.next_deadline <= ctx.now
+end
+
+-- Promotes one bounded batch, at most once per call. Returns its size, or nil if nothing was checked.
+function Timers.promote(ctx)
+  if ctx.next_due > ctx.now or ctx.promoted then
+    return
+  end
+  ctx.promoted = true
+  Index.flush(ctx)
+  local due, queues = find_due(ctx)
+  for _, timer in ipairs(due) do
+    promote(ctx, timer)
+    -- Projects join the rotation in the order in which they get work.
+    if queues[2] then
+      Index.flush_queue(ctx, timer.queue)
+    end
+  end
+  Index.flush(ctx)
+  local next_delay_end = Groups.end_delays(ctx)
+  run_rechecks(ctx)
+  local unfinished = Groups.continue_unblocking(ctx) or Dependencies.pending(ctx)
+  for _, queue in ipairs(queues) do
+    reschedule(ctx, queue)
+    Controls.recount(ctx, queue)
+  end
+  local next_timer = unfinished and 0 or Queues.first_score(ctx.prefix .. 'timers') or math.huge
+  local next_recheck = Queues.first_score(ctx.prefix .. 'rechecks') or math.huge
+  Rechecks.set_next_due(ctx, math.min(next_delay_end, next_timer, next_recheck))
+  for kind in pairs(Throttle.rates(ctx)) do
+    Index.watch_rate(ctx, kind, math.huge)
+  end
+  return #due
+end
+
+return Timers

@@ -1,0 +1,302 @@
+-- State changes of a job, other than a claim. Each writes the event, the hash and the indexes; callers validate first.
+local Attempts = require('engine.store.attempts')
+local Codec = require('lib.codec')
+local Counters = require('engine.store.counters')
+local Dependencies = require('engine.store.dependencies')
+local Events = require('lib.events')
+local Failures = require('engine.store.failures')
+local Finished = require('engine.store.finished')
+local Groups = require('engine.scheduling.groups')
+local Hooks = require('engine.lifecycle.hooks')
+local Index = require('engine.lifecycle.index')
+local JobOptions = require('job_options')
+local Metrics = require('engine.store.metrics')
+local Options = require('engine.store.options')
+local Queues = require('engine.store.queues')
+local Results = require('engine.store.results')
+local Throttle = require('engine.scheduling.throttle')
+local Timers = require('engine.lifecycle.timers')
+local Unique = require('engine.store.unique')
+
+local call = redis.call
+local int = Codec.int
+local TEXT = Codec.TEXT
+local NONE = Options.NONE
+local FINISH_EVENTS = { completed = 'job.completed', failed = 'job.failed' }
+local Transitions = {}
+
+-- Adds the delays and the change of group that an outcome asks for to the fields of its event.
+local function add_delays(ctx, fields, name, job, options)
+  local is_finished = name == 'job.completed' or name == 'job.failed'
+  if options.due_at and options.due_at > ctx.now and not is_finished then
+    fields.delay_ms = int(options.due_at - ctx.now)
+  end
+  if not is_finished then
+    fields.group = options.group
+  end
+  local group = fields.group or job.group
+  if options.group_delay_ms and group then
+    fields.group = group
+    fields.group_delay_ms = int(options.group_delay_ms)
+  end
+end
+
+-- Stores the event and the attempt's error or result. `from` is stored only if it is not the usual 'claimed'.
+local function record(ctx, name, queue, job, attempts, options)
+  local claim = (attempts or '0') .. ' ' .. (job.fence or '')
+  local from = job.state ~= 'claimed' and job.state
+  if options == NONE and not from then
+    return Events.append(ctx, name, job.id, job.project, job.last_event, claim)
+  end
+  local fields = { project = job.project, prev = job.last_event, claim = claim, from = from, reason = options.reason }
+  add_delays(ctx, fields, name, job, options)
+  fields.due_at = options.due_at and int(options.due_at)
+  fields.cancelled = options.cancelled and '1'
+  if options.error then
+    fields.growth = Failures.add(ctx, queue, job, options.error)
+  elseif options.result then
+    fields.growth = Results.store(ctx, queue, job, options.result)
+  end
+  return Events.record(ctx, name, job.id, fields)
+end
+
+local function set_optional(job, ...)
+  call('HSET', job.key, 'extended', '1', ...)
+end
+
+local function set_group(job, options)
+  set_optional(job, 'group', options.group, 'group_limit', int(options.group_limit or 1))
+  job.group = options.group
+end
+
+local function store_options(job, options)
+  local fields = {}
+  for _, name in ipairs(JobOptions.STORED) do
+    local value = options[name]
+    if value then
+      fields[#fields + 1] = name
+      fields[#fields + 1] = type(value) == 'number' and int(value) or value
+    end
+  end
+  if fields[1] then
+    set_optional(job, unpack(fields))
+  end
+end
+
+local function index_with_options(ctx, queue, job, event, options)
+  job.group = options.group
+  if options.group then
+    options.group_limit = options.group_limit or 1
+  end
+  store_options(job, options)
+  -- A claim reads these three only from a job that has `attempts`.
+  if options.ttl_ms then
+    job.start_by = int(math.max(ctx.now, options.due_at or 0) + options.ttl_ms)
+    set_optional(job, 'attempts', '0', 'start_by', job.start_by)
+  end
+  if options.trace then
+    call('HSET', job.key, 'attempts', '0', 'trace', options.trace)
+  end
+  if options.max_attempts then
+    call('HSET', job.key, 'attempts', '0')
+  end
+  if options.unique_key then
+    Unique.take(ctx, queue, job.id, options.unique_key)
+  end
+  if options.after or options.after_any then
+    job.after = options.after
+    job.after_any = options.after_any
+    Finished.hold_parents(ctx, job)
+  end
+  if options.blocked_by then
+    set_optional(job, 'blocked_by', options.blocked_by)
+    job.blocked_by = options.blocked_by
+    job.last_event = event
+  end
+  Index.add(ctx, queue, job, options.due_at)
+  if options.lane_id then
+    call('HSET', job.key, 'lane_id', options.lane_id)
+    call('ZADD', ctx.prefix .. 'jobs_of:' .. options.lane_id, event, job.id)
+  end
+end
+
+-- Returns false, and writes nothing, if the job exists. A plain job has no `options`.
+function Transitions.create(ctx, job_id, project, kind, payload, options)
+  local key = ctx.prefix .. 'job:' .. job_id
+  if call('EXISTS', key) == 1 then
+    return false
+  end
+  if ctx.next_due <= ctx.now then
+    Timers.promote(ctx)
+  end
+  local queue = Queues.get(ctx, project, kind)
+  local due_at = options and options.due_at
+  local event
+  if due_at then
+    event = Events.append(ctx, 'job.created', job_id, project, '', '', 'due_at', int(due_at))
+  else
+    event = Events.append(ctx, 'job.created', job_id, project, '', '')
+  end
+  call('SETNX', ctx.prefix .. 'payload:' .. job_id, payload) -- its integer reply is cheaper than that of SET
+  -- stylua: ignore
+  call('HSET', key,
+    'state', 'queued',
+    'project', project,
+    'kind', kind,
+    'last_event', event,
+    'bytes', TEXT[#payload],
+    'created_at', ctx.now_text
+  )
+  Counters.stored(queue, 1, #payload)
+  Index.list(queue, event, job_id)
+  if not options then
+    Queues.push(queue, job_id, event + ctx.offset) -- the event makes this position new, so `offset` need not rise
+  else
+    index_with_options(ctx, queue, { id = job_id, key = key, priority = options.priority or 0 }, event, options)
+  end
+  return true
+end
+
+-- Returns how long the caller has run a job, if it is the owner. A fence is the time of its claim, unless the clock
+-- stepped back.
+local function run_time(ctx, job)
+  if job.state == 'claimed' and job.owner == ctx.actor then
+    return ctx.now - (tonumber(job.fence) or ctx.now)
+  end
+end
+
+local function count_finish(ctx, queue, job, state, options)
+  local ms = not options.cancelled and run_time(ctx, job)
+  local is_cancelled = state == 'failed' and not ms -- whoever is not the owner cancels a job by failing it
+  Metrics.add(queue, is_cancelled and 'cancelled' or state, ms)
+end
+
+-- Whether a job has never been claimed, and the time for which it was created is still ahead.
+local function awaits_first_run(ctx, job)
+  return job.due_at and job.due_at > ctx.now and not job.fence
+end
+
+-- Moves an unfinished job to 'completed' or 'failed'. It keeps the fields of its last claim or, for a retry, the
+-- `due_at` of its first run.
+function Transitions.finish(ctx, job, state, result_ref, options)
+  local queue = Queues.get(ctx, job.project, job.kind)
+  local event = record(ctx, FINISH_EVENTS[state], queue, job, job.attempts, options)
+  call('HSET', job.key, 'state', state, 'last_event', event, 'changed_at', ctx.now_text)
+  if result_ref ~= '' then
+    call('HSET', job.key, 'result_ref', result_ref)
+  end
+  if options.reason then
+    call('HSET', job.key, 'reason', options.reason)
+  end
+  Counters.finished(queue, 1, job.bytes, state)
+  Index.remove(ctx, queue, job)
+  Finished.add(ctx, queue, job, state, event)
+  count_finish(ctx, queue, job, state, options)
+  if awaits_first_run(ctx, job) then
+    call('HSET', job.key, 'due_at', int(job.due_at))
+  end
+  if job.extended then
+    Hooks.job_ended(ctx, job, state)
+  end
+end
+
+-- Fails a waiting job. The event does not name the caller, who may belong to another project.
+function Transitions.fail_as_system(ctx, job, reason)
+  local caller = ctx.caller
+  ctx.caller = Events.SYSTEM_CALLER
+  Transitions.finish(ctx, job, 'failed', '', { reason = reason })
+  ctx.caller = caller
+end
+
+-- Returns a score near the front for a job that changes its group or lowers its limit, and nil for any other job.
+-- A higher limit goes to the back, because it has no effect while jobs with the old limit lead the group.
+local function score_after_regrouping(ctx, queue, job, options)
+  local priority = job.priority or 0
+  if options.group ~= job.group then
+    return Groups.score_after_move(ctx, queue, options.group, priority)
+  end
+  if (options.group_limit or 1) < (job.group_limit or 1) then
+    return 1 - priority * Queues.PRIORITY_STEP
+  end
+end
+
+local function return_to_queue(ctx, job, event_name, attempts, options)
+  local queue = Queues.get(ctx, job.project, job.kind)
+  local event = record(ctx, event_name, queue, job, attempts, options)
+  Index.remove(ctx, queue, job)
+  Timers.promote(ctx) -- jobs that are already due go ahead of this one
+  if job.owner and event_name ~= 'job.deferred' then
+    Attempts.save(job.key)
+  end
+  call('HSET', job.key, 'state', 'queued', 'last_event', event, 'changed_at', ctx.now_text, 'attempts', attempts)
+  call('HDEL', job.key, 'owner', 'holder', 'lease_until', 'ready_at')
+  job.attempts = attempts
+  job.lease_until = false
+  job.last_event = event
+  local score = options.group and score_after_regrouping(ctx, queue, job, options)
+  if options.group then
+    set_group(job, options)
+  end
+  if job.after_any and event_name == 'job.requeued' then
+    Dependencies.refresh(ctx, job)
+  end
+  Index.add(ctx, queue, job, options.due_at, score, event_name == 'job.released')
+end
+
+-- Returns a claimed job to the queue. The attempt stays used, so with a delay the job is retrying.
+function Transitions.release(ctx, job, options)
+  local ms = run_time(ctx, job)
+  return_to_queue(ctx, job, 'job.released', job.attempts or '0', options)
+  Metrics.add(Queues.get(ctx, job.project, job.kind), 'released', ms)
+end
+
+-- The empty field stays, so that `shampoo doctor` still expects `extended`.
+local function remove_deadline(job)
+  if not job.start_by then
+    return
+  end
+  job.start_by = ''
+  call('HSET', job.key, 'start_by', '')
+end
+
+-- Returns a claimed job to the queue and refunds the attempt. It keeps its deadline, unless its work has `started`.
+function Transitions.defer(ctx, job, options)
+  if options.started then
+    remove_deadline(job)
+  end
+  -- A claim that only sorts a job into its group does no work. Any other may have used the rate-limited resource.
+  local regrouped = options.group and (options.group ~= job.group or (options.group_limit or 1) ~= job.group_limit)
+  if regrouped and Throttle.refund(ctx, job) then
+    Index.watch_rate(ctx, job.kind, 1)
+  end
+  return_to_queue(ctx, job, 'job.deferred', int(math.max(0, (tonumber(job.attempts) or 0) - 1)), options)
+  Metrics.add(Queues.get(ctx, job.project, job.kind), 'deferred')
+end
+
+-- Makes a delayed or retrying job claimable now.
+function Transitions.expedite(ctx, job)
+  return_to_queue(ctx, job, 'job.expedited', job.attempts or '0', NONE)
+end
+
+-- Queues a failed or exhausted job again, with all its attempts and no deadline. If it never ran, it keeps its delay.
+function Transitions.requeue(ctx, job)
+  local options = NONE
+  if awaits_first_run(ctx, job) then
+    options = { due_at = job.due_at }
+  end
+  remove_deadline(job)
+  return_to_queue(ctx, job, 'job.requeued', '0', options)
+  call('HDEL', job.key, 'expiries')
+  local queue = Queues.get(ctx, job.project, job.kind)
+  if job.unique_key then
+    Unique.take(ctx, queue, job.id, job.unique_key)
+  end
+  if job.state ~= 'failed' then
+    return
+  end
+  call('HDEL', job.key, 'result_ref', 'reason', 'cancelled')
+  Finished.remove_failed(ctx, queue, job)
+  Counters.finished(queue, -1, job.bytes, 'failed')
+end
+
+return Transitions

@@ -1,0 +1,339 @@
+-- Concurrency groups: a job is claimed only while its project and group have fewer leases than its `group_limit`.
+--
+-- Grouped jobs wait in a queue of their own. While the first of them may run, a marker with its score, `@<group>`,
+-- represents it in the ready queue. A full group therefore costs a claim nothing, however many jobs wait in it.
+-- Each kind has its own queue and marker. A free slot is kept for the kind whose job is next (see turns.lua).
+--
+--   grouped:<project>:<kind>:<group>   waiting job IDs, scored as in the ready queue
+--   group_leases:<project>:<group>     the jobs that hold the group's slots
+--   group_slots:<project>              those jobs to their groups, to free the slot of a job whose hash is lost
+--   group_kinds:<project>:<group>      the kinds that have waiting jobs, by their first job's score
+--   group_stopping:<project>:<group>   `<job ID> <fence>` of cancelled jobs that still use a slot, by lease expiry
+--   group_delays                       `<project>:<group>` by the end of its delay, until which it counts as full
+--   unblocking                         groups with more kinds than one step handles, and where to continue
+local Codec = require('lib.codec')
+local Controls = require('engine.scheduling.controls')
+local Counters = require('engine.store.counters')
+local Demand = require('engine.scheduling.demand')
+local Expiring = require('lib.expiring')
+local Limits = require('limits')
+local Queues = require('engine.store.queues')
+local Rechecks = require('engine.scheduling.rechecks')
+local Turns = require('engine.scheduling.turns')
+
+local call = redis.call
+local escape = Codec.escape
+local KINDS_PER_STEP = 16
+local DELAYS_PER_STEP = 16
+local MAX_MARKERS_SKIPPED = 100
+local DAY_MS = 86400000
+local Groups = { MARKER = '@' }
+
+function Groups.key(ctx, index, project, group)
+  return ctx.prefix .. index .. ':' .. escape(project) .. ':' .. group
+end
+
+function Groups.line(ctx, project, group)
+  return Turns.line(ctx, 'group', escape(project) .. ':' .. group)
+end
+
+function Groups.slots_key(ctx, project)
+  return ctx.prefix .. 'group_slots:' .. project
+end
+
+function Groups.queue_key(ctx, queue, group)
+  return Groups.key(ctx, 'grouped', queue.project, escape(queue.kind) .. ':' .. group)
+end
+
+-- Keeps all jobs of a group from being claimed before a time. A longer delay stays in force.
+function Groups.delay(ctx, project, group, ends_at)
+  call('ZADD', ctx.prefix .. 'group_delays', 'GT', Codec.int(ends_at), escape(project) .. ':' .. group)
+end
+
+-- Returns when a group's delay ends, if it has one. That can be in the past until `end_delays` has run.
+function Groups.delayed_until(ctx, project, group)
+  return tonumber(call('ZSCORE', ctx.prefix .. 'group_delays', escape(project) .. ':' .. group))
+end
+
+-- Returns the number of slots in use, and how many of them belong to cancelled jobs.
+function Groups.used_slots(ctx, project, group)
+  if Groups.delayed_until(ctx, project, group) then
+    return math.huge, 0
+  end
+  local stopping = call('ZCOUNT', Groups.key(ctx, 'group_stopping', project, group), '(' .. ctx.now_text, '+inf')
+  return call('SCARD', Groups.key(ctx, 'group_leases', project, group)) + stopping, stopping
+end
+
+-- Returns the job at a rank of a group's queue, its score and its limit.
+function Groups.peek(ctx, queue_key, rank)
+  local job_id, score = unpack(call('ZRANGE', queue_key, Codec.TEXT[rank], Codec.TEXT[rank], 'WITHSCORES'))
+  if not job_id then
+    return nil
+  end
+  return job_id, score, tonumber(redis.pcall('HGET', ctx.prefix .. 'job:' .. job_id, 'group_limit')) or 1
+end
+
+-- Returns the first waiting job, its score, and whether the group has a slot for it.
+function Groups.head(ctx, queue, group)
+  local job_id, score, limit = Groups.peek(ctx, Groups.queue_key(ctx, queue, group), 0)
+  return job_id, score, job_id and Groups.used_slots(ctx, queue.project, group) < limit
+end
+
+-- Returns how many slots to keep for another kind's jobs that are ahead of `score`.
+local function slots_for_rival(ctx, line, rival, group, used, score)
+  local key = Groups.queue_key(ctx, rival, group)
+  local job_id, _, limit = Groups.peek(ctx, key, 0)
+  if not job_id or used >= limit or Controls.capacity(ctx, rival.kind) <= 0 then
+    return 0
+  end
+  local slots = math.huge -- if the claim in progress can take the rival's jobs, even though it has missed its turn
+  if not (ctx.demand and Demand.has_room(ctx.demand, rival.kind)) then
+    slots = Turns.slots_to_keep(ctx, line, rival)
+  end
+  return slots > 1 and call('ZCOUNT', key, '-inf', '(' .. score) or slots
+end
+
+-- Returns how many of a group's slots are left for a job with this score and limit, after those in use and those for
+-- the older jobs of other kinds. Also returns the line if it had to look along it. It writes nothing.
+function Groups.slots_left(ctx, queue, group, used, score, limit)
+  local free = limit - used
+  if free <= 0 then
+    return free
+  end
+  local key = Groups.key(ctx, 'group_kinds', queue.project, group)
+  local line = Groups.line(ctx, queue.project, group)
+  for _, kind in ipairs(call('ZRANGE', key, '-inf', '(' .. score, 'BYSCORE', 'LIMIT', 0, Turns.MAX_RIVALS)) do
+    if kind ~= queue.kind then
+      free = free - slots_for_rival(ctx, line, Queues.get(ctx, queue.project, kind), group, used, score)
+    end
+    if free <= 0 then
+      break
+    end
+  end
+  return free, line
+end
+
+-- Whether such a job gets a slot.
+function Groups.has_turn(ctx, queue, group, used, score, limit)
+  local slots, line = Groups.slots_left(ctx, queue, group, used, score, limit)
+  if line then
+    Turns.save(ctx, line, slots)
+  end
+  return slots > 0
+end
+
+-- No script runs when the lease of a cancelled job ends.
+local function recheck_when_stopped(ctx, project, group)
+  local key = Groups.key(ctx, 'group_stopping', project, group)
+  local ends_at = call('ZRANGE', key, '(' .. ctx.now_text, '+inf', 'BYSCORE', 'LIMIT', 0, 1, 'WITHSCORES')[2]
+  Rechecks.add(ctx, 'group', escape(project) .. ':' .. group, tonumber(ends_at))
+end
+
+-- Sets the profile's `group_waits_until`, which makes plain claims subscribe for the next one to two days. They cannot
+-- tell that a group has refused them, because they never see its jobs.
+local function note_waiting_job(ctx)
+  if (ctx.group_waits_until or 0) > ctx.now + DAY_MS then
+    return
+  end
+  ctx.group_waits_until = ctx.now + 2 * DAY_MS
+  call('HSET', ctx.profile_key, 'group_waits_until', Codec.int(ctx.group_waits_until))
+end
+
+-- Records a kind's first waiting job in `group_kinds`. Returns its score if it may be claimed.
+local function update_head(ctx, queue, group)
+  local kinds = Groups.key(ctx, 'group_kinds', queue.project, group)
+  local job_id, score, limit = Groups.peek(ctx, Groups.queue_key(ctx, queue, group), 0)
+  if not job_id then
+    call('ZREM', kinds, queue.kind)
+    return nil
+  end
+  call('ZADD', kinds, score, queue.kind)
+  local used, stopping = Groups.used_slots(ctx, queue.project, group)
+  if Groups.has_turn(ctx, queue, group, used, score, limit) then
+    return score
+  end
+  note_waiting_job(ctx)
+  if stopping > 0 then
+    recheck_when_stopped(ctx, queue.project, group)
+  end
+end
+
+-- Adds, moves or removes the group's marker to match its first waiting job.
+function Groups.update_marker(ctx, queue, group)
+  local score = update_head(ctx, queue, group)
+  if score then
+    Counters.add(ctx, queue, 'markers', call('ZADD', Queues.key(ctx, 'ready', queue), score, Groups.MARKER .. group))
+    Queues.activate(ctx, queue, score)
+    queue.wakeups = queue.wakeups + 1
+  elseif Queues.remove(ctx, queue, Groups.MARKER .. group) then
+    Counters.add(ctx, queue, 'markers', -1)
+    queue.wakeups = math.max(0, queue.wakeups - 1)
+  end
+end
+
+-- Returns the score of the first ungrouped job of a priority, or else the end of that priority's scores.
+local function ungrouped_front(ctx, queue, start)
+  local key = Queues.key(ctx, 'ready', queue)
+  local stop = Codec.int(start + Queues.PRIORITY_STEP)
+  for _, entry in ipairs(call('ZRANGE', key, Codec.int(start), stop, 'BYSCORE', 'LIMIT', 0, MAX_MARKERS_SKIPPED)) do
+    if entry:sub(1, 1) ~= Groups.MARKER then
+      return call('ZSCORE', key, entry)
+    end
+  end
+  return stop
+end
+
+-- Returns the score for a claimed job that moves to a group: behind that group's older jobs, but ahead of the ungrouped
+-- backlog. This approximates its old score, which is not stored because that would make every job more expensive.
+function Groups.score_after_move(ctx, queue, group, priority)
+  local start = -priority * Queues.PRIORITY_STEP
+  queue.fronts = queue.fronts or {} -- cached for this call
+  queue.fronts[priority] = queue.fronts[priority] or ungrouped_front(ctx, queue, start)
+  local last = call(
+    'ZRANGE',
+    Groups.queue_key(ctx, queue, group),
+    '(' .. queue.fronts[priority],
+    Codec.int(start),
+    'BYSCORE',
+    'REV',
+    'LIMIT',
+    '0',
+    '1',
+    'WITHSCORES'
+  )[2]
+  return (tonumber(last) or start) + 1
+end
+
+-- Adds a waiting job.
+function Groups.push(ctx, queue, group, job_id, score)
+  local key = Groups.queue_key(ctx, queue, group)
+  Counters.add(ctx, queue, 'grouped', call('ZADD', key, Codec.int(score), job_id))
+  if call('ZRANK', key, job_id) > 0 then
+    return
+  end
+  Queues.register(ctx, queue)
+  Groups.update_marker(ctx, queue, group)
+  ctx.check_timer_polls = true -- this may be the first job that waits for a timer of the group
+end
+
+-- Removes any number of waiting jobs.
+function Groups.remove(ctx, queue, group, job_ids)
+  local key = Groups.queue_key(ctx, queue, group)
+  if job_ids[1] then
+    Counters.add(ctx, queue, 'grouped', -call('ZREM', key, unpack(job_ids)))
+  end
+  Groups.update_marker(ctx, queue, group)
+end
+
+-- Markers of the group's other kinds stay in their queues. The claim that meets one checks it again.
+function Groups.take_slots(ctx, project, group, job_ids)
+  local fields = {}
+  for n, job_id in ipairs(job_ids) do
+    fields[2 * n - 1] = job_id
+    fields[2 * n] = group
+  end
+  call('SADD', Groups.key(ctx, 'group_leases', project, group), unpack(job_ids))
+  call('HSET', Groups.slots_key(ctx, project), unpack(fields))
+end
+
+-- Returns the rank that follows a cursor, `<score> <kind>`. Kinds can share a score, and the kind may have moved.
+local function rank_after(key, cursor)
+  local score, kind = (cursor or ''):match('^(%-?%d+) (.*)')
+  if not score then
+    return 0
+  end
+  if tonumber(call('ZSCORE', key, kind)) == tonumber(score) then
+    return call('ZRANK', key, kind) + 1
+  end
+  return call('ZCOUNT', key, '-inf', '(' .. score)
+end
+
+-- Updates the markers of a group's kinds, in order. If they are many, it leaves the rest for `continue_unblocking`.
+function Groups.unblock(ctx, project, group, cursor)
+  local name = escape(project) .. ':' .. group
+  local key = ctx.prefix .. 'group_kinds:' .. name
+  local first = rank_after(key, cursor)
+  local kinds = call('ZRANGE', key, first, first + KINDS_PER_STEP - 1, 'WITHSCORES')
+  for n = 1, #kinds, 2 do
+    Groups.update_marker(ctx, Queues.get(ctx, project, kinds[n]), group)
+  end
+  if #kinds < 2 * KINDS_PER_STEP then
+    return
+  end
+  local last_kind = kinds[#kinds - 1]
+  local last_score = kinds[#kinds]
+  call('HSET', ctx.prefix .. 'unblocking', name, Codec.int(tonumber(last_score)) .. ' ' .. last_kind)
+  Rechecks.set_next_due(ctx, 0)
+end
+
+function Groups.free_slots(ctx, project, group, job_ids)
+  call('HDEL', Groups.slots_key(ctx, project), unpack(job_ids))
+  local freed = call('SREM', Groups.key(ctx, 'group_leases', project, group), unpack(job_ids)) > 0
+  if freed then
+    Groups.unblock(ctx, project, group)
+  end
+end
+
+-- Keeps a slot in use for a job that is cancelled while it runs, until `end_stopping` or the end of its lease.
+function Groups.begin_stopping(ctx, job)
+  local key = Groups.key(ctx, 'group_stopping', job.project, job.group)
+  Expiring.add(ctx, key, job.id .. ' ' .. job.fence, tonumber(job.lease_until), Limits.lease_max * 1000)
+end
+
+-- Frees the slot of a cancelled job whose handler has stopped. Returns whether it had one.
+function Groups.end_stopping(ctx, job, fence)
+  local key = Groups.key(ctx, 'group_stopping', job.project, job.group)
+  if call('ZREM', key, job.id .. ' ' .. fence) == 0 then
+    return false
+  end
+  Groups.unblock(ctx, job.project, job.group)
+  return true
+end
+
+-- Whether cancelled jobs still use slots of a group.
+function Groups.has_stopping(ctx, project, group)
+  local _, stopping = Groups.used_slots(ctx, project, group)
+  return stopping > 0
+end
+
+-- Frees the slots of a group's cancelled jobs, whose handlers may still run.
+function Groups.drop_stopping(ctx, project, group)
+  call('DEL', Groups.key(ctx, 'group_stopping', project, group))
+  Groups.unblock(ctx, project, group)
+end
+
+-- Ends a group's delay early.
+function Groups.end_delay(ctx, project, group)
+  call('ZREM', ctx.prefix .. 'group_delays', escape(project) .. ':' .. group)
+  Groups.unblock(ctx, project, group)
+end
+
+-- Ends some of the delays that are over. Returns when the next one ends.
+function Groups.end_delays(ctx)
+  local key = ctx.prefix .. 'group_delays'
+  for _ = 1, DELAYS_PER_STEP do
+    local name, ends_at = unpack(call('ZRANGE', key, '0', '0', 'WITHSCORES'))
+    if not name or tonumber(ends_at) > ctx.now then
+      return tonumber(ends_at) or math.huge
+    end
+    local project, group = Codec.split(name)
+    call('ZREM', key, name)
+    Groups.unblock(ctx, project, group)
+  end
+  return 0
+end
+
+-- Does one step of the work that `unblock` left. Returns whether there may be more.
+function Groups.continue_unblocking(ctx)
+  local key = ctx.prefix .. 'unblocking'
+  if call('EXISTS', key) == 0 then
+    return false
+  end
+  local name, cursor = unpack(call('HRANDFIELD', key, '1', 'WITHVALUES'))
+  local project, group = Codec.split(name)
+  call('HDEL', key, name)
+  Groups.unblock(ctx, project, group, cursor)
+  return true
+end
+
+return Groups

@@ -1,0 +1,163 @@
+-- When waiters have to poll. No script runs when a timer becomes due, so one waiter polls at that time, and a second a
+-- little later in case the first has died. Only timers that may give an idle worker a job count, and only such a worker
+-- polls for them. The others wait for a routine poll, so one tenant's delays and rate limits keep no other awake.
+local Codec = require('lib.codec')
+local Controls = require('engine.scheduling.controls')
+local Limits = require('limits')
+local Queues = require('engine.store.queues')
+local Subscriptions = require('engine.scheduling.subscriptions')
+local Throttle = require('engine.scheduling.throttle')
+
+local call = redis.call
+local int = Codec.int
+local BACKUP_DELAY_MS = 1000
+local UNCHECKED_POLL_MS = 1000
+local DEADLINE_POLL_MS = 500 -- the least wait, because a deadline may pass in every millisecond
+local PAGE_SIZE = 16
+local Polls = {}
+
+local function is_awaited(ctx, queue)
+  local is_paused = Controls.limit(ctx, queue.kind) == 0
+  if is_paused or Controls.is_drained(ctx, 'project', queue.project) then
+    return false
+  end
+  return Subscriptions.has_idle_worker(ctx, queue)
+end
+
+-- Each of these returns a queue that an idle worker awaits, among those that a timer concerns.
+
+local function awaited_queue(ctx, name)
+  local queue = Queues.get(ctx, Codec.split(name))
+  return is_awaited(ctx, queue) and queue
+end
+
+local function awaited_in_kind(ctx, kind)
+  for _, project in ipairs(call('ZRANGE', ctx.prefix .. 'rotation:' .. kind, 0, PAGE_SIZE - 1)) do
+    local queue = Queues.get(ctx, project, kind)
+    if is_awaited(ctx, queue) then
+      return queue
+    end
+  end
+end
+
+local function awaited_in_group(ctx, name)
+  local project = Codec.split(name)
+  for _, kind in ipairs(call('ZRANGE', ctx.prefix .. 'group_kinds:' .. name, 0, PAGE_SIZE - 1)) do
+    local queue = Queues.get(ctx, project, kind)
+    if is_awaited(ctx, queue) then
+      return queue
+    end
+  end
+end
+
+local function awaited_in_recheck(ctx, member)
+  local target, name = member:match('^(%S*) ?(.*)')
+  if target == 'kind' then
+    return awaited_in_kind(ctx, name)
+  end
+  return awaited_in_group(ctx, name)
+end
+
+local INDEXES = {
+  { name = 'timers', find = awaited_queue },
+  { name = 'group_delays', find = awaited_in_group },
+  { name = 'rechecks', find = awaited_in_recheck },
+}
+
+-- Returns the time of an index's first awaited timer before `horizon`, and its queue.
+local function first_in_index(ctx, index, horizon)
+  local key = ctx.prefix .. index.name
+  local timers = call('ZRANGE', key, '-inf', '(' .. int(horizon), 'BYSCORE', 'LIMIT', 0, PAGE_SIZE, 'WITHSCORES')
+  for n = 1, #timers, 2 do
+    local queue = index.find(ctx, timers[n])
+    if queue then
+      return tonumber(timers[n + 1]), queue
+    end
+  end
+  if #timers < 2 * PAGE_SIZE then
+    return math.huge
+  end
+  -- One of the timers beyond the page may be awaited. Polling for each page of them would be a busy loop.
+  return math.max(tonumber(timers[#timers]), ctx.now + UNCHECKED_POLL_MS)
+end
+
+-- Returns the time of the first awaited timer, or else `horizon`, and the timer's queue if that is known.
+local function first_awaited(ctx, horizon)
+  if ctx.next_due == 0 or ctx.next_due >= horizon then
+    return math.min(ctx.next_due, horizon)
+  end
+  local due = horizon
+  local due_queue
+  for _, index in ipairs(INDEXES) do
+    local at, queue = first_in_index(ctx, index, due)
+    if at < due then
+      due = at
+      due_queue = queue
+    end
+  end
+  for kind in pairs(Throttle.rates(ctx)) do
+    local at = Throttle.blocked_until(ctx, kind)
+    local queue = at and at < due and awaited_in_kind(ctx, kind)
+    if queue then
+      due = at
+      due_queue = queue
+    end
+  end
+  return due, due_queue
+end
+
+-- Returns the time at which another waiter has to poll, if one has to, and the queue that it should wait for, if any.
+function Polls.unassigned(ctx)
+  local key = ctx.prefix .. 'sleepers'
+  local horizon = ctx.now + Limits.wait_poll
+  -- An overdue job may release a dependent of any kind when it fails, so any waiter polls for it.
+  local deadline = math.max(ctx.next_deadline, ctx.now + DEADLINE_POLL_MS)
+  local due, queue = first_awaited(ctx, math.min(horizon, deadline))
+  if due >= horizon then
+    return nil
+  end
+  due = math.max(due, ctx.now)
+  if call('ZCOUNT', key, ctx.now_text, int(due)) == 0 then
+    return due, queue
+  end
+  if call('ZCOUNT', key, ctx.now_text, int(due + BACKUP_DELAY_MS)) < 2 then
+    return due + BACKUP_DELAY_MS, queue
+  end
+end
+
+-- Returns when a new waiter polls next. `list` is the key of its list in subscriptions.lua, if it is in one.
+function Polls.next_for(ctx, list)
+  local routine = ctx.now + Limits.wait_poll
+  local at, queue = Polls.unassigned(ctx)
+  if not at then
+    return routine
+  end
+  if not queue then
+    return math.min(at, routine)
+  end
+  for candidate in Subscriptions.idle_lists(ctx, queue) do
+    if candidate == list then
+      return math.min(at, routine)
+    end
+  end
+  ctx.check_timer_polls = true
+  return routine
+end
+
+-- Returns a waiter that would otherwise poll later than `at`, and that waits for the queue if there is one.
+function Polls.choose_waiter(ctx, at, queue)
+  local sleepers = ctx.prefix .. 'sleepers'
+  if not queue then
+    return call('ZRANGE', sleepers, '+inf', '(' .. int(at), 'BYSCORE', 'REV', 'LIMIT', '0', '1')[1]
+  end
+  for list in Subscriptions.idle_lists(ctx, queue) do
+    for _, member in ipairs(call('ZRANGE', list, '0', '2', 'REV')) do -- at most two of them poll earlier
+      local waiter = member:match('^%S*')
+      if (tonumber(call('ZSCORE', sleepers, waiter)) or 0) > at then
+        return waiter
+      end
+    end
+  end
+end
+
+return Polls

@@ -1,0 +1,166 @@
+-- Which queues have a worker, and which of those workers are idle.
+--
+-- A subscription is a set of kinds and of projects. Workers that want the same jobs share one, and it is indexed only
+-- once in a while, so a worker pays little for having many kinds. A lookup intersects the index of a kind with that of
+-- a project. It costs as much as the smaller of the two, so other tenants' workers add nothing to it.
+--
+--   subscription:<ID>               when it was last indexed
+--   kind_subscribers:<kind>         subscription IDs by expiry; the kind '' means any
+--   project_subscribers:<project>   the same; the project '*' means any
+--   idle:<ID>                       its lists of waiters by expiry, each named by the kinds that they have no slot for
+--   waiting:<ID>:<digest>           one such list: `<waiter> <client ID>` by expiry (see waiters.lua)
+local Auth = require('lib.auth')
+local Codec = require('lib.codec')
+local Demand = require('engine.scheduling.demand')
+local Expiring = require('lib.expiring')
+
+local call = redis.call
+local concat = table.concat
+local sha1 = redis.sha1hex
+local TTL_MS = 30000
+local REFRESH_MS = 10000
+local MAX_LISTS = 1000
+local IDS_PER_COMMAND = 1000
+local ANY_PROJECT = { '*' }
+local HAS_SUSPECT = '\n' -- no kind contains this character
+local Subscriptions = {}
+
+local function is_fresh(ctx, key)
+  local age = ctx.now - (tonumber(call('GET', key)) or -math.huge)
+  return age >= 0 and age < REFRESH_MS
+end
+
+-- Records that the caller is a live worker for the demand's queues. Returns the subscription's ID.
+function Subscriptions.renew(ctx, demand)
+  local projects = demand.projects or ctx.star and ANY_PROJECT or Auth.few_projects(ctx) or Auth.projects(ctx)
+  local id = sha1(#projects .. '\t' .. concat(projects, '\t') .. '\n' .. concat(demand.kinds, '\t')):sub(1, 20)
+  local key = ctx.prefix .. 'subscription:' .. id
+  if is_fresh(ctx, key) then
+    return id
+  end
+  call('SET', key, ctx.now_text, 'PX', Codec.TEXT[TTL_MS])
+  for _, kind in ipairs(demand.kinds) do
+    Expiring.add(ctx, ctx.prefix .. 'kind_subscribers:' .. kind, id, ctx.now + TTL_MS, TTL_MS)
+  end
+  for _, project in ipairs(projects) do
+    Expiring.add(ctx, ctx.prefix .. 'project_subscribers:' .. project, id, ctx.now + TTL_MS, TTL_MS)
+  end
+  return id
+end
+
+-- Records that a worker has stopped. If others share the subscription, their next claim renews it.
+function Subscriptions.cancel(ctx, id)
+  call('DEL', ctx.prefix .. 'subscription:' .. id)
+end
+
+-- Returns the kinds for which the caller has no free slot left, each between tabs, and whether it runs a suspect.
+function Subscriptions.full_kinds(demand)
+  local full = {}
+  for n, kind in ipairs(demand.kinds) do
+    if Demand.free(demand, n) <= 0 then
+      full[#full + 1] = kind .. '\t'
+    end
+  end
+  if (demand.suspect_delay or 0) > 0 then
+    full[#full + 1] = HAS_SUSPECT
+  end
+  return '\t' .. concat(full)
+end
+
+function Subscriptions.list_key(ctx, id, full_kinds)
+  return ctx.prefix .. 'waiting:' .. id .. ':' .. sha1(full_kinds):sub(1, 20)
+end
+
+local function add_matches(ctx, ids, kind, project_key)
+  local kind_key = ctx.prefix .. 'kind_subscribers:' .. kind
+  local entries = call('ZINTER', '2', kind_key, project_key, 'AGGREGATE', 'MIN', 'WITHSCORES')
+  for n = #entries, 2, -2 do -- the newest first
+    if tonumber(entries[n]) > ctx.now then
+      ids[#ids + 1] = entries[n - 1]
+    end
+  end
+end
+
+-- Returns the IDs of the subscriptions that include a queue, the most specific first. They are read once per call.
+local function find(ctx, queue)
+  if queue.subscriptions then
+    return queue.subscriptions
+  end
+  -- Starting from the project keeps the response time from revealing whether other tenants have workers of the kind.
+  local ids = {}
+  local project_keys = {}
+  for _, project in ipairs({ queue.project, '*' }) do
+    local key = ctx.prefix .. 'project_subscribers:' .. project
+    if call('EXISTS', key) == 1 then
+      project_keys[#project_keys + 1] = key
+    end
+  end
+  for _, kind in ipairs({ queue.kind, '' }) do
+    for _, key in ipairs(project_keys) do
+      add_matches(ctx, ids, kind, key)
+    end
+  end
+  queue.subscriptions = ids
+  return ids
+end
+
+-- Whether a worker has recently asked for a queue's jobs.
+function Subscriptions.has_live_worker(ctx, queue)
+  for _, id in ipairs(find(ctx, queue)) do
+    if call('EXISTS', ctx.prefix .. 'subscription:' .. id) == 1 then
+      return true
+    end
+  end
+  return false
+end
+
+-- Returns an iterator over the keys of the lists whose waiters have a free slot for a queue's jobs.
+-- With `is_suspect`, it leaves out the waiters that already run a suspect.
+function Subscriptions.idle_lists(ctx, queue, is_suspect)
+  local ids = find(ctx, queue)
+  local needle = '\t' .. queue.kind .. '\t'
+  local position = 0
+  local lists = {}
+  return function()
+    while lists[1] or ids[position + 1] do
+      local full_kinds = table.remove(lists)
+      if not full_kinds then
+        position = position + 1
+        local key = ctx.prefix .. 'idle:' .. ids[position]
+        lists = call('ZRANGE', key, ctx.now_text, '+inf', 'BYSCORE', 'LIMIT', '0', Codec.TEXT[MAX_LISTS])
+      elseif not (full_kinds:find(needle, 1, true) or is_suspect and full_kinds:find(HAS_SUSPECT)) then
+        return Subscriptions.list_key(ctx, ids[position], full_kinds)
+      end
+    end
+  end
+end
+
+function Subscriptions.has_idle_worker(ctx, queue)
+  local next_list = Subscriptions.idle_lists(ctx, queue)
+  return next_list() ~= nil
+end
+
+-- Returns a stand-in for a kind's queues in several projects, which has a live or an idle worker if any of them has.
+-- For 100 waiting projects that takes four commands, where a look at each would take 500.
+function Subscriptions.merge(ctx, kind, projects)
+  local keys = { ctx.prefix .. 'project_subscribers:*' }
+  for n, project in ipairs(projects) do
+    keys[n + 1] = ctx.prefix .. 'project_subscribers:' .. project
+  end
+  local candidates = call('ZUNION', #keys, unpack(keys))
+  local ids = {}
+  for first = 1, #candidates, IDS_PER_COMMAND do
+    local last = math.min(#candidates, first + IDS_PER_COMMAND - 1)
+    for _, name in ipairs({ kind, '' }) do
+      local expiries = call('ZMSCORE', ctx.prefix .. 'kind_subscribers:' .. name, unpack(candidates, first, last))
+      for n, expires_at in ipairs(expiries) do
+        if expires_at and tonumber(expires_at) > ctx.now then
+          table.insert(ids, candidates[first + n - 1])
+        end
+      end
+    end
+  end
+  return { kind = kind, subscriptions = ids }
+end
+
+return Subscriptions

@@ -1,0 +1,229 @@
+-- Counts what happens to jobs: by kind for Prometheus, and by project and minute for rates.lua.
+--
+-- A call costs one increment, in the small hash `metrics_recent`. When that is full, it is emptied into the totals and
+-- the rates, so a reader must add it to those. Its fields are `<minute> <series> <bucket> <queue's name>`.
+-- The totals, in the hash `metrics`, are `<series> <bucket> <kind>`.
+--
+-- The series are `created`, `wait` and the outcomes, so one field counts both an outcome and its run time.
+-- A bucket is the upper bound of a duration in ms, `inf`, `-` for no duration, or `sum` for the durations' sum.
+-- The field `order - <kind>` rises with each new kind, so that every scrape picks the same kinds to report by name.
+--
+-- The recent counts also show which queues were claimed from lately. When they are emptied, that much is kept for a few
+-- minutes in `rates:claimed:minute:<minute>`: a queue's name to the minute of its latest claim or run.
+--
+-- A corrupt hash must not interrupt a state change, hence pcall.
+local Codec = require('lib.codec')
+local Memo = require('lib.memo')
+local Rates = require('engine.store.rates')
+
+local call = redis.call
+local try_call = redis.pcall
+local format = string.format
+local pairs = pairs
+local TEXT = Codec.TEXT
+local BOUNDS = { 5, 25, 100, 250, 500, 1000, 2500, 5000, 10000, 30000, 60000, 300000, 900000, 3600000, math.huge }
+local MAX_RECENT_FIELDS = 100
+local MAX_FIELDS = 10000
+local MINUTE_MS = 60000
+local LATELY_MINUTES = 5
+
+-- A recent value has a count in its last seven digits, and the sum of the durations in the digits before them.
+-- Longer durations could overflow that number, so they go to the bucket `sum`, whose value is plain.
+local COUNT_DIGITS = 7
+local MAX_PACKED_MS = 60000
+local PACKED_MS = 10 ^ COUNT_DIGITS
+
+-- By series, the middle part of its fields: one per bound, `untimed` and `sum`.
+local FIELDS = Memo.new(function(series)
+  local fields = { untimed = ' ' .. series .. ' - ', sum = ' ' .. series .. ' sum ' }
+  for n, bound in ipairs(BOUNDS) do
+    fields[n] = ' ' .. series .. ' ' .. (bound < math.huge and TEXT[bound] or 'inf') .. ' '
+  end
+  return fields
+end)
+local Metrics = {}
+
+-- Counts a claim (`wait`) or an outcome, with its duration if it has one. Buffered until `flush`.
+function Metrics.add(queue, series, ms)
+  -- Sized for one job.
+  if not queue.metrics then
+    queue.metrics = { first = nil }
+  end
+  local buffer = queue.metrics
+  local fields = FIELDS[series]
+  local field = fields.untimed
+  local amount = 1
+  if ms then
+    local n = 1
+    while ms > BOUNDS[n] do
+      n = n + 1
+    end
+    field = fields[n]
+    if ms > MAX_PACKED_MS then
+      buffer[fields.sum] = (buffer[fields.sum] or 0) + ms
+    elseif ms > 0 then
+      amount = ms * PACKED_MS + 1
+    end
+  end
+  buffer[field] = (buffer[field] or 0) + amount
+end
+
+local function parse_entry(field, value)
+  local minute, series, bucket, queue_name = field:match('^(%d+) (%l+) (%S+) (.*)$')
+  if not minute then
+    return nil
+  end
+  local project, kind = Codec.split(queue_name)
+  local entry = { minute = tonumber(minute), series = series, bucket = bucket, project = project, kind = kind }
+  entry.queue_name = queue_name
+  if bucket == 'sum' then
+    entry.count = 0
+    entry.ms = tonumber(value) or 0
+  else
+    entry.count = tonumber(value:sub(-COUNT_DIGITS)) or 0
+    entry.ms = tonumber(value:sub(1, -COUNT_DIGITS - 1)) or 0
+  end
+  return entry
+end
+
+-- Returns the entries that are not yet in the totals and the rates: minute, series, bucket, project, kind, count, ms.
+function Metrics.read_recent(ctx)
+  local stored = call('HGETALL', ctx.prefix .. 'metrics_recent')
+  local entries = {}
+  for n = 1, #stored, 2 do
+    entries[#entries + 1] = parse_entry(stored[n], stored[n + 1])
+  end
+  return entries
+end
+
+-- Returns what the entries add to each field of the totals.
+function Metrics.sum_by_field(entries)
+  local amounts = {}
+  local function add(field, amount)
+    if amount > 0 then
+      amounts[field] = (amounts[field] or 0) + amount
+    end
+  end
+  for _, entry in ipairs(entries) do
+    if entry.series ~= 'created' then
+      add(entry.series .. ' ' .. entry.bucket .. ' ' .. entry.kind, entry.count)
+      add(entry.series .. ' sum ' .. entry.kind, entry.ms)
+    end
+  end
+  return amounts
+end
+
+local function current_minute(ctx)
+  return math.floor(ctx.now / MINUTE_MS)
+end
+
+local function claimed_key(ctx, minute)
+  return ctx.prefix .. 'rates:claimed:minute:' .. format('%d', minute)
+end
+
+-- Returns, by queue name, the latest minute with a claim or the end of a run, if that was lately.
+local function latest_claims(ctx, entries)
+  local minutes = {}
+  local since = current_minute(ctx) - LATELY_MINUTES
+  for _, entry in ipairs(entries) do
+    local is_claimer = entry.bucket ~= '-' and entry.series ~= 'expired'
+    if is_claimer and entry.minute >= (minutes[entry.queue_name] or since) then
+      minutes[entry.queue_name] = entry.minute
+    end
+  end
+  return minutes
+end
+
+-- Whether one of a queue's jobs was claimed, or ended a run, in this minute or the LATELY_MINUTES before it.
+function Metrics.was_claimed_lately(ctx, queue)
+  ctx.latest_claims = ctx.latest_claims or latest_claims(ctx, Metrics.read_recent(ctx))
+  if ctx.latest_claims[queue.name] then
+    return true
+  end
+  local since = current_minute(ctx) - LATELY_MINUTES
+  for minute = current_minute(ctx), since, -1 do
+    local latest = tonumber(call('HGET', claimed_key(ctx, minute), queue.name))
+    if latest then
+      return latest >= since
+    end
+  end
+  return false
+end
+
+local function keep_latest_claims(ctx, entries)
+  local key = claimed_key(ctx, current_minute(ctx))
+  local fields = {}
+  for name, minute in pairs(latest_claims(ctx, entries)) do
+    table.insert(fields, name)
+    table.insert(fields, format('%d', minute))
+  end
+  if not fields[1] then
+    return
+  end
+  call('HSET', key, unpack(fields))
+  call('PEXPIRE', key, format('%d', (LATELY_MINUTES + 1) * MINUTE_MS))
+end
+
+local function empty_recent(ctx)
+  local entries = Metrics.read_recent(ctx)
+  call('DEL', ctx.prefix .. 'metrics_recent')
+  for field, amount in pairs(Metrics.sum_by_field(entries)) do
+    try_call('HINCRBY', ctx.prefix .. 'metrics', field, format('%d', amount))
+  end
+  Rates.add(ctx, entries)
+  keep_latest_claims(ctx, entries)
+end
+
+local function register_kind(ctx, kind)
+  local key = ctx.prefix .. 'metrics'
+  local field = 'order - ' .. kind
+  if try_call('HEXISTS', key, field) == 0 then
+    call('HSET', key, field, call('HLEN', key))
+  end
+end
+
+-- Returns whether the field is new.
+local function increment(ctx, queue, middle, amount)
+  local field = TEXT[(ctx.now - ctx.now % MINUTE_MS) / MINUTE_MS] .. middle .. queue.name
+  return try_call('HINCRBY', ctx.prefix .. 'metrics_recent', field, format('%d', amount)) == amount
+end
+
+local function empty_if_full(ctx)
+  if call('HLEN', ctx.prefix .. 'metrics_recent') > MAX_RECENT_FIELDS then
+    empty_recent(ctx)
+  end
+end
+
+function Metrics.count_created(ctx, queue, count)
+  if increment(ctx, queue, FIELDS.created.untimed, count) then
+    pcall(empty_if_full, ctx)
+  end
+end
+
+function Metrics.flush(ctx, queue)
+  local buffer = queue.metrics
+  local has_grown = false
+  queue.metrics = false
+  for middle, amount in pairs(buffer) do
+    if increment(ctx, queue, middle, amount) then
+      has_grown = true
+    end
+  end
+  if not has_grown then
+    return
+  end
+  pcall(register_kind, ctx, queue.kind)
+  pcall(empty_if_full, ctx)
+end
+
+-- To a scraper this is a counter reset. Only kinds that are still in use come back.
+function Metrics.bound(ctx)
+  local key = ctx.prefix .. 'metrics'
+  if (tonumber(try_call('HLEN', key)) or 0) <= MAX_FIELDS then
+    return
+  end
+  pcall(empty_recent, ctx)
+  call('UNLINK', key)
+end
+
+return Metrics

@@ -1,0 +1,162 @@
+-- Queues of claimable jobs, one per project and kind, and the indexes that lead a claim to them.
+--
+--   ready:<project>:<kind>   job IDs and group markers (see groups.lua), by priority and then arrival
+--   kinds:<project>          kinds with a non-empty queue, by a lower bound of its first score, so a pop can leave it
+--   rotation:<kind>          projects with a non-empty queue of the kind ('' for any kind), in round-robin order
+--   queues                   the name, `<project>:<kind>`, of every queue that has jobs in any state
+--
+-- Order does not come from the clock, which can step back. A position is the number of the newest event plus the
+-- profile's `offset`, and one of the two rises for each new position.
+local Codec = require('lib.codec')
+local Events = require('lib.events')
+local Memo = require('lib.memo')
+
+local call = redis.call
+local format = string.format
+local int = Codec.int
+local unpack = unpack
+local ESCAPED = Memo.new(Codec.escape)
+local NUMBER = Codec.NUMBER
+local PRIORITY_STEP = 2 ^ 45 -- 201 priorities of 2^45 positions each fit a double exactly
+local MAX_PARKED = 10000 -- bounds the work of `unpark_all`; claims skip any further project one by one
+local Queues = { PRIORITY_STEP = PRIORITY_STEP, PARKED = 2 ^ 52 }
+
+-- Returns the call's handle for a queue. It collects the changes that index.lua writes once per batch.
+function Queues.get(ctx, project, kind)
+  local last = ctx.last_queue
+  local queues = ctx.queues
+  if last and last.project == project and last.kind == kind then
+    return last
+  end
+  local name = ESCAPED[project] .. ':' .. kind
+  local queue = queues and queues[name]
+  if not queue then
+    queue = { name = name, project = project, kind = kind, wakeups = 0, pushed = false }
+    if queues then
+      queues[#queues + 1] = queue
+    else
+      ctx.queues = { queue }
+    end
+  end
+  -- Most calls use one queue, and never need it by name.
+  if last then
+    queues[last.name] = last
+  end
+  ctx.last_queue = queue
+  return queue
+end
+
+-- Returns the key of one of a queue's indexes.
+function Queues.key(ctx, index, queue)
+  return ctx.prefix .. index .. ':' .. queue.name
+end
+
+-- Returns the lowest score in an index, or nil if it is empty.
+function Queues.first_score(key)
+  return tonumber(call('ZRANGE', key, '0', '0', 'WITHSCORES')[2])
+end
+
+-- Returns a score that sorts after all earlier ones of the same priority.
+function Queues.next_score(ctx, priority)
+  ctx.offset = ctx.offset + 1
+  ctx.offset_changed = true
+  return Events.newest(ctx) + ctx.offset - (priority or 0) * PRIORITY_STEP
+end
+
+function Queues.register(ctx, queue)
+  call('ZADD', ctx.prefix .. 'queues', '0', queue.name)
+end
+
+-- Makes a queue visible to claims after an entry with this score was added.
+function Queues.activate(ctx, queue, score)
+  if call('ZADD', ctx.prefix .. 'kinds:' .. queue.project, 'LT', score, queue.kind) == 0 then
+    return
+  end
+  local back = int(Queues.next_score(ctx))
+  call('ZADD', ctx.prefix .. 'rotation:' .. queue.kind, 'NX', back, queue.project)
+  call('ZADD', ctx.prefix .. 'rotation:', 'LT', back, queue.project) -- keeps its place, unless it is parked
+  Queues.register(ctx, queue)
+end
+
+-- Hides a project from the rotation of any kind, because all its waiting kinds have limits and their own rotations lead
+-- to it. Otherwise each claim of any kind would visit all 1,000 projects that wait for a full limit.
+function Queues.park(ctx, project)
+  local key = ctx.prefix .. 'rotation:'
+  local parked = int(Queues.PARKED)
+  if call('ZCOUNT', key, parked, parked) < MAX_PARKED then
+    call('ZADD', key, 'XX', parked, project)
+  end
+end
+
+-- Returns the parked projects to the back of the rotation. Call it when a kind has lost a limit.
+function Queues.unpark_all(ctx)
+  local key = ctx.prefix .. 'rotation:'
+  local parked = int(Queues.PARKED)
+  for _, project in ipairs(call('ZRANGE', key, parked, parked, 'BYSCORE', 'LIMIT', '0', int(MAX_PARKED))) do
+    call('ZADD', key, int(Queues.next_score(ctx)), project)
+  end
+end
+
+-- Hides an empty queue from claims.
+function Queues.deactivate(ctx, queue)
+  local kinds = ctx.prefix .. 'kinds:' .. queue.project
+  call('ZREM', kinds, queue.kind)
+  call('ZREM', ctx.prefix .. 'rotation:' .. queue.kind, queue.project)
+  if call('EXISTS', kinds) == 0 then
+    call('ZREM', ctx.prefix .. 'rotation:', queue.project)
+  end
+end
+
+-- Replaces the queue's lower bound in `kinds` with its actual first score.
+function Queues.tighten_bound(ctx, queue)
+  local score = call('ZRANGE', Queues.key(ctx, 'ready', queue), '0', '0', 'WITHSCORES')[2]
+  if not score then
+    return Queues.deactivate(ctx, queue)
+  end
+  call('ZADD', ctx.prefix .. 'kinds:' .. queue.project, score, queue.kind)
+end
+
+-- Adds a job. The write is buffered until `flush`.
+function Queues.push(queue, job_id, score)
+  local text = format('%d', score)
+  local pushed = queue.pushed
+  queue.wakeups = queue.wakeups + 1
+  if not pushed then
+    queue.pushed = { text, job_id }
+    return
+  end
+  local size = #pushed
+  pushed[size + 1] = text
+  pushed[size + 2] = job_id
+  if score < NUMBER[pushed[1]] then -- keep the lowest score first, for `flush`
+    pushed[size + 1] = pushed[1]
+    pushed[size + 2] = pushed[2]
+    pushed[1] = text
+    pushed[2] = job_id
+  end
+end
+
+function Queues.flush(ctx, queue)
+  local pushed = queue.pushed
+  if not pushed then
+    return
+  end
+  queue.pushed = false
+  call('ZADD', ctx.prefix .. 'ready:' .. queue.name, unpack(pushed))
+  Queues.activate(ctx, queue, pushed[1])
+end
+
+-- Removes an entry, and returns whether it was there.
+function Queues.remove(ctx, queue, entry)
+  Queues.flush(ctx, queue)
+  local key = Queues.key(ctx, 'ready', queue)
+  if call('ZREM', key, entry) == 0 then
+    return false
+  end
+  if call('EXISTS', key) == 0 then
+    Queues.deactivate(ctx, queue)
+  end
+  return true
+end
+
+return Queues

@@ -1,0 +1,37 @@
+-- Unique keys. `unique:<project>:<kind>` maps each `unique_key` to the unfinished job that holds it.
+local Queues = require('engine.store.queues')
+local Records = require('engine.store.records')
+
+local call = redis.call
+local Unique = {}
+
+local function index_key(ctx, project, kind)
+  return Queues.key(ctx, 'unique', Queues.get(ctx, project, kind))
+end
+
+-- Returns the ID of the job that holds a key, if any. The job's hash decides, because no script runs at the moment
+-- when its last lease expires, or its `ttl_seconds` end.
+function Unique.holder(ctx, project, kind, unique_key)
+  local job_id = call('HGET', index_key(ctx, project, kind), unique_key)
+  local job = job_id and Records.read(ctx, job_id)
+  return job
+    and job.project == project
+    and job.kind == kind
+    and job.unique_key == unique_key
+    and not (Records.is_finished(job) or Records.is_exhausted(ctx, job) or Records.is_overdue(ctx, job))
+    and job_id
+end
+
+function Unique.take(ctx, queue, job_id, unique_key)
+  call('HSET', Queues.key(ctx, 'unique', queue), unique_key, job_id)
+end
+
+-- Frees the key of a job that has ended, unless a newer job already has it.
+function Unique.free(ctx, job)
+  local key = index_key(ctx, job.project, job.kind)
+  if call('HGET', key, job.unique_key) == job.id then
+    call('HDEL', key, job.unique_key)
+  end
+end
+
+return Unique

@@ -1,0 +1,186 @@
+-- What keeps a job from being claimed. Functions return a reason code of operations/reports/explain.py, or nothing,
+-- and then the time at which it ends at the latest, if that is known.
+local Auth = require('lib.auth')
+local Controls = require('engine.scheduling.controls')
+local Groups = require('engine.scheduling.groups')
+local Queues = require('engine.store.queues')
+local Records = require('engine.store.records')
+local Throttle = require('engine.scheduling.throttle')
+local Turns = require('engine.scheduling.turns')
+local Views = require('engine.views.views')
+
+local call = redis.call
+local MAX_SAMPLED = 100
+local STATUS_REASONS = {
+  completed = 'terminal',
+  failed = 'terminal',
+  damaged = 'damaged',
+  exhausted = 'exhausted',
+  claimed = 'leased',
+  delayed = 'delayed',
+  retrying = 'retrying',
+  blocked = 'blocked',
+}
+local ENDS_WHEN_READY = { leased = true, delayed = true, retrying = true }
+local Blockers = {}
+
+-- Given leases that exceed a limit by `excess`, returns the one whose end frees a slot.
+local function freeing_lease(leases, excess)
+  table.sort(leases, function(a, b)
+    return a.ends_at < b.ends_at
+  end)
+  return leases[excess + 1]
+end
+
+-- `running` still includes the expired leases that have not been promoted.
+local function kind_full(ctx, kind)
+  local excess = -Controls.free_slots(ctx, kind)
+  local leases = {}
+  if excess < 0 then
+    return
+  end
+  for _, project in ipairs(call('HRANDFIELD', ctx.prefix .. 'running:' .. kind, MAX_SAMPLED) or {}) do
+    for _, index in ipairs({ 'leases', 'last_leases' }) do
+      local key = Queues.key(ctx, index, Queues.get(ctx, project, kind))
+      local expired = call('ZCOUNT', key, '-inf', ctx.now_text)
+      excess = excess - expired
+      if excess < 0 then
+        return
+      end
+      local live = call('ZRANGE', key, expired, expired + math.min(excess, MAX_SAMPLED), 'WITHSCORES')
+      for n = 2, #live, 2 do
+        leases[#leases + 1] = { ends_at = tonumber(live[n]), project = project }
+      end
+    end
+  end
+  local lease = freeing_lease(leases, excess)
+  return 'kind_full', lease and Auth.covers(ctx, lease.project) and lease.ends_at
+end
+
+-- Checks a kind's rate and concurrency limits. An end time is withheld if it would reveal another project's claim.
+function Blockers.kind(ctx, kind)
+  local ends_at, job_id = Throttle.blocked_until(ctx, kind)
+  if ends_at then
+    return 'rate_limited', (ctx.star or Views.job(ctx, job_id)) and ends_at
+  end
+  return kind_full(ctx, kind)
+end
+
+-- A job also waits while the first job of its group does, which may have a lower limit.
+local function group_full(ctx, queue, job)
+  local key = Groups.key(ctx, 'group_leases', job.project, job.group)
+  local leases = {}
+  local head = Views.job(ctx, Groups.head(ctx, queue, job.group) or job.id) or job
+  local stopping_key = Groups.key(ctx, 'group_stopping', job.project, job.group)
+  local stopping =
+    call('ZRANGE', stopping_key, '(' .. ctx.now_text, '+inf', 'BYSCORE', 'LIMIT', 0, MAX_SAMPLED, 'WITHSCORES')
+  local limit = math.min(tonumber(job.group_limit) or 1, tonumber(head.group_limit) or 1)
+  local excess = call('SCARD', key) + #stopping / 2 - limit
+  if excess < 0 then
+    return
+  end
+  for n, job_id in ipairs(call('SRANDMEMBER', key, MAX_SAMPLED)) do
+    leases[n] = { ends_at = tonumber(redis.pcall('HGET', ctx.prefix .. 'job:' .. job_id, 'lease_until')) or 0 }
+  end
+  for n = 2, #stopping, 2 do
+    leases[#leases + 1] = { ends_at = tonumber(stopping[n]) }
+  end
+  local lease = freeing_lease(leases, excess)
+  if not lease or lease.ends_at > ctx.now then
+    return 'group_full', lease and lease.ends_at
+  end
+end
+
+local function has(ctx, key, member)
+  return call('ZSCORE', ctx.prefix .. key, member)
+end
+
+-- Whether a claim would find a due job, either by promoting its timer or in the ready queue.
+local function is_indexed(ctx, queue, job)
+  local index = job.retrying and 'retrying:' or 'delayed:'
+  if job.state == 'claimed' then
+    index = 'leases:'
+  end
+  if has(ctx, index .. queue.name, job.id) then
+    return has(ctx, 'timers', queue.name)
+  end
+  if job.group then
+    return call('ZSCORE', Groups.queue_key(ctx, queue, job.group), job.id)
+  end
+  return has(ctx, 'ready:' .. queue.name, job.id)
+    and has(ctx, 'kinds:' .. job.project, job.kind)
+    and has(ctx, 'rotation:' .. job.kind, job.project)
+    and has(ctx, 'rotation:', job.project)
+end
+
+-- Returns when the delay of a job's group ends, if it is in force.
+function Blockers.group_delay_end(ctx, job)
+  if not (job.group and job.project) then
+    return nil
+  end
+  local ends_at = Groups.delayed_until(ctx, job.project, job.group)
+  if ends_at and ends_at > ctx.now then
+    return ends_at
+  end
+  return nil
+end
+
+-- Checks the job itself and its group, but no operator controls.
+function Blockers.job(ctx, job)
+  local reason = STATUS_REASONS[job.status]
+  if reason ~= 'damaged' and Records.is_overdue(ctx, job) then
+    return 'ttl_expired'
+  end
+  if reason then
+    return reason, ENDS_WHEN_READY[reason] and tonumber(job.ready_at)
+  end
+  if call('TYPE', ctx.prefix .. 'payload:' .. job.id).ok ~= 'string' then
+    return 'damaged'
+  end
+  local queue = Queues.get(ctx, job.project, job.kind)
+  if not is_indexed(ctx, queue, job) then
+    return 'unindexed'
+  end
+  if not job.group then
+    return
+  end
+  local delay_end = Blockers.group_delay_end(ctx, job)
+  if delay_end then
+    return 'group_delayed', delay_end
+  end
+  return group_full(ctx, queue, job)
+end
+
+-- Checks whether the free slots of a job's limits or group go to others first. Call it if nothing else blocks the job.
+-- The end time is withheld if it would reveal another project's reservation.
+function Blockers.reservation(ctx, queue, job)
+  local slots, line = Turns.kind_slots(ctx, queue, 1)
+  if not (line and slots <= 0) and job.group then
+    local _, score, limit = Groups.peek(ctx, Groups.queue_key(ctx, queue, job.group), 0)
+    local used = Groups.used_slots(ctx, queue.project, job.group)
+    if score then
+      slots, line = Groups.slots_left(ctx, queue, job.group, used, score, limit)
+    end
+  end
+  if not (line and slots <= 0) then
+    return nil
+  end
+  local is_visible = line.reserved_for and Auth.covers(ctx, line.reserved_for.project)
+  return 'slot_reserved', is_visible and line.reserved_until
+end
+
+-- Returns a list of the pauses and drains that apply to the caller and, if given, to a queue; the broadest first.
+function Blockers.controls(ctx, queue)
+  local reasons = {}
+  local function add(reason, applies)
+    reasons[#reasons + 1] = applies and reason or nil
+  end
+  add('profile_paused', ctx.controls and ctx.controls.paused)
+  add('principal_drained', not ctx.operator and Controls.is_drained(ctx, 'principal', ctx.actor))
+  add('holder_drained', not ctx.operator and Controls.is_drained(ctx, 'holder', ctx.holder))
+  add('project_drained', queue and Controls.is_drained(ctx, 'project', queue.project))
+  add('kind_paused', queue and Controls.limit(ctx, queue.kind) == 0)
+  return reasons
+end
+
+return Blockers

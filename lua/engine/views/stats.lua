@@ -1,0 +1,105 @@
+-- Counts jobs from the indexes. A due timer counts as promoted, whether or not a write has promoted it yet.
+local Codec = require('lib.codec')
+local Counters = require('engine.store.counters')
+local Groups = require('engine.scheduling.groups')
+local Pages = require('lib.pages')
+local Queues = require('engine.store.queues')
+local Views = require('engine.views.views')
+
+local call = redis.call
+local PAGE_SIZE = 250
+local MAX_PRIORITIES = 10
+local Stats = {}
+
+-- Returns a page of the caller's queues, optionally of one project or kind, and the next cursor ('' at the end).
+function Stats.queues(ctx, cursor, project, kind)
+  local queues = {}
+  local names, next_cursor = Pages.read(ctx, 'queues', cursor, PAGE_SIZE, project)
+  for _, name in ipairs(names) do
+    local queue = Queues.get(ctx, Codec.split(name))
+    if not kind or queue.kind == kind then
+      queues[#queues + 1] = queue
+    end
+  end
+  return queues, next_cursor
+end
+
+-- Returns the job that an entry of the ready queue stands for, if any.
+function Stats.resolve(ctx, queue, entry)
+  if entry:sub(1, 1) ~= Groups.MARKER then
+    return entry
+  end
+  return (Groups.head(ctx, queue, entry:sub(2)))
+end
+
+-- Returns the number of due and of future timers in an index, and the time of the first.
+local function count_timers(ctx, index, queue)
+  local key = Queues.key(ctx, index, queue)
+  local first = Queues.first_score(key)
+  if not first then
+    return 0, 0, math.huge
+  end
+  local due = call('ZCOUNT', key, '-inf', ctx.now_text)
+  return due, call('ZCARD', key) - due, first
+end
+
+-- The oldest job is the first of some priority. Starts with the lowest priorities, whose jobs wait longest.
+local function oldest_ready(ctx, queue)
+  local key = Queues.key(ctx, 'ready', queue)
+  local oldest = math.huge
+  local below = '+inf'
+  for _ = 1, MAX_PRIORITIES do
+    local last = tonumber(call('ZRANGE', key, below, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, 1, 'WITHSCORES')[2])
+    if not last then
+      break
+    end
+    local start = Codec.int(last - last % Queues.PRIORITY_STEP)
+    local entry = call('ZRANGE', key, start, '+inf', 'BYSCORE', 'LIMIT', 0, 1)[1]
+    local job = Views.job(ctx, entry and Stats.resolve(ctx, queue, entry) or '')
+    oldest = math.min(oldest, job and tonumber(job.ready_at) or math.huge)
+    below = '(' .. start
+  end
+  return oldest
+end
+
+-- Returns the fields of QueueCounts in operations/reports/stats.py, then the number of due jobs and of grouped ones.
+function Stats.count(ctx, queue)
+  local function size(index)
+    return call('ZCARD', Queues.key(ctx, index, queue))
+  end
+  local key = ctx.prefix .. 'counts:' .. queue.project
+  local kind = queue.kind
+  local counters = call('HMGET', key, 'completed:' .. kind, 'grouped:' .. kind, 'markers:' .. kind)
+  for n = 1, #counters do
+    counters[n] = tonumber(counters[n]) or 0
+  end
+  local completed, grouped, markers = unpack(counters)
+  local due_delays, delayed, first_delay = count_timers(ctx, 'delayed', queue)
+  local due_retries, retrying, first_retry = count_timers(ctx, 'retrying', queue)
+  local due_leases, leases, first_lease = count_timers(ctx, 'leases', queue)
+  local due_last_leases, last_leases = count_timers(ctx, 'last_leases', queue)
+  local due = size('ready') - markers + grouped + due_delays + due_retries + due_leases
+  local expired = size('expired') + due_leases
+  local ready_at = math.min(first_delay, first_retry, first_lease, due > 0 and oldest_ready(ctx, queue) or math.huge)
+  local project_jobs, project_bytes = Counters.backlog(ctx, queue.project)
+  return {
+    queue.project,
+    kind,
+    math.max(0, due - expired),
+    delayed,
+    retrying,
+    size('blocked'),
+    leases + last_leases,
+    expired,
+    size('exhausted') + due_last_leases,
+    completed,
+    size('failed'),
+    ready_at < math.huge and ready_at or 0,
+    project_jobs,
+    project_bytes,
+  },
+    due,
+    grouped
+end
+
+return Stats

@@ -1,0 +1,182 @@
+-- Jobs as queries show them. A view is the same before and after timers.lua promotes the job.
+local Attempts = require('engine.store.attempts')
+local Auth = require('lib.auth')
+local Failures = require('engine.store.failures')
+local History = require('lib.history')
+local JobOptions = require('job_options')
+local Limits = require('limits')
+local Records = require('engine.store.records')
+local Results = require('engine.store.results')
+
+local FIELDS = {
+  'kind',
+  'project',
+  'lane_id',
+  'state',
+  'owner',
+  'holder',
+  'attempts',
+  'fence',
+  'lease_until',
+  'due_at',
+  'created_at',
+  'changed_at',
+  'result_ref',
+  'reason',
+  'last_event',
+  'blocked_by',
+  'cancelled',
+  'start_by',
+  unpack(JobOptions.STORED),
+}
+local NO_PROJECT = '\n' -- not a valid name, so its grant is not already known, like that of a hidden project
+local Views = { FIELDS = FIELDS }
+
+local function derive_status(ctx, job)
+  if Records.is_finished(job) then
+    return job.state
+  end
+  local valid = (job.state == 'queued' or job.state == 'claimed')
+    and job.kind
+    and job.project
+    and job.last_event
+    and (not job.attempts or job.attempts:find('^%d+$') and (job.fence or '0'):find('^%d+$'))
+  if not valid then
+    return 'damaged'
+  end
+  if Records.has_live_lease(ctx, job) then
+    return 'claimed'
+  end
+  if ctx.has_damaged == nil then
+    ctx.has_damaged = redis.call('EXISTS', ctx.prefix .. 'damaged') == 1
+  end
+  if ctx.has_damaged and redis.call('ZSCORE', ctx.prefix .. 'damaged', job.id) then
+    return 'damaged'
+  end
+  if not Records.has_attempts_left(job.attempts, job.max_attempts) then
+    return 'exhausted'
+  end
+  if job.state == 'claimed' then
+    return 'expired'
+  end
+  if job.blocked_by then
+    return 'blocked'
+  end
+  if (tonumber(job.due_at) or 0) <= ctx.now then
+    return 'queued'
+  end
+  return job.retrying and 'retrying' or 'delayed'
+end
+
+-- Returns a job, or nil if it is missing or outside the caller's grants; both cases run the same commands. Besides
+-- FIELDS, which are false if unset, it has `status` and `ready_at`, the time from which it is or was claimable.
+function Views.job(ctx, job_id)
+  local values = redis.pcall('HMGET', ctx.prefix .. 'job:' .. job_id, 'ready_at', 'retrying', unpack(FIELDS))
+  local job = { id = job_id, ready_at = values[1], retrying = values[2] }
+  for n, field in ipairs(FIELDS) do
+    job[field] = values[n + 2]
+  end
+  if not (Auth.covers(ctx, job.project or NO_PROJECT) and job.state) then
+    return nil
+  end
+  job.status = derive_status(ctx, job)
+  job.changed_at = job.changed_at or job.created_at
+  job.max_attempts = job.max_attempts or tostring(Limits.attempts)
+  job.ready_at = job.lease_until or job.due_at or job.ready_at or job.changed_at
+  job.lease_until = job.state == 'claimed' and job.ready_at
+  job.due_at = (job.status == 'delayed' or job.status == 'retrying' or job.status == 'blocked') and job.due_at
+  return job
+end
+
+-- Returns why a job failed or is back in the queue, from the most specific source that it has. Otherwise falsy.
+function Views.last_error(ctx, job)
+  if job.cancelled then
+    return job.reason
+  end
+  if job.state == 'failed' then
+    return Failures.summary(ctx, job) or job.reason or job.result_ref
+  end
+  if job.state == 'claimed' then
+    return job.status ~= 'claimed' and 'lease expired'
+  end
+  if job.state ~= 'queued' or not job.fence then
+    return nil
+  end
+  return Failures.summary(ctx, job) or History.field(History.get(ctx, tonumber(job.last_event)), 'reason')
+end
+
+-- Returns the names and values of a job's fields, starting with its ID, for JobInfo in contract/results.py.
+function Views.row(ctx, job)
+  local row = { 'job_id', job.id, 'status', job.status, 'last_error', Views.last_error(ctx, job) or '' }
+  for _, field in ipairs(FIELDS) do
+    if job[field] then
+      table.insert(row, field)
+      table.insert(row, job[field])
+    end
+  end
+  return row
+end
+
+-- Returns the latest report of a job's running attempt, or ''.
+function Views.progress(ctx, job)
+  local stored = job.status == 'claimed' and redis.call('HGET', ctx.prefix .. 'job:' .. job.id, 'progress') or ''
+  local fence, progress = stored:match('^(%d+) (.*)')
+  return fence == job.fence and progress or ''
+end
+
+-- Returns the first bytes of a job's payload, and its size. `bytes` is an argument of the script.
+function Views.payload(ctx, job, bytes)
+  local key = ctx.prefix .. 'payload:' .. job.id
+  local size = tonumber(redis.pcall('STRLEN', key)) or 0
+  return size > 0 and bytes ~= '0' and redis.call('GETRANGE', key, 0, bytes - 1) or '', size
+end
+
+-- Returns a job's progress, attempt log, errors and result, and then the bytes of the errors and the result.
+function Views.details(ctx, job)
+  local attempt_log = job.fence and Attempts.read(ctx.prefix .. 'job:' .. job.id) or ''
+  local errors, error_bytes = Failures.read(ctx, job.id)
+  local result = Results.read(ctx, job)
+  return { Views.progress(ctx, job), attempt_log, errors, result }, error_bytes + #result
+end
+
+-- Starts a page of a listing. `count` and `filters` are arguments of the script; `details` is 'details' to read those.
+function Views.new_page(count, filters, details)
+  return {
+    count = tonumber(count),
+    filters = cjson.decode(filters),
+    details = details == 'details',
+    rows = {},
+    bytes = 0,
+  }
+end
+
+function Views.is_full(page)
+  return #page.rows == page.count or page.bytes >= Limits.batch_bytes
+end
+
+-- Whether a job has all the given field values.
+local function matches(job, filters)
+  for field, value in pairs(filters) do
+    if job[field] ~= value then
+      return false
+    end
+  end
+  return true
+end
+
+-- Adds a job's cursor, row and details to a page, if it is visible and matches the filters.
+function Views.add_to_page(ctx, page, cursor, job_id)
+  local job = Views.job(ctx, job_id)
+  if not (job and matches(job, page.filters)) then
+    return
+  end
+  local entry = { cursor, Views.row(ctx, job) }
+  if page.details then
+    local details, bytes = Views.details(ctx, job)
+    entry[3] = details
+    page.bytes = page.bytes + bytes
+  end
+  table.insert(page.rows, entry)
+end
+
+return Views
