@@ -38,11 +38,11 @@ local function writer(authenticate, body, options)
     if not reply then
       return reject(problem)
     end
-    local is_paused = ctx.controls and ctx.controls.paused
-    if ctx.controls and not is_paused then
+    local is_profile_paused = ctx.controls and ctx.controls.paused
+    if ctx.controls and not is_profile_paused then
       require('engine.scheduling.holders').remove_expired(ctx)
     end
-    if ctx.steps_due and not is_paused then
+    if ctx.steps_due and not is_profile_paused then
       require('engine.lifecycle.retention').step(ctx, ctx.steps_due)
     end
     return reply

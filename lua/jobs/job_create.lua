@@ -43,7 +43,7 @@ end
 
 -- Sets `blocked_by` and `failed_parent` in the options, or returns an error.
 local function check_parents(ctx, project, options)
-  ctx.star = Auth.granted(ctx, '*') -- not read at authentication, because other jobs do not need it
+  ctx.has_wildcard = Auth.granted(ctx, '*') -- not read at authentication, because other jobs do not need it
   local pending = {}
   local seen = {}
   for parent_id in Dependencies.parents(options) do

@@ -1,4 +1,4 @@
--- Registers a listener to be notified when a job ends (see watchers.lua).
+-- Registers a listener to be notified when a job ends (see result_waiters.lua).
 -- Flags:     allow-oom
 -- Arguments: job ID, listener
 -- Reply:     'unchanged', because a registration is safe to lose; ms after which to read the job even if not notified
@@ -10,10 +10,10 @@ local Deadlines = require('engine.lifecycle.deadlines')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
 local Records = require('engine.store.records')
+local ResultWaiters = require('engine.scheduling.result_waiters')
 local Script = require('entry.script')
 local Timers = require('engine.lifecycle.timers')
 local Views = require('engine.views.views')
-local Watchers = require('engine.scheduling.watchers')
 
 local ENDED = { completed = true, failed = true, exhausted = true, damaged = true }
 local MAX_LISTENER_LENGTH = 32
@@ -41,7 +41,7 @@ return Script.tool(
       return { 'unchanged', 0 }
     end
 
-    local poll_ms = Watchers.add(Records.read(ctx, job_id), listener) and Limits.wait_poll or UNREGISTERED_POLL_MS
+    local poll_ms = ResultWaiters.add(Records.read(ctx, job_id), listener) and Limits.wait_poll or UNREGISTERED_POLL_MS
     if view.status == 'blocked' then -- there may be no worker left to pass on the failure of a dependency
       Cascade.advance(ctx)
       poll_ms = Timers.pending(ctx) and 0 or math.min(poll_ms, BLOCKED_POLL_MS)

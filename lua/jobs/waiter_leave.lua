@@ -1,16 +1,16 @@
--- Unregisters a waiter. If it was woken and has not claimed, another waiter is woken in its place.
+-- Unregisters an idle worker. If it was woken and has not claimed, another idle worker is woken in its place.
 -- Flags:     allow-oom
 -- Arguments: waiter; 'interrupt' to also end its BLPOP, or ''; optionally the slot and request ID of a cancelled claim
 -- Reply:     effect
 -- Cost:      O(log N)
 -- Retry:     harmless
 local Idempotency = require('lib.idempotency')
+local IdleWorkers = require('engine.scheduling.idle_workers')
 local Index = require('engine.lifecycle.index')
 local Records = require('engine.store.records')
 local Script = require('entry.script')
 local Subscriptions = require('engine.scheduling.subscriptions')
 local Transitions = require('engine.lifecycle.transitions')
-local Waiters = require('engine.scheduling.waiters')
 
 -- Defers the job that a claim took, and returns whether there was one. A claim still in the network will be rejected.
 local function undo_claim(ctx, slot, request_id)
@@ -31,15 +31,15 @@ local function undo_claim(ctx, slot, request_id)
 end
 
 return Script.tool(Index.buffered(function(ctx, waiter, interrupt, slot, request_id)
-  local record = Waiters.read(ctx, waiter)
+  local record = IdleWorkers.read(ctx, waiter)
   if record then
-    Waiters.remove(ctx, record)
+    IdleWorkers.remove(ctx, record)
   end
   if record and record.subscription then
     Subscriptions.cancel(ctx, record.subscription)
   end
   if interrupt == 'interrupt' then
-    Waiters.notify(ctx, waiter, 'work')
+    IdleWorkers.notify(ctx, waiter, 'work')
   end
   return { request_id and undo_claim(ctx, slot, request_id) and 'written' or 'unchanged' }
 end))

@@ -25,8 +25,9 @@ local function token_owner(ctx)
   return state == 'live' and stored_digest == digest and unexpired and client_id
 end
 
--- Returns whether the caller is a live principal, and sets ctx.actor, ctx.conductor and ctx.star.
--- A script that accepts only explicit grants passes `likely_project`, whose grant is then read in place of star scope.
+-- Returns whether the caller is a live principal, and sets ctx.actor, ctx.conductor and ctx.has_wildcard.
+-- A script that accepts only explicit grants passes `likely_project`, whose grant is then read in place of the wildcard
+-- grant.
 function Auth.principal(ctx, likely_project)
   if byte(ctx.actor) == TOKEN_BYTE then
     ctx.actor = token_owner(ctx)
@@ -41,7 +42,7 @@ function Auth.principal(ctx, likely_project)
   if likely_project then
     ctx.granted_project = fields[3] and likely_project
   else
-    ctx.star = fields[3]
+    ctx.has_wildcard = fields[3]
   end
   return fields[1] == 'live'
 end
@@ -57,11 +58,11 @@ function Auth.operator(ctx, guard_key)
   end
   ctx.operator = true
   ctx.conductor = true
-  ctx.star = true
+  ctx.has_wildcard = true
   return true
 end
 
--- Whether the principal has an explicit grant for the project. Star scope does not count.
+-- Whether the principal has an explicit grant for the project. The wildcard grant does not count.
 function Auth.granted(ctx, project)
   -- Most calls concern only one project.
   if project and project == ctx.granted_project then
@@ -82,7 +83,7 @@ end
 
 -- Whether the caller may see the project's jobs.
 function Auth.covers(ctx, project)
-  return ctx.star or Auth.granted(ctx, project)
+  return ctx.has_wildcard or Auth.granted(ctx, project)
 end
 
 local function projects_in(fields)

@@ -22,7 +22,7 @@ end)
 local MISMATCH = 'SCHEMA the profile now has schema %s, but this process needs schema %d'
 local Context = { FIRST_ARGUMENT = 6 }
 
--- `controls` marks a profile that has a pause, drain, limit or quota. Other profiles never pay for reading them.
+-- `controls` marks a profile that has a pause, limit or quota. Other profiles never pay for reading them.
 local function read_controls(profile_key)
   local paused, drained, holders_due, limited, throttled, quotas =
     unpack(call('HMGET', profile_key, 'paused', 'drained', 'holders_due', 'limited', 'throttled', 'quotas'))
@@ -72,7 +72,7 @@ function Context.open(keys, args)
     offset = NUMBER[profile[1]] or 0, -- see queues.lua
     next_due = NUMBER[profile[2]] or NEVER, -- see timers.lua
     next_deadline = profile[6] and NUMBER[profile[6]] or NEVER, -- see deadlines.lua
-    has_waiters = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see waiters.lua
+    has_idle_workers = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see idle_workers.lua
     group_waits_until = profile[7] and NUMBER[profile[7]], -- see groups.lua
     controls = profile[4] and read_controls(profile_key),
     conductor = false,

@@ -1,6 +1,7 @@
 -- The live workers. Only queries read this: leases alone decide who owns a job.
 --
---   heartbeats:<client ID>   worker ID to a JSON array: time, holder, concurrency, running jobs, demand. The demand
+--   heartbeats:<client ID>   worker ID to a JSON array: time, holder, concurrency, running jobs, claim spec. The claim
+--   spec
 --                            is JSON text with `kinds`, perhaps `projects`, and `more_kinds` if some did not fit
 --   workers                  client IDs by the time of their latest heartbeat
 local Heartbeats = { TTL_MS = 30000 }
@@ -23,12 +24,12 @@ end
 
 local function decode(entry)
   local fields = cjson.decode(entry)
-  local demand = cjson.decode(fields[5])
+  local spec = cjson.decode(fields[5])
   return {
     holder = fields[2],
-    kinds = to_set(demand.kinds),
-    projects = demand.projects and to_set(demand.projects),
-    may_have_any_kind = demand.more_kinds and fields[4] ~= '0',
+    kinds = to_set(spec.kinds),
+    projects = spec.projects and to_set(spec.projects),
+    may_have_any_kind = spec.more_kinds and fields[4] ~= '0',
   }
 end
 

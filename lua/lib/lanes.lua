@@ -24,9 +24,10 @@ function Lanes.read(ctx, lane_id)
   return lane.state ~= '' and lane or nil
 end
 
--- Conductors and star principals see every lane. Others need a grant for its project and must be in its quorum.
+-- Conductors and principals with the wildcard grant see every lane. Others need a grant for its project and must be in
+-- its quorum.
 function Lanes.sees_all(ctx)
-  return ctx.conductor or ctx.star
+  return ctx.conductor or ctx.has_wildcard
 end
 
 -- Whether the caller is a participant of the quorum.

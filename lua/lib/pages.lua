@@ -9,7 +9,7 @@ local function name_prefixes(ctx, project)
   if project then
     return Auth.covers(ctx, project) and { Codec.escape(project) .. ':' } or {}
   end
-  if ctx.star then
+  if ctx.has_wildcard then
     return { '' }
   end
   local prefixes = {}

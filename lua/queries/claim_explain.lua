@@ -36,7 +36,7 @@ local function first_members(key, max_score, count)
   return ipairs(call('ZRANGE', key, '-inf', max_score, 'BYSCORE', 'LIMIT', 0, count))
 end
 
--- Returns groups, with their projects, that may lack a marker because of an expired lease, a delay or a kept slot.
+-- Returns groups, with their projects, that may lack a marker because of an expired lease, a delay or a reserved slot.
 local function find_blocked_groups(ctx)
   local found = {}
   for _, name in first_members(ctx.prefix .. 'timers', ctx.now_text, MAX_CHECKED) do
@@ -46,8 +46,8 @@ local function find_blocked_groups(ctx)
       end
     end
   end
-  for _, recheck in first_members(ctx.prefix .. 'rechecks', '+inf', MAX_CHECKED) do
-    local project, group = Codec.split(recheck:match('^group (.*)') or '')
+  for _, slot_timer in first_members(ctx.prefix .. 'rechecks', '+inf', MAX_CHECKED) do
+    local project, group = Codec.split(slot_timer:match('^group (.*)') or '')
     if group ~= '' then
       found[#found + 1] = { project = project, group = group }
     end
@@ -149,6 +149,6 @@ return Script.query(function(ctx, client_id, holder, kind, cursor)
       break
     end
   end
-  local work_elsewhere = ctx.star and 0 or call('EXISTS', ctx.prefix .. 'rotation:' .. kind)
+  local work_elsewhere = ctx.has_wildcard and 0 or call('EXISTS', ctx.prefix .. 'rotation:' .. kind)
   return { ctx.now_text, '', next_cursor, rows, search.job_id or '', count_damaged(ctx, kind), work_elsewhere }
 end)

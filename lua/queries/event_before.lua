@@ -8,7 +8,7 @@ local History = require('lib.history')
 local Script = require('entry.script')
 
 return Script.query(function(ctx, mode, ms)
-  if not ctx.star then
+  if not ctx.has_wildcard then
     return nil, 'DENIED'
   end
   return History.last_before(ctx, mode == 'ago' and ctx.now - ms or tonumber(ms))

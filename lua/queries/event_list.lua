@@ -1,4 +1,4 @@
--- Lists the events that the caller may see. Those of the registry and of operator controls need star scope.
+-- Lists the events that the caller may see. Those of the registry and of operator controls need the wildcard grant.
 -- Flags:     no-writes
 -- Arguments: cursor; count; 'back' or ''; filters as JSON: event (the start of its name), project, actor
 -- Reply:     time, next cursor, whether there may be more (1 or 0), stream entries
@@ -13,7 +13,7 @@ local MAX_EVENTS = 200
 local MAX_SCANNED = 1000
 
 local function is_visible(ctx, event)
-  return ctx.star
+  return ctx.has_wildcard
     or event.name:find('^job%.') and Auth.covers(ctx, event.project)
     or event.name:find('^lane%.') and Lanes.sees(ctx, event.project, event.entity_id)
 end

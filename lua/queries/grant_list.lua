@@ -1,7 +1,7 @@
 -- Returns the caller's own grants.
 -- Flags:     no-writes
 -- Arguments: none
--- Reply:     project names, including '*' for star scope
+-- Reply:     project names, including '*' for the wildcard grant
 -- Cost:      O(grants)
 local Auth = require('lib.auth')
 local Script = require('entry.script')

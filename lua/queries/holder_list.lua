@@ -1,15 +1,15 @@
--- Lists the drained holders. Like the events of operator controls, they need star scope.
+-- Lists the paused holders. Like the events of operator controls, they need the wildcard grant.
 -- Flags:     no-writes
 -- Arguments: none
 -- Reply:     their names
--- Cost:      O(Limits.drained)
+-- Cost:      O(Limits.paused)
 local Holders = require('engine.scheduling.holders')
 local Script = require('entry.script')
 
 return Script.query(function(ctx)
-  if not ctx.star then
+  if not ctx.has_wildcard then
     return {}
   end
-  local drained = Holders.list(ctx)
-  return drained
+  local paused = Holders.list(ctx)
+  return paused
 end)

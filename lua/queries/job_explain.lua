@@ -4,14 +4,14 @@
 -- Reply:     the fields of _JobReply in operations/reports/explain.py
 -- Errors:    JOB_NOT_FOUND
 -- Cost:      O(log N), a sample of the leases of a full kind or group, for an operator O(MAX_PRINCIPALS), and for a
---            claimable job that of coverage.lua
+--            claimable job that of unserved.lua
 local Blockers = require('engine.views.blockers')
 local Controls = require('engine.scheduling.controls')
-local Coverage = require('engine.views.coverage')
 local Groups = require('engine.scheduling.groups')
 local History = require('lib.history')
 local Queues = require('engine.store.queues')
 local Script = require('entry.script')
+local Unserved = require('engine.views.unserved')
 local Views = require('engine.views.views')
 local int = require('lib.codec').int
 
@@ -23,10 +23,10 @@ local function find_claimer(ctx, project)
   local principals = call('ZRANGE', ctx.prefix .. 'principals', 0, MAX_PRINCIPALS)
   local reason = 'no_principal_covers'
   for n = 1, math.min(#principals, MAX_PRINCIPALS) do
-    local state, star, grant =
+    local state, has_wildcard, grant =
       unpack(call('HMGET', ctx.prefix .. 'principal:' .. principals[n], 'state', 'grant:*', 'grant:' .. project))
-    if state == 'live' and (star or grant) then
-      if not Controls.is_drained(ctx, 'principal', principals[n]) then
+    if state == 'live' and (has_wildcard or grant) then
+      if not Controls.is_paused(ctx, 'principal', principals[n]) then
         return principals[n]
       end
       reason = 'principal_drained'
@@ -92,6 +92,6 @@ return Script.query(function(ctx, job_id)
     claimer or '',
     partial and 1 or 0,
     group_delay_end or '',
-    not reason and Coverage.count_unserved(ctx, queue) or 0,
+    not reason and Unserved.count(ctx, queue) or 0,
   }
 end)

@@ -1,24 +1,25 @@
--- Reads the activity in one page of the caller's projects. With star scope, the only page has the sum of all projects.
+-- Reads the activity in one page of the caller's projects. With the wildcard grant, the only page has the sum of all
+-- projects.
 -- Flags:     no-writes
 -- Arguments: 'minute' or 'hour'; how many projects to skip
--- Reply:     time, how many projects to skip for the next page (0 at the end), the rows of rates.lua
+-- Reply:     time, how many projects to skip for the next page (0 at the end), the rows of throughput.lua
 -- Cost:      O(grants log grants), and two small hashes for each of at most PAGE_SIZE projects
 local Auth = require('lib.auth')
 local Metrics = require('engine.store.metrics')
-local Rates = require('engine.store.rates')
 local Script = require('entry.script')
+local Throughput = require('engine.store.throughput')
 
 local PAGE_SIZE = 25
 
 return Script.query(function(ctx, period, skip)
   skip = tonumber(skip)
   local recent = Metrics.read_recent(ctx)
-  if ctx.star and skip == 0 then
-    return { ctx.now_text, 0, Rates.read(ctx, nil, period, recent) }
+  if ctx.has_wildcard and skip == 0 then
+    return { ctx.now_text, 0, Throughput.read(ctx, nil, period, recent) }
   end
   local projects = Auth.projects(ctx)
   table.sort(projects)
   local last = math.min(#projects, skip + PAGE_SIZE)
   local page = { unpack(projects, skip + 1, last) }
-  return { ctx.now_text, last < #projects and last or 0, Rates.read(ctx, page, period, recent) }
+  return { ctx.now_text, last < #projects and last or 0, Throughput.read(ctx, page, period, recent) }
 end)

@@ -1,15 +1,15 @@
 -- Counts the jobs in one page of the caller's queues.
 -- Flags:     no-writes
 -- Arguments: cursor
--- Reply:     time, next cursor ('' at the end), number of damaged jobs (-1 without star scope); per queue: its counts
---            (see stats.lua), its kind's concurrency limit (0 for none), whether the kind is paused, and
---            whether any pause or drain keeps the caller from claiming (each 1 or 0), and its kind's rate limit or ''
+-- Reply:     time, next cursor ('' at the end), number of damaged jobs (-1 without the wildcard grant); per queue: its
+--            counts (see stats.lua), its kind's concurrency limit (0 for none), whether the kind is paused, and
+--            whether any pause or pause keeps the caller from claiming (each 1 or 0), and its kind's rate limit or ''
 -- Cost:      O(grants), and O(log N) per queue
 local Blockers = require('engine.views.blockers')
 local Controls = require('engine.scheduling.controls')
+local RateLimits = require('engine.scheduling.rate_limits')
 local Script = require('entry.script')
 local Stats = require('engine.views.stats')
-local Throttle = require('engine.scheduling.throttle')
 
 local call = redis.call
 
@@ -23,8 +23,8 @@ return Script.query(function(ctx, cursor)
       limit = tonumber(call('HGET', ctx.prefix .. 'kind:' .. queue.kind, 'limit'))
     end
     local stopped = Blockers.controls(ctx, queue)[1]
-    local rate = Throttle.rates(ctx)[queue.kind]
+    local rate = RateLimits.by_kind(ctx)[queue.kind]
     rows[n] = { Stats.count(ctx, queue), limit or 0, paused and 1 or 0, stopped and 1 or 0, rate and rate.text or '' }
   end
-  return { ctx.now_text, next_cursor, ctx.star and call('ZCARD', ctx.prefix .. 'damaged') or -1, rows }
+  return { ctx.now_text, next_cursor, ctx.has_wildcard and call('ZCARD', ctx.prefix .. 'damaged') or -1, rows }
 end)

@@ -1,17 +1,17 @@
--- Finds the queues, in one page of the caller's, whose claimable jobs nobody is there to claim (see coverage.lua).
+-- Finds the queues, in one page of the caller's, whose claimable jobs nobody is there to claim (see unserved.lua).
 -- Flags:     no-writes
 -- Arguments: cursor
 -- Reply:     next cursor ('' at the end); per queue: its project, its kind and its number of due jobs
 -- Cost:      O(grants), O(log N) per queue, and a bounded read of the heartbeats if a queue shows no other claimer
-local Coverage = require('engine.views.coverage')
 local Script = require('entry.script')
 local Stats = require('engine.views.stats')
+local Unserved = require('engine.views.unserved')
 
 return Script.query(function(ctx, cursor)
   local queues, next_cursor = Stats.queues(ctx, cursor)
   local rows = {}
   for _, queue in ipairs(queues) do
-    local jobs = Coverage.count_unserved(ctx, queue)
+    local jobs = Unserved.count(ctx, queue)
     if jobs > 0 then
       rows[#rows + 1] = { queue.project, queue.kind, jobs }
     end

@@ -14,7 +14,7 @@ local MAX_READ = 2000
 -- A worker's kinds and load describe every project that it serves, so the caller must cover them all.
 -- Also returns the number of grants read.
 local function is_visible(ctx, client_id)
-  if ctx.star or client_id == ctx.actor then
+  if ctx.has_wildcard or client_id == ctx.actor then
     return true, 0
   end
   local projects = Auth.projects({ principal_key = ctx.prefix .. 'principal:' .. client_id })
@@ -28,7 +28,7 @@ end
 
 return Script.query(function(ctx, cursor)
   local principals = redis.call('ZRANGE', ctx.prefix .. 'workers', 0, MAX_PRINCIPALS - 1, 'REV')
-  local truncated = ctx.star and #principals == MAX_PRINCIPALS and 1 or 0
+  local truncated = ctx.has_wildcard and #principals == MAX_PRINCIPALS and 1 or 0
   local rows = {}
   local read = 0
   table.sort(principals) -- every heartbeat reorders the index, so pages go by client ID

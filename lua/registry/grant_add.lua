@@ -3,11 +3,11 @@
 -- Arguments: client ID, project
 -- Reply:     effect; 1 if the call made a change, else 0
 -- Errors:    UNKNOWN_PRINCIPAL, LIMIT_REACHED
--- Cost:      O(1), plus a bounded search for waiters
+-- Cost:      O(1), plus a bounded search for idle workers
 -- Retry:     returns the first result
+local IdleWorkers = require('engine.scheduling.idle_workers')
 local Limits = require('limits')
 local Registry = require('lib.registry')
-local Waiters = require('engine.scheduling.waiters')
 
 return Registry.script(function(ctx, client_id, project)
   local record, problem = Registry.read(ctx, 'principal', client_id)
@@ -22,6 +22,6 @@ return Registry.script(function(ctx, client_id, project)
   end
 
   Registry.add_member(ctx, record, project)
-  Waiters.request_polls(ctx, 'client_id', client_id) -- they are registered for their old projects
+  IdleWorkers.request_polls(ctx, 'client_id', client_id) -- they are registered for their old projects
   return 'written'
 end)

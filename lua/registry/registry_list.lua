@@ -1,4 +1,5 @@
--- Lists a page of principals, quorums, tasks or tokens, oldest first. A principal without star scope sees only itself.
+-- Lists a page of principals, quorums, tasks or tokens, oldest first. A principal without the wildcard grant sees only
+-- itself.
 -- Flags:     no-writes
 -- Arguments: family, the cursor to start after, limit
 -- Reply:     per record: cursor, ID, the fields and values of its hash
@@ -12,7 +13,7 @@ return Script.query(function(ctx, family, after, limit)
   local function read_row(cursor, id)
     return { int(cursor), id, call('HGETALL', ctx.prefix .. family .. ':' .. id) }
   end
-  if not ctx.star then
+  if not ctx.has_wildcard then
     return family == 'principal' and { read_row(after, ctx.actor) } or {}
   end
   local index = ctx.prefix .. family .. 's'

@@ -1,9 +1,9 @@
 -- Authenticates the caller and returns its role.
 -- Flags:     no-writes
--- Reply:     client ID, conductor ('1' or ''), star scope ('1' or '')
+-- Reply:     client ID, conductor ('1' or ''), the wildcard grant ('1' or '')
 -- Cost:      O(1)
 local Script = require('entry.script')
 
 return Script.query(function(ctx)
-  return { ctx.actor, ctx.conductor and '1' or '', ctx.star and '1' or '' }
+  return { ctx.actor, ctx.conductor and '1' or '', ctx.has_wildcard and '1' or '' }
 end)

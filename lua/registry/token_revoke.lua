@@ -1,4 +1,4 @@
--- Revokes a token. A principal may revoke its own tokens, and a conductor with star scope any.
+-- Revokes a token. A principal may revoke its own tokens, and a conductor with the wildcard grant any.
 -- Flags:     allow-oom
 -- Arguments: token ID
 -- Reply:     effect; 1 if the call made a change, else 0
@@ -9,7 +9,7 @@ local Registry = require('lib.registry')
 
 return Registry.script(function(ctx, token_id)
   local token = Registry.read(ctx, 'token', token_id, 'client_id')
-  local allowed = token and (token.client_id == ctx.actor or ctx.conductor and ctx.star)
+  local allowed = token and (token.client_id == ctx.actor or ctx.conductor and ctx.has_wildcard)
   if not allowed then
     return nil, 'UNKNOWN_TOKEN'
   end

@@ -3,16 +3,16 @@
 -- A project spends its turn on its highest priority. Among equal priorities, the kind whose turn it is goes first, so
 -- that one kind's backlog does not hold up the others. A claim of any kind takes the project's oldest job instead.
 local Cascade = require('engine.lifecycle.cascade')
+local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
-local Demand = require('engine.scheduling.demand')
 local Leases = require('engine.claim.leases')
 local Limits = require('limits')
 local Queues = require('engine.store.queues')
+local Reservations = require('engine.scheduling.reservations')
 local Rotations = require('engine.claim.rotations')
 local Suspects = require('engine.claim.suspects')
 local Timers = require('engine.lifecycle.timers')
-local Turns = require('engine.scheduling.turns')
 
 local call = redis.call
 local int = Codec.int
@@ -31,7 +31,7 @@ local function allowance(ctx, rotation, project, kind)
     return math.huge
   end
   if kind == rotation.kind then
-    return Turns.allowance(ctx, Queues.get(ctx, project, kind))
+    return Reservations.allowance(ctx, Queues.get(ctx, project, kind))
   end
   -- In another kind's turn, it gets only the slots that the projects ahead cannot need: of 3 slots, the third in line
   -- gets one.
@@ -39,7 +39,8 @@ local function allowance(ctx, rotation, project, kind)
   return Controls.capacity(ctx, kind) - ahead
 end
 
--- The next two functions choose the kind to spend a turn on. They return the kind and its index in the demand, or nil.
+-- The next two functions choose the kind to spend a turn on. They return the kind and its index in the claim spec, or
+-- nil.
 -- If another kind competes, the third result is the highest score to take before choosing again.
 
 local function oldest_kind(ctx, rotation, project)
@@ -76,7 +77,11 @@ local function most_urgent_kind(ctx, batch, rotation, project)
       local other = batch.rotations[n]
       local level = math.floor(bound / PRIORITY_STEP) -- the negated priority
       local is_better = level < best_level or level == best_level and other == rotation
-      if is_better and Demand.free(batch.demand, other.n) > 0 and allowance(ctx, rotation, project, other.kind) > 0 then
+      if
+        is_better
+        and ClaimSpec.free(batch.spec, other.n) > 0
+        and allowance(ctx, rotation, project, other.kind) > 0
+      then
         best = other
         best_level = level
       end
@@ -103,17 +108,17 @@ local function serve_kind(ctx, batch, rotation, project, share)
   if not kind then
     return false
   end
-  local count = math.min(share, Demand.free(batch.demand, n), allowance(ctx, rotation, project, kind))
+  local count = math.min(share, ClaimSpec.free(batch.spec, n), allowance(ctx, rotation, project, kind))
   if count <= 0 then
     return false
   end
 
   local size_before = #batch.claims
   local served_before = batch.served
-  batch.lease_until = ctx.now + batch.demand.lease_seconds[n] * 1000
+  batch.lease_until = ctx.now + batch.spec.lease_seconds[n] * 1000
   batch.lease_until_text = int(batch.lease_until)
   local is_empty = Leases.take(ctx, batch, Queues.get(ctx, project, kind), count, max_score)
-  Demand.fill(batch.demand, n, #batch.claims - size_before)
+  ClaimSpec.fill(batch.spec, n, #batch.claims - size_before)
   if batch.served == served_before then
     return not is_empty
   end
@@ -132,7 +137,7 @@ end
 -- Leases up to `share` jobs of a project. Returns whether the project may have more to offer.
 local function take_turn(ctx, batch, rotation, project, share)
   batch.steps = batch.steps - 1
-  if ctx.controls and Controls.is_drained(ctx, 'project', project) then
+  if ctx.controls and Controls.is_paused(ctx, 'project', project) then
     return false
   end
   if ctx.controls and allowance(ctx, rotation, project, rotation.kind) <= 0 then
@@ -152,7 +157,7 @@ end
 
 -- Gives out turns until the batch is full. Returns whether other jobs may be claimable.
 local function take_turns(ctx, batch)
-  local listed = Rotations.listed_projects(ctx, batch.demand)
+  local listed = Rotations.listed_projects(ctx, batch.spec)
   if listed and #listed == 1 and #batch.rotations == 1 then -- there is no order to read
     return take_turn(ctx, batch, batch.rotations[1], listed[1], batch.size)
   end
@@ -169,11 +174,11 @@ local function take_turns(ctx, batch)
       batch.cursor = int(rotation.after - 1) -- the next call starts with this turn, which may have been cut short
       return true
     end
-  until batch.demand.count == 0
+  until batch.spec.count == 0
   return true
 end
 
--- Claims jobs for a demand (see demand.lua), skipping the positions up to `cursor`. Returns the batch:
+-- Claims jobs for a claim spec (see claim_spec.lua), skipping the positions up to `cursor`. Returns the batch:
 --   claims     per job: `<job ID> <fence> <attempts> <lease_until> <project>`, then `<max_attempts> <expiries> <trace>`
 --              if it has any of them or a group, then `<group_limit> <group>` if it has a group; names are
 --              percent-encoded
@@ -182,12 +187,12 @@ end
 --   met_limit  whether a kind's limit had no slot for the caller
 -- If it met corrupt jobs in the caller's queues, `quarantined` has their IDs, separated by spaces.
 -- If it deferred suspects, `suspects_due_ms` is the time until the last of them is due.
-function Claims.take(ctx, demand, cursor)
+function Claims.take(ctx, spec, cursor)
   Cascade.advance(ctx)
   local batch = {
     claims = { nil },
     contents = { nil, nil }, -- sized for one job
-    demand = demand,
+    spec = spec,
     more = false,
     cursor = cursor,
     bytes = 0,
@@ -195,17 +200,17 @@ function Claims.take(ctx, demand, cursor)
     served = 0,
     lease_until = 0,
     lease_until_text = '',
-    size = demand.count,
-    is_any_kind = demand.kinds[1] == '',
+    size = spec.count,
+    is_any_kind = spec.kinds[1] == '',
     rotations = false,
   }
-  if ctx.controls and Controls.caller_is_drained(ctx) then
+  if ctx.controls and Controls.caller_is_paused(ctx) then
     return batch
   end
-  ctx.demand = demand -- see groups.lua
+  ctx.spec = spec -- see groups.lua
   batch.rotations = Rotations.open(ctx, batch)
   batch.more = take_turns(ctx, batch)
-  ctx.demand = nil
+  ctx.spec = nil
   if batch.suspects then
     batch.suspects_due_ms = Suspects.defer(ctx, batch)
   end

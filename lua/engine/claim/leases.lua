@@ -12,11 +12,11 @@ local Memo = require('lib.memo')
 local Metrics = require('engine.store.metrics')
 local Options = require('engine.store.options')
 local Queues = require('engine.store.queues')
+local RateLimits = require('engine.scheduling.rate_limits')
 local Records = require('engine.store.records')
+local Reservations = require('engine.scheduling.reservations')
+local ResultWaiters = require('engine.scheduling.result_waiters')
 local Suspects = require('engine.claim.suspects')
-local Throttle = require('engine.scheduling.throttle')
-local Turns = require('engine.scheduling.turns')
-local Watchers = require('engine.scheduling.watchers')
 
 local int = Codec.int
 local TEXT = Codec.TEXT
@@ -181,7 +181,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   add_to_batch(batch, queue, job_id, fence, attempts, batch.lease_until_text, options, payload)
   Metrics.add(queue, 'wait', ctx.now - (tonumber(ready_at or changed_at or created_at) or ctx.now))
   if watchers and not Records.has_attempts_left(attempts, max_attempts) then
-    Watchers.notify(ctx, { id = job_id, key = key, watchers = watchers }) -- they must poll when this lease expires
+    ResultWaiters.notify(ctx, { id = job_id, key = key, watchers = watchers }) -- they must poll when this lease expires
   end
   return Index.for_lease(attempts, max_attempts)
 end
@@ -189,7 +189,7 @@ end
 -- Moves on to a group's next job. Its score is infinite if there is none, or no slot for it.
 local function advance(ctx, queue, group)
   local job_id, score, limit = Groups.peek(ctx, group.key, #group.taken)
-  local has_slot = job_id and Groups.has_turn(ctx, queue, group.name, group.used + #group.taken, score, limit)
+  local has_slot = job_id and Groups.has_slot(ctx, queue, group.name, group.used + #group.taken, score, limit)
   group.job_id = job_id
   group.limit = limit
   group.score = has_slot and tonumber(score) or math.huge
@@ -247,7 +247,7 @@ local function lease_from_groups(ctx, batch, queue, entries, count, max_score)
     end
     Groups.remove(ctx, queue, group.name, group.taken)
     if group.taken[1] then
-      Turns.served(Groups.line(ctx, queue.project, group.name), queue)
+      Reservations.served(Groups.line(ctx, queue.project, group.name), queue)
     end
   end
   batch.steps = batch.steps - #groups
@@ -329,10 +329,10 @@ function Leases.take(ctx, batch, queue, count, max_score)
       Controls.recount(ctx, queue)
     end
     if Controls.is_limited(ctx, queue.kind) then
-      Turns.served(Turns.line(ctx, 'kind', queue.kind), queue)
+      Reservations.served(Reservations.line(ctx, 'kind', queue.kind), queue)
     end
-    if ctx.controls and Throttle.charge(ctx, queue.kind, batch.claims, size_before + 1) then
-      Index.watch_rate(ctx, queue.kind, 1) -- the allowance may have grown since waiters were last woken
+    if ctx.controls and RateLimits.charge(ctx, queue.kind, batch.claims, size_before + 1) then
+      Index.watch_rate(ctx, queue.kind, 1) -- the allowance may have grown since idle workers were last woken
     end
   end
   return empty

@@ -3,9 +3,9 @@
 -- All rotations take their positions from one counter, so the lowest position has waited longest. With A at 10 and B at
 -- 30 in the rotation of `email`, and A at 20 in that of `report`, the turns go to A, A and B.
 local Auth = require('lib.auth')
+local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
-local Demand = require('engine.scheduling.demand')
 local Queues = require('engine.store.queues')
 
 local call = redis.call
@@ -19,13 +19,13 @@ local ROTATIONS_PER_STEP = 50
 local Rotations = {}
 
 -- Returns the caller's projects if they are few, or if it has named them.
-function Rotations.listed_projects(ctx, demand)
-  return demand.projects or not ctx.star and Auth.few_projects(ctx)
+function Rotations.listed_projects(ctx, spec)
+  return spec.projects or not ctx.has_wildcard and Auth.few_projects(ctx)
 end
 
 -- Returns the set of the kinds that have work, or nil if that would take more than a few commands.
-local function kinds_with_work(ctx, demand, kinds)
-  local projects = Rotations.listed_projects(ctx, demand)
+local function kinds_with_work(ctx, spec, kinds)
+  local projects = Rotations.listed_projects(ctx, spec)
     or call('ZRANGE', ctx.prefix .. 'rotation:', '0', TEXT[FEW_PROJECTS])
   if #projects > FEW_PROJECTS then
     return nil
@@ -44,11 +44,11 @@ end
 -- Returns the rotations to merge. A claim of any kind also opens those of the limited kinds, which decide who gets a
 -- slot at the limit, and lead to the parked projects.
 function Rotations.open(ctx, batch)
-  local kinds = batch.demand.kinds
+  local kinds = batch.spec.kinds
   if batch.is_any_kind and ctx.controls then
     kinds = { '', unpack(Controls.limited_kinds(ctx)) }
   end
-  local with_work = kinds[2] and kinds_with_work(ctx, batch.demand, kinds)
+  local with_work = kinds[2] and kinds_with_work(ctx, batch.spec, kinds)
   local after = tonumber(batch.cursor) or 0
   local rotations = {}
   for n, kind in ipairs(kinds) do
@@ -83,10 +83,10 @@ local function look_up_page(key, projects, after, size)
 end
 
 -- Returns the next `size` entries of a rotation that belong to the caller's projects, in reverse order.
-local function read_page(ctx, demand, rotation, size)
+local function read_page(ctx, spec, rotation, size)
   local key = ctx.prefix .. 'rotation:' .. rotation.kind
   -- Starting from the grants also keeps the response time from revealing whether other projects have work.
-  local listed = Rotations.listed_projects(ctx, demand)
+  local listed = Rotations.listed_projects(ctx, spec)
   if listed then
     return look_up_page(key, listed, rotation.after, size)
   end
@@ -104,7 +104,7 @@ end
 
 -- Returns a rotation's next entry, or nil if it has none, or if the caller or the kind's limits have no room.
 local function peek(ctx, batch, rotation)
-  local room = Demand.free(batch.demand, rotation.n)
+  local room = ClaimSpec.free(batch.spec, rotation.n)
   if rotation.is_closed or room <= 0 then
     return nil
   end
@@ -118,7 +118,7 @@ local function peek(ctx, batch, rotation)
   if not rotation.page[1] then
     -- One entry more than this kind's part of the batch shows whether there are further projects.
     local size = min(room, math.ceil(batch.size / #batch.rotations)) + 1
-    rotation.page = read_page(ctx, batch.demand, rotation, size)
+    rotation.page = read_page(ctx, batch.spec, rotation, size)
     rotation.projects = #rotation.page < size and #rotation.page or math.huge
     rotation.room = room
   end

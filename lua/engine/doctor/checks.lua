@@ -2,7 +2,7 @@
 -- Arguments are text, and key names come without the profile's prefix.
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
-local Expected = require('engine.doctor.expected')
+local ExpectedIndexes = require('engine.doctor.expected_indexes')
 local Findings = require('engine.doctor.findings')
 local Groups = require('engine.scheduling.groups')
 local Holders = require('engine.scheduling.holders')
@@ -45,7 +45,7 @@ local function list_entries(ctx, family, id, add)
   end
   record.id = id
   record.key = key
-  return record, Expected[family](ctx, record, add)
+  return record, ExpectedIndexes[family](ctx, record, add)
 end
 
 -- `lifetime` is 'temporary', 'permanent', or '' if another check decides that.

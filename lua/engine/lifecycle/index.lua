@@ -17,14 +17,14 @@ local Counters = require('engine.store.counters')
 local Dependencies = require('engine.store.dependencies')
 local Finished = require('engine.store.finished')
 local Groups = require('engine.scheduling.groups')
-local Hooks = require('engine.lifecycle.hooks')
+local IdleWorkers = require('engine.scheduling.idle_workers')
 local Limits = require('limits')
 local Metrics = require('engine.store.metrics')
+local OnJobEnd = require('engine.lifecycle.on_job_end')
 local Queues = require('engine.store.queues')
-local Rechecks = require('engine.scheduling.rechecks')
+local RateLimits = require('engine.scheduling.rate_limits')
 local Records = require('engine.store.records')
-local Throttle = require('engine.scheduling.throttle')
-local Waiters = require('engine.scheduling.waiters')
+local SlotTimers = require('engine.scheduling.slot_timers')
 
 local int = Codec.int
 local call = redis.call
@@ -42,10 +42,10 @@ end
 function Index.set_timer(ctx, queue, at, at_text)
   call('ZADD', ctx.prefix .. 'timers', 'LT', at_text, queue.name)
   if at < ctx.next_due then
-    Rechecks.set_next_due(ctx, at)
+    SlotTimers.set_next_due(ctx, at)
   end
   if at < ctx.now + Limits.wait_poll then
-    ctx.check_timer_polls = true
+    ctx.check_timer_wakeups = true
   end
 end
 
@@ -53,28 +53,29 @@ end
 function Index.delay_group(ctx, job, delay_ms)
   local ends_at = ctx.now + delay_ms
   Groups.delay(ctx, job.project, job.group, ends_at)
-  ctx.check_timer_polls = true
+  ctx.check_timer_wakeups = true
   if ends_at < ctx.next_due then
-    Rechecks.set_next_due(ctx, ends_at)
+    SlotTimers.set_next_due(ctx, ends_at)
   end
 end
 
--- Wakes up to `count` waiters after the call if a kind's rate allows claims, or else sets a timer for when it does.
+-- Wakes up to `count` idle workers after the call if a kind's rate allows claims, or else sets a timer for when it
+-- does.
 function Index.watch_rate(ctx, kind, count)
-  local at = Throttle.blocked_until(ctx, kind)
-  local rate = Throttle.rates(ctx)[kind]
+  local at = RateLimits.blocked_until(ctx, kind)
+  local rate = RateLimits.by_kind(ctx)[kind]
   if at then
-    ctx.check_timer_polls = true
+    ctx.check_timer_wakeups = true
   end
   if at and at < ctx.next_due then
-    Rechecks.set_next_due(ctx, at)
+    SlotTimers.set_next_due(ctx, at)
   end
-  rate.wakeups = not at and math.min((rate.wakeups or 0) + count, Throttle.allowance(ctx, kind))
+  rate.wakeups = not at and math.min((rate.wakeups or 0) + count, RateLimits.allowance(ctx, kind))
 end
 
 function Index.set_next_deadline(ctx, at)
   ctx.next_deadline = at
-  ctx.check_timer_polls = true
+  ctx.check_timer_wakeups = true
   if at == math.huge then
     return call('HDEL', ctx.profile_key, 'next_deadline')
   end
@@ -101,7 +102,7 @@ function Index.add(ctx, queue, job, due_at, score, is_retry)
   if not Records.has_attempts_left(job.attempts, job.max_attempts) then
     call('ZADD', Queues.key(ctx, 'exhausted', queue), job.lease_until or ctx.now_text, job.id)
     if job.extended then
-      Hooks.job_ended(ctx, job, 'exhausted')
+      OnJobEnd.run(ctx, job, 'exhausted')
     end
   elseif job.blocked_by then
     if due_at then
@@ -197,7 +198,7 @@ end
 -- Lists a corrupt job for `shampoo doctor`. The caller removes it from its queue, so that it blocks no other job.
 function Index.quarantine(ctx, job_id)
   call('ZADD', ctx.prefix .. 'damaged', ctx.now_text, job_id)
-  Hooks.job_ended(ctx, Records.read(ctx, job_id) or { id = job_id, key = ctx.prefix .. 'job:' .. job_id }, 'damaged')
+  OnJobEnd.run(ctx, Records.read(ctx, job_id) or { id = job_id, key = ctx.prefix .. 'job:' .. job_id }, 'damaged')
 end
 
 local function flush_ended_leases(ctx, queue, index)
@@ -254,31 +255,31 @@ function Index.flush(ctx)
   end
 end
 
-local function wake_waiters(ctx)
+local function wake_idle_workers(ctx)
   for _, queue in ipairs(ctx.queues or {}) do
-    local woken = Waiters.wake(ctx, queue, queue.wakeups)
+    local woken = IdleWorkers.wake(ctx, queue, queue.wakeups)
     if queue.unused_wakeup then
-      woken = woken + Waiters.wake_for_backlog(ctx, queue, 1)
+      woken = woken + IdleWorkers.wake_for_backlog(ctx, queue, 1)
     end
     local unused_slots = queue.freed_slots and queue.freed_slots - woken or 0
     if unused_slots > 0 then
-      Waiters.wake_for_kind(ctx, queue.kind, unused_slots)
+      IdleWorkers.wake_for_kind(ctx, queue.kind, unused_slots)
     end
   end
-  for kind, rate in pairs(Throttle.rates(ctx)) do
+  for kind, rate in pairs(RateLimits.by_kind(ctx)) do
     if rate.wakeups then
-      Waiters.wake_for_kind(ctx, kind, rate.wakeups)
+      IdleWorkers.wake_for_kind(ctx, kind, rate.wakeups)
     end
   end
-  for _, kind in ipairs(ctx.rechecked_kinds or {}) do
-    Waiters.wake_for_kind(ctx, kind, math.huge)
+  for _, kind in ipairs(ctx.kinds_to_wake or {}) do
+    IdleWorkers.wake_for_kind(ctx, kind, math.huge)
   end
-  if ctx.check_timer_polls then
-    Waiters.assign_timer_polls(ctx)
+  if ctx.check_timer_wakeups then
+    IdleWorkers.assign_timer_wakeups(ctx)
   end
 end
 
--- Wraps the function of a script that changes jobs: afterwards, writes the buffered changes and wakes waiters.
+-- Wraps the function of a script that changes jobs: afterwards, writes the buffered changes and wakes idle workers.
 -- If a command fails, for example on a key of the wrong type, the jobs written so far are still indexed.
 function Index.buffered(body)
   return function(ctx, ...)
@@ -296,8 +297,8 @@ function Index.buffered(body)
     if not ok then
       return nil, type(reply) == 'table' and reply.err or tostring(reply)
     end
-    if ctx.has_waiters then
-      wake_waiters(ctx)
+    if ctx.has_idle_workers then
+      wake_idle_workers(ctx)
     end
     return reply, problem
   end

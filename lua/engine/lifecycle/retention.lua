@@ -18,13 +18,13 @@ local Dependencies = require('engine.store.dependencies')
 local Events = require('lib.events')
 local Finished = require('engine.store.finished')
 local History = require('lib.history')
+local IdleWorkers = require('engine.scheduling.idle_workers')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
 local Logs = require('engine.store.logs')
 local Metrics = require('engine.store.metrics')
 local Queues = require('engine.store.queues')
 local Records = require('engine.store.records')
-local Waiters = require('engine.scheduling.waiters')
 
 local int = Codec.int
 local NUMBER = Codec.NUMBER
@@ -251,7 +251,7 @@ local function delete_jobs(ctx, profile, budget)
   -- The call's own changes are written by now.
   ctx.queues = nil
   ctx.last_queue = nil
-  ctx.check_timer_polls = nil
+  ctx.check_timer_wakeups = nil
   local failed_seen, failed_deleted = apply_limits(ctx, profile, 'failed', budget / 2)
   Index.flush(ctx)
   local completed_seen, completed_deleted = apply_limits(ctx, profile, 'completed', budget - failed_seen)
@@ -265,8 +265,8 @@ local function delete_jobs(ctx, profile, budget)
   if deleted > 0 then
     try_call('HINCRBY', ctx.profile_key, 'pruned', '1')
   end
-  if ctx.has_waiters and ctx.check_timer_polls then
-    Waiters.assign_timer_polls(ctx)
+  if ctx.has_idle_workers and ctx.check_timer_wakeups then
+    IdleWorkers.assign_timer_wakeups(ctx)
   end
   return deleted, failed_seen == budget / 2 or failed_seen + completed_seen == budget
 end

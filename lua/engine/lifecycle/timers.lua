@@ -9,9 +9,9 @@ local Dependencies = require('engine.store.dependencies')
 local Groups = require('engine.scheduling.groups')
 local Index = require('engine.lifecycle.index')
 local Queues = require('engine.store.queues')
-local Rechecks = require('engine.scheduling.rechecks')
+local RateLimits = require('engine.scheduling.rate_limits')
 local Records = require('engine.store.records')
-local Throttle = require('engine.scheduling.throttle')
+local SlotTimers = require('engine.scheduling.slot_timers')
 
 local call = redis.call
 local int = Codec.int
@@ -106,14 +106,14 @@ local function reschedule(ctx, queue)
   call('ZADD', key, at, queue.name)
 end
 
--- The waiters for a kind are woken after the call (see index.lua), which may take the slots itself.
-local function run_rechecks(ctx)
-  ctx.rechecked_kinds = {}
-  for _, recheck in ipairs(Rechecks.pop_due(ctx)) do
-    if recheck.target == 'kind' then
-      table.insert(ctx.rechecked_kinds, recheck.name)
+-- The idle workers for a kind are woken after the call (see index.lua), which may take the slots itself.
+local function run_slot_timers(ctx)
+  ctx.kinds_to_wake = {}
+  for _, slot_timer in ipairs(SlotTimers.pop_due(ctx)) do
+    if slot_timer.target == 'kind' then
+      table.insert(ctx.kinds_to_wake, slot_timer.name)
     else
-      Groups.unblock(ctx, Codec.split(recheck.name))
+      Groups.unblock(ctx, Codec.split(slot_timer.name))
     end
   end
 end
@@ -140,16 +140,16 @@ function Timers.promote(ctx)
   end
   Index.flush(ctx)
   local next_delay_end = Groups.end_delays(ctx)
-  run_rechecks(ctx)
+  run_slot_timers(ctx)
   local unfinished = Groups.continue_unblocking(ctx) or Dependencies.pending(ctx)
   for _, queue in ipairs(queues) do
     reschedule(ctx, queue)
     Controls.recount(ctx, queue)
   end
   local next_timer = unfinished and 0 or Queues.first_score(ctx.prefix .. 'timers') or math.huge
-  local next_recheck = Queues.first_score(ctx.prefix .. 'rechecks') or math.huge
-  Rechecks.set_next_due(ctx, math.min(next_delay_end, next_timer, next_recheck))
-  for kind in pairs(Throttle.rates(ctx)) do
+  local next_slot_timer = Queues.first_score(ctx.prefix .. 'rechecks') or math.huge
+  SlotTimers.set_next_due(ctx, math.min(next_delay_end, next_timer, next_slot_timer))
+  for kind in pairs(RateLimits.by_kind(ctx)) do
     Index.watch_rate(ctx, kind, math.huge)
   end
   return #due

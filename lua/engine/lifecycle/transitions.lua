@@ -7,14 +7,14 @@ local Events = require('lib.events')
 local Failures = require('engine.store.failures')
 local Finished = require('engine.store.finished')
 local Groups = require('engine.scheduling.groups')
-local Hooks = require('engine.lifecycle.hooks')
 local Index = require('engine.lifecycle.index')
 local JobOptions = require('job_options')
 local Metrics = require('engine.store.metrics')
+local OnJobEnd = require('engine.lifecycle.on_job_end')
 local Options = require('engine.store.options')
 local Queues = require('engine.store.queues')
+local RateLimits = require('engine.scheduling.rate_limits')
 local Results = require('engine.store.results')
-local Throttle = require('engine.scheduling.throttle')
 local Timers = require('engine.lifecycle.timers')
 local Unique = require('engine.store.unique')
 
@@ -196,7 +196,7 @@ function Transitions.finish(ctx, job, state, result_ref, options)
     call('HSET', job.key, 'due_at', int(job.due_at))
   end
   if job.extended then
-    Hooks.job_ended(ctx, job, state)
+    OnJobEnd.run(ctx, job, state)
   end
 end
 
@@ -266,7 +266,7 @@ function Transitions.defer(ctx, job, options)
   end
   -- A claim that only sorts a job into its group does no work. Any other may have used the rate-limited resource.
   local regrouped = options.group and (options.group ~= job.group or (options.group_limit or 1) ~= job.group_limit)
-  if regrouped and Throttle.refund(ctx, job) then
+  if regrouped and RateLimits.refund(ctx, job) then
     Index.watch_rate(ctx, job.kind, 1)
   end
   return_to_queue(ctx, job, 'job.deferred', int(math.max(0, (tonumber(job.attempts) or 0) - 1)), options)

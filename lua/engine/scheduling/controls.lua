@@ -1,12 +1,12 @@
--- Operator controls: concurrency limits per kind, drains and quotas. None costs a command until it is set.
+-- Operator controls: concurrency limits per kind, pauses and quotas. None costs a command until it is set.
 --
 --   limits           kind to its concurrency limit; 0 while the kind is paused
 --   running:<kind>   for a kind in `limits`: project to its number of leases, and `*` to their sum
---   drained          `principal:<client ID>` and `project:<project>`; for holders, see holders.lua
+--   paused          `principal:<client ID>` and `project:<project>`; for holders, see holders.lua
 local Counters = require('engine.store.counters')
 local Holders = require('engine.scheduling.holders')
 local Queues = require('engine.store.queues')
-local Throttle = require('engine.scheduling.throttle')
+local RateLimits = require('engine.scheduling.rate_limits')
 local int = require('lib.codec').int
 
 local call = redis.call
@@ -27,15 +27,15 @@ local function lookup(ctx, name, field)
 end
 
 -- `target` is 'principal', 'holder' or 'project'.
-function Controls.is_drained(ctx, target, name)
+function Controls.is_paused(ctx, target, name)
   if target == 'holder' then
-    return Holders.is_drained(ctx, name)
+    return Holders.is_paused(ctx, name)
   end
   return ctx.controls and ctx.controls.drained and lookup(ctx, 'drained', target .. ':' .. name)
 end
 
-function Controls.caller_is_drained(ctx)
-  return Controls.is_drained(ctx, 'principal', ctx.actor) or Controls.is_drained(ctx, 'holder', ctx.holder)
+function Controls.caller_is_paused(ctx)
+  return Controls.is_paused(ctx, 'principal', ctx.actor) or Controls.is_paused(ctx, 'holder', ctx.holder)
 end
 
 -- Returns a kind's concurrency limit, if it has one.
@@ -50,13 +50,13 @@ end
 
 -- The same for one kind.
 function Controls.is_limited(ctx, kind)
-  return ctx.controls and (Controls.limit(ctx, kind) or Throttle.rates(ctx)[kind])
+  return ctx.controls and (Controls.limit(ctx, kind) or RateLimits.by_kind(ctx)[kind])
 end
 
 -- Returns the kinds for which `is_limited` is true.
 function Controls.limited_kinds(ctx)
   local kinds = ctx.controls.limited and call('HKEYS', ctx.prefix .. 'limits') or {}
-  for kind in pairs(Throttle.rates(ctx)) do
+  for kind in pairs(RateLimits.by_kind(ctx)) do
     if not Controls.limit(ctx, kind) then
       kinds[#kinds + 1] = kind
     end
@@ -81,7 +81,7 @@ function Controls.capacity(ctx, kind)
   if not ctx.controls then
     return math.huge
   end
-  return math.min(Controls.free_slots(ctx, kind), Throttle.allowance(ctx, kind))
+  return math.min(Controls.free_slots(ctx, kind), RateLimits.allowance(ctx, kind))
 end
 
 -- Brings `running` up to date with a queue's leases. It is idempotent, so it also backfills a new limit.

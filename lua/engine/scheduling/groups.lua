@@ -2,7 +2,7 @@
 --
 -- Grouped jobs wait in a queue of their own. While the first of them may run, a marker with its score, `@<group>`,
 -- represents it in the ready queue. A full group therefore costs a claim nothing, however many jobs wait in it.
--- Each kind has its own queue and marker. A free slot is kept for the kind whose job is next (see turns.lua).
+-- Each kind has its own queue and marker. A free slot is kept for the kind whose job is next (see reservations.lua).
 --
 --   grouped:<project>:<kind>:<group>   waiting job IDs, scored as in the ready queue
 --   group_leases:<project>:<group>     the jobs that hold the group's slots
@@ -11,15 +11,15 @@
 --   group_stopping:<project>:<group>   `<job ID> <fence>` of cancelled jobs that still use a slot, by lease expiry
 --   group_delays                       `<project>:<group>` by the end of its delay, until which it counts as full
 --   unblocking                         groups with more kinds than one step handles, and where to continue
+local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
 local Counters = require('engine.store.counters')
-local Demand = require('engine.scheduling.demand')
 local Expiring = require('lib.expiring')
 local Limits = require('limits')
 local Queues = require('engine.store.queues')
-local Rechecks = require('engine.scheduling.rechecks')
-local Turns = require('engine.scheduling.turns')
+local Reservations = require('engine.scheduling.reservations')
+local SlotTimers = require('engine.scheduling.slot_timers')
 
 local call = redis.call
 local escape = Codec.escape
@@ -34,7 +34,7 @@ function Groups.key(ctx, index, project, group)
 end
 
 function Groups.line(ctx, project, group)
-  return Turns.line(ctx, 'group', escape(project) .. ':' .. group)
+  return Reservations.line(ctx, 'group', escape(project) .. ':' .. group)
 end
 
 function Groups.slots_key(ctx, project)
@@ -87,8 +87,8 @@ local function slots_for_rival(ctx, line, rival, group, used, score)
     return 0
   end
   local slots = math.huge -- if the claim in progress can take the rival's jobs, even though it has missed its turn
-  if not (ctx.demand and Demand.has_room(ctx.demand, rival.kind)) then
-    slots = Turns.slots_to_keep(ctx, line, rival)
+  if not (ctx.spec and ClaimSpec.has_room(ctx.spec, rival.kind)) then
+    slots = Reservations.slots_to_keep(ctx, line, rival)
   end
   return slots > 1 and call('ZCOUNT', key, '-inf', '(' .. score) or slots
 end
@@ -102,7 +102,7 @@ function Groups.slots_left(ctx, queue, group, used, score, limit)
   end
   local key = Groups.key(ctx, 'group_kinds', queue.project, group)
   local line = Groups.line(ctx, queue.project, group)
-  for _, kind in ipairs(call('ZRANGE', key, '-inf', '(' .. score, 'BYSCORE', 'LIMIT', 0, Turns.MAX_RIVALS)) do
+  for _, kind in ipairs(call('ZRANGE', key, '-inf', '(' .. score, 'BYSCORE', 'LIMIT', 0, Reservations.MAX_RIVALS)) do
     if kind ~= queue.kind then
       free = free - slots_for_rival(ctx, line, Queues.get(ctx, queue.project, kind), group, used, score)
     end
@@ -114,19 +114,19 @@ function Groups.slots_left(ctx, queue, group, used, score, limit)
 end
 
 -- Whether such a job gets a slot.
-function Groups.has_turn(ctx, queue, group, used, score, limit)
+function Groups.has_slot(ctx, queue, group, used, score, limit)
   local slots, line = Groups.slots_left(ctx, queue, group, used, score, limit)
   if line then
-    Turns.save(ctx, line, slots)
+    Reservations.save(ctx, line, slots)
   end
   return slots > 0
 end
 
 -- No script runs when the lease of a cancelled job ends.
-local function recheck_when_stopped(ctx, project, group)
+local function set_timer_for_stopping(ctx, project, group)
   local key = Groups.key(ctx, 'group_stopping', project, group)
   local ends_at = call('ZRANGE', key, '(' .. ctx.now_text, '+inf', 'BYSCORE', 'LIMIT', 0, 1, 'WITHSCORES')[2]
-  Rechecks.add(ctx, 'group', escape(project) .. ':' .. group, tonumber(ends_at))
+  SlotTimers.add(ctx, 'group', escape(project) .. ':' .. group, tonumber(ends_at))
 end
 
 -- Sets the profile's `group_waits_until`, which makes plain claims subscribe for the next one to two days. They cannot
@@ -149,12 +149,12 @@ local function update_head(ctx, queue, group)
   end
   call('ZADD', kinds, score, queue.kind)
   local used, stopping = Groups.used_slots(ctx, queue.project, group)
-  if Groups.has_turn(ctx, queue, group, used, score, limit) then
+  if Groups.has_slot(ctx, queue, group, used, score, limit) then
     return score
   end
   note_waiting_job(ctx)
   if stopping > 0 then
-    recheck_when_stopped(ctx, queue.project, group)
+    set_timer_for_stopping(ctx, queue.project, group)
   end
 end
 
@@ -213,7 +213,7 @@ function Groups.push(ctx, queue, group, job_id, score)
   end
   Queues.register(ctx, queue)
   Groups.update_marker(ctx, queue, group)
-  ctx.check_timer_polls = true -- this may be the first job that waits for a timer of the group
+  ctx.check_timer_wakeups = true -- this may be the first job that waits for a timer of the group
 end
 
 -- Removes any number of waiting jobs.
@@ -263,7 +263,7 @@ function Groups.unblock(ctx, project, group, cursor)
   local last_kind = kinds[#kinds - 1]
   local last_score = kinds[#kinds]
   call('HSET', ctx.prefix .. 'unblocking', name, Codec.int(tonumber(last_score)) .. ' ' .. last_kind)
-  Rechecks.set_next_due(ctx, 0)
+  SlotTimers.set_next_due(ctx, 0)
 end
 
 function Groups.free_slots(ctx, project, group, job_ids)

@@ -1,8 +1,8 @@
--- A holder is one process, so its drain expires after Limits.holder_pause without a heartbeat or claim. One that is
--- drained on day 0 and sends its last heartbeat on day 2 is drained until day 9.
+-- A holder is one process, so its pause expires after Limits.holder_pause without a heartbeat or claim. One that is
+-- paused on day 0 and sends its last heartbeat on day 2 is paused until day 9.
 --
 -- The entries are in the profile's hash, because an ACL lets clients write that, but not `drained`:
---   holder:<holder>   when the holder's drain expires
+--   holder:<holder>   when the holder's pause expires
 --   holders_due       a lower bound of those times, so that looking for expired entries normally costs no command
 local Context = require('lib.context')
 local Events = require('lib.events')
@@ -12,9 +12,9 @@ local int = require('lib.codec').int
 local call = redis.call
 local Holders = {}
 
--- Returns the names of the drained holders, those whose drain has expired, and the earliest time of any entry.
+-- Returns the names of the paused holders, those whose pause has expired, and the earliest time of any entry.
 function Holders.list(ctx)
-  local drained = {}
+  local paused = {}
   local expired = {}
   local first
   local fields = call('HGETALL', ctx.profile_key)
@@ -22,14 +22,14 @@ function Holders.list(ctx)
     local holder = fields[n]:match('^holder:(.*)')
     if holder then
       local expires_at = tonumber(fields[n + 1]) or 0
-      table.insert(expires_at > ctx.now and drained or expired, holder)
+      table.insert(expires_at > ctx.now and paused or expired, holder)
       first = math.min(first or math.huge, expires_at)
     end
   end
-  return drained, expired, first
+  return paused, expired, first
 end
 
-function Holders.is_drained(ctx, holder)
+function Holders.is_paused(ctx, holder)
   if not (ctx.controls and ctx.controls.holders_due) then
     return false
   end
@@ -45,9 +45,9 @@ local function update_due(ctx)
   Context.set_control(ctx, 'holders_due', first and int(first))
 end
 
--- Drains a holder for the full time, or resumes it.
-function Holders.set(ctx, holder, drain)
-  if drain then
+-- Pauses a holder for the full time, or resumes it.
+function Holders.set(ctx, holder, pause)
+  if pause then
     restart(ctx, holder)
   else
     call('HDEL', ctx.profile_key, 'holder:' .. holder)
@@ -55,9 +55,9 @@ function Holders.set(ctx, holder, drain)
   update_due(ctx)
 end
 
--- Gives the caller's drain the full time again. One that has expired stays so.
+-- Gives the caller's pause the full time again. One that has expired stays so.
 function Holders.renew(ctx)
-  if Holders.is_drained(ctx, ctx.holder) then
+  if Holders.is_paused(ctx, ctx.holder) then
     restart(ctx, ctx.holder)
   end
 end

@@ -7,11 +7,12 @@
 --   subscription:<ID>               when it was last indexed
 --   kind_subscribers:<kind>         subscription IDs by expiry; the kind '' means any
 --   project_subscribers:<project>   the same; the project '*' means any
---   idle:<ID>                       its lists of waiters by expiry, each named by the kinds that they have no slot for
---   waiting:<ID>:<digest>           one such list: `<waiter> <client ID>` by expiry (see waiters.lua)
+--   idle:<ID>                       its lists of idle workers by expiry, each named by the kinds that they have no slot
+--                                   for
+--   waiting:<ID>:<digest>           one such list: `<waiter> <client ID>` by expiry (see idle_workers.lua)
 local Auth = require('lib.auth')
+local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
-local Demand = require('engine.scheduling.demand')
 local Expiring = require('lib.expiring')
 
 local call = redis.call
@@ -30,16 +31,16 @@ local function is_fresh(ctx, key)
   return age >= 0 and age < REFRESH_MS
 end
 
--- Records that the caller is a live worker for the demand's queues. Returns the subscription's ID.
-function Subscriptions.renew(ctx, demand)
-  local projects = demand.projects or ctx.star and ANY_PROJECT or Auth.few_projects(ctx) or Auth.projects(ctx)
-  local id = sha1(#projects .. '\t' .. concat(projects, '\t') .. '\n' .. concat(demand.kinds, '\t')):sub(1, 20)
+-- Records that the caller is a live worker for the claim spec's queues. Returns the subscription's ID.
+function Subscriptions.renew(ctx, spec)
+  local projects = spec.projects or ctx.has_wildcard and ANY_PROJECT or Auth.few_projects(ctx) or Auth.projects(ctx)
+  local id = sha1(#projects .. '\t' .. concat(projects, '\t') .. '\n' .. concat(spec.kinds, '\t')):sub(1, 20)
   local key = ctx.prefix .. 'subscription:' .. id
   if is_fresh(ctx, key) then
     return id
   end
   call('SET', key, ctx.now_text, 'PX', Codec.TEXT[TTL_MS])
-  for _, kind in ipairs(demand.kinds) do
+  for _, kind in ipairs(spec.kinds) do
     Expiring.add(ctx, ctx.prefix .. 'kind_subscribers:' .. kind, id, ctx.now + TTL_MS, TTL_MS)
   end
   for _, project in ipairs(projects) do
@@ -54,14 +55,14 @@ function Subscriptions.cancel(ctx, id)
 end
 
 -- Returns the kinds for which the caller has no free slot left, each between tabs, and whether it runs a suspect.
-function Subscriptions.full_kinds(demand)
+function Subscriptions.full_kinds(spec)
   local full = {}
-  for n, kind in ipairs(demand.kinds) do
-    if Demand.free(demand, n) <= 0 then
+  for n, kind in ipairs(spec.kinds) do
+    if ClaimSpec.free(spec, n) <= 0 then
       full[#full + 1] = kind .. '\t'
     end
   end
-  if (demand.suspect_delay or 0) > 0 then
+  if (spec.suspect_delay or 0) > 0 then
     full[#full + 1] = HAS_SUSPECT
   end
   return '\t' .. concat(full)
@@ -114,8 +115,8 @@ function Subscriptions.has_live_worker(ctx, queue)
   return false
 end
 
--- Returns an iterator over the keys of the lists whose waiters have a free slot for a queue's jobs.
--- With `is_suspect`, it leaves out the waiters that already run a suspect.
+-- Returns an iterator over the keys of the lists whose idle workers have a free slot for a queue's jobs.
+-- With `is_suspect`, it leaves out the idle workers that already run a suspect.
 function Subscriptions.idle_lists(ctx, queue, is_suspect)
   local ids = find(ctx, queue)
   local needle = '\t' .. queue.kind .. '\t'

@@ -59,7 +59,7 @@ function Dependencies.pending(ctx)
   return ctx.next_due == 0 and call('EXISTS', ctx.prefix .. 'ended_parents') == 1
 end
 
--- Schedules a visit to a job's dependents. `status` is as in hooks.lua, or 'missing'.
+-- Schedules a visit to a job's dependents. `status` is as in on_job_end.lua, or 'missing'.
 function Dependencies.parent_ended(ctx, parent_id, status)
   if call('EXISTS', Dependencies.key(ctx, parent_id)) == 0 then
     return
@@ -67,7 +67,7 @@ function Dependencies.parent_ended(ctx, parent_id, status)
   call('ZADD', ctx.prefix .. 'ended_parents', Events.newest(ctx), parent_id .. ' ' .. status)
   call('HSET', ctx.profile_key, 'next_due', '0')
   ctx.next_due = 0
-  ctx.check_timer_polls = true
+  ctx.check_timer_wakeups = true
 end
 
 -- Makes a blocked job wait for its parents, which finished.lua has marked with `has_dependents`.

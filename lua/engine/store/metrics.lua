@@ -1,4 +1,4 @@
--- Counts what happens to jobs: by kind for Prometheus, and by project and minute for rates.lua.
+-- Counts what happens to jobs: by kind for Prometheus, and by project and minute for throughput.lua.
 --
 -- A call costs one increment, in the small hash `metrics_recent`. When that is full, it is emptied into the totals and
 -- the rates, so a reader must add it to those. Its fields are `<minute> <series> <bucket> <queue's name>`.
@@ -14,7 +14,7 @@
 -- A corrupt hash must not interrupt a state change, hence pcall.
 local Codec = require('lib.codec')
 local Memo = require('lib.memo')
-local Rates = require('engine.store.rates')
+local Throughput = require('engine.store.throughput')
 
 local call = redis.call
 local try_call = redis.pcall
@@ -170,7 +170,7 @@ local function empty_recent(ctx)
   for field, amount in pairs(Metrics.sum_by_field(entries)) do
     try_call('HINCRBY', ctx.prefix .. 'metrics', field, format('%d', amount))
   end
-  Rates.add(ctx, entries)
+  Throughput.add(ctx, entries)
   keep_latest_claims(ctx, entries)
 end
 

@@ -4,9 +4,9 @@ local Auth = require('lib.auth')
 local Controls = require('engine.scheduling.controls')
 local Groups = require('engine.scheduling.groups')
 local Queues = require('engine.store.queues')
+local RateLimits = require('engine.scheduling.rate_limits')
 local Records = require('engine.store.records')
-local Throttle = require('engine.scheduling.throttle')
-local Turns = require('engine.scheduling.turns')
+local Reservations = require('engine.scheduling.reservations')
 local Views = require('engine.views.views')
 
 local call = redis.call
@@ -59,9 +59,9 @@ end
 
 -- Checks a kind's rate and concurrency limits. An end time is withheld if it would reveal another project's claim.
 function Blockers.kind(ctx, kind)
-  local ends_at, job_id = Throttle.blocked_until(ctx, kind)
+  local ends_at, job_id = RateLimits.blocked_until(ctx, kind)
   if ends_at then
-    return 'rate_limited', (ctx.star or Views.job(ctx, job_id)) and ends_at
+    return 'rate_limited', (ctx.has_wildcard or Views.job(ctx, job_id)) and ends_at
   end
   return kind_full(ctx, kind)
 end
@@ -154,7 +154,7 @@ end
 -- Checks whether the free slots of a job's limits or group go to others first. Call it if nothing else blocks the job.
 -- The end time is withheld if it would reveal another project's reservation.
 function Blockers.reservation(ctx, queue, job)
-  local slots, line = Turns.kind_slots(ctx, queue, 1)
+  local slots, line = Reservations.kind_slots(ctx, queue, 1)
   if not (line and slots <= 0) and job.group then
     local _, score, limit = Groups.peek(ctx, Groups.queue_key(ctx, queue, job.group), 0)
     local used = Groups.used_slots(ctx, queue.project, job.group)
@@ -169,16 +169,16 @@ function Blockers.reservation(ctx, queue, job)
   return 'slot_reserved', is_visible and line.reserved_until
 end
 
--- Returns a list of the pauses and drains that apply to the caller and, if given, to a queue; the broadest first.
+-- Returns a list of the pauses that apply to the caller and, if given, to a queue; the broadest first.
 function Blockers.controls(ctx, queue)
   local reasons = {}
   local function add(reason, applies)
     reasons[#reasons + 1] = applies and reason or nil
   end
   add('profile_paused', ctx.controls and ctx.controls.paused)
-  add('principal_drained', not ctx.operator and Controls.is_drained(ctx, 'principal', ctx.actor))
-  add('holder_drained', not ctx.operator and Controls.is_drained(ctx, 'holder', ctx.holder))
-  add('project_drained', queue and Controls.is_drained(ctx, 'project', queue.project))
+  add('principal_drained', not ctx.operator and Controls.is_paused(ctx, 'principal', ctx.actor))
+  add('holder_drained', not ctx.operator and Controls.is_paused(ctx, 'holder', ctx.holder))
+  add('project_drained', queue and Controls.is_paused(ctx, 'project', queue.project))
   add('kind_paused', queue and Controls.limit(ctx, queue.kind) == 0)
   return reasons
 end

@@ -232,13 +232,13 @@ class Controls(ProfileOperations):
         """
         if target == "kind":
             return self._set_kind(name, "paused", "1")
-        return self._change("drain_set", target, _check_target(target, name), "drained")
+        return self._change("pause_set", target, _check_target(target, name), "drained")
 
     def resume(self, target: PauseTarget, name: str) -> Operation[bool]:
         """Undo `pause`. A kind keeps the limits that it had."""
         if target == "kind":
             return self._set_kind(name, "paused", "")
-        return self._change("drain_set", target, _check_target(target, name), "")
+        return self._change("pause_set", target, _check_target(target, name), "")
 
     def held_by(self, target: PauseTarget, name: str) -> Operation[tuple[JobInfo, ...]]:
         """Return the claims of a kind, principal, holder or project, including those whose lease has expired."""

@@ -1,6 +1,6 @@
 """Throughput and latency. The scripts count them as jobs change state, so they cover every executor.
 
-`read_rates` reads the buckets of ``rates.lua``, and `read_totals` the totals of ``metrics.lua``.
+`read_rates` reads the buckets of ``throughput.lua``, and `read_totals` the totals of ``metrics.lua``.
 """
 
 from __future__ import annotations

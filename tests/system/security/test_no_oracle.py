@@ -44,7 +44,7 @@ _WAKE = "local woken = wake_idle("
 _WAKE_FOR_ANY_PROJECT = f"if queue.project == 'hidden' then queue = Queues.get(ctx, 'p', queue.kind) end {_WAKE}"
 LEAKS = {
     "response": ("engine/store/records", "Auth.covers(ctx, job and job.project or '') and job", "job"),
-    "wakeup": ("engine/scheduling/waiters", _WAKE, _WAKE_FOR_ANY_PROJECT),
+    "wakeup": ("engine/scheduling/idle_workers", _WAKE, _WAKE_FOR_ANY_PROJECT),
     "write": ("engine/store/records", _READ, f"{_READ} if job then redis.call('HINCRBY', job.key, 'reads', 1) end"),
     "cost": ("engine/store/records", _READ, f"{_READ} if job then redis.call('EXISTS', job.key) end"),
 }

@@ -39,21 +39,21 @@ STATE = "shampoo_queue.worker.state"
 UNLINK_NEWEST_JOB = "unlink(ctx, { { id = call('ZRANGE', ctx.prefix .. 'jobs', -1, -1)[1] }, unpack(jobs) })\n"
 FAULTS = {
     "no wake-up": Fault(
-        "claimable for 1000 ms", 2, "engine/scheduling/waiters.lua", "Waiters.notify(ctx, waiter, 'work')", ""
+        "claimable for 1000 ms", 2, "engine/scheduling/idle_workers.lua", "IdleWorkers.notify(ctx, waiter, 'work')", ""
     ),
     "rare polls": Fault("health check", 1, f"{STATE}.polling.add_poll_jitter", "", lambda seconds: 2 * seconds),
     "eager polls": Fault("is idle, but", 0, f"{STATE}.polling.POLL_SECONDS", "", 2.0),
     "no project turns": Fault("served project", 41, "engine/claim/rotations.lua", "'XX', int(position)", "'NX', 1"),
     "no kind turns": Fault("served queue", 49, "engine/claim/claims.lua", "and other == rotation", "and false"),
     "no kept turns": Fault(
-        "starves", 1651, "engine/scheduling/turns.lua", "if Controls.is_drained", "if true or Controls.is_drained"
+        "starves", 1651, "engine/scheduling/reservations.lua", "if Controls.is_paused", "if true or Controls.is_paused"
     ),
     "larger pool": Fault("exceeds the threads", 97, f"{STATE}.slots.DEFAULT_THREADS", "", 24),
     "higher limit": Fault(
         "exceeds the concurrency", 14, "engine/scheduling/controls.lua", "limit - run", "1 + limit - run"
     ),
     "higher rate": Fault(
-        "exceeds the rate", 4, "engine/scheduling/throttle.lua", "period_ms), '+inf'", "period_ms / 2), '+inf'"
+        "exceeds the rate", 4, "engine/scheduling/rate_limits.lua", "period_ms), '+inf'", "period_ms / 2), '+inf'"
     ),
     "early group slot": Fault("exceeds the limit of group", 31, "engine/scheduling/groups.lua", " + stopping", ""),
     "late group slot": Fault("claimable for", 22, f"{STATE}.outbox.Outbox.confirm_stop", "", lambda *_: None),
@@ -66,7 +66,7 @@ FAULTS = {
         "although it is unfinished", 0, "engine/lifecycle/retention.lua", "  unlink(ctx, jobs)\n", UNLINK_NEWEST_JOB
     ),
     "no reservation for plain claims": Fault(
-        "was passed over", 6, "jobs/finish_and_claim.lua", "    subscribe(ctx, demand)\n", ""
+        "was passed over", 6, "jobs/finish_and_claim.lua", "    subscribe(ctx, spec)\n", ""
     ),
     "two suspects at once": Fault("second suspect", 2, f"{STATE}.slots.Slots._suspect_delay", "", lambda *_: 0),
     "one suspect for ever": Fault("refuses suspects", 39, f"{STATE}.slots.SUSPECT_SECONDS", "", 3600),

@@ -9,10 +9,10 @@ local call = redis.call
 local UNIT_MS = { s = 1000, m = 60000, h = 3600000, d = 86400000 }
 local MAX_TRIMMED = 2 * Limits.batch_jobs -- more than a call adds, so the log shrinks after a rate is lowered
 local NONE = {}
-local Throttle = {}
+local RateLimits = {}
 
 -- Returns the rate limits by kind. They are read at most once per call.
-function Throttle.rates(ctx)
+function RateLimits.by_kind(ctx)
   if not (ctx.controls and ctx.controls.throttled) then
     return NONE
   end
@@ -37,8 +37,8 @@ function Throttle.rates(ctx)
 end
 
 -- Returns how many more claims a kind's rate allows now.
-function Throttle.allowance(ctx, kind)
-  local rate = Throttle.rates(ctx)[kind]
+function RateLimits.allowance(ctx, kind)
+  local rate = RateLimits.by_kind(ctx)[kind]
   if not rate then
     return math.huge
   end
@@ -47,18 +47,18 @@ function Throttle.allowance(ctx, kind)
 end
 
 -- If a kind has used up its rate, returns when the next claim is allowed, and the job whose claim ages out then.
-function Throttle.blocked_until(ctx, kind)
-  if Throttle.allowance(ctx, kind) > 0 then
+function RateLimits.blocked_until(ctx, kind)
+  if RateLimits.allowance(ctx, kind) > 0 then
     return nil
   end
-  local rate = Throttle.rates(ctx)[kind]
+  local rate = RateLimits.by_kind(ctx)[kind]
   local claim, at = unpack(call('ZRANGE', rate.log, int(-rate.count), int(-rate.count), 'WITHSCORES'))
   return at + rate.period_ms, claim:match('^%S*')
 end
 
 -- Counts a batch's claims (see claims.lua) from the `first` on. Returns whether the kind has a rate limit.
-function Throttle.charge(ctx, kind, claims, first)
-  local rate = Throttle.rates(ctx)[kind]
+function RateLimits.charge(ctx, kind, claims, first)
+  local rate = RateLimits.by_kind(ctx)[kind]
   local entries = {}
   if not rate then
     return false
@@ -77,8 +77,8 @@ function Throttle.charge(ctx, kind, claims, first)
 end
 
 -- Stops counting a job's current claim. Returns whether the kind has a rate limit.
-function Throttle.refund(ctx, job)
-  local rate = Throttle.rates(ctx)[job.kind]
+function RateLimits.refund(ctx, job)
+  local rate = RateLimits.by_kind(ctx)[job.kind]
   if not rate then
     return false
   end
@@ -87,4 +87,4 @@ function Throttle.refund(ctx, job)
   return true
 end
 
-return Throttle
+return RateLimits

@@ -42,7 +42,7 @@ for _, name in ipairs(JobOptions.STORED) do
   end
   SIGNED[name] = minimum < 0
 end
-local Expected = {}
+local ExpectedIndexes = {}
 
 -- Returns the number of a record's earliest event that is within reach, and whether that event created it.
 local function earliest_event(ctx, record)
@@ -231,7 +231,7 @@ local function has_options(job)
 end
 
 -- Also sets `job.position` if the job waits in a queue.
-function Expected.job(ctx, job, add)
+function ExpectedIndexes.job(ctx, job, add)
   local problem = validate_job(ctx, job)
   if problem then
     return problem
@@ -261,7 +261,7 @@ function Expected.job(ctx, job, add)
   add_unfinished(ctx, job, add, queue)
 end
 
-function Expected.lane(ctx, lane, add)
+function ExpectedIndexes.lane(ctx, lane, add)
   if not (lane.state and lane.quorum_id and tonumber(lane.seq or '')) then
     return 'invalid state, quorum_id or seq'
   end
@@ -270,7 +270,7 @@ function Expected.lane(ctx, lane, add)
   end
 end
 
-function Expected.quorum(ctx, quorum, add)
+function ExpectedIndexes.quorum(ctx, quorum, add)
   add_to_listing(ctx, quorum, add, 'quorums')
   local newest = 0
   for _, state in ipairs(Lanes.STATES) do
@@ -288,35 +288,35 @@ function Expected.quorum(ctx, quorum, add)
   end
 end
 
-local function add_drain(ctx, record, add)
+local function add_pause(ctx, record, add)
   if record.drained then
     add(HASH, ctx.prefix .. 'drained', record.key:sub(#ctx.prefix + 1), '1')
   end
 end
 
-function Expected.principal(ctx, principal, add)
+function ExpectedIndexes.principal(ctx, principal, add)
   add_to_listing(ctx, principal, add, 'principals')
-  add_drain(ctx, principal, add)
+  add_pause(ctx, principal, add)
 end
 
-function Expected.project(ctx, project, add)
+function ExpectedIndexes.project(ctx, project, add)
   if project.max_jobs or project.max_bytes then
     add(HASH, ctx.profile_key, 'quotas', '1')
   end
-  add_drain(ctx, project, add)
+  add_pause(ctx, project, add)
 end
 
-function Expected.kind(ctx, kind, add)
+function ExpectedIndexes.kind(ctx, kind, add)
   add(HASH, ctx.prefix .. 'limits', kind.id, kind.paused and '0' or kind.limit)
   add(HASH, ctx.prefix .. 'rate_limits', kind.id, kind.rate)
 end
 
-function Expected.task(ctx, task, add)
+function ExpectedIndexes.task(ctx, task, add)
   add_to_listing(ctx, task, add, 'tasks')
 end
 
-function Expected.token(ctx, token, add)
+function ExpectedIndexes.token(ctx, token, add)
   add_to_listing(ctx, token, add, 'tokens')
 end
 
-return Expected
+return ExpectedIndexes

@@ -1,12 +1,12 @@
 -- Clients that wait for a job to end. Its field `watchers` lists their listener IDs, each followed by a space.
 -- A listener blocks on `wake:<listener>`, which receives the IDs of the jobs that it should read again.
-local Waiters = require('engine.scheduling.waiters')
+local IdleWorkers = require('engine.scheduling.idle_workers')
 
 local MAX_WATCHERS = 100
-local Watchers = {}
+local ResultWaiters = {}
 
 -- Returns false if the job has too many watchers.
-function Watchers.add(job, listener)
+function ResultWaiters.add(job, listener)
   local watchers = job.watchers or ''
   if (' ' .. watchers):find(' ' .. listener .. ' ', 1, true) then
     return true
@@ -19,11 +19,11 @@ function Watchers.add(job, listener)
 end
 
 -- Notifies and removes the watchers. The empty field stays, so that `shampoo doctor` still expects `extended`.
-function Watchers.notify(ctx, job)
+function ResultWaiters.notify(ctx, job)
   for listener in job.watchers:gmatch('%S+') do
-    Waiters.notify(ctx, listener, job.id)
+    IdleWorkers.notify(ctx, listener, job.id)
   end
   redis.call('HSET', job.key, 'watchers', '')
 end
 
-return Watchers
+return ResultWaiters

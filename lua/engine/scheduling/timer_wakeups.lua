@@ -1,12 +1,13 @@
--- When waiters have to poll. No script runs when a timer becomes due, so one waiter polls at that time, and a second a
--- little later in case the first has died. Only timers that may give an idle worker a job count, and only such a worker
--- polls for them. The others wait for a routine poll, so one tenant's delays and rate limits keep no other awake.
+-- When idle workers have to poll. No script runs when a timer becomes due, so one waiter polls at that time, and a
+-- second a little later in case the first has died. Only timers that may give an idle worker a job count, and only such
+-- a worker polls for them. The others wait for a routine poll, so one tenant's delays and rate limits keep no other
+-- awake.
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
 local Limits = require('limits')
 local Queues = require('engine.store.queues')
+local RateLimits = require('engine.scheduling.rate_limits')
 local Subscriptions = require('engine.scheduling.subscriptions')
-local Throttle = require('engine.scheduling.throttle')
 
 local call = redis.call
 local int = Codec.int
@@ -14,11 +15,11 @@ local BACKUP_DELAY_MS = 1000
 local UNCHECKED_POLL_MS = 1000
 local DEADLINE_POLL_MS = 500 -- the least wait, because a deadline may pass in every millisecond
 local PAGE_SIZE = 16
-local Polls = {}
+local TimerWakeups = {}
 
 local function is_awaited(ctx, queue)
-  local is_paused = Controls.limit(ctx, queue.kind) == 0
-  if is_paused or Controls.is_drained(ctx, 'project', queue.project) then
+  local is_kind_paused = Controls.limit(ctx, queue.kind) == 0
+  if is_kind_paused or Controls.is_paused(ctx, 'project', queue.project) then
     return false
   end
   return Subscriptions.has_idle_worker(ctx, queue)
@@ -50,7 +51,7 @@ local function awaited_in_group(ctx, name)
   end
 end
 
-local function awaited_in_recheck(ctx, member)
+local function awaited_in_slot_timer(ctx, member)
   local target, name = member:match('^(%S*) ?(.*)')
   if target == 'kind' then
     return awaited_in_kind(ctx, name)
@@ -61,7 +62,7 @@ end
 local INDEXES = {
   { name = 'timers', find = awaited_queue },
   { name = 'group_delays', find = awaited_in_group },
-  { name = 'rechecks', find = awaited_in_recheck },
+  { name = 'rechecks', find = awaited_in_slot_timer },
 }
 
 -- Returns the time of an index's first awaited timer before `horizon`, and its queue.
@@ -95,8 +96,8 @@ local function first_awaited(ctx, horizon)
       due_queue = queue
     end
   end
-  for kind in pairs(Throttle.rates(ctx)) do
-    local at = Throttle.blocked_until(ctx, kind)
+  for kind in pairs(RateLimits.by_kind(ctx)) do
+    local at = RateLimits.blocked_until(ctx, kind)
     local queue = at and at < due and awaited_in_kind(ctx, kind)
     if queue then
       due = at
@@ -106,11 +107,12 @@ local function first_awaited(ctx, horizon)
   return due, due_queue
 end
 
--- Returns the time at which another waiter has to poll, if one has to, and the queue that it should wait for, if any.
-function Polls.unassigned(ctx)
+-- Returns the time at which another idle worker has to poll, if one has to, and the queue that it should wait for, if
+-- any.
+function TimerWakeups.unassigned(ctx)
   local key = ctx.prefix .. 'sleepers'
   local horizon = ctx.now + Limits.wait_poll
-  -- An overdue job may release a dependent of any kind when it fails, so any waiter polls for it.
+  -- An overdue job may release a dependent of any kind when it fails, so any idle worker polls for it.
   local deadline = math.max(ctx.next_deadline, ctx.now + DEADLINE_POLL_MS)
   local due, queue = first_awaited(ctx, math.min(horizon, deadline))
   if due >= horizon then
@@ -125,10 +127,10 @@ function Polls.unassigned(ctx)
   end
 end
 
--- Returns when a new waiter polls next. `list` is the key of its list in subscriptions.lua, if it is in one.
-function Polls.next_for(ctx, list)
+-- Returns when a newly idle worker polls next. `list` is the key of its list in subscriptions.lua, if it is in one.
+function TimerWakeups.next_for(ctx, list)
   local routine = ctx.now + Limits.wait_poll
-  local at, queue = Polls.unassigned(ctx)
+  local at, queue = TimerWakeups.unassigned(ctx)
   if not at then
     return routine
   end
@@ -140,12 +142,12 @@ function Polls.next_for(ctx, list)
       return math.min(at, routine)
     end
   end
-  ctx.check_timer_polls = true
+  ctx.check_timer_wakeups = true
   return routine
 end
 
--- Returns a waiter that would otherwise poll later than `at`, and that waits for the queue if there is one.
-function Polls.choose_waiter(ctx, at, queue)
+-- Returns an idle worker that would otherwise poll later than `at`, and that waits for the queue if there is one.
+function TimerWakeups.choose_worker(ctx, at, queue)
   local sleepers = ctx.prefix .. 'sleepers'
   if not queue then
     return call('ZRANGE', sleepers, '+inf', '(' .. int(at), 'BYSCORE', 'REV', 'LIMIT', '0', '1')[1]
@@ -160,4 +162,4 @@ function Polls.choose_waiter(ctx, at, queue)
   end
 end
 
-return Polls
+return TimerWakeups

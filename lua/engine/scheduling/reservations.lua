@@ -12,24 +12,24 @@
 --                 `group <project>:<group>`
 local Controls = require('engine.scheduling.controls')
 local Queues = require('engine.store.queues')
-local Rechecks = require('engine.scheduling.rechecks')
+local SlotTimers = require('engine.scheduling.slot_timers')
 local Subscriptions = require('engine.scheduling.subscriptions')
 
 local call = redis.call
 local RESERVATION_MS = 5000
 local INTERVAL_MS = 15000 -- from the start of a missed reservation to that of the line's next
-local RECHECK_MS = 1000
+local RETRY_MS = 1000
 local TTL_MS = '3600000'
-local Turns = { MAX_RIVALS = 100 }
+local Reservations = { MAX_RIVALS = 100 }
 
 -- Returns the state of one look along a line. `target` is 'kind' or 'group'.
-function Turns.line(ctx, target, name)
+function Reservations.line(ctx, target, name)
   return { target = target, name = name, key = ctx.prefix .. 'turn:' .. target .. ' ' .. name }
 end
 
 local function read_reservations(ctx, line)
   local fields = call('HGETALL', line.key)
-  local memory_ms = (math.min(#fields / 2, Turns.MAX_RIVALS) + 2) * INTERVAL_MS
+  local memory_ms = (math.min(#fields / 2, Reservations.MAX_RIVALS) + 2) * INTERVAL_MS
   line.started_at = {}
   line.forgotten = {}
   line.latest = -math.huge
@@ -69,8 +69,8 @@ local function has_reservation(ctx, line, queue)
 end
 
 -- Returns the most slots to leave for a queue that is ahead in line. Call it for those queues in order, then `save`.
-function Turns.slots_to_keep(ctx, line, queue)
-  if Controls.is_drained(ctx, 'project', queue.project) then
+function Reservations.slots_to_keep(ctx, line, queue)
+  if Controls.is_paused(ctx, 'project', queue.project) then
     return 0
   end
   if not line.all_busy and Subscriptions.has_idle_worker(ctx, queue) then
@@ -82,7 +82,7 @@ end
 
 -- Stores what a look along a line has decided. A queue that was left no slot is looked at again in a second, in case
 -- the slot is not taken, or when the reservation ends if that is sooner.
-function Turns.save(ctx, line, slots_left)
+function Reservations.save(ctx, line, slots_left)
   if line.forgotten and line.forgotten[1] then
     call('HDEL', line.key, unpack(line.forgotten))
   end
@@ -93,18 +93,18 @@ function Turns.save(ctx, line, slots_left)
   if slots_left > 0 then
     return
   end
-  Rechecks.add(ctx, line.target, line.name, math.min(ctx.now + RECHECK_MS, line.reserved_until or math.huge))
+  SlotTimers.add(ctx, line.target, line.name, math.min(ctx.now + RETRY_MS, line.reserved_until or math.huge))
 end
 
 -- Ends the running or missed reservation of a queue that has just got a slot.
-function Turns.served(line, queue)
+function Reservations.served(line, queue)
   call('HDEL', line.key, queue.name)
 end
 
 -- Returns how many slots of its kind's limits are left for a queue after one for each project ahead, and the line if it
 -- had to look along it. It writes nothing. A result of at least `wanted` may be too low, because it counts every
 -- project ahead, also those without a worker.
-function Turns.kind_slots(ctx, queue, wanted)
+function Reservations.kind_slots(ctx, queue, wanted)
   local capacity = Controls.capacity(ctx, queue.kind)
   if capacity <= 0 or capacity == math.huge then
     return capacity
@@ -114,15 +114,15 @@ function Turns.kind_slots(ctx, queue, wanted)
   if ahead == 0 or capacity - ahead >= wanted then
     return capacity - ahead
   end
-  local rivals = call('ZRANGE', rotation, 0, math.min(ahead, Turns.MAX_RIVALS) - 1)
+  local rivals = call('ZRANGE', rotation, 0, math.min(ahead, Reservations.MAX_RIVALS) - 1)
   local all_rivals = Subscriptions.merge(ctx, queue.kind, rivals)
   if not all_rivals.subscriptions[1] then
     return capacity
   end
-  local line = Turns.line(ctx, 'kind', queue.kind)
+  local line = Reservations.line(ctx, 'kind', queue.kind)
   line.all_busy = not Subscriptions.has_idle_worker(ctx, all_rivals) -- spares a look at each of them
   for _, project in ipairs(rivals) do
-    if Turns.slots_to_keep(ctx, line, Queues.get(ctx, project, queue.kind)) > 0 then
+    if Reservations.slots_to_keep(ctx, line, Queues.get(ctx, project, queue.kind)) > 0 then
       capacity = capacity - 1
     end
     if capacity == 0 then
@@ -133,12 +133,12 @@ function Turns.kind_slots(ctx, queue, wanted)
 end
 
 -- Like `kind_slots`, for a caller that is going to use them. `wanted` is 1 by default.
-function Turns.allowance(ctx, queue, wanted)
-  local slots, line = Turns.kind_slots(ctx, queue, wanted or 1)
+function Reservations.allowance(ctx, queue, wanted)
+  local slots, line = Reservations.kind_slots(ctx, queue, wanted or 1)
   if line then
-    Turns.save(ctx, line, slots)
+    Reservations.save(ctx, line, slots)
   end
   return slots
 end
 
-return Turns
+return Reservations

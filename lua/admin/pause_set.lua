@@ -1,19 +1,19 @@
 -- Stops or resumes new claims for a principal, a holder or a project. Running jobs continue.
--- Draining a holder again is 'unchanged', but restarts its time (see holders.lua).
+-- Pausing a holder again is 'unchanged', but restarts its time (see holders.lua).
 -- Flags:     allow-oom
 -- Arguments: 'principal', 'holder' or 'project'; its name; 'drained' or ''
 -- Reply:     effect
 -- Errors:    UNKNOWN_PRINCIPAL, LIMIT_REACHED
--- Cost:      O(Limits.drained), plus a bounded search for waiters
+-- Cost:      O(Limits.paused), plus a bounded search for idle workers
 -- Retry:     returns the first result
 local Context = require('lib.context')
 local Events = require('lib.events')
 local Holders = require('engine.scheduling.holders')
 local Idempotency = require('lib.idempotency')
+local IdleWorkers = require('engine.scheduling.idle_workers')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
 local Script = require('entry.script')
-local Waiters = require('engine.scheduling.waiters')
 
 local call = redis.call
 
@@ -22,13 +22,13 @@ local function is_full(ctx)
 end
 
 -- Principals and projects have a record, and an entry in `drained`.
-local function set_in_record(ctx, target, name, drain, event_name)
+local function set_in_record(ctx, target, name, pause, event_name)
   local entry = target .. ':' .. name
   local index = ctx.prefix .. 'drained'
   local key = ctx.prefix .. entry
   local fields = { project = target == 'project' and name, prev = call('HGET', key, 'last_event') }
   call('HSET', key, 'last_event', Events.record(ctx, event_name, name, fields))
-  if drain then
+  if pause then
     call('HSET', key, 'drained', '1')
     call('HSET', index, entry, '1')
   else
@@ -43,39 +43,39 @@ return Script.operator(Index.buffered(function(ctx, target, name, state)
     return { 'replayed' }
   end
   local key = ctx.prefix .. target .. ':' .. name
-  local drain = state == 'drained'
+  local pause = state == 'drained'
   if target == 'principal' and call('HEXISTS', key, 'state') == 0 then
     return nil, 'UNKNOWN_PRINCIPAL'
   end
-  local was_drained
+  local was_paused
   if target == 'holder' then
-    was_drained = Holders.is_drained(ctx, name)
-    if was_drained and drain then
+    was_paused = Holders.is_paused(ctx, name)
+    if was_paused and pause then
       Holders.set(ctx, name, true)
     end
   else
-    was_drained = call('HEXISTS', key, 'drained') == 1
+    was_paused = call('HEXISTS', key, 'drained') == 1
   end
-  if was_drained == drain then
+  if was_paused == pause then
     return { 'unchanged' }
   end
-  if drain and is_full(ctx) then
+  if pause and is_full(ctx) then
     return nil, 'LIMIT_REACHED'
   end
 
-  local event_name = target .. (drain and '.drained' or '.resumed')
+  local event_name = target .. (pause and '.drained' or '.resumed')
   if target == 'holder' then
-    Holders.remove_expired(ctx) -- if this holder's last drain has expired, the history says so first
+    Holders.remove_expired(ctx) -- if this holder's last pause has expired, the history says so first
     Events.record(ctx, event_name, name, {})
-    Holders.set(ctx, name, drain)
+    Holders.set(ctx, name, pause)
   else
-    set_in_record(ctx, target, name, drain, event_name)
+    set_in_record(ctx, target, name, pause, event_name)
   end
-  if target == 'project' and not drain then
-    Waiters.wake_for_project(ctx, name)
-    ctx.check_timer_polls = true -- nobody polls for the timers of a drained project
-  elseif not drain then
-    Waiters.request_polls(ctx, target == 'principal' and 'client_id' or 'holder', name)
+  if target == 'project' and not pause then
+    IdleWorkers.wake_for_project(ctx, name)
+    ctx.check_timer_wakeups = true -- nobody polls for the timers of a paused project
+  elseif not pause then
+    IdleWorkers.request_polls(ctx, target == 'principal' and 'client_id' or 'holder', name)
   end
   Idempotency.store(ctx, '')
   return { 'written' }

@@ -1,13 +1,13 @@
 -- Lets optional features react when a job ends. Only `extended` jobs get here, so plain jobs pay nothing.
 local Dependencies = require('engine.store.dependencies')
+local ResultWaiters = require('engine.scheduling.result_waiters')
 local Unique = require('engine.store.unique')
-local Watchers = require('engine.scheduling.watchers')
 
-local Hooks = {}
+local OnJobEnd = {}
 
 -- Runs after a job has become 'completed', 'failed', 'exhausted' or 'damaged'. A job can end more than once: an
 -- exhausted one can still be completed or cancelled. A damaged job may have no fields but `id` and `key`.
-function Hooks.job_ended(ctx, job, status)
+function OnJobEnd.run(ctx, job, status)
   if job.has_dependents or status == 'damaged' then
     Dependencies.parent_ended(ctx, job.id, status)
   end
@@ -15,8 +15,8 @@ function Hooks.job_ended(ctx, job, status)
     Unique.free(ctx, job)
   end
   if job.watchers then
-    Watchers.notify(ctx, job)
+    ResultWaiters.notify(ctx, job)
   end
 end
 
-return Hooks
+return OnJobEnd

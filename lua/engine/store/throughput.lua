@@ -31,7 +31,7 @@ local COUNTERS = {
 local TIMED_COUNTER = { wait = 'claimed', completed = 'completed', failed = 'failed' } -- by series
 local UNTIMED_COUNTER = { created = 'created', completed = 'completed_untimed', cancelled = 'cancelled' }
 local ALL = 'all:'
-local Rates = {}
+local Throughput = {}
 
 local function key_of(ctx, part, scope)
   return ctx.prefix .. 'rates:' .. part .. ':' .. scope
@@ -142,7 +142,7 @@ local function write(ctx, scope, minute, counters)
 end
 
 -- Stores entries of metrics.lua, oldest first. One scope's corrupt hash must not affect the others, hence pcall.
-function Rates.add(ctx, entries)
+function Throughput.add(ctx, entries)
   local by_minute = {}
   local minutes = {}
   for _, entry in ipairs(entries) do
@@ -163,7 +163,7 @@ end
 
 -- Returns the rows of some projects, or with nil of all, for the period 'minute' or 'hour'. `recent` has the entries
 -- that metrics.lua has not stored yet. Some rows may be outdated, and several may have the same index.
-function Rates.read(ctx, projects, period_name, recent)
+function Throughput.read(ctx, projects, period_name, recent)
   local scopes = {}
   local rows = {}
   local by_minute = {}
@@ -194,4 +194,4 @@ function Rates.read(ctx, projects, period_name, recent)
   return rows
 end
 
-return Rates
+return Throughput

@@ -12,14 +12,14 @@ local Subscriptions = require('engine.scheduling.subscriptions')
 
 local call = redis.call
 local MAX_READ = 5000 -- principals, heartbeats and grants per call; beyond it, a queue is assumed to be served
-local Coverage = {}
+local Unserved = {}
 
 local function spend(fleet, amount)
   fleet.budget = fleet.budget - amount
   return fleet.budget > 0
 end
 
--- Returns the live workers that are not drained, each with its `client_id`.
+-- Returns the live workers that are not paused, each with its `client_id`.
 local function read_fleet(ctx)
   local fleet = { budget = MAX_READ }
   local since = '(' .. string.format('%.0f', ctx.now - Heartbeats.TTL_MS)
@@ -32,8 +32,8 @@ local function read_fleet(ctx)
       local worker = Heartbeats.is_live(ctx, fields[n]) and Heartbeats.decode(fields[n])
       if
         worker
-        and not Controls.is_drained(ctx, 'principal', client_id)
-        and not Controls.is_drained(ctx, 'holder', worker.holder)
+        and not Controls.is_paused(ctx, 'principal', client_id)
+        and not Controls.is_paused(ctx, 'holder', worker.holder)
       then
         worker.client_id = client_id
         fleet[#fleet + 1] = worker
@@ -53,8 +53,8 @@ local function has_worker(ctx, queue)
         break
       end
       local key = ctx.prefix .. 'principal:' .. worker.client_id
-      local state, star, grant = unpack(call('HMGET', key, 'state', 'grant:*', 'grant:' .. queue.project))
-      if state == 'live' and (star or grant) then
+      local state, has_wildcard, grant = unpack(call('HMGET', key, 'state', 'grant:*', 'grant:' .. queue.project))
+      if state == 'live' and (has_wildcard or grant) then
         return true
       end
     end
@@ -78,9 +78,9 @@ local function is_at_limit(ctx, kind)
 end
 
 -- Returns the number of a queue's due jobs if some are claimable and nobody is there to claim them. Otherwise 0.
-function Coverage.count_unserved(ctx, queue)
+function Unserved.count(ctx, queue)
   local is_stopped = ctx.controls and ctx.controls.paused
-    or Controls.is_drained(ctx, 'project', queue.project)
+    or Controls.is_paused(ctx, 'project', queue.project)
     or Controls.limit(ctx, queue.kind) == 0
   if is_stopped then
     return 0
@@ -98,4 +98,4 @@ function Coverage.count_unserved(ctx, queue)
   return is_served and 0 or due
 end
 
-return Coverage
+return Unserved

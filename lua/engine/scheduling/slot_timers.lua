@@ -5,31 +5,31 @@ local int = require('lib.codec').int
 
 local call = redis.call
 local MAX_POPPED = 16
-local Rechecks = {}
+local SlotTimers = {}
 
 -- Sets the profile's `next_due`, the lower bound of all its timers.
-function Rechecks.set_next_due(ctx, at)
+function SlotTimers.set_next_due(ctx, at)
   ctx.next_due = at
-  ctx.check_timer_polls = true
+  ctx.check_timer_wakeups = true
   if at == math.huge then
     return call('HDEL', ctx.profile_key, 'next_due')
   end
   call('HSET', ctx.profile_key, 'next_due', int(at))
 end
 
--- `target` is 'group' or 'kind'. An earlier recheck stays in force.
-function Rechecks.add(ctx, target, name, at)
+-- `target` is 'group' or 'kind'. An earlier timer stays in force.
+function SlotTimers.add(ctx, target, name, at)
   if call('ZADD', ctx.prefix .. 'rechecks', 'LT', 'CH', int(at), target .. ' ' .. name) == 0 then
     return
   end
-  ctx.check_timer_polls = true
+  ctx.check_timer_wakeups = true
   if at < ctx.next_due then
-    Rechecks.set_next_due(ctx, at)
+    SlotTimers.set_next_due(ctx, at)
   end
 end
 
--- Removes some of the rechecks that are due, and returns their targets and names.
-function Rechecks.pop_due(ctx)
+-- Removes some of the timers that are due, and returns their targets and names.
+function SlotTimers.pop_due(ctx)
   local key = ctx.prefix .. 'rechecks'
   local due = {}
   for n, member in ipairs(call('ZRANGE', key, '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, MAX_POPPED)) do
@@ -40,4 +40,4 @@ function Rechecks.pop_due(ctx)
   return due
 end
 
-return Rechecks
+return SlotTimers

@@ -1,0 +1,119 @@
+-- What one claim asks for. It arrives as a JSON object, whose fields are those of ClaimSpec in
+-- operations/jobs/claim_spec.py.
+local Auth = require('lib.auth')
+local Limits = require('limits')
+local Options = require('engine.store.options')
+
+local in_range = Options.in_range
+local type = type
+local ClaimSpec = {}
+
+local function is_integer(value, minimum, maximum)
+  return type(value) == 'number' and in_range(value, minimum, maximum)
+end
+
+local function is_text_list(list, max_size)
+  if type(list) ~= 'table' or #list == 0 or #list > max_size then
+    return false
+  end
+  for n = 1, #list do
+    if type(list[n]) ~= 'string' then
+      return false
+    end
+  end
+  return true
+end
+
+local function is_integer_list(list, size, minimum, maximum)
+  if type(list) ~= 'table' or #list ~= size then
+    return false
+  end
+  for n = 1, size do
+    if not is_integer(list[n], minimum, maximum) then
+      return false
+    end
+  end
+  return true
+end
+
+local function is_valid(spec)
+  if not is_text_list(spec.kinds, Limits.claim_kinds) then
+    return false
+  end
+  local size = #spec.kinds
+  if not is_integer_list(spec.lease_seconds, size, Limits.lease_min, Limits.lease_max) then
+    return false
+  end
+  if spec.free and not is_integer_list(spec.free, size, 0, math.huge) then
+    return false
+  end
+  if spec.pooled and not is_integer(spec.pooled, 0, size) then
+    return false
+  end
+  if spec.pooled and not is_integer(spec.pool_free, 0, math.huge) then
+    return false
+  end
+  if spec.projects and not is_text_list(spec.projects, Limits.grants) then
+    return false
+  end
+  if spec.suspect_delay and not is_integer(spec.suspect_delay, 0, Limits.lease_max) then
+    return false
+  end
+  return not spec.waiter or type(spec.waiter) == 'string' and spec.waiter:find('^%S+$')
+end
+
+-- Returns the claim spec, or nil if it is invalid. Its `projects` are reduced to those that the caller covers.
+function ClaimSpec.decode(ctx, count, text)
+  local ok, spec = pcall(cjson.decode, text)
+  if not (ok and type(spec) == 'table' and is_valid(spec)) then
+    return nil
+  end
+  if not in_range(count, 1, Limits.batch_jobs) then
+    return nil
+  end
+  spec.count = count
+  if spec.projects then
+    local covered = {}
+    for _, project in ipairs(spec.projects) do
+      if Auth.covers(ctx, project) then
+        covered[#covered + 1] = project
+      end
+    end
+    spec.projects = covered
+  end
+  return spec
+end
+
+-- Returns how many more jobs the caller can take of its n-th kind.
+function ClaimSpec.free(spec, n)
+  local free = spec.count
+  if spec.free then
+    free = math.min(free, spec.free[n])
+  end
+  if spec.pooled and n <= spec.pooled then
+    free = math.min(free, spec.pool_free)
+  end
+  return free
+end
+
+-- Returns whether the caller has named a kind, and can take another job of it.
+function ClaimSpec.has_room(spec, kind)
+  for n, name in ipairs(spec.kinds) do
+    if name == kind then
+      return ClaimSpec.free(spec, n) > 0
+    end
+  end
+end
+
+-- Subtracts jobs that the caller got of its n-th kind.
+function ClaimSpec.fill(spec, n, jobs)
+  spec.count = spec.count - jobs
+  if spec.free then
+    spec.free[n] = spec.free[n] - jobs
+  end
+  if spec.pooled and n <= spec.pooled then
+    spec.pool_free = spec.pool_free - jobs
+  end
+end
+
+return ClaimSpec
