@@ -4,7 +4,7 @@
 -- Arguments: 'principal', 'holder' or 'project'; its name; 'drained' or ''
 -- Reply:     effect
 -- Errors:    UNKNOWN_PRINCIPAL, LIMIT_REACHED
--- Cost:      O(Limits.paused), plus a bounded search for idle workers
+-- Cost:      O(Limits.drained), plus a bounded search for idle workers
 -- Retry:     returns the first result
 local Context = require('lib.context')
 local Events = require('lib.events')

@@ -4,6 +4,61 @@
 --   identity    a client ID, an operator's name, or a token (see auth.lua)
 --   holder      the calling process, for the history
 --   request_id, slot, digest    see idempotency.lua; empty for a call that is safe to repeat
+--
+-- The fields of `ctx`, under the module that owns them. Others may read a field, and write it only where this says so.
+-- Fields that `Context.open` does not set are nil until their owner needs them.
+--
+-- context.lua
+--   prefix, profile_key, history_key   the start of the profile's keys, and its two most used keys
+--   now, now_text         the server's time in milliseconds, read once
+--   holder                the calling process
+--   controls              falsy unless the profile has a pause, limit or quota. It has the flags of `read_controls`,
+--                         and controls.lua and rate_limits.lua cache what they read in it
+-- auth.lua
+--   actor                 the caller's client ID, or an operator's name
+--   operator, conductor, has_wildcard   the caller's rights
+--   principal_key, granted_project, grants, projects   what has been read of its grants
+-- idempotency.lua
+--   request_id, slot, digest   the call's identity; a script that closes another call replaces them with that call's
+--   record_key, request_number, bucket   where the call's result is stored
+-- script.lua
+--   replay                the first call's result, if this call is a retry
+--   operator_action       whether the call came through an operator's command
+-- events.lua
+--   caller                the `caller` field of events; a change that nobody asked for replaces it for a moment
+--   newest_event          the number of the newest event, as text
+-- queues.lua
+--   queues, last_queue    the queues that this call has used; retention.lua starts a new list
+--   offset, offset_changed   the part of a position that does not come from events
+-- slot_timers.lua
+--   next_due              a lower bound of all timers; 0 while bounded steps have work left
+-- groups.lua
+--   group_waits_until     until when plain claims subscribe, because a job has had to wait for its group
+-- idle_workers.lua
+--   has_idle_workers      false if it is certain that there are none
+--   wake_budget           how many more idle workers this call may wake, or pass over
+-- timer_wakeups.lua
+--   check_timer_wakeups   any module sets it after a change to the timers or to the idle workers; index.lua then makes
+--                         sure that someone polls for the next timer
+-- index.lua
+--   next_deadline         a lower bound of the times at which jobs become overdue
+-- timers.lua
+--   promoted              whether this call has promoted due jobs, which it does only once
+--   kinds_to_wake         the kinds whose slot timers were due
+-- retention.lua
+--   steps_due             how many retention steps follow the call; any module adds to it
+-- claims.lua
+--   spec                  the claim spec while a claim is choosing jobs, for groups.lua
+-- metrics.lua
+--   latest_claims         a query's cache of when each queue was last claimed from
+-- views.lua
+--   has_damaged           a query's cache of whether any job is in quarantine
+-- unserved.lua
+--   fleet, kind_blockers   a query's caches of the live workers, and of the kinds at a limit
+-- findings.lua
+--   repair, findings, fixed   whether to apply fixes, what was found, and whether anything was fixed
+-- commands.lua
+--   lines                 the output of a redis-cli command
 local Clock = require('lib.clock')
 local Codec = require('lib.codec')
 local Limits = require('limits')

@@ -1,7 +1,6 @@
 -- The live workers. Only queries read this: leases alone decide who owns a job.
 --
---   heartbeats:<client ID>   worker ID to a JSON array: time, holder, concurrency, running jobs, claim spec. The claim
---   spec
+--   heartbeats:<client ID>   worker ID to a JSON array: time, holder, concurrency, running jobs, claim spec. The last
 --                            is JSON text with `kinds`, perhaps `projects`, and `more_kinds` if some did not fit
 --   workers                  client IDs by the time of their latest heartbeat
 local Heartbeats = { TTL_MS = 30000 }

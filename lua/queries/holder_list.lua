@@ -2,7 +2,7 @@
 -- Flags:     no-writes
 -- Arguments: none
 -- Reply:     their names
--- Cost:      O(Limits.paused)
+-- Cost:      O(Limits.drained)
 local Holders = require('engine.scheduling.holders')
 local Script = require('entry.script')
 

@@ -3,7 +3,7 @@
 -- Arguments: cursor
 -- Reply:     time, next cursor ('' at the end), number of damaged jobs (-1 without the wildcard grant); per queue: its
 --            counts (see stats.lua), its kind's concurrency limit (0 for none), whether the kind is paused, and
---            whether any pause or pause keeps the caller from claiming (each 1 or 0), and its kind's rate limit or ''
+--            whether any pause keeps the caller from claiming (each 1 or 0), and its kind's rate limit or ''
 -- Cost:      O(grants), and O(log N) per queue
 local Blockers = require('engine.views.blockers')
 local Controls = require('engine.scheduling.controls')

@@ -1,6 +1,6 @@
 -- Authenticates the caller and returns its role.
 -- Flags:     no-writes
--- Reply:     client ID, conductor ('1' or ''), the wildcard grant ('1' or '')
+-- Reply:     client ID, conductor ('1' or ''), whether it has the wildcard grant ('1' or '')
 -- Cost:      O(1)
 local Script = require('entry.script')
 

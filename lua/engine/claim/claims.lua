@@ -1,7 +1,34 @@
--- Chooses the jobs to claim. rotations.lua says which project has the next turn, and this module spends that turn.
+-- Chooses the jobs of one claim. rotations.lua says whose turn it is, this module decides what the project spends its
+-- turn on, and leases.lua takes the jobs. docs/explanation/engine.md follows an example through all three.
 --
--- A project spends its turn on its highest priority. Among equal priorities, the kind whose turn it is goes first, so
--- that one kind's backlog does not hold up the others. A claim of any kind takes the project's oldest job instead.
+-- A project spends its turn on its highest priority: in its turn for `email`, an alert of priority 100 goes before its
+-- emails of priority 0. Among equal priorities, the kind whose turn it is goes first, so that 10,000 emails do not
+-- hold up a report. A claim of any kind takes the oldest job among equal priorities instead.
+--
+-- The fields of `batch`, the state and the result of a claim, under the module that owns them:
+--
+-- claims.lua
+--   spec, size            the claim spec, whose counts fall as jobs are taken, and its count at the start
+--   is_any_kind           whether the claim names no kind
+--   steps                 how much more work the call may do; rotations.lua and leases.lua subtract theirs
+--   lease_until, lease_until_text   when the leases of the current turn end
+--   more                  whether other jobs may be claimable. If so and the batch is empty, the client calls again
+--   cursor                the position after which that call continues, or falsy to start from the front
+--   met_limit             whether a kind's limit had no slot for the caller; rotations.lua sets it too
+--   suspects_due_ms       the time until the last suspect that the claim has deferred is due
+-- rotations.lua
+--   rotations             the rotations that may still have a turn to give
+-- leases.lua
+--   claims                per job: `<job ID> <fence> <attempts> <lease_until> <project>`. A job with any option adds
+--                         `<max_attempts> <expiries> <trace>`, and then one in a group `<group_limit> <group>`. Names
+--                         are percent-encoded
+--   contents              per job: its kind and its payload
+--   bytes                 the size of the payloads
+--   served                how many jobs have left their queues: those claimed, and overdue ones and deferred suspects
+--   overdue               the IDs of the jobs to fail, because they have not started within their `ttl_seconds`
+--   quarantined           the IDs of the corrupt jobs that the claim has met, separated by spaces
+-- suspects.lua
+--   suspects              the IDs of the suspects to defer
 local Cascade = require('engine.lifecycle.cascade')
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
@@ -33,18 +60,22 @@ local function allowance(ctx, rotation, project, kind)
   if kind == rotation.kind then
     return Reservations.allowance(ctx, Queues.get(ctx, project, kind))
   end
-  -- In another kind's turn, it gets only the slots that the projects ahead cannot need: of 3 slots, the third in line
-  -- gets one.
+  -- Outside the kind's own turn, leave a slot for every project ahead in its rotation, with or without a worker. With 3
+  -- free slots, the third project in line may take 1.
   local ahead = call('ZRANK', ctx.prefix .. 'rotation:' .. kind, project) or 0
   return Controls.capacity(ctx, kind) - ahead
 end
 
--- The next two functions choose the kind to spend a turn on. They return the kind and its index in the claim spec, or
--- nil.
--- If another kind competes, the third result is the highest score to take before choosing again.
+-- The next two functions choose the kind to spend a turn on. They return that kind and its index in the claim spec, or
+-- nil if the project has nothing that the caller can take. If other kinds compete, a third result is the highest score
+-- to take before choosing again.
 
+-- For a claim of any kind. If the next email scores 10 and the next report 25, take the emails that score up to 25.
 local function oldest_kind(ctx, rotation, project)
-  local last_rank = Controls.has_limits(ctx) and int(MAX_LIMITED + 1) or '1' -- enough for two kinds without a limit
+  local last_rank = '1'
+  if Controls.has_limits(ctx) then
+    last_rank = int(MAX_LIMITED + 1) -- every limited kind may be full, so read two more than there can be
+  end
   local kinds = call('ZRANGE', ctx.prefix .. 'kinds:' .. project, '0', last_rank, 'WITHSCORES')
   local first
   for n = 1, #kinds, 2 do
@@ -56,11 +87,12 @@ local function oldest_kind(ctx, rotation, project)
     end
   end
   if not first and kinds[1] and rotation.kind == '' then
-    Queues.park(ctx, project)
+    Queues.park(ctx, project) -- all its kinds have limits
   end
   return first, 1
 end
 
+-- For a claim that names its kinds. If the best kind's next job has priority 5, take its jobs down to priority 5.
 local function most_urgent_kind(ctx, batch, rotation, project)
   if not batch.rotations[2] then
     return rotation.kind, rotation.n
@@ -77,11 +109,8 @@ local function most_urgent_kind(ctx, batch, rotation, project)
       local other = batch.rotations[n]
       local level = math.floor(bound / PRIORITY_STEP) -- the negated priority
       local is_better = level < best_level or level == best_level and other == rotation
-      if
-        is_better
-        and ClaimSpec.free(batch.spec, other.n) > 0
-        and allowance(ctx, rotation, project, other.kind) > 0
-      then
+      local has_room = is_better and ClaimSpec.free(batch.spec, other.n) > 0
+      if has_room and allowance(ctx, rotation, project, other.kind) > 0 then
         best = other
         best_level = level
       end
@@ -123,11 +152,12 @@ local function serve_kind(ctx, batch, rotation, project, share)
     return not is_empty
   end
 
+  -- The project moves back in the rotation whose turn it was, unless it has left that because its queue is empty.
   local is_other_kind = kind ~= rotation.kind
-  -- A queue that is empty has left its rotation.
   if is_other_kind or not is_empty then
     Rotations.move_to_back(ctx, rotation.kind, project)
   end
+  -- It has used a slot of the other kind's limit, so the next of those goes to another project.
   if is_other_kind and Controls.is_limited(ctx, kind) then
     Rotations.move_out_of_turn(ctx, batch, kind, project)
   end
@@ -141,7 +171,7 @@ local function take_turn(ctx, batch, rotation, project, share)
     return false
   end
   if ctx.controls and allowance(ctx, rotation, project, rotation.kind) <= 0 then
-    rotation.is_closed = true -- no project behind this one can get a slot either
+    rotation.is_closed = true -- the free slots are kept for projects ahead, so none behind can have one either
     batch.met_limit = true
     return false
   end
@@ -158,7 +188,7 @@ end
 -- Gives out turns until the batch is full. Returns whether other jobs may be claimable.
 local function take_turns(ctx, batch)
   local listed = Rotations.listed_projects(ctx, batch.spec)
-  if listed and #listed == 1 and #batch.rotations == 1 then -- there is no order to read
+  if listed and #listed == 1 and #batch.rotations == 1 then -- one project and one kind: every turn is theirs
     return take_turn(ctx, batch, batch.rotations[1], listed[1], batch.size)
   end
   repeat
@@ -168,7 +198,7 @@ local function take_turns(ctx, batch)
     end
     local has_more = take_turn(ctx, batch, rotation, project, share)
     if not has_more and rotation.projects == 1 and #batch.rotations == 1 then
-      return false
+      return false -- that was the only entry left
     end
     if not has_budget(batch) then
       batch.cursor = int(rotation.after - 1) -- the next call starts with this turn, which may have been cut short
@@ -178,15 +208,7 @@ local function take_turns(ctx, batch)
   return true
 end
 
--- Claims jobs for a claim spec (see claim_spec.lua), skipping the positions up to `cursor`. Returns the batch:
---   claims     per job: `<job ID> <fence> <attempts> <lease_until> <project>`, then `<max_attempts> <expiries> <trace>`
---              if it has any of them or a group, then `<group_limit> <group>` if it has a group; names are
---              percent-encoded
---   contents   per job: its kind and its payload
---   more       whether other jobs may be claimable; if the batch is empty, the client must call again with `cursor`
---   met_limit  whether a kind's limit had no slot for the caller
--- If it met corrupt jobs in the caller's queues, `quarantined` has their IDs, separated by spaces.
--- If it deferred suspects, `suspects_due_ms` is the time until the last of them is due.
+-- Claims jobs for a claim spec, skipping the turns at positions up to `cursor`. Returns the batch.
 function Claims.take(ctx, spec, cursor)
   Cascade.advance(ctx)
   local batch = {
@@ -214,8 +236,10 @@ function Claims.take(ctx, spec, cursor)
   if batch.suspects then
     batch.suspects_due_ms = Suspects.defer(ctx, batch)
   end
-  -- A promotion can give work to a project that was skipped, so the next call starts from the front.
-  if not batch.more and (Timers.pending(ctx) or cursor and ctx.promoted) then
+  -- An empty claim must mean that nothing is claimable. That is not known yet if timers are left to promote, or if a
+  -- promotion may have given work to a project before the cursor. The next call then starts from the front.
+  local is_incomplete = Timers.pending(ctx) or cursor and ctx.promoted
+  if is_incomplete and not batch.more then
     batch.more = true
     batch.cursor = nil
   end

@@ -1,4 +1,8 @@
--- Leases jobs from the front of one queue. claims.lua chooses the queue and describes `batch`.
+-- Leases jobs from the front of one queue. claims.lua chooses the queue, and lists the fields of `batch`.
+--
+-- An entry of the queue is a job, or a marker that stands for a group's next job (see groups.lua). One call of `take`
+-- handles either the jobs before the first marker, or the markers before the first job. For `j1 j2 @ada j3`, the first
+-- call leases j1 and j2, the second leases ada's jobs that are older than j3, and the third leases j3.
 local Attempts = require('engine.store.attempts')
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')
@@ -83,7 +87,8 @@ local function record_takeover(ctx, queue, job, claim, expiries)
   return Events.append(ctx, 'job.claimed', job.id, queue.project, prev, claim, 'from', 'claimed')
 end
 
--- A leased job is still in its queue if its claim failed halfway. Without an index entry, the lease would never expire.
+-- Indexes the live lease of a job that is still in its queue, because an earlier claim failed halfway. Without that
+-- entry, the lease would never expire.
 local function restore_lease(ctx, queue, job)
   call('ZADD', Queues.key(ctx, Index.for_lease(job.attempts, job.max_attempts), queue), job.lease_until, job.id)
   Index.set_timer(ctx, queue, tonumber(job.lease_until), job.lease_until)
@@ -93,7 +98,8 @@ local function restore_lease(ctx, queue, job)
   Controls.recount(ctx, queue)
 end
 
--- Counts a job that leaves its queue without reaching the caller. It uses up its project's turn like any other.
+-- Counts a job that leaves its queue without reaching the caller. It uses up its project's turn like any other, so
+-- that 10,000 overdue jobs in one project do not hold up the others.
 local function count_dropped(batch)
   batch.served = batch.served + 1
   batch.steps = batch.steps - STEPS_PER_DROPPED_JOB
@@ -186,6 +192,9 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   return Index.for_lease(attempts, max_attempts)
 end
 
+-- While jobs are leased from a group, a table has its `name`, the `key` of its queue, the slots that were `used`
+-- before, the IDs `taken` since, and the `job_id`, `limit` and `score` of its next job.
+
 -- Moves on to a group's next job. Its score is infinite if there is none, or no slot for it.
 local function advance(ctx, queue, group)
   local job_id, score, limit = Groups.peek(ctx, group.key, #group.taken)
@@ -214,7 +223,8 @@ local function open_groups(ctx, queue, entries, count)
   return groups
 end
 
--- Leases the jobs of the leading groups in order, and then updates each group's indexes once.
+-- Leases the jobs of the leading groups by score, and then updates each group's indexes once. If group A has jobs at 10
+-- and 30, group B at 20, and the next entry of the queue scores 25, this takes the jobs at 10 and 20.
 local function lease_from_groups(ctx, batch, queue, entries, count, max_score)
   local groups, next_score = open_groups(ctx, queue, entries, count)
   local bound = tonumber(next_score or max_score) or 2 ^ 53
@@ -288,7 +298,7 @@ local function lease_entries(ctx, batch, queue, entries, count)
   return used
 end
 
--- Leases up to `count` jobs, and with `max_score` only those that are not behind it.
+-- Leases up to `count` jobs, and with `max_score` only those that score no more than that.
 -- Returns whether the queue is known to be empty afterwards.
 function Leases.take(ctx, batch, queue, count, max_score)
   local key = Queues.key(ctx, 'ready', queue)

@@ -1,7 +1,17 @@
--- The order in which one claim visits projects. It merges the rotations (see queues.lua) of the caller's kinds.
+-- Whose turn is next. A claim merges the rotations (see queues.lua) of the kinds that it has room for.
 --
 -- All rotations take their positions from one counter, so the lowest position has waited longest. With A at 10 and B at
--- 30 in the rotation of `email`, and A at 20 in that of `report`, the turns go to A, A and B.
+-- 30 in the rotation of `email`, and A at 20 in that of `report`, the turns go to A, A and B. Only the front of each
+-- rotation is read, so the cost does not depend on how many projects wait.
+--
+-- A claim reads each rotation through a table:
+--   kind        its kind, or '' for the rotation of any kind
+--   n           the index of the kind in the claim spec
+--   after       the position of the last entry that had its turn
+--   page        the entries that come next, each with `project` and `position`. They are in reverse order, for popping
+--   projects    how many projects were left when the page was read; infinite if there were more than a page
+--   room        how many jobs of the kind the caller could take then
+--   is_closed   set by claims.lua when no further project can get a slot of the kind's limit
 local Auth = require('lib.auth')
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
@@ -23,7 +33,8 @@ function Rotations.listed_projects(ctx, spec)
   return spec.projects or not ctx.has_wildcard and Auth.few_projects(ctx)
 end
 
--- Returns the set of the kinds that have work, or nil if that would take more than a few commands.
+-- Returns the set of the kinds that have work, or nil if there are too many projects to ask. For a worker with 200
+-- kinds and 3 projects, this takes 3 commands, and spares reading up to 200 empty rotations.
 local function kinds_with_work(ctx, spec, kinds)
   local projects = Rotations.listed_projects(ctx, spec)
     or call('ZRANGE', ctx.prefix .. 'rotation:', '0', TEXT[FEW_PROJECTS])
@@ -116,7 +127,7 @@ local function peek(ctx, batch, rotation)
     return nil
   end
   if not rotation.page[1] then
-    -- One entry more than this kind's part of the batch shows whether there are further projects.
+    -- For a batch of 12 and 3 kinds, read 4 entries, and a fifth to learn whether there are more.
     local size = min(room, math.ceil(batch.size / #batch.rotations)) + 1
     rotation.page = read_page(ctx, batch.spec, rotation, size)
     rotation.projects = #rotation.page < size and #rotation.page or math.huge

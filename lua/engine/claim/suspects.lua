@@ -1,7 +1,11 @@
--- A suspect is a job whose lease has expired twice, so it may be what kills its workers. A worker runs one at a time.
+-- A suspect is a job whose lease has expired twice, so it may be what kills its workers. A worker runs one at a time,
+-- beside its ordinary jobs. A job that crashes workers therefore costs a healthy one two attempts at most: after that,
+-- both are suspects, and never meet again.
 --
--- A claim defers any further suspect that it meets, in the same call. Had the job reached the worker, a crash could
--- have cost it another attempt. It goes to an idle worker that has no suspect, or else waits for `suspect_delay`.
+-- A worker's claim spec has `suspect_delay`: 0 if it may start a suspect, or else the seconds for which to defer one.
+-- The script defers the surplus suspects itself, because a crash could cost them an attempt once the worker has them.
+-- With a delay of 5, three suspects come back after 5.1, 5.2 and 5.3 seconds. One that an idle worker without a suspect
+-- can take is not delayed. A plain claim has no `suspect_delay`, and takes suspects like any other job.
 local Limits = require('limits')
 local NUMBER = require('lib.codec').NUMBER
 local IdleWorkers = require('engine.scheduling.idle_workers')

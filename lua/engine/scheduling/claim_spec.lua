@@ -1,5 +1,9 @@
--- What one claim asks for. It arrives as a JSON object, whose fields are those of ClaimSpec in
--- operations/jobs/claim_spec.py.
+-- What one claim asks for. It arrives as a JSON object with the fields of ClaimSpec in operations/jobs/claim_spec.py,
+-- and `waiter` if the caller wants to be woken.
+--
+-- Three numbers limit the jobs of a kind: `count` for the whole batch, the kind's own entry in `free`, and `pool_free`
+-- for the first `pooled` kinds together, which share a worker's threads. With a count of 10, 8 free slots for `email`
+-- and 3 free threads, a claim takes 3 emails.
 local Auth = require('lib.auth')
 local Limits = require('limits')
 local Options = require('engine.store.options')

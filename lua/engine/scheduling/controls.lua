@@ -2,7 +2,7 @@
 --
 --   limits           kind to its concurrency limit; 0 while the kind is paused
 --   running:<kind>   for a kind in `limits`: project to its number of leases, and `*` to their sum
---   paused          `principal:<client ID>` and `project:<project>`; for holders, see holders.lua
+--   drained          the paused `principal:<client ID>` and `project:<project>`; for holders, see holders.lua
 local Counters = require('engine.store.counters')
 local Holders = require('engine.scheduling.holders')
 local Queues = require('engine.store.queues')

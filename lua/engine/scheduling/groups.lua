@@ -1,8 +1,11 @@
 -- Concurrency groups: a job is claimed only while its project and group have fewer leases than its `group_limit`.
 --
--- Grouped jobs wait in a queue of their own. While the first of them may run, a marker with its score, `@<group>`,
--- represents it in the ready queue. A full group therefore costs a claim nothing, however many jobs wait in it.
--- Each kind has its own queue and marker. A free slot is kept for the kind whose job is next (see reservations.lua).
+-- Grouped jobs wait in a queue of their own, one for each kind. While the first of them may run, a marker `@<group>`
+-- with that job's score stands for it in the ready queue. A full group has no marker, so 10,000 jobs that wait in it
+-- cost a claim nothing.
+--
+-- A free slot goes to the group's next job by priority and then age, whatever its kind. If a refund is ahead of 60
+-- syncs, the syncs get no marker while the slot is kept for the refund (see reservations.lua).
 --
 --   grouped:<project>:<kind>:<group>   waiting job IDs, scored as in the ready queue
 --   group_leases:<project>:<group>     the jobs that hold the group's slots
@@ -86,7 +89,8 @@ local function slots_for_rival(ctx, line, rival, group, used, score)
   if not job_id or used >= limit or Controls.capacity(ctx, rival.kind) <= 0 then
     return 0
   end
-  local slots = math.huge -- if the claim in progress can take the rival's jobs, even though it has missed its turn
+  -- If the claim in progress has room for the rival's kind, it takes those jobs first, and needs no reservation.
+  local slots = math.huge
   if not (ctx.spec and ClaimSpec.has_room(ctx.spec, rival.kind)) then
     slots = Reservations.slots_to_keep(ctx, line, rival)
   end
@@ -94,7 +98,7 @@ local function slots_for_rival(ctx, line, rival, group, used, score)
 end
 
 -- Returns how many of a group's slots are left for a job with this score and limit, after those in use and those for
--- the older jobs of other kinds. Also returns the line if it had to look along it. It writes nothing.
+-- the older jobs of other kinds. Also returns the line if that had to be checked. It writes nothing.
 function Groups.slots_left(ctx, queue, group, used, score, limit)
   local free = limit - used
   if free <= 0 then

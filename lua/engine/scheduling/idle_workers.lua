@@ -1,14 +1,15 @@
--- Idle workers. Each blocks on a list of its own, and a script that makes a job claimable wakes one that can take it.
+-- Idle workers, and how to wake them.
 --
--- A claim that leaves its caller with free slots registers it as an idle worker, in one of the lists of
--- subscriptions.lua.
+-- A claim that leaves its worker with free slots registers it as idle, in one of the lists of subscriptions.lua. The
+-- worker then blocks on a list of its own, which its waiter ID names. A script that makes three jobs claimable wakes up
+-- to three workers that can take them. A wake-up carries no job, so a worker that has frozen gets no lease.
 --
 --   waiter:<waiter>   `client_id`, `holder`, `subscription`, `full_kinds`, and `woken`, the queue it was woken for
---   sleepers          idle workers by the time of their next poll
+--   sleepers          waiter IDs by the time of their next poll
 --   wake:<waiter>     notifications: 'work', or 'poll', which asks for a claim that renews the registration
 --
 -- The profile's `idle_until` is when the last registration expires. Without it, no script looks for idle workers.
--- A missed wake-up delays a job until the next poll at most; see timer_wakeups.lua.
+-- A lost wake-up delays a job until the next poll, which is eight seconds away at most; see timer_wakeups.lua.
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
 local Expiring = require('lib.expiring')
@@ -199,7 +200,7 @@ function IdleWorkers.wake(ctx, queue, count, is_suspect)
   return woken
 end
 
--- Like `wake`, but for jobs that may have been claimed since they arrived.
+-- Like `wake`, but wakes no more workers than the queue still has entries.
 function IdleWorkers.wake_for_backlog(ctx, queue, count)
   return IdleWorkers.wake(ctx, queue, math.min(count, call('ZCARD', Queues.key(ctx, 'ready', queue))))
 end

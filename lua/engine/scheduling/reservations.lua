@@ -1,12 +1,17 @@
--- Who gets a free slot of a concurrency limit, a rate limit or a group. The queues that want it form a line.
+-- Who gets a free slot of a concurrency limit, a rate limit or a group.
 --
--- Free slots are left for the queues that are ahead in line, so whoever has just released one has no advantage.
--- A queue with an idle worker gets them, because that worker is woken. For all the queues whose workers are busy or
--- poll, a line reserves one slot, for five seconds. If that reservation expires unused:
+-- The queues that want such slots form a line: a kind's projects in the order of its rotation, or a group's kinds in
+-- the order of their next job. A claim leaves slots for the queues ahead of it. Otherwise the worker that has just
+-- freed a slot would always take it again, because it is the first to know.
 --
---   * the line makes no other for ten seconds, or ten busy workers could idle the slot for 50 seconds;
---   * that queue gets no other for 45 to 60 seconds, plus 15 for each further queue that has missed one, so that a few
---     stuck queues cannot use up the reservations of those behind them.
+-- A queue with an idle worker keeps its slot, and that worker is woken. For all the queues whose workers are busy or
+-- poll, a line has one reservation, of one slot for five seconds. If that expires unused, two things follow:
+--
+--   * The line starts no other for ten seconds. Otherwise ten busy workers could idle the slot for 50 seconds.
+--   * That queue gets no other until 45 to 60 seconds after it began, and 15 more for each further queue that has
+--     missed one. Otherwise four stuck queues could use up every reservation, and starve a fifth behind them.
+--
+-- So a stuck worker idles a slot during seconds 0 to 5, and again from about second 50 to 55.
 --
 --   turn:<line>   the queues with a running or missed reservation, and when it began. The line is `kind <kind>` or
 --                 `group <project>:<group>`
@@ -22,7 +27,14 @@ local RETRY_MS = 1000
 local TTL_MS = '3600000'
 local Reservations = { MAX_RIVALS = 100 }
 
--- Returns the state of one look along a line. `target` is 'kind' or 'group'.
+-- Returns the state of one check of a line. `target` is 'kind' or 'group'. The functions below add these fields:
+--   started_at       by queue name, when its running or missed reservation began
+--   latest           the latest of those times
+--   forgotten        the names of the queues that may get a reservation again
+--   reserved_for     the queue ahead that has the reservation, if there is one
+--   reserved_until   when that reservation ends
+--   is_new           whether this check has started it, so that `save` has to store it
+--   all_busy         whether it is known that no queue ahead has an idle worker
 function Reservations.line(ctx, target, name)
   return { target = target, name = name, key = ctx.prefix .. 'turn:' .. target .. ' ' .. name }
 end
@@ -80,8 +92,8 @@ function Reservations.slots_to_keep(ctx, line, queue)
   return has_reservation(ctx, line, queue) and 1 or 0
 end
 
--- Stores what a look along a line has decided. A queue that was left no slot is looked at again in a second, in case
--- the slot is not taken, or when the reservation ends if that is sooner.
+-- Stores what the check of a line has decided. If no slot is left for the caller, a timer checks the line again in a
+-- second, or when the reservation ends if that is sooner. The queue ahead may never take its slot.
 function Reservations.save(ctx, line, slots_left)
   if line.forgotten and line.forgotten[1] then
     call('HDEL', line.key, unpack(line.forgotten))
@@ -101,9 +113,11 @@ function Reservations.served(line, queue)
   call('HDEL', line.key, queue.name)
 end
 
--- Returns how many slots of its kind's limits are left for a queue after one for each project ahead, and the line if it
--- had to look along it. It writes nothing. A result of at least `wanted` may be too low, because it counts every
--- project ahead, also those without a worker.
+-- Returns how many slots of a kind's limits are left for a queue, and the line if that had to be checked. It writes
+-- nothing, so that `explain` can use it.
+--
+-- Each project ahead keeps one slot at most. With 10 free slots and 3 projects ahead, 7 are left in any case. If that
+-- covers the `wanted` slots, this returns 7 without asking which of those projects have a worker.
 function Reservations.kind_slots(ctx, queue, wanted)
   local capacity = Controls.capacity(ctx, queue.kind)
   if capacity <= 0 or capacity == math.huge then

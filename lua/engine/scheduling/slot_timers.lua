@@ -1,4 +1,7 @@
--- Timers that belong to no job. timers.lua runs them.
+-- Timers for jobs that wait for a slot, which timers.lua runs.
+--
+-- No script runs when a reservation or a cancelled job's lease ends. If a group's slot is reserved until second 5, a
+-- slot timer makes the next call from then on check the group again, and has an idle worker make that call.
 --
 --   rechecks   `group <project>:<group>` and `kind <kind>`, by the time at which their waiting jobs may get a slot
 local int = require('lib.codec').int

@@ -1,14 +1,16 @@
--- Which queues have a worker, and which of those workers are idle.
+-- Which queues have a live worker, and which of those workers are idle.
 --
--- A subscription is a set of kinds and of projects. Workers that want the same jobs share one, and it is indexed only
--- once in a while, so a worker pays little for having many kinds. A lookup intersects the index of a kind with that of
--- a project. It costs as much as the smaller of the two, so other tenants' workers add nothing to it.
+-- A subscription is a set of kinds and of projects that someone has asked for in the last 30 seconds. Workers that want
+-- the same jobs share one, and it is indexed every ten seconds at most, so a worker pays little for having many kinds.
+--
+-- To find the workers of `shop:email`, intersect the subscriptions to `email` with those to `shop`. That costs as much
+-- as the smaller of the two, so 1,000 email workers of other tenants add nothing to it.
 --
 --   subscription:<ID>               when it was last indexed
 --   kind_subscribers:<kind>         subscription IDs by expiry; the kind '' means any
 --   project_subscribers:<project>   the same; the project '*' means any
---   idle:<ID>                       its lists of idle workers by expiry, each named by the kinds that they have no slot
---                                   for
+--   idle:<ID>                       its lists of idle workers by expiry. Workers that have no free slot for the same
+--                                   kinds share a list, and those kinds name it
 --   waiting:<ID>:<digest>           one such list: `<waiter> <client ID>` by expiry (see idle_workers.lua)
 local Auth = require('lib.auth')
 local ClaimSpec = require('engine.scheduling.claim_spec')

@@ -1,7 +1,10 @@
--- When idle workers have to poll. No script runs when a timer becomes due, so one waiter polls at that time, and a
--- second a little later in case the first has died. Only timers that may give an idle worker a job count, and only such
--- a worker polls for them. The others wait for a routine poll, so one tenant's delays and rate limits keep no other
--- awake.
+-- Which idle workers poll for the next timer.
+--
+-- No script runs when a delay or a lease ends, so someone has to claim at that time. If a job is due in 3 seconds, one
+-- idle worker that can take it polls after 3 seconds, and a second after 4, in case the first has died. All others wait
+-- for their routine poll after 8 seconds, so one tenant's delays and rate limits do not keep other workers awake.
+--
+-- A timer is awaited if an idle worker could take the job that it frees. Other timers are left to routine polls.
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
 local Limits = require('limits')

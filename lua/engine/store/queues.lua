@@ -1,12 +1,42 @@
 -- Queues of claimable jobs, one per project and kind, and the indexes that lead a claim to them.
 --
 --   ready:<project>:<kind>   job IDs and group markers (see groups.lua), by priority and then arrival
---   kinds:<project>          kinds with a non-empty queue, by a lower bound of its first score, so a pop can leave it
---   rotation:<kind>          projects with a non-empty queue of the kind ('' for any kind), in round-robin order
+--   kinds:<project>          the kinds whose queue is not empty, by the queue's first score. The score may be too low,
+--                            so that a claim of one kind need not update it
+--   rotation:<kind>          the projects whose queue of the kind is not empty, in round-robin order. The rotation of
+--                            the kind '' has every project with any work
 --   queues                   the name, `<project>:<kind>`, of every queue that has jobs in any state
 --
--- Order does not come from the clock, which can step back. A position is the number of the newest event plus the
--- profile's `offset`, and one of the two rises for each new position.
+-- Order comes from positions, because the clock can step back. A position is the number of the newest event plus the
+-- profile's `offset`, and one of the two rises for each new position. A job's score is its position minus 2^45 times
+-- its priority: at position 900, priority 0 scores 900, and priority 1 scores 900 - 2^45, which comes first.
+--
+-- The fields of `queue`, the table that `Queues.get` returns, under the module that owns them. It lasts for one call.
+-- Buffers collect the changes of a whole batch, and index.lua writes each with one command.
+--
+-- queues.lua
+--   name, project, kind   its identity
+--   pushed                a buffer of scores and job IDs for `ready`
+-- index.lua
+--   created               a buffer of new jobs
+--   leases, last_leases   buffers of the jobs whose leases have ended
+--   ended_by_group        a buffer of the same jobs by group, whose slots become free
+--   wakeups               how many idle workers to wake after the call. Whatever makes a job claimable adds one, and
+--                         leases.lua subtracts one for each job that it takes
+-- counters.lua
+--   jobs, bytes, finished, finished_bytes, failed, failed_bytes   buffered changes of the counts
+-- finished.lua
+--   completed             a buffer of completed jobs
+-- metrics.lua
+--   metrics               buffered counts and durations
+-- controls.lua
+--   freed_slots           how many slots of the kind's concurrency limit this call has freed in the queue
+-- idle_workers.lua
+--   unused_wakeup         whether the caller was woken for this queue; leases.lua clears it if the caller takes a job
+-- subscriptions.lua
+--   subscriptions         a cache of the subscriptions that include the queue
+-- groups.lua
+--   fronts                a cache of the score of the first ungrouped job, by priority
 local Codec = require('lib.codec')
 local Events = require('lib.events')
 local Memo = require('lib.memo')
