@@ -102,6 +102,7 @@ check: $(VENV)/.dev ## check formatting, lint, types, import layers and generate
 	luacheck -q lua
 	@command -v stylua >/dev/null || { echo "stylua is missing (npm install -g $(STYLUA))" >&2; exit 1; }
 	stylua --check lua tests
+	$(BIN)/python -m scripts.check_lua
 
 generate: $(VENV)/.dev ## regenerate the ACL files and the snapshot of the stable API
 	$(BIN)/python -m scripts.generate

@@ -81,6 +81,29 @@ function Script.scoped(body, guard_key)
   end
 end
 
+-- Makes a change to the registry safe to retry. `body` returns an effect, or nil and an error.
+function Script.once(body)
+  return function(ctx, ...)
+    if ctx.replay then
+      return { 'replayed', 1 }
+    end
+    local effect, problem = body(ctx, ...)
+    -- The earlier call that made this change may not be durable yet. 'replayed' makes the client wait for it.
+    if effect == 'unchanged' then
+      return { 'replayed', 0 }
+    end
+    if effect == 'written' then
+      Idempotency.store(ctx, '')
+    end
+    return effect and { effect, 1 }, problem
+  end
+end
+
+-- An operator's change to the registry. `body` is as for `once`, and the options as for `operator`.
+function Script.registry(body, options)
+  return Script.operator(Script.once(body), options)
+end
+
 -- A read. Its first argument, which the function does not get, is 'operator', or '' for a principal.
 function Script.query(body)
   return function(keys, args)

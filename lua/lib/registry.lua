@@ -3,35 +3,11 @@
 -- A principal's members are its grants, and a quorum's are its participants. Each member is a field of the hash.
 -- `joined:<client ID>` maps a principal's quorums to their projects.
 local Events = require('lib.events')
-local Idempotency = require('lib.idempotency')
-local Script = require('entry.script')
 
 local call = redis.call
 local MEMBER_PREFIX = { principal = 'grant:', quorum = 'participant:' }
 local OWN_FIELDS = 4 -- state, created_at, last_event, and conductor or project
 local Registry = {}
-
--- Makes a change safe to retry. `body` returns an effect, or nil and an error.
-function Registry.once(body)
-  return function(ctx, ...)
-    if ctx.replay then
-      return { 'replayed', 1 }
-    end
-    local effect, problem = body(ctx, ...)
-    -- The earlier call that made this change may not be durable yet. 'replayed' makes the client wait for it.
-    if effect == 'unchanged' then
-      return { 'replayed', 0 }
-    end
-    if effect == 'written' then
-      Idempotency.store(ctx, '')
-    end
-    return effect and { effect, 1 }, problem
-  end
-end
-
-function Registry.script(body, options)
-  return Script.operator(Registry.once(body), options)
-end
 
 -- Returns a record with its state, project, last event and any further fields named; or nil and an error.
 function Registry.read(ctx, family, id, ...)

@@ -8,8 +8,9 @@
 local IdleWorkers = require('engine.scheduling.idle_workers')
 local Limits = require('limits')
 local Registry = require('lib.registry')
+local Script = require('entry.script')
 
-return Registry.script(function(ctx, client_id, project)
+return Script.registry(function(ctx, client_id, project)
   local record, problem = Registry.read(ctx, 'principal', client_id)
   if not record then
     return nil, problem

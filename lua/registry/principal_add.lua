@@ -6,6 +6,7 @@
 -- Cost:      O(grants)
 -- Retry:     returns the first result
 local Registry = require('lib.registry')
+local Script = require('entry.script')
 
 local function is_identical(principal, conductor, grants)
   for _, project in ipairs(grants) do
@@ -16,7 +17,7 @@ local function is_identical(principal, conductor, grants)
   return principal.state == 'live' and principal.conductor == conductor and Registry.count_members(principal) == #grants
 end
 
-return Registry.script(function(ctx, client_id, conductor, ...)
+return Script.registry(function(ctx, client_id, conductor, ...)
   local grants = { ... }
   local existing = Registry.read(ctx, 'principal', client_id, 'conductor')
   if existing and is_identical(existing, conductor, grants) then

@@ -42,7 +42,7 @@ function CHANGES.remove(ctx, quorum, client_id)
   return 'written'
 end
 
-return Script.scoped(Registry.once(function(ctx, quorum_id, change, client_id)
+return Script.scoped(Script.once(function(ctx, quorum_id, change, client_id)
   if not ctx.conductor then
     return nil, 'DENIED role'
   end

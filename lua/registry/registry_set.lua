@@ -6,13 +6,14 @@
 -- Cost:      O(1)
 -- Retry:     returns the first result
 local Registry = require('lib.registry')
+local Script = require('entry.script')
 
 local EVENT_VERBS = {
   state = { live = 'enabled', disabled = 'disabled', closed = 'closed' },
   conductor = { ['0'] = 'conductor_set', ['1'] = 'conductor_set' },
 }
 
-return Registry.script(function(ctx, family, id, field, value)
+return Script.registry(function(ctx, family, id, field, value)
   local record, problem = Registry.read(ctx, family, id, field)
   if not record then
     return nil, problem

@@ -6,8 +6,9 @@
 -- Cost:      O(log N)
 -- Retry:     returns the first result
 local Registry = require('lib.registry')
+local Script = require('entry.script')
 
-return Registry.script(function(ctx, task_id)
+return Script.registry(function(ctx, task_id)
   local task = Registry.read(ctx, 'task', task_id)
   if task and task.state == 'live' then
     return 'unchanged'

@@ -6,8 +6,9 @@
 -- Cost:      O(1)
 -- Retry:     returns the first result
 local Registry = require('lib.registry')
+local Script = require('entry.script')
 
-return Registry.script(function(ctx, token_id)
+return Script.registry(function(ctx, token_id)
   local token = Registry.read(ctx, 'token', token_id, 'client_id')
   local allowed = token and (token.client_id == ctx.actor or ctx.conductor and ctx.has_wildcard)
   if not allowed then
