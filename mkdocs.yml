@@ -127,6 +127,7 @@ nav:
       - explanation/architecture.md
       - explanation/guarantees.md
       - explanation/leases.md
+      - explanation/engine.md
       - explanation/failures.md
       - security.md
       - verification.md
