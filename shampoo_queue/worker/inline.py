@@ -20,7 +20,7 @@ from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract import JobClaimResult, JobInfo, limit
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.contract.results import Progress
-from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.operations.jobs.waiting import claim_or_register
 from shampoo_queue.operations.schedules import fire_schedules
@@ -166,8 +166,8 @@ class InlineWorker:
 
     def _claim(self) -> JobClaimResult:
         kinds = tuple(self._handlers)
-        demand = Demand(1, kinds, (limit("lease_max"),) * len(kinds), projects=self._projects)
-        return self._client.execute(claim_or_register(self._client.caller, demand))
+        spec = ClaimSpec(1, kinds, (limit("lease_max"),) * len(kinds), projects=self._projects)
+        return self._client.execute(claim_or_register(self._client.caller, spec))
 
     def _skip_ahead(self, max_skipped_ms: float) -> bool:
         """Advance the queue's clock to its next timer, and return whether another claim is worth trying."""

@@ -16,7 +16,7 @@ from shampoo_queue.contract import JobOptions, limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.operations import schedules
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
-from shampoo_queue.operations.jobs.demand import check_projects
+from shampoo_queue.operations.jobs.claim_spec import check_projects
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker.dispatcher import Dispatcher
 from shampoo_queue.worker.handlers import Handler, HandlerOptions, is_importable

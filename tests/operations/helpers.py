@@ -8,7 +8,7 @@ from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract.results import JobClaimResult, JobInfo
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs import batches
-from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.queries.records import Page, list_jobs
 from shampoo_queue.storage.commands import Operation
 from tests.support.queue import Queue
@@ -84,7 +84,7 @@ def exchange(
     cursor: str = "",
     **fields: Any,
 ) -> Exchanged:
-    """Make a worker's call. `kinds` can be a string of one-letter kinds, and `fields` are those of `Demand`."""
+    """Make a worker's call. `kinds` can be a string of one-letter kinds, and `fields` are those of `ClaimSpec`."""
     fields.setdefault("lease_seconds", (300,) * len(kinds))
-    demand = Demand(count, tuple(kinds), **fields)
-    return Exchanged(*client.execute(batches.exchange(client.caller, outcomes, demand, waiter, cursor)))
+    spec = ClaimSpec(count, tuple(kinds), **fields)
+    return Exchanged(*client.execute(batches.exchange(client.caller, outcomes, spec, waiter, cursor)))

@@ -71,26 +71,26 @@ def test_scripts_enforce_their_own_limits(queue: Queue) -> None:
     def job(payload: str = "", options: str = "") -> tuple[str, ...]:
         return (new_id(), "", "k", payload, options)
 
-    def demand(**fields: object) -> str:
+    def spec(**fields: object) -> str:
         return json.dumps({"kinds": ["k", "l"], "lease_seconds": [1, 1], **fields})
 
     too_many_kinds = [f"k{n}" for n in range(limit("claim_kinds") + 1)]
-    bad_demands = (
+    bad_specs = (
         "{",
         "1",
-        demand(kinds=[], lease_seconds=[]),
-        demand(kinds=["k", 1]),
-        demand(kinds=too_many_kinds, lease_seconds=[1] * len(too_many_kinds)),
-        demand(lease_seconds=[1]),
-        demand(lease_seconds=[1, 3601]),
-        demand(free=[1]),
-        demand(free=[1, -1]),
-        demand(pooled=3, pool_free=1),
-        demand(pooled=1),
-        demand(projects=[]),
-        demand(projects=["p"] * (limit("grants") + 1)),
-        demand(suspect_delay=-1),
-        demand(waiter="a b"),
+        spec(kinds=[], lease_seconds=[]),
+        spec(kinds=["k", 1]),
+        spec(kinds=too_many_kinds, lease_seconds=[1] * len(too_many_kinds)),
+        spec(lease_seconds=[1]),
+        spec(lease_seconds=[1, 3601]),
+        spec(free=[1]),
+        spec(free=[1, -1]),
+        spec(pooled=3, pool_free=1),
+        spec(pooled=1),
+        spec(projects=[]),
+        spec(projects=["p"] * (limit("grants") + 1)),
+        spec(suspect_delay=-1),
+        spec(waiter="a b"),
     )
     too_many = limit("batch_jobs") + 1
     bad_options = ("{", '{"priority":101}', '{"max_attempts":6}', '{"group_limit":0}', '{"delay_ms":-1}', '{"x":1}')
@@ -101,9 +101,9 @@ def test_scripts_enforce_their_own_limits(queue: Queue) -> None:
         ("job_create", *job("x" * limit("batch_bytes")), *job("x")),
         ("job_create", *job(options=json.dumps({"after": " ".join([MISSING] * limit("after"))})) * 11),
         *(("job_create", *job(options=options)) for options in bad_options),
-        ("finish_and_claim", str(too_many), demand(), ""),
-        ("finish_and_claim", "1", demand(), "not a cursor"),
-        *(("finish_and_claim", "1", text, "") for text in bad_demands),
+        ("finish_and_claim", str(too_many), spec(), ""),
+        ("finish_and_claim", "1", spec(), "not a cursor"),
+        *(("finish_and_claim", "1", text, "") for text in bad_specs),
         ("finish_and_claim", "0", *(MISSING, "completed", "", "", "") * too_many),
         ("finish_and_claim", "0", MISSING, "completed", "", "x" * (limit("result_ref") + 1), ""),
         ("job_renew", MISSING, "1", "3600001"),

@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue import Client, admin
 from shampoo_queue.contract.errors import JobNotFound, LimitReached
-from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.waiting import claim_or_register
 from shampoo_queue.operations.jobs.workers import send_heartbeat
 from tests.support.queue import Clock, Queue
@@ -20,7 +20,7 @@ HOLDER = "host/1"
 SIGNS_OF_LIFE: dict[str, Callable[[Client], object]] = {
     "heartbeat": lambda client: client.execute(send_heartbeat(client.caller, "worker", ["k"], 1, 0)),
     "claim": lambda client: client.job_claim(),
-    "long poll": lambda client: client.execute(claim_or_register(client.caller, Demand(1, ("k",), (60,)), "idle")),
+    "long poll": lambda client: client.execute(claim_or_register(client.caller, ClaimSpec(1, ("k",), (60,)), "idle")),
 }
 each_sign_of_life = pytest.mark.parametrize("sign_of_life", SIGNS_OF_LIFE.values(), ids=SIGNS_OF_LIFE)
 

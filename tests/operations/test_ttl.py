@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue import Client, JobFailed, JobOutcome, admin
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.waiting import claim_or_register
 from shampoo_queue.operations.schedules import fire_schedules
 from tests.operations.waiters import Waiters
@@ -204,7 +204,7 @@ def test_overdue_backlog_holds_up_no_other_queue(
         client.create_many([{"kind": "k", "project": backlog_project, "ttl_seconds": 10}] * (BACKLOG // 2))
     live = client.enqueue(kind=kinds[-1], project=project).job_id
     clock.advance(10)
-    client.execute(claim_or_register(client.caller, Demand(1, kinds, (60,) * len(kinds)), "waiter"))
+    client.execute(claim_or_register(client.caller, ClaimSpec(1, kinds, (60,) * len(kinds)), "waiter"))
     assert client.job(live).status == "claimed"
     assert count_failed(queue) < 110
 

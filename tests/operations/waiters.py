@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.operations.calls.caller import Caller, CallHeader
-from shampoo_queue.operations.jobs.demand import ANY_KIND, Demand
+from shampoo_queue.operations.jobs.claim_spec import ANY_KIND, ClaimSpec
 from shampoo_queue.operations.jobs.waiting import claim_or_register
 from tests.support.queue import Queue
 
@@ -22,8 +22,8 @@ class Waiters:
     def wait(self, client_id: str, waiter: str, *kinds: str, holder: str = "h") -> str:
         """Claim one job of these kinds, or of any, and return "now". Or register, and return the ms until a poll."""
         kinds = kinds or (ANY_KIND,)
-        demand = Demand(1, kinds, (300,) * len(kinds))
-        claim = self._queue.shampoo.execute(claim_or_register(Caller(client_id, holder), demand, waiter))
+        spec = ClaimSpec(1, kinds, (300,) * len(kinds))
+        claim = self._queue.shampoo.execute(claim_or_register(Caller(client_id, holder), spec, waiter))
         self.claims[waiter] = claim
         return "now" if claim else str(round(claim.meta.poll_seconds * 1000))
 

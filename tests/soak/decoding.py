@@ -124,17 +124,17 @@ def find_empty_kinds(record: Record) -> list[str]:
     effect, _, claims, more, *_ = record.reply
     if claims or more or effect == b"replayed":
         return []
-    count, encoded_demand, cursor, *_ = record.arguments
-    demand = json.loads(encoded_demand)
-    if cursor or "projects" in demand:  # it did not look everywhere
+    count, encoded_spec, cursor, *_ = record.arguments
+    spec = json.loads(encoded_spec)
+    if cursor or "projects" in spec:  # it did not look everywhere
         return []
-    if "free" not in demand:
-        return list(demand["kinds"])
+    if "free" not in spec:
+        return list(spec["kinds"])
     kinds = []
-    for position, kind in enumerate(demand["kinds"]):
-        room = min(int(count), demand["free"][position])
-        if position < demand["pooled"]:
-            room = min(room, demand["pool_free"])
+    for position, kind in enumerate(spec["kinds"]):
+        room = min(int(count), spec["free"][position])
+        if position < spec["pooled"]:
+            room = min(room, spec["pool_free"])
         if room > 0:
             kinds.append(kind)
     return kinds
@@ -152,22 +152,22 @@ def _decode_create(record: Record, events: Events) -> Iterator[Item]:
 def _decode_finish_and_claim(record: Record, events: Events) -> Iterator[Item]:
     count, *outcomes = record.arguments
     if int(count):
-        encoded_demand, _cursor, *outcomes = outcomes
-        yield from _decode_claims(record, json.loads(encoded_demand), events)
+        encoded_spec, _cursor, *outcomes = outcomes
+        yield from _decode_claims(record, json.loads(encoded_spec), events)
     for (job_id, outcome, fence, _, encoded), result in _split_batch(record, outcomes):
         delay_ms, options = _parse_options(encoded)
         yield Item(job_id, ACTIONS.get(outcome, outcome), result, delay_ms, int(fence or 0), options)
 
 
-def _decode_claims(record: Record, demand: dict[str, Any], events: Events) -> Iterator[Item]:
+def _decode_claims(record: Record, spec: dict[str, Any], events: Events) -> Iterator[Item]:
     """Yield the claims in the reply, and those that only an event shows because their reply was lost.
 
     The script itself defers a suspect that the worker has no room for: it has two events, and is not in the reply.
     An event does not name the job's kind, so the argument of each item has the lease of every kind ('' for any).
     """
-    lease_ms = {kind: seconds * 1000 for kind, seconds in zip(demand["kinds"], demand["lease_seconds"], strict=True)}
+    lease_ms = {kind: seconds * 1000 for kind, seconds in zip(spec["kinds"], spec["lease_seconds"], strict=True)}
     deferrals = {(event.entity_id, event.fence): event for event in events if event.defers_suspect}
-    if "suspect_delay" in demand:
+    if "suspect_delay" in spec:
         for (job_id, fence), event in deferrals.items():
             yield Item(job_id, "claim", UNKNOWN, lease_ms, fence)
             yield Item(job_id, "defer", ACCEPTED, 0, fence, Options(run_at_ms=event.due_at))

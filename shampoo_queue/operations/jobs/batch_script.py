@@ -15,9 +15,9 @@ from shampoo_queue.operations.calls.caller import Caller, CallHeader, settle_cal
 from shampoo_queue.operations.calls.request_ids import is_final
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, decode_meta, gather
 from shampoo_queue.operations.jobs.batch_base import Batch, Item, Request
+from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.claims import renew
 from shampoo_queue.operations.jobs.creation import decode_created, encode_job
-from shampoo_queue.operations.jobs.demand import Demand
 from shampoo_queue.operations.jobs.leases import decode_claims
 from shampoo_queue.operations.jobs.outcomes import NO_CLAIM, FinishResult, JobOutcome, decode_outcomes, encode_outcome
 from shampoo_queue.storage.commands import Operation, ScriptCall, Stream
@@ -103,7 +103,7 @@ class CreateRequest(ScriptRequest):
 
 
 class FinishAndClaimRequest(ScriptRequest):
-    """Records outcomes, and then claims for a demand. Either part can be missing.
+    """Records outcomes, and then claims by a `ClaimSpec`. Either part can be missing.
 
     Attributes:
         poll_seconds: If it registered `waiter`, how long that may wait before it claims again.
@@ -116,21 +116,21 @@ class FinishAndClaimRequest(ScriptRequest):
         self,
         caller: Caller,
         items: Sequence[Item],
-        demand: Demand | None = None,
+        spec: ClaimSpec | None = None,
         cursor: str = "",
         waiter: str | None = None,
     ) -> None:
         super().__init__(caller, items)
-        self._demand = demand
+        self._spec = spec
         self._start_cursor = cursor
         self._waiter = waiter
         self.poll_seconds: float | None = None
         self.suspects_due_seconds = 0.0
 
     def encode_leading(self) -> ScriptArgs:
-        if self._demand is None:
+        if self._spec is None:
             return NO_CLAIM
-        return self._demand.encode(self._waiter, self._start_cursor)
+        return self._spec.encode(self._waiter, self._start_cursor)
 
     def build_results(self, statuses: list[str], meta: Meta) -> list[FinishResult]:
         outcomes = [encoded[:2] for _position, encoded in self.items]
@@ -138,8 +138,8 @@ class FinishAndClaimRequest(ScriptRequest):
 
     def _decode(self, reply: Reply) -> None:
         super()._decode(reply)
-        if self._demand:
-            decoded = decode_claims(reply, self._call.request_id, self._demand)
+        if self._spec:
+            decoded = decode_claims(reply, self._call.request_id, self._spec)
             self.claims, self.cursor, self.poll_seconds, self.suspects_due_seconds = decoded
 
 
@@ -176,8 +176,8 @@ class ScriptBatch(Batch[ScriptRequest]):
     def finish_and_claim_request(
         self, items: Sequence[Item], count: int, filters: Fields, cursor: str = ""
     ) -> ScriptRequest:
-        demand = Demand.for_kind(count, filters.get("kind"), filters["lease_seconds"])
-        return FinishAndClaimRequest(self._caller, items, demand, cursor)
+        spec = ClaimSpec.for_kind(count, filters.get("kind"), filters["lease_seconds"])
+        return FinishAndClaimRequest(self._caller, items, spec, cursor)
 
     def transmit(self, requests: Iterable[ScriptRequest]) -> Operation[list[ScriptRequest]]:
         sent: list[ScriptRequest] = []

@@ -23,7 +23,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.request_ids import Reservation
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
-from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
 
@@ -49,7 +49,7 @@ class ClaimReply(NamedTuple):
     suspects_due_seconds: float
 
 
-def decode_claims(reply: Reply, request_id: str | None, demand: Demand) -> ClaimReply:
+def decode_claims(reply: Reply, request_id: str | None, spec: ClaimSpec) -> ClaimReply:
     """Decode the claims in a reply, and log the corrupt jobs that the script quarantined."""
     _effect, _statuses, packed, more_left, cursor, quarantined, poll_ms, suspects_due_ms, *contents = reply
     for job_id in quarantined.decode(errors="replace").split():
@@ -63,7 +63,7 @@ def decode_claims(reply: Reply, request_id: str | None, demand: Demand) -> Claim
         more = more_left == 1 or entry is not entries[-1]
         if (terms, kind, more) != previous:  # Most claims of a batch differ only in their ID and payload.
             previous = terms, kind, more
-            fields = _decode_terms(terms, kind.decode("utf-8", "replace"), more, call_meta, demand)
+            fields = _decode_terms(terms, kind.decode("utf-8", "replace"), more, call_meta, spec)
         claim_fields.append({**fields, "job_id": job_id, "payload": payload.decode("utf-8", "replace")})
     claims = _CLAIMS.validate_python(claim_fields)
     next_cursor = None
@@ -73,7 +73,7 @@ def decode_claims(reply: Reply, request_id: str | None, demand: Demand) -> Claim
     return ClaimReply(claims, next_cursor, poll_seconds, suspects_due_ms / 1000)
 
 
-def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, demand: Demand) -> dict[str, Any]:
+def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, spec: ClaimSpec) -> dict[str, Any]:
     """Return the fields of a claim other than its ID and payload."""
     fence, attempts, lease_until_ms, project, *options = terms.split(" ")
     max_attempts, expiries, trace, *grouping = options or _DEFAULT_CLAIM_OPTIONS
@@ -86,7 +86,7 @@ def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, demand: De
         replayed=call_meta.replayed,
         durability=call_meta.durability,
         fence=int(fence),
-        lease_seconds=demand.lease_seconds_of(kind),
+        lease_seconds=spec.lease_seconds_of(kind),
         max_attempts=int(max_attempts),
         more=more,
         project=unquote(project),
@@ -100,7 +100,7 @@ def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, demand: De
 
 
 class _Claim(ToolScript[JobClaimResult]):
-    """`job_claim`. Its extra arguments are a `demand`, which replaces the kind and lease, and a `waiter`."""
+    """`job_claim`. Its extra arguments are a `spec`, which replaces the kind and lease, and a `waiter`."""
 
     def validate(self, arguments: Any) -> dict[str, Any]:
         return {"lease_seconds": limit("lease_default"), **super().validate(arguments)}
@@ -108,22 +108,22 @@ class _Claim(ToolScript[JobClaimResult]):
     def identify(self, arguments: Fields) -> Fields:
         # A retry may reach another server, which waits under another ID.
         identity = {name: value for name, value in arguments.items() if name != "waiter"}
-        if "demand" in identity:
-            identity["demand"] = identity["demand"].encode()
+        if "spec" in identity:
+            identity["spec"] = identity["spec"].encode()
         return identity
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return self._demand(arguments).encode(arguments.get("waiter"))
+        return self._spec(arguments).encode(arguments.get("waiter"))
 
     def continuation(self, arguments: Fields, reply: Reply) -> ScriptArgs | None:
         _effect, _statuses, claims, more = reply[:4]
         if claims or not more:
             return None
-        demand = self._demand(arguments)
-        return demand.encode(arguments.get("waiter"), decode_claims(reply, None, demand).cursor or "")
+        spec = self._spec(arguments)
+        return spec.encode(arguments.get("waiter"), decode_claims(reply, None, spec).cursor or "")
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobClaimResult:
-        decoded = decode_claims(reply, request_id, self._demand(arguments))
+        decoded = decode_claims(reply, request_id, self._spec(arguments))
         if decoded.claims:
             return decoded.claims[0]
         meta = decode_meta(reply, request_id)._replace(poll_seconds=decoded.poll_seconds or 0.0)
@@ -135,8 +135,8 @@ class _Claim(ToolScript[JobClaimResult]):
         yield from caller.run_script("waiter_leave", waiter, "", reservation.slot, reservation.request_id)
 
     @staticmethod
-    def _demand(arguments: Fields) -> Demand:
-        return arguments.get("demand") or Demand.for_kind(1, arguments.get("kind"), arguments["lease_seconds"])
+    def _spec(arguments: Fields) -> ClaimSpec:
+        return arguments.get("spec") or ClaimSpec.for_kind(1, arguments.get("kind"), arguments["lease_seconds"])
 
 
 class _Renew(ToolScript[JobRenewResult]):

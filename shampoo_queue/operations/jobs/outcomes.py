@@ -29,7 +29,7 @@ from shampoo_queue.operations.calls.arguments import (
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.operations.jobs.leases import require_fence
 
-NO_CLAIM = ("0",)  # Takes the place of a `Demand` in a call that only records outcomes.
+NO_CLAIM = ("0",)  # Takes the place of a `ClaimSpec` in a call that only records outcomes.
 
 FinishResult = JobCompleteResult | JobReleaseResult
 _RESULTS = TypeAdapter(list[Annotated[FinishResult, Field(discriminator="state")]])

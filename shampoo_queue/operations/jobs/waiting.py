@@ -21,7 +21,7 @@ from shampoo_queue.operations.calls.arguments import is_number, is_unicode
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import MAX_WAIT_SECONDS, remote
 from shampoo_queue.operations.jobs import leases
-from shampoo_queue.operations.jobs.demand import ANY_KIND, Demand, check_kinds
+from shampoo_queue.operations.jobs.claim_spec import ANY_KIND, ClaimSpec, check_kinds
 from shampoo_queue.operations.queries import records
 from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep, Watch
 
@@ -57,13 +57,13 @@ def claim_wait(
     """
     kinds = _parse_kinds(kind)
     lease = leases.CLAIM.validate({"lease_seconds": lease_seconds})["lease_seconds"]
-    demand = Demand(1, kinds, (lease,) * len(kinds))
+    spec = ClaimSpec(1, kinds, (lease,) * len(kinds))
     deadline = _deadline_after(timeout)
     if time.monotonic() >= deadline:
-        return (yield from claim_or_register(caller, demand))
+        return (yield from claim_or_register(caller, spec))
     waiter = new_waiter()
     while True:
-        claim = yield from claim_or_register(caller, demand, waiter)
+        claim = yield from claim_or_register(caller, spec, waiter)
         if claim:
             return claim
         # Count from the reply, not the request, so that the next poll is never too early for a delayed job.
@@ -101,12 +101,12 @@ def _parse_kinds(kind: object) -> tuple[str, ...]:
 
 
 @remote("job.claim.v1", "job_claim")
-def claim_or_register(caller: Caller, demand: Demand, waiter: str | None = None) -> Operation[JobClaimResult]:
+def claim_or_register(caller: Caller, spec: ClaimSpec, waiter: str | None = None) -> Operation[JobClaimResult]:
     """Claim one job. If there is none, register the waiter, which must claim again within `Meta.poll_seconds`."""
-    if demand.count != 1:
+    if spec.count != 1:
         raise InvalidArgument("count must be 1")
-    demand.check()
-    return leases.CLAIM.run(caller, {}, extra={"demand": demand, "waiter": waiter})
+    spec.check()
+    return leases.CLAIM.run(caller, {}, extra={"spec": spec, "waiter": waiter})
 
 
 @remote("waiter.wait.v1", "job_claim")

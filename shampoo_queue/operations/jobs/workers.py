@@ -63,13 +63,13 @@ def send_heartbeat(
     """
     names = sorted(kinds)
     listed = _shorten(names)
-    demand: dict[str, object] = {"kinds": listed}
+    served: dict[str, object] = {"kinds": listed}
     if len(listed) < len(names):
-        demand["more_kinds"] = True
+        served["more_kinds"] = True
     if projects is not None and len(_shorten(projects)) == len(projects):
-        demand["projects"] = projects
+        served["projects"] = projects
     yield from caller.run_script(
-        "worker_heartbeat", check_name("worker_id", worker_id), str(concurrency), str(running), json.dumps(demand)
+        "worker_heartbeat", check_name("worker_id", worker_id), str(concurrency), str(running), json.dumps(served)
     )
 
 
@@ -107,8 +107,8 @@ def list_workers(scope: Scope) -> Operation[Workers]:
         worker["running" if job.status == "claimed" else "expired"] += 1
     reported = Counter[tuple[bytes, str]]()
     for principal, entry in rows:
-        at, holder, concurrency, running, demand = json.loads(decode_text(entry))
-        worker = add(decode_text(principal), holder, json.loads(demand)["kinds"], decode_timestamp(at))
+        at, holder, concurrency, running, served = json.loads(decode_text(entry))
+        worker = add(decode_text(principal), holder, json.loads(served)["kinds"], decode_timestamp(at))
         worker["concurrency"] = (worker["concurrency"] or 0) + decode_int(concurrency)
         if scan.more:  # A heartbeat is seconds old, so its count only stands in for leases that were not read.
             reported[principal, holder] += decode_int(running)

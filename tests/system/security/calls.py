@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from shampoo_queue.contract import ALL_TOOLS, AttemptError
-from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from tests.contract.argument_cases import REQUIRED
 from tests.contract.helpers import MISSING
 from tests.system.model.arguments import INVALID_CALLS
@@ -107,11 +107,11 @@ def generate_call(world: World, rng: random.Random) -> Call:
     return Call(client_id, tool, arguments, request_id, rng.choice(fence_offsets))
 
 
-def generate_demand(rng: random.Random) -> Demand:
-    """Return a waiter's demand. Most find nothing, so that the waiter is registered."""
+def generate_spec(rng: random.Random) -> ClaimSpec:
+    """Return a waiter's spec. Most find nothing, so that the waiter is registered."""
     kinds = rng.choice([("",), *((kind,) for kind in KINDS), KINDS, ("l", "hidden-kind"), *[("hidden-kind",)] * 4])
     projects = rng.choice((None, ("p", "hidden"), HIDDEN_PROJECTS))
-    return Demand(1, kinds, (600,) * len(kinds), projects=projects)
+    return ClaimSpec(1, kinds, (600,) * len(kinds), projects=projects)
 
 
 def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> dict[str, dict[str, Any]]:

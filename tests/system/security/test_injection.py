@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from shampoo_queue.operations.calls.caller import Caller
-from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.waiting import claim_or_register
 from shampoo_queue.storage.keys import GLOBAL_PROFILE, prefix
 from tests.server.helpers import read_metric, scrape
@@ -55,8 +55,8 @@ def use_everywhere(queue: Queue, name: str, text: str) -> dict[str, str]:
         ops.pause(*target)
         ops.resume(*target)
     ops.pause("kind", name)  # so that the claim registers its caller
-    demand = Demand(1, (name, "other kind"), (60, 60), projects=(project,))
-    assert not queue.shampoo.execute(claim_or_register(Caller(name, name), demand, "waiter"))
+    spec = ClaimSpec(1, (name, "other kind"), (60, 60), projects=(project,))
+    assert not queue.shampoo.execute(claim_or_register(Caller(name, name), spec, "waiter"))
     ops.resume("kind", name)
     return {"job": job_id, "lane": lane_id, "principal": name}
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue.contract import BY_NAME
-from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from tests.support.interfaces import Http, OpenInterface, Python
 from tests.support.queue import Engine, Queue
 from tests.support.servers import Server, valkey
@@ -22,7 +22,7 @@ from tests.system.security.calls import (
     PROBES,
     WORKERS,
     generate_call,
-    generate_demand,
+    generate_spec,
     probe_hidden_entries,
     use_live_claims,
 )
@@ -81,9 +81,9 @@ def compare_step(full: World, empty: World, rng: random.Random) -> None:
     if rng.random() < 0.2:
         full.clock.advance(0.001)
         empty.clock.advance(0.001)
-        client_id, demand = rng.choice(WORKERS), generate_demand(rng)
-        claimed = full.start_waiting(client_id, demand)
-        assert claimed == empty.start_waiting(client_id, demand), f"response differs: {client_id} {demand}"
+        client_id, spec = rng.choice(WORKERS), generate_spec(rng)
+        claimed = full.start_waiting(client_id, spec)
+        assert claimed == empty.start_waiting(client_id, spec), f"response differs: {client_id} {spec}"
     # The extra millisecond keeps timers apart. Ties would be promoted in the order of their random job IDs.
     seconds = 0.001 + (rng.choice((3, 3, 3, 700)) if rng.random() < 0.15 else 0)
     full.clock.advance(seconds)
@@ -182,7 +182,7 @@ def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds, st
         world.queue.shampoo.ops.rate_limit_kind("unused", "1/s")
         world.queue.shampoo.ops.change_setting("max_jobs", 1, project="unused")
         world.queue.shampoo.ops.pause("project", "unused")
-        world.start_waiting("many", Demand.for_kind(1, "unused", 60))
+        world.start_waiting("many", ClaimSpec.for_kind(1, "unused", 60))
     # To find the next timer for its waiters, a call checks each rate limit of the profile, so give both as many.
     worlds[1].queue.shampoo.ops.rate_limit_kind("also-unused", "1/s")
     worlds[0].queue.shampoo.registry.add_task("unused")  # so that the same calls write every hundredth event

@@ -51,17 +51,17 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
     stopped = {"claim": grouped_claim, "outcome": "stopped"}
     kinds = {"count": 1, "kinds": ["k", "l"], "lease_seconds": [60, 60]}
     slots = {"free": [1, 1], "pooled": 1, "pool_free": 1}
-    demand = kinds | slots | {"projects": [project], "suspect_delay": 1}
+    spec = kinds | slots | {"projects": [project], "suspect_delay": 1}
     call_options = {"request_id": None, "fence": fence, "holder": "h"}
     return {
         "schedule.set.v1": {"name": "s", "arguments": schedule},
         "tool.call.v1": {"name": "job_renew", "arguments": {"job_id": job_id}, **call_options},
         "batch.claim.v1": {"count": 1, "kind": "k", "lease_seconds": 60},
-        "job.claim.v1": {"demand": kinds, "waiter": "w"},
+        "job.claim.v1": {"spec": kinds, "waiter": "w"},
         "request.close.v1": {"undo_claim": True},
         "job.create.v1": {"arguments": job, "options": options, "request_id": None},
         "batch.create.v1": {"new_jobs": [job | options]},
-        "worker.exchange.v1": {"outcomes": [stopped, released], "demand": demand, "waiter": "w", "cursor": "1"},
+        "worker.exchange.v1": {"outcomes": [stopped, released], "spec": spec, "waiter": "w", "cursor": "1"},
         "job.finish.v1": {"item": completed},
         "batch.finish_and_claim.v1": {"outcomes": [deferred], "count": 1, "kind": "k", "lease_seconds": 60},
         "batch.finish.v1": {"outcomes": [released]},

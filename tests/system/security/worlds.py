@@ -21,7 +21,7 @@ from shampoo_queue import Client
 from shampoo_queue.contract import AttemptError, JobClaimResult, Meta
 from shampoo_queue.contract.errors import CallError, QuotaExceeded
 from shampoo_queue.operations.calls.caller import Caller
-from shampoo_queue.operations.jobs.demand import Demand
+from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.waiting import claim_or_register
 from shampoo_queue.operations.schedules import fire_schedules
 from tests.support.audit import TEMPORARY_FAMILIES
@@ -136,10 +136,10 @@ class World:
         text = json.dumps(arguments)
         return self.interface.call(call.client_id, call.tool, text, request_id=call.request_id, fence=fence)
 
-    def start_waiting(self, client_id: str, demand: Demand, suffix: str = "") -> str | None:
+    def start_waiting(self, client_id: str, spec: ClaimSpec, suffix: str = "") -> str | None:
         """Register a waiter, unless it has work. Return the label of the job that it got."""
         claim = self.queue.shampoo.execute(
-            claim_or_register(Caller(client_id, "h"), demand, f"waiter-{client_id}{suffix}")
+            claim_or_register(Caller(client_id, "h"), spec, f"waiter-{client_id}{suffix}")
         )
         self.extend_ttls()
         if not claim:
@@ -200,8 +200,8 @@ def add_hidden_controls(full: World, empty: World) -> None:
     ops.pause("project", "hidden-q")
     full.queue.principal("hidden-idler", "hidden-q")  # its project is drained, so it claims nothing
     for kinds in (("",), ("k",), KINDS):
-        full.start_waiting("hidden-idler", Demand(1, kinds, (60,) * len(kinds)), suffix="".join(kinds))
-    assert not full.start_waiting("hidden-worker", Demand(1, ("l", "k:l"), (60, 60)))
+        full.start_waiting("hidden-idler", ClaimSpec(1, kinds, (60,) * len(kinds)), suffix="".join(kinds))
+    assert not full.start_waiting("hidden-worker", ClaimSpec(1, ("l", "k:l"), (60, 60)))
     _align_event_numbers(full, empty)
 
 

@@ -17,7 +17,7 @@ ANY_KIND = ""
 
 
 @dataclass(slots=True)
-class Demand:
+class ClaimSpec:
     """The jobs that a caller has room for.
 
     Attributes:
@@ -43,8 +43,8 @@ class Demand:
     suspect_delay: int | None = None
 
     @classmethod
-    def for_kind(cls, count: int, kind: str | None, lease_seconds: int) -> Demand:
-        """Return the demand for jobs of one kind, or of any."""
+    def for_kind(cls, count: int, kind: str | None, lease_seconds: int) -> ClaimSpec:
+        """Return the spec for jobs of one kind, or of any."""
         return cls(count, (kind or ANY_KIND,), (lease_seconds,))
 
     @property
@@ -71,7 +71,7 @@ class Demand:
         try:
             return str(self.count), orjson.dumps(fields).decode(), cursor
         except orjson.JSONEncodeError as error:  # a huge integer or a lone surrogate
-            raise InvalidArgument(f"invalid demand: {error}") from None
+            raise InvalidArgument(f"invalid claim spec: {error}") from None
 
     def lease_seconds_of(self, kind: str) -> int:
         """Return the lease duration of a claimed job."""
