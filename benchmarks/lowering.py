@@ -55,7 +55,7 @@ class _Traffic:
         """Return the highest cost of each sort of call."""
         calls: dict[str, Callable[[int], None]] = {
             f"create {BATCH} jobs": self._create,
-            f"complete {BATCH} and claim {BATCH}": self._exchange,
+            f"complete {BATCH} and claim {BATCH}": self._finish_and_claim,
         }
         highest = dict.fromkeys(calls, 0.0)
         for _ in range(REPEATS):
@@ -67,7 +67,7 @@ class _Traffic:
     def _create(self, _calls: int) -> None:
         self._workload.bulk_create(BATCH)
 
-    def _exchange(self, _calls: int) -> None:
+    def _finish_and_claim(self, _calls: int) -> None:
         outcomes = [JobOutcome(claim, "completed") for claim in self._claims]
         _results, self._claims = self._worker.finish_and_claim(outcomes, BATCH, lease_seconds=3600)
         if len(self._claims) != BATCH:

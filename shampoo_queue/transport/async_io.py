@@ -27,7 +27,7 @@ from shampoo_queue.transport.topology import GET_CONNECTION_ARGS, Endpoint, Pool
 
 MAX_SHARED_PIPELINES = 8
 LISTEN_SECONDS = 8.0
-LISTEN_RETRY_SECONDS = 0.5
+WAIT_RETRY_SECONDS = 0.5
 MAX_NOTIFICATIONS = 1_000
 
 
@@ -86,10 +86,10 @@ class AsyncTransport(RedisTransport):
             return session.send_shared(calls[0])
         return super()._attempt(calls)
 
-    async def _exchange(self, pipeline: Pipeline) -> None:
+    async def _send_pipeline(self, pipeline: Pipeline) -> None:
         session = self._sessions.get()
         if session:
-            await session.exchange(pipeline)
+            await session.send_pipeline(pipeline)
         else:
             pipeline.fail(ClientClosedError())
 
@@ -118,7 +118,7 @@ class _Session:
         for pool in self._pools.owned():
             await pool.disconnect()
 
-    async def exchange(self, pipeline: Pipeline) -> None:
+    async def send_pipeline(self, pipeline: Pipeline) -> None:
         """Run a pipeline on a connection of its own."""
         if self._closed:
             pipeline.fail(ClientClosedError())
@@ -226,12 +226,12 @@ class _Session:
             pipeline = self._transport.create_pipeline(next(split_calls(self._backlog)))
             for call in pipeline.calls:
                 del self._backlog[call]
-            task = asyncio.create_task(self._exchange_shared(pipeline))
+            task = asyncio.create_task(self._send_shared_pipeline(pipeline))
             self._shared_tasks.add(task)
             task.add_done_callback(partial(self._finish, pipeline))
 
-    async def _exchange_shared(self, pipeline: Pipeline) -> None:
-        await self.exchange(pipeline)
+    async def _send_shared_pipeline(self, pipeline: Pipeline) -> None:
+        await self.send_pipeline(pipeline)
         # Callers with a shorter timeout than the socket's never see the error, and would keep using a dead node.
         last = pipeline.calls[-1]
         if last.cancelled and last.unresolved and self._transport.route.may_fail_over():
@@ -291,7 +291,7 @@ class _Listener:
         while True:
             first, rest = await self._run(run_step([pop_first, pop_rest]))
             if isinstance(first, Exception) or isinstance(rest, Exception):
-                await asyncio.sleep(LISTEN_RETRY_SECONDS)
+                await asyncio.sleep(WAIT_RETRY_SECONDS)
                 job_ids = list(self._events)  # Every waiter polls, and so gets its own error.
             else:
                 job_ids = [job_id.decode() for job_id in (first or [])[1:] + (rest or [])]

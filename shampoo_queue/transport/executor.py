@@ -194,7 +194,7 @@ class RedisTransport(Transport):
             await self.recover(cause)
 
     @abstractmethod
-    async def _exchange(self, pipeline: Pipeline) -> None:
+    async def _send_pipeline(self, pipeline: Pipeline) -> None:
         """Run a pipeline on a connection of its own, so that each call has a reply or an error."""
 
     @abstractmethod
@@ -202,7 +202,7 @@ class RedisTransport(Transport):
         """Register a listener, and return after a notification or when it is time to poll."""
 
     def _attempt(self, calls: list[Call]) -> Awaitable[None]:
-        return self._exchange(self.create_pipeline(calls))
+        return self._send_pipeline(self.create_pipeline(calls))
 
     async def _call_route(self, method: Callable[..., T], *arguments: Any) -> T:
         if self.asynchronous:
@@ -217,7 +217,7 @@ class RedisTransport(Transport):
             commands.append(self._durability.probe)
         pipeline = self.create_pipeline([self._prepare(Command(command), seconds) for command in commands])
         pipeline.handshake = True
-        await self._exchange(pipeline)
+        await self._send_pipeline(pipeline)
         if not pipeline.connected:
             raise pipeline.calls[0].reply
         replies = [call.reply for call in pipeline.calls]
@@ -269,7 +269,7 @@ class RedisTransport(Transport):
         if isinstance(step, ScriptCall):
             call = self._prepare(step, 0)
             call.load_script = not call.as_function  # there is no second try after NOSCRIPT
-            await self._exchange(self.create_pipeline([call]))
+            await self._send_pipeline(self.create_pipeline([call]))
 
     async def _send_traced(self, request: ScriptCall) -> Any:
         with span(f"shampoo.script {request.script}", profile=self.profile):
@@ -289,7 +289,7 @@ class RedisTransport(Transport):
         for batch in batches:
             pipeline = self.create_pipeline(batch)
             pipeline.more = batches
-            await self._exchange(pipeline)
+            await self._send_pipeline(pipeline)
             in_time = await self._settle(pipeline.calls)
             replies += [call.reply for call in pipeline.calls]
             if not in_time:  # Otherwise each remaining batch would wait out its own deadline.

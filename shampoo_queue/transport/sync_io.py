@@ -37,7 +37,7 @@ class SyncTransport(RedisTransport):
         if seconds > 0:
             await self._perform(BlockingPop("wake", step.listener, seconds))
 
-    async def _exchange(self, pipeline: Pipeline) -> None:
+    async def _send_pipeline(self, pipeline: Pipeline) -> None:
         may_poll = not self.route.in_memory
 
         async def write(data: bytes) -> None:

@@ -432,7 +432,7 @@ def _rank_error(error: Exception) -> int:
 
 
 class _SeedClient:
-    """Sends commands to seeds, and disconnects after each exchange. Safe to share between threads."""
+    """Sends commands to seeds, and disconnects after each round trip. Safe to share between threads."""
 
     def __init__(self, options: dict[str, Any]) -> None:
         self._options = options | {"protocol": 2}

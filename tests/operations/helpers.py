@@ -52,7 +52,7 @@ def after_each_step(operation: Operation[T], callback: Callable[[int], object]) 
         callback(next(steps))
 
 
-class Exchanged(NamedTuple):
+class WorkerReply(NamedTuple):
     """The reply to a worker's call."""
 
     results: list[Any]
@@ -74,7 +74,7 @@ class Exchanged(NamedTuple):
         return [claim.meta.project for claim in self.claims]
 
 
-def exchange(
+def worker_claim(
     client: Client,
     kinds: Sequence[str],
     count: int = 1,
@@ -83,8 +83,8 @@ def exchange(
     waiter: str | None = None,
     cursor: str = "",
     **fields: Any,
-) -> Exchanged:
+) -> WorkerReply:
     """Make a worker's call. `kinds` can be a string of one-letter kinds, and `fields` are those of `ClaimSpec`."""
     fields.setdefault("lease_seconds", (300,) * len(kinds))
     spec = ClaimSpec(count, tuple(kinds), **fields)
-    return Exchanged(*client.execute(batches.exchange(client.caller, outcomes, spec, waiter, cursor)))
+    return WorkerReply(*client.execute(batches.worker_finish_and_claim(client.caller, outcomes, spec, waiter, cursor)))

@@ -10,7 +10,7 @@ import pytest
 from shampoo_queue import Client
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
-from tests.operations.helpers import exchange
+from tests.operations.helpers import worker_claim
 from tests.support.queue import Clock, Queue
 from tests.system.model.harness import parse_time
 
@@ -26,7 +26,7 @@ def client(queue: Queue, clock: Clock) -> Client:
 def test_priority_applies_across_kinds(client: Client, count: int) -> None:
     jobs = [("a", -1), ("b", 0), ("c", 2), ("a", 1), ("b", 9), ("a", 5), ("other", 50)]
     client.create_many({"kind": kind, "priority": priority, "payload": str(priority)} for kind, priority in jobs)
-    claims = [claim for _ in range(6 // count) for claim in exchange(client, "abc", count).claims]
+    claims = [claim for _ in range(6 // count) for claim in worker_claim(client, "abc", count).claims]
     assert [claim.payload for claim in claims] == ["9", "5", "2", "1", "0", "-1"]
 
 
@@ -34,7 +34,7 @@ def test_priority_applies_across_kinds(client: Client, count: int) -> None:
 def test_kinds_of_equal_priority_take_turns(client: Client, count: int) -> None:
     client.create_many({"kind": kind} for kind in "a" * 20 + "b" * 10 + "c" * 10)
     for _ in range(3):
-        kinds = "".join(exchange(client, "abc", count).kinds for _ in range(6 // count))
+        kinds = "".join(worker_claim(client, "abc", count).kinds for _ in range(6 // count))
         assert Counter(kinds) == {"a": 2, "b": 2, "c": 2}
 
 
@@ -52,7 +52,7 @@ def test_projects_take_turns_kind_by_kind(
     client.create_many({"kind": kind, "project": served[0], "priority": 9} for kind in "ab" * 40)
     client.create_many({"kind": "a", "project": project} for project in with_work[1:] * 20)
     worker, projects = queue.principal("w", *grants), tuple(served) if listed else None
-    replies = [exchange(worker, "abcd", count, projects=projects) for _ in range(4 * (project_count + 1) // count)]
+    replies = [worker_claim(worker, "abcd", count, projects=projects) for _ in range(4 * (project_count + 1) // count)]
     jobs = Counter(project for reply in replies for project in reply.projects)
     assert jobs == dict.fromkeys(served, 4) | {served[0]: 8}, "the project with two kinds has two turns in each round"
 
@@ -61,8 +61,8 @@ def test_projects_take_turns_kind_by_kind(
 def test_listed_projects_narrow_the_grants_but_do_not_widen_them(queue: Queue, client: Client, kinds: Any) -> None:
     client.create_many({"kind": "a", "project": project} for project in PROJECTS[:3])
     worker = queue.principal("w", "p0", "p1")
-    assert exchange(worker, kinds, 9, projects=("p2",)).projects == []
-    assert exchange(worker, kinds, 9, projects=("p1", "p2")).projects == ["p1"]
+    assert worker_claim(worker, kinds, 9, projects=("p2",)).projects == []
+    assert worker_claim(worker, kinds, 9, projects=("p1", "p2")).projects == ["p1"]
 
 
 @pytest.mark.parametrize("other_free", [(0, 1, 1), (0, 1, 0), (1, 1, 0)], ids=str)
@@ -75,7 +75,7 @@ def test_claims_with_other_free_kinds_starve_no_project(
     served = set()
     for _ in range(3 * project_count):
         for free in ((1, 0, 1), other_free):
-            (claim,) = exchange(client, "abc", free=free).claims
+            (claim,) = worker_claim(client, "abc", free=free).claims
             served.add((claim.meta.project, claim.kind))
     assert served == {(project, kind) for project in projects for kind in "abc"}
 
@@ -87,15 +87,15 @@ def test_claims_with_other_free_kinds_starve_no_kind(client: Client, project_cou
     served = set()
     for _ in range(4 * project_count):
         for free in ((1, 1, 1), (1, 0, 0)):
-            (claim,) = exchange(client, "abc", free=free).claims
+            (claim,) = worker_claim(client, "abc", free=free).claims
             served.add((claim.meta.project, claim.kind))
     assert served == {(project, kind) for project in projects for kind in "abc"}
 
 
 def test_busy_workers_of_one_kind_do_not_delay_a_projects_other_kind(client: Client) -> None:
     client.create_many({"kind": kind, "project": project} for project in ("p0", "p1") for kind in "b" + "a" * 9)
-    assert exchange(client, "a", projects=("p0",)).projects == ["p0"]
-    assert exchange(client, "bc").projects == ["p0"]
+    assert worker_claim(client, "a", projects=("p0",)).projects == ["p0"]
+    assert worker_claim(client, "bc").projects == ["p0"]
 
 
 def test_claim_continues_past_the_work_bound(unaudited: Queue) -> None:
@@ -107,12 +107,14 @@ def test_claim_continues_past_the_work_bound(unaudited: Queue) -> None:
     client.create_many({"kind": kind, "project": project} for project in paused for kind in "abcde")
     client.enqueue(kind="a", project="last")
     narrow, star = unaudited.principal("n", *paused), unaudited.principal("s", "*")
-    assert exchange(narrow, "abcde", waiter="w").poll_seconds is None, "it stopped at the bound, so it does not wait"
+    assert worker_claim(narrow, "abcde", waiter="w").poll_seconds is None, (
+        "it stopped at the bound, so it does not wait"
+    )
     for worker, expected in ((narrow, []), (client, ["last"]), (star, [])):
-        replies = [exchange(worker, "abcde", 2)]
+        replies = [worker_claim(worker, "abcde", 2)]
         while replies[-1].cursor is not None:
             assert len(replies) < 10
-            replies.append(exchange(worker, "abcde", 2, cursor=replies[-1].cursor))
+            replies.append(worker_claim(worker, "abcde", 2, cursor=replies[-1].cursor))
         assert [project for reply in replies for project in reply.projects] == expected
 
 
@@ -170,27 +172,27 @@ def test_claim_fills_the_free_slots_and_no_more(
     client: Client, project_count: int, count: int, slots: dict[str, Any], expected: dict[str, int]
 ) -> None:
     client.create_many({"kind": kind, "project": project} for project in PROJECTS[:project_count] for kind in "abc" * 9)
-    assert Counter(exchange(client, "abc", count, **slots).kinds) == expected
+    assert Counter(worker_claim(client, "abc", count, **slots).kinds) == expected
 
 
 def test_each_kind_gets_its_own_lease(queue: Queue, client: Client, clock: Clock) -> None:
     client.create_many({"kind": kind} for kind in "abcabc")
     seconds = {"a": 10, "b": 20, "c": 30}
-    claims = exchange(client, "abc", 6, lease_seconds=(10, 20, 30)).claims
+    claims = worker_claim(client, "abc", 6, lease_seconds=(10, 20, 30)).claims
     assert len(claims) == 6
     for claim in claims:
         assert claim.meta.lease_seconds == seconds[claim.kind]
         assert parse_time(claim.lease_until) == clock.now + seconds[claim.kind] * 1000
     clock.advance(10)
-    assert exchange(client, "abc", 6).kinds == "aa"
+    assert worker_claim(client, "abc", 6).kinds == "aa"
 
 
 def test_one_claim_takes_up_to_1000_kinds(client: Client) -> None:
     kinds = [f"k{n}" for n in range(1_000)]
     client.create_many([{"kind": "k0"}, {"kind": "k999", "priority": 1}])
-    assert [claim.kind for claim in exchange(client, kinds, 3, waiter="w").claims] == ["k999", "k0"]
+    assert [claim.kind for claim in worker_claim(client, kinds, 3, waiter="w").claims] == ["k999", "k0"]
     with pytest.raises(InvalidArgument, match="1,000"):
-        exchange(client, [*kinds, "one more"])
+        worker_claim(client, [*kinds, "one more"])
 
 
 @pytest.mark.parametrize("group", [None, "g"])
@@ -198,7 +200,7 @@ def test_one_claim_takes_up_to_1000_kinds(client: Client) -> None:
 def test_batch_stops_at_the_byte_limit(client: Client, kinds: str, group: str | None) -> None:
     job = {"payload": "x" * (limit("batch_bytes") // 4), "group": group, "group_limit": group and 9}
     client.create_many({"kind": kind, **job} for kind in kinds * (6 // len(kinds)))
-    first = exchange(client, kinds, 9, waiter="w")
+    first = worker_claim(client, kinds, 9, waiter="w")
     assert (len(first.claims), first.poll_seconds) == (4, None)
     assert first.cursor is not None
-    assert len(exchange(client, kinds, 9, cursor=first.cursor).claims) == 2
+    assert len(worker_claim(client, kinds, 9, cursor=first.cursor).claims) == 2

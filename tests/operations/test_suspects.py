@@ -6,7 +6,7 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract import JobClaimResult
-from tests.operations.helpers import exchange
+from tests.operations.helpers import worker_claim
 from tests.operations.waiters import Waiters
 from tests.support.queue import Clock, Queue
 
@@ -61,7 +61,7 @@ def test_claim_takes_one_suspect_beside_ordinary_jobs(
 ) -> None:
     suspects = create_suspects(client, clock, 3, group, expiries)
     ordinary = client.enqueue(kind="a", group=group, group_limit=9 if group else None).job_id
-    reply = exchange(client, kinds, 9, suspect_delay=suspect_delay)
+    reply = worker_claim(client, kinds, 9, suspect_delay=suspect_delay)
     assert reply.job_ids == [*suspects[:claimed], ordinary]
     assert reply.cursor is None
 
@@ -71,7 +71,7 @@ def test_deferred_suspects_come_back_one_by_one_with_their_attempts(
     client: Client, clock: Clock, group: str | None
 ) -> None:
     first, second = create_suspects(client, clock, 2, group)
-    reply = exchange(client, "a", 9, suspect_delay=7)
+    reply = worker_claim(client, "a", 9, suspect_delay=7)
     assert reply.suspects_due_seconds == 7.2
     clock.advance(7)
     assert not client.job_claim()
@@ -83,7 +83,7 @@ def test_deferred_suspects_come_back_one_by_one_with_their_attempts(
 
 def test_deferral_says_why(queue: Queue, client: Client, clock: Clock) -> None:
     (job_id,) = create_suspects(client, clock, 1)
-    exchange(client, "a", suspect_delay=1)
+    worker_claim(client, "a", suspect_delay=1)
     event = queue.shampoo.history(job_id)[-1]
     assert event.event == "job.deferred"
     assert "expired twice" in (event.reason or "")
@@ -91,7 +91,7 @@ def test_deferral_says_why(queue: Queue, client: Client, clock: Clock) -> None:
 
 def test_suspect_on_its_last_attempt_is_not_exhausted_by_a_deferral(client: Client, clock: Clock) -> None:
     (job_id,) = create_suspects(client, clock, 1, expiries=4)
-    assert not exchange(client, "a", suspect_delay=1).claims
+    assert not worker_claim(client, "a", suspect_delay=1).claims
     clock.advance(2)
     assert (client.job_claim().job_id, client.job(job_id).attempts) == (job_id, 5)
 
@@ -101,7 +101,7 @@ def test_deferred_suspect_uses_no_slot_of_a_limit(queue: Queue, client: Client, 
     ordinary = client.enqueue(kind="a").job_id
     queue.shampoo.ops.limit_kind("a", 1)
     queue.shampoo.ops.rate_limit_kind("a", "1/m")
-    assert exchange(client, "a", 9, suspect_delay=1).job_ids == [ordinary]
+    assert worker_claim(client, "a", 9, suspect_delay=1).job_ids == [ordinary]
 
 
 @pytest.mark.parametrize("group", [None, "g"])
@@ -111,15 +111,15 @@ def test_suspect_goes_at_once_to_an_idle_worker_that_has_none(
     client.create_many([{"kind": "a", "group": group, "group_limit": group and 9}] * 2)
     for _ in range(2):
         client.claim_many(2, lease_seconds=1)
-        exchange(client, "a", waiter="idle", suspect_delay=0)
-        exchange(client, "a", waiter="has-a-suspect", suspect_delay=9)
+        worker_claim(client, "a", waiter="idle", suspect_delay=0)
+        worker_claim(client, "a", waiter="has-a-suspect", suspect_delay=9)
         clock.advance(1)
     waiters = Waiters(queue)
     for waiter in ("idle", "has-a-suspect"):
         waiters.consume(waiter)
-    assert len(exchange(client, "a", 9, waiter="first", suspect_delay=0).claims) == 1
+    assert len(worker_claim(client, "a", 9, waiter="first", suspect_delay=0).claims) == 1
     assert [waiters.notifications(waiter) for waiter in ("idle", "first")] == [1, 0]
-    assert exchange(client, "a", waiter="idle", suspect_delay=0).claims
+    assert worker_claim(client, "a", waiter="idle", suspect_delay=0).claims
 
 
 def test_retry_forgets_expired_leases(client: Client, clock: Clock) -> None:

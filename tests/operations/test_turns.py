@@ -9,7 +9,7 @@ import pytest
 from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import JobNotFound
-from tests.operations.helpers import Exchanged, exchange
+from tests.operations.helpers import WorkerReply, worker_claim
 from tests.operations.waiters import Waiters
 from tests.support.queue import Clock, Queue
 from tests.support.retention import prune_jobs, set_retention
@@ -43,17 +43,17 @@ class Contest:
         }
         (self._held,) = self.claim("first").claims
 
-    def claim(self, worker: str, *outcomes: JobOutcome) -> Exchanged:
-        return exchange(self._clients[worker], self._kinds[worker], outcomes=outcomes, waiter=worker)
+    def claim(self, worker: str, *outcomes: JobOutcome) -> WorkerReply:
+        return worker_claim(self._clients[worker], self._kinds[worker], outcomes=outcomes, waiter=worker)
 
     def claim_plainly(self, worker: str) -> JobClaimResult:
         return self._clients[worker].job_claim(kind=self._kinds[worker][0])
 
     def add_busy_rival(self) -> None:
         """Make the rival a live worker that has no slot for the contested job."""
-        exchange(self._clients["rival"], self._kinds["rival"], free=(0, 1), waiter="rival")
+        worker_claim(self._clients["rival"], self._kinds["rival"], free=(0, 1), waiter="rival")
 
-    def release_and_claim(self) -> Exchanged:
+    def release_and_claim(self) -> WorkerReply:
         if self._slot == "rate":
             self._clock.advance(1)
         return self.claim("first", JobOutcome(self._held, "completed"))
@@ -161,7 +161,7 @@ def test_rival_that_missed_its_reservation_gets_another_after_a_minute(queue: Qu
     queue.principal("c", "p", "q", conductor=True).create_many({"project": name, "kind": "a"} for name in projects)
     refused_seconds = []
     for second in range(70):
-        exchange(rival, "az", free=(0, 1), waiter="rival")
+        worker_claim(rival, "az", free=(0, 1), waiter="rival")
         claim = worker.job_claim()
         if claim:
             worker.complete(claim)
@@ -175,7 +175,7 @@ def test_rival_that_missed_its_reservation_gets_another_after_a_minute(queue: Qu
 
 def test_reservation_ends_although_the_rivals_jobs_keep_expiring(queue: Queue, clock: Clock) -> None:
     client = queue.principal("c", "", conductor=True)
-    exchange(client, "az", free=(0, 1), waiter="busy")
+    worker_claim(client, "az", free=(0, 1), waiter="busy")
     client.create_many({"kind": "a", "group": "g", "ttl_seconds": seconds} for seconds in range(1, 20))
     client.enqueue(kind="b", group="g")
     for _ in range(5):
@@ -194,7 +194,7 @@ def test_stuck_rivals_idle_a_slot_a_third_of_the_time_at_most_and_each_gets_a_re
     worker, reserved_for = queue.principal("worker", "own"), set()
     refusals = 0
     for _ in range(120):
-        exchange(client, "az", free=(0, 1), waiter="busy", projects=tuple(stuck))
+        worker_claim(client, "az", free=(0, 1), waiter="busy", projects=tuple(stuck))
         claim = worker.job_claim()
         if claim:
             worker.complete(claim)
@@ -214,22 +214,22 @@ def test_busy_rivals_do_not_keep_a_slot_one_after_another(queue: Queue, clock: C
         jobs = [{"project": "p", "kind": kind, "group": "g"} for kind in "abc"]
     *rivals, own = jobs
     for n, job in enumerate(rivals):
-        exchange(queue.principal(f"rival{n}", job["project"]), job["kind"] + "z", free=(0, 1), waiter=f"rival{n}")
+        worker_claim(queue.principal(f"rival{n}", job["project"]), job["kind"] + "z", free=(0, 1), waiter=f"rival{n}")
     queue.principal("c", "p", "q", "r", conductor=True).create_many(jobs)
     worker = queue.principal("last", own["project"])
-    assert not exchange(worker, own["kind"] + "z", waiter="last").claims
+    assert not worker_claim(worker, own["kind"] + "z", waiter="last").claims
     clock.advance(5)
-    assert exchange(worker, own["kind"] + "z", waiter="last").claims
+    assert worker_claim(worker, own["kind"] + "z", waiter="last").claims
 
 
 def test_claim_for_both_kinds_keeps_the_order_of_a_group_after_a_missed_turn(queue: Queue, clock: Clock) -> None:
     client = queue.principal("c", "p", conductor=True)
-    exchange(client, "ab", free=(0, 0), waiter="w")
+    worker_claim(client, "ab", free=(0, 0), waiter="w")
     plain = client.enqueue(kind="b", project="p", priority=-1).job_id  # so that this kind is first in the rotation
     first = client.enqueue(kind="a", project="p", group="g").job_id
     client.enqueue(kind="b", project="p", group="g")
     clock.advance(5)
-    claims = exchange(client, "ab", count=2, waiter="w").claims
+    claims = worker_claim(client, "ab", count=2, waiter="w").claims
     assert [claim.job_id for claim in claims] == [first, plain]
 
 
@@ -262,7 +262,7 @@ def test_projects_of_one_worker_take_turns_at_a_limit(queue: Queue, clock: Clock
     served: list[str] = []
     outcomes: list[JobOutcome] = []
     for _ in range(9):
-        reply = exchange(client, kinds, 4, outcomes=outcomes, waiter="w")
+        reply = worker_claim(client, kinds, 4, outcomes=outcomes, waiter="w")
         served += reply.projects
         outcomes = [JobOutcome(claim, "completed") for claim in reply.claims]
     assert "".join(served) == "pqrpqrpqr"
@@ -275,7 +275,7 @@ def test_group_goes_by_priority_and_then_age_across_kinds(queue: Queue, clock: C
     served = ""
     outcomes: list[JobOutcome] = []
     for _ in range(6):
-        reply = exchange(client, "abc", 4, outcomes=outcomes, waiter="w")
+        reply = worker_claim(client, "abc", 4, outcomes=outcomes, waiter="w")
         served += reply.kinds
         outcomes = [JobOutcome(claim, "completed") for claim in reply.claims]
     assert served == "cbaabc"

@@ -11,7 +11,7 @@ import pytest
 
 from shampoo_queue import JobOutcome, Shampoo, ToolError
 from shampoo_queue.contract import AttemptError
-from shampoo_queue.operations.jobs.batches import exchange
+from shampoo_queue.operations.jobs.batches import worker_finish_and_claim
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.storage.commands import Command, run_step
 from tests.soak import clock
@@ -247,7 +247,9 @@ def suspects(tmp_path_factory: pytest.TempPathFactory) -> Recording:
         for _ in range(2):
             assert len(worker.claim_many(2, lease_seconds=1)) == 2
             advance_clock(queue, 1000)
-        worker.execute(exchange(worker.caller, (), ClaimSpec(2, ("k",), (1,), suspect_delay=0), None, ""))
+        worker.execute(
+            worker_finish_and_claim(worker.caller, (), ClaimSpec(2, ("k",), (1,), suspect_delay=0), None, "")
+        )
         advance_clock(queue, 2000)
         assert finish_remaining_jobs(url, "suspects", directory) == []
         events = list(read_events(queue))

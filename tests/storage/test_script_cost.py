@@ -14,7 +14,7 @@ import pytest
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.transport import scripts
 from tests.contract.helpers import PROJECT, create_lane, quorum_with
-from tests.operations.helpers import exchange
+from tests.operations.helpers import worker_claim
 from tests.operations.waiters import Waiters
 from tests.support.queue import Engine, Queue
 from tests.support.retention import set_retention
@@ -91,7 +91,7 @@ def run_workload(queue: Queue, quorum_id: str) -> None:
             client.release(claim)
             client.complete(client.job_claim(kind="k"))
             client.finish_many([JobOutcome(claim, "completed") for claim in client.claim_many(10)])
-            assert exchange(client, "kl", 10, waiter="busy").claims
+            assert worker_claim(client, "kl", 10, waiter="busy").claims
             client.lane_list(limit=10)
             client.job(job_id)
     ops.cancel(job_id, "enough")
@@ -201,7 +201,7 @@ def measure_enqueue(engine: Engine, folder: Path, tenants: int) -> Counter[str]:
         clock.advance(1)
         others = queue.shampoo.client("o")
         for n in range(tenants):
-            assert exchange(others, "k", waiter=f"other{n}", projects=(f"p{n}",)).poll_seconds
+            assert worker_claim(others, "k", waiter=f"other{n}", projects=(f"p{n}",)).poll_seconds
         with metered(queue, folder) as costs:
             client.enqueue(kind="k", project=PROJECT)
         assert waiters.notifications("own") == 1
@@ -222,11 +222,11 @@ def test_limited_job_costs_the_same_however_many_projects_wait(
         producer, worker = queue.principal("c", *projects, conductor=True), queue.principal("w", "*")
         queue.shampoo.ops.limit_kind("sync", 1)
         producer.create_many({"kind": "sync", "project": project} for project in projects * 2)
-        (claim,) = exchange(worker, kinds).claims
+        (claim,) = worker_claim(worker, kinds).claims
         assert not worker.job_claim()  # it parks the projects, once
         with metered(queue, tmp_path) as costs:
             for _ in range(5):
-                (claim,) = exchange(worker, kinds, 8, outcomes=[JobOutcome(claim, "completed")], waiter="w").claims
+                (claim,) = worker_claim(worker, kinds, 8, outcomes=[JobOutcome(claim, "completed")], waiter="w").claims
         assert 0 < costs["finish_and_claim commands"] <= 150
 
 
@@ -240,7 +240,7 @@ def test_limited_job_costs_nothing_for_the_projects_without_an_idle_worker(
         queue.shampoo.ops.limit_kind("sync", 1)
         producer.create_many({"kind": "sync", "project": project} for project in projects)
         with metered(queue, tmp_path) as costs:
-            assert exchange(queue.principal("idle", "*"), ["email"], waiter="idle").poll_seconds
+            assert worker_claim(queue.principal("idle", "*"), ["email"], waiter="idle").poll_seconds
             agent.complete(agent.job_claim(kind="sync"))
         assert 0 < costs["finish_and_claim commands"] <= 75
 
@@ -255,8 +255,8 @@ def test_limited_job_costs_no_more_beside_a_busy_worker_and_another_tenants_idle
         queue.shampoo.ops.limit_kind("sync", 3)
         producer.create_many({"kind": "sync", "project": project} for project in projects)
         with metered(queue, tmp_path) as costs:
-            assert exchange(queue.principal("idle", "other"), ["sync"], waiter="idle").poll_seconds
-            assert exchange(queue.principal("busy", "*"), ["sync"], waiter="busy").claims
+            assert worker_claim(queue.principal("idle", "other"), ["sync"], waiter="idle").poll_seconds
+            assert worker_claim(queue.principal("busy", "*"), ["sync"], waiter="busy").claims
             agent.complete(agent.job_claim(kind="sync"))
         assert 0 < costs["finish_and_claim commands"] <= 75
 
@@ -267,8 +267,8 @@ def test_reserved_slot_costs_no_search_for_an_idle_worker_further_back(engine: E
         producer, busy = queue.principal("c", *projects, conductor=True), queue.principal("busy", "*")
         queue.shampoo.ops.limit_kind("sync", 2)
         producer.create_many({"kind": "sync", "project": project} for project in projects)
-        (claim,) = exchange(busy, ["sync"], waiter="busy").claims
-        assert exchange(queue.principal("idle", "p70"), ["sync"], waiter="idle").poll_seconds
+        (claim,) = worker_claim(busy, ["sync"], waiter="busy").claims
+        assert worker_claim(queue.principal("idle", "p70"), ["sync"], waiter="idle").poll_seconds
         with metered(queue, tmp_path) as costs:
-            assert exchange(busy, ["sync"], outcomes=[JobOutcome(claim, "completed")], waiter="busy").claims
+            assert worker_claim(busy, ["sync"], outcomes=[JobOutcome(claim, "completed")], waiter="busy").claims
         assert 0 < costs["finish_and_claim commands"] <= 100

@@ -45,7 +45,7 @@ class Simulator:
         self._replies = deque(replies)
         level = DurabilityLevel.parse(durability, 1)
         transport = SyncTransport("memory://simulated", "p", retry_seconds, level)
-        with patch.multiple(transport, _exchange=self._exchange, _sleep=self._sleep, recover=self._recover):
+        with patch.multiple(transport, _send_pipeline=self._send_pipeline, _sleep=self._sleep, recover=self._recover):
             return run_blocking(transport.run(run_step(step)))
 
     async def _sleep(self, seconds: float) -> None:
@@ -54,7 +54,7 @@ class Simulator:
     async def _recover(self, _error: Exception) -> None:
         self.recoveries += 1
 
-    async def _exchange(self, attempt: pipeline.Pipeline) -> None:
+    async def _send_pipeline(self, attempt: pipeline.Pipeline) -> None:
         self.now += self.connect_seconds
         if not self.reachable:
             attempt.fail(LOST)

@@ -258,10 +258,10 @@ def test_worker_runs_only_its_projects(harness: Harness, caplog: pytest.LogCaptu
 def test_worker_claims_while_its_wait_for_notifications_hangs(
     harness: Harness, worker_clock: WorkerClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    listening = threading.Event()
-    monkeypatch.setattr(QueueCalls, "_listen", lambda *_: listening.set())
+    waiting = threading.Event()
+    monkeypatch.setattr(QueueCalls, "_wait_for_work", lambda *_: waiting.set())
     with harness.run(make_worker()):
-        assert listening.wait(TIMEOUT)
+        assert waiting.wait(TIMEOUT)
         job_id = harness.create()
         worker_clock.advance(8)
         assert harness.wait(job_id).state == "completed"

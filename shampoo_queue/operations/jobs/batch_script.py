@@ -143,7 +143,7 @@ class FinishAndClaimRequest(ScriptRequest):
             self.claims, self.cursor, self.poll_seconds, self.suspects_due_seconds = decoded
 
 
-class ExchangeRequest(FinishAndClaimRequest):
+class WorkerRequest(FinishAndClaimRequest):
     """A worker's call. It needs only the errors of its outcomes, so no results are built."""
 
     def build_results(self, statuses: list[str], _meta: Meta) -> list[Any]:

@@ -1,6 +1,6 @@
 """The claim and the wake-up that docs/explanation/engine.md follows happen as it says."""
 
-from tests.operations.helpers import exchange
+from tests.operations.helpers import worker_claim
 from tests.operations.waiters import Waiters
 from tests.support.queue import Queue
 
@@ -15,7 +15,7 @@ def test_claim_and_wakeup(queue: Queue) -> None:
     client.enqueue(kind="report", project="shop", payload="r2")
     client.create_many({"kind": "email", "project": "blog", "payload": payload} for payload in ("e3", "e4"))
 
-    batches = [exchange(client, ["email", "report"], 3).claims for _ in range(2)]
+    batches = [worker_claim(client, ["email", "report"], 3).claims for _ in range(2)]
     assert [[claim.payload for claim in batch] for batch in batches] == [["r1", "r2", "e3"], ["e2", "e4"]]
 
     waiters = Waiters(queue)

@@ -6,7 +6,7 @@ from random import Random
 
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs import claims
-from shampoo_queue.operations.jobs.batches import exchange
+from shampoo_queue.operations.jobs.batches import worker_finish_and_claim
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from tests.system.simulation.ledger import Ledger
 from tests.system.simulation.loop import Loop, Process, Wait
@@ -27,9 +27,11 @@ def poll(worker: Worker, loop: Loop, link: Link, ledger: Ledger, random: Random)
             hold = ledger.started(worker, job)
             yield Wait(job.plan.duration_ms)
             hold.release(loop.now)
-            (error,), *_ = yield from link.execute(exchange(caller, [JobOutcome(claim, "completed")], None))
+            (error,), *_ = yield from link.execute(
+                worker_finish_and_claim(caller, [JobOutcome(claim, "completed")], None)
+            )
             if error:  # it was cancelled
-                yield from link.execute(exchange(caller, [JobOutcome(claim, "stopped")], None))
+                yield from link.execute(worker_finish_and_claim(caller, [JobOutcome(claim, "stopped")], None))
         yield Wait(random.randint(PLAIN_POLL_MS * 2 // 3, PLAIN_POLL_MS))
     worker.working.release(loop.now)
 

@@ -15,7 +15,7 @@ from unittest.mock import patch
 from shampoo_queue.contract import JobCreateResult
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs import claims
-from shampoo_queue.operations.jobs.batches import exchange
+from shampoo_queue.operations.jobs.batches import worker_finish_and_claim
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from tests.support import audit
 from tests.support.queue import Engine, Queue
@@ -225,8 +225,8 @@ class Simulation:
                 self.server.wakeups_to_lose += random.randint(1, 3)
             case "lost request" | "lost reply":
                 driver.link.losses += [incident] * random.randint(1, 2)
-            case "dead listener":
-                driver.hang_listener(random.randrange(5000, 20_000))
+            case "hung wait":
+                driver.hang_wait(random.randrange(5000, 20_000))
             case "crash":
                 driver.crash()
             case "freeze":
@@ -256,8 +256,10 @@ class Simulation:
         if claim and random.random() < 0.8:
             yield Wait(random.randrange(1000))
             outcome = random.choice([JobOutcome(claim, "completed"), JobOutcome(claim, "released")])
-            yield from link.execute(exchange(caller, [outcome], None))
-            yield from link.execute(exchange(caller, [JobOutcome(claim, "stopped")], None))  # in case it was cancelled
+            yield from link.execute(worker_finish_and_claim(caller, [outcome], None))
+            yield from link.execute(
+                worker_finish_and_claim(caller, [JobOutcome(claim, "stopped")], None)
+            )  # in case it was cancelled
 
     def _cancel(self) -> None:
         unfinished = self._find_unfinished()
