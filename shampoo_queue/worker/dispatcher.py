@@ -35,7 +35,7 @@ from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.stacks import PING_SECONDS, LoopMonitor
 from shampoo_queue.worker.state import commands
 from shampoo_queue.worker.state.leases import Lease
-from shampoo_queue.worker.state.shared import Shared
+from shampoo_queue.worker.state.shared import SharedSlots
 from shampoo_queue.worker.state.shutdown import Phase
 from shampoo_queue.worker.state.slots import Slots
 from shampoo_queue.worker.telemetry import Stats, describe_lease, lifecycle_log, log
@@ -62,7 +62,7 @@ class Dispatcher:
         self._wakeup_pending = False
         self._stop_requested = False
         self._slots = Slots(handlers, options.concurrency, options.projects)
-        shared = Shared(self._slots)
+        shared = SharedSlots(self._slots)
         labels = [""]
         if len(queues) > 1:
             labels = [queue.profile for queue in queues]

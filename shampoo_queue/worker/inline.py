@@ -30,8 +30,8 @@ from shampoo_queue.transport import scripts
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.invoke import invoke, invoke_async
-from shampoo_queue.worker.job import Job, Lost, WorkerLink
-from shampoo_queue.worker.link import find_running_loop, require_no_loop
+from shampoo_queue.worker.job import Job, LeaseHandle, Lost
+from shampoo_queue.worker.lease_handle import find_running_loop, require_no_loop
 from shampoo_queue.worker.logs import LogBuffer
 from shampoo_queue.worker.pools.tasks import event_loop
 from shampoo_queue.worker.reports import call_hook
@@ -190,8 +190,8 @@ class InlineWorker:
     def _run(self, claim: JobClaimResult, run_coroutine: RunCoroutine) -> None:
         _running_job_id.set(claim.job_id)
         handler = self._handlers[claim.kind]
-        link = _InlineLink(self._client, claim, handler)
-        job = Job.from_claim(claim, self._queue.profile, link)
+        lease_handle = _InlineLeaseHandle(self._client, claim, handler)
+        job = Job.from_claim(claim, self._queue.profile, lease_handle)
         try:
             for hook in self._hooks.on_claim:
                 call_hook(hook, job)
@@ -199,9 +199,9 @@ class InlineWorker:
                 result = run_coroutine(self._call_async(handler, job))
             else:
                 result = self._call(handler, job)
-            if link.is_overdue():
+            if lease_handle.is_overdue():
                 result = HandlerResult.timed_out(handler)
-            self._finish(claim, job, result, link)
+            self._finish(claim, job, result, lease_handle)
         finally:
             with self._changed:
                 if self._running.get(claim.job_id) is claim:  # another drain may have started the next attempt
@@ -222,8 +222,8 @@ class InlineWorker:
         except (Exception, SystemExit, asyncio.CancelledError) as error:
             return HandlerResult.from_error(error, handler.retry_filter)
 
-    def _finish(self, claim: JobClaimResult, job: Job, result: HandlerResult, link: _InlineLink) -> None:
-        if link.find_problem():
+    def _finish(self, claim: JobClaimResult, job: Job, result: HandlerResult, lease_handle: _InlineLeaseHandle) -> None:
+        if lease_handle.find_problem():
             self._client.finish_many([JobOutcome(claim, "stopped")])
             for on_lost in self._hooks.on_lost:
                 call_hook(on_lost, job)
@@ -231,9 +231,11 @@ class InlineWorker:
         outcome = result.to_outcome(claim, self._handlers[claim.kind])
         if result.cause:
             log_failure(claim, result, logging.ERROR if outcome.outcome == "failed" else logging.WARNING)
-        link.flush_log()
+        lease_handle.flush_log()
         self._client.finish_many([outcome])
-        report = JobResult(outcome.outcome, link.elapsed_seconds(), outcome.result_ref, outcome.reason, outcome.error)
+        report = JobResult(
+            outcome.outcome, lease_handle.elapsed_seconds(), outcome.result_ref, outcome.reason, outcome.error
+        )
         for on_done in self._hooks.on_done:
             call_hook(on_done, job, report)
 
@@ -292,7 +294,7 @@ class _Loops:
             self._own.set_exception(error)
 
 
-class _InlineLink(WorkerLink):
+class _InlineLeaseHandle(LeaseHandle):
     def __init__(self, client: Client, claim: JobClaimResult, handler: Handler) -> None:
         self._claim = claim
         self._client = client

@@ -138,7 +138,7 @@ class Lost(Exception):
     """
 
 
-class WorkerLink:
+class LeaseHandle:
     """Connects a `Job` to the worker that holds its lease. This base class serves jobs that are built by hand."""
 
     def is_lost(self) -> bool:
@@ -191,10 +191,10 @@ class Job:
     group_limit: int | None = None
     profile: str = ""
     context: Mapping[str, str] = field(default_factory=dict)
-    _link: WorkerLink = field(default_factory=WorkerLink)
+    _lease_handle: LeaseHandle = field(default_factory=LeaseHandle)
 
     @classmethod
-    def from_claim(cls, claim: JobClaimResult, profile: str, link: WorkerLink | None = None) -> Job:
+    def from_claim(cls, claim: JobClaimResult, profile: str, lease_handle: LeaseHandle | None = None) -> Job:
         """Build the job that a claim describes."""
         meta = claim.meta
         return cls(
@@ -209,7 +209,7 @@ class Job:
             meta.group_limit,
             profile,
             decode_fields(meta.trace) if meta.trace else {},
-            link or WorkerLink(),
+            lease_handle or LeaseHandle(),
         )
 
     def __repr__(self) -> str:
@@ -225,12 +225,12 @@ class Job:
     @property
     def client(self) -> Client:
         """A synchronous client for the job's profile, such as for follow-up jobs. Not available in processes."""
-        return self._link.client
+        return self._lease_handle.client
 
     @property
     def lost(self) -> bool:
         """Whether the handler should stop. This does not call Redis, so it is cheap to poll."""
-        return self._link.is_lost()
+        return self._lease_handle.is_lost()
 
     def progress(self, fraction: float, message: str = "") -> None:
         """Report how much is done, from 0 to 1, with a message that is truncated to 512 characters.
@@ -243,7 +243,7 @@ class Job:
         """
         if self.lost:
             raise Lost("this attempt has ended")
-        self._link.report(check_progress(fraction, message))
+        self._lease_handle.report(check_progress(fraction, message))
 
     def log(self, text: str, *, newline: bool = True) -> None:
         """Add text to the job's log, which everyone who can see the job can read.
@@ -262,7 +262,7 @@ class Job:
             raise TypeError(f"job.log() takes a str, not {type(text).__name__}")
         if newline and not text.endswith("\n"):
             text += "\n"
-        self._link.write_log(text.encode(errors="replace"))
+        self._lease_handle.write_log(text.encode(errors="replace"))
 
     def check(self) -> None:
         """Confirm with Redis that this worker still owns the job, and renew the lease. Call it before a side effect.
@@ -272,8 +272,8 @@ class Job:
             Unavailable: Redis did not reply, so ownership is unconfirmed.
             RuntimeError: Called on an event loop; use `acheck` there.
         """
-        self._link.check()
+        self._lease_handle.check()
 
     async def acheck(self) -> None:
         """Like `check`, for async handlers."""
-        await self._link.acheck()
+        await self._lease_handle.acheck()

@@ -13,7 +13,7 @@ import pytest
 
 from shampoo_queue import Client, Shampoo
 from shampoo_queue.worker import Worker
-from shampoo_queue.worker.state.machine import Machine
+from shampoo_queue.worker.state.machine import WorkerStateMachine
 from tests.soak.progress import BOUND_SECONDS, ProgressChecks, add_probe_handlers
 from tests.soak.workload import register_principals
 
@@ -36,7 +36,9 @@ def test_planted_stall_is_caught(client: Client, monkeypatch: pytest.MonkeyPatch
     checks.run(client, ["tested"])
     assert (checks.runs, checks.probes, checks.problems) == (1, 4, [])
 
-    monkeypatch.setattr(Machine, "_is_claim_due", lambda *_: False)  # it stays up and idle, but claims no more
+    monkeypatch.setattr(
+        WorkerStateMachine, "_is_claim_due", lambda *_: False
+    )  # it stays up and idle, but claims no more
     checks.run(client, ["tested"], bound_seconds=0.2)
 
     assert any("probe-tested-thread did not start within 0.2 seconds" in problem for problem in checks.problems)

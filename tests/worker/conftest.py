@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import Shampoo
-from shampoo_queue.worker import calls, dispatcher, link, profile, reports, telemetry
+from shampoo_queue.worker import calls, dispatcher, lease_handle, profile, reports, telemetry
 from shampoo_queue.worker.pools import processes
 from shampoo_queue.worker.state import machine
 from tests.support.http_server import RunningServer
@@ -60,7 +60,7 @@ def gate(tmp_path: Path) -> Iterator[Gate]:
 def worker_clock(monkeypatch: pytest.MonkeyPatch) -> WorkerClock:
     """Replace the worker's local clock, and make its timers notice a jump promptly."""
     clock = WorkerClock()
-    for module in (calls, dispatcher, link, profile, reports, telemetry):
+    for module in (calls, dispatcher, lease_handle, profile, reports, telemetry):
         monkeypatch.setattr(module, "now", clock.now)
     monkeypatch.setattr(machine, "TICK_SECONDS", 0.01)
     return clock

@@ -32,7 +32,7 @@ from shampoo_queue.trace import attach_context
 from shampoo_queue.worker.handlers import RetryFilter
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.invoke import invoke
-from shampoo_queue.worker.job import Job, Lost, WorkerLink
+from shampoo_queue.worker.job import Job, LeaseHandle, Lost
 from shampoo_queue.worker.pools import exit_if_forked
 from shampoo_queue.worker.results import HandlerResult
 
@@ -40,7 +40,7 @@ POLL_SECONDS = 0.2
 PROGRESS_SECONDS = 0.1
 
 
-class _ParentLink(WorkerLink):
+class _ChildLeaseHandle(LeaseHandle):
     """Forwards `Job.check`, `Job.progress` and `Job.log` to the parent process."""
 
     def __init__(self, pipe: Connection[Any, Any]) -> None:
@@ -110,8 +110,8 @@ def _run_next_job(
 ) -> HandlerResult:
     pid = os.getpid()
     job, trace = pipe.recv()
-    with closing(_ParentLink(pipe)) as link, attach_context(trace):
-        job = replace(job, _link=link)
+    with closing(_ChildLeaseHandle(pipe)) as lease_handle, attach_context(trace):
+        job = replace(job, _lease_handle=lease_handle)
         try:
             return HandlerResult.from_value(invoke(function, hooks.middleware, job))
         except BaseException as error:

@@ -23,7 +23,7 @@ from shampoo_queue.trace import export_context
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.job import Job, Lost
-from shampoo_queue.worker.link import begin, write_log
+from shampoo_queue.worker.lease_handle import begin, write_log
 from shampoo_queue.worker.pools import OnFinished
 from shampoo_queue.worker.pools.child import kill_tree, run_child
 from shampoo_queue.worker.pools.threads import ThreadPool

@@ -26,7 +26,7 @@ from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.state.commands import Command, Log, ReportDone, ReportFailure, ReportLost
 from shampoo_queue.worker.state.leases import Lease
 
-DRAINED = "drained"  # the reason of a deferral caused by shutdown
+SHUTDOWN_REASON = "drained"  # the reason of a deferral caused by shutdown
 MAX_ESCAPE_FACTOR = 6  # of text in the JSON of an HTTP request
 # A cancelled job can cause any of these, depending on the outcome and on whether it was retried or deleted since.
 MAYBE_CANCELLED = (JobAlreadyTerminal, JobNotClaimed, JobNotFound, LeaseExpired)
@@ -56,9 +56,9 @@ class Outbox:
 
         An exception after a shutdown interrupt defers the job, unless it has started and may start only once.
         """
-        if lease.draining and result.action == "retry":
+        if lease.interrupted_by_shutdown and result.action == "retry":
             if not lease.started or min(lease.handler.attempts, lease.claim.meta.max_attempts) > 1:
-                self.defer(lease, DRAINED)
+                self.defer(lease, SHUTDOWN_REASON)
                 return
             reason = "interrupted by a worker shutdown during its only attempt"
             result = HandlerResult.failure("fail", "Shutdown", reason)

@@ -11,7 +11,7 @@ from shampoo_queue.client import Client
 from shampoo_queue.clock import now
 from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
-from shampoo_queue.worker.job import Job, Lost, WorkerLink
+from shampoo_queue.worker.job import Job, LeaseHandle, Lost
 from shampoo_queue.worker.logs import LogBuffer
 from shampoo_queue.worker.state.leases import EXPIRED, Lease
 
@@ -52,7 +52,7 @@ def require_no_loop() -> None:
         raise RuntimeError("job.check() would block the event loop: await job.acheck() instead")
 
 
-class LeaseLink(WorkerLink):
+class WorkerLeaseHandle(LeaseHandle):
     """Calls ``on_lost`` if the handler is the first to find that its job is gone."""
 
     def __init__(self, lease: Lease, client: Client, on_lost: Callable[[Lease, str], None]) -> None:
