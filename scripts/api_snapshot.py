@@ -60,7 +60,7 @@ def _exported_names(module: ModuleType) -> list[str]:
     if module is shampoo_queue.errors:
         return [name for name, cls in members if issubclass(cls, shampoo_queue.ShampooError)]
     if module is shampoo_queue.contract:
-        return [name for name, cls in members if _is_record(cls) and name not in ("Arguments", "Result", "Tool")]
+        return [name for name, cls in members if _is_record(cls) and name not in ("Arguments", "ToolReply", "Tool")]
     return list(module.__all__)
 
 

@@ -43,7 +43,7 @@ class _Format:
     def decode(self, text: str) -> Any:
         """Return the value in some JSON. Raises `ValidationError`."""
         if self.has_records:
-            return records.read_with_notes(self._adapter, text)
+            return records.read_with_markers(self._adapter, text)
         return self._adapter.validate_json(text)
 
     def encode(self, value: object, check: Callable[[Any], None]) -> str:
@@ -57,13 +57,13 @@ class _Format:
         *preferred_rules, last_rule = records.OMIT_RULES
         for omit in preferred_rules:
             with suppress(Exception):
-                return self._verify(records.add_notes(value, text, omit), check)
-        return self._verify(records.add_notes(value, text, last_rule), check)
+                return self._verify(records.add_markers(value, text, omit), check)
+        return self._verify(records.add_markers(value, text, last_rule), check)
 
     def encode_exact(self, value: object, check: Callable[[Any], None]) -> str:
-        """Like `encode`, for a value that JSON cannot change. Only a key that looks like a note needs the check."""
+        """Like `encode`, for a value that JSON cannot change. Only a key that looks like a marker needs the check."""
         text = self.dump(value)
-        if self.has_records and records.has_notes(text):
+        if self.has_records and records.has_markers(text):
             return self._verify(text, check)
         return text
 

@@ -51,7 +51,7 @@ def _walk_schema(schema: object) -> Iterator[dict[str, Any]]:
             yield from _walk_schema(child)
 
 
-def has_notes(text: str) -> bool:
+def has_markers(text: str) -> bool:
     """Return whether JSON text may contain one of this module's keys."""
     return f'"{UNSET}"' in text or f'"{COMPUTED}"' in text
 
@@ -73,25 +73,25 @@ def _is_constant_default(field: FieldInfo, value: Any) -> bool:
 OMIT_RULES: tuple[OmitRule, ...] = (_is_empty_default, lambda _field, _value: False, _is_constant_default)
 
 
-def add_notes(value: object, text: str, omit: OmitRule) -> str:
-    """Rewrite a value's JSON so that `read_with_notes` can rebuild it."""
+def add_markers(value: object, text: str, omit: OmitRule) -> str:
+    """Rewrite a value's JSON so that `read_with_markers` can rebuild it."""
     data = json.loads(text)
     for record, fields in list(_find_records(value, data, _output_key)):
         if isinstance(record, BaseModel):
-            _note_unset(record, fields, omit)
+            _mark_unset(record, fields, omit)
         else:
-            _note_computed(record, fields)
+            _mark_computed(record, fields)
         _use_input_keys(record, fields)
     return _dump(data)
 
 
-def read_with_notes(adapter: TypeAdapter[Any], text: str) -> Any:
-    """Validate JSON that `add_notes` may have written. Raises `ValidationError`."""
-    if not has_notes(text):
+def read_with_markers(adapter: TypeAdapter[Any], text: str) -> Any:
+    """Validate JSON that `add_markers` may have written. Raises `ValidationError`."""
+    if not has_markers(text):
         return adapter.validate_json(text)
     try:
         data = json.loads(text)
-        plain_text = _dump(json.loads(text, object_hook=_drop_notes))
+        plain_text = _dump(json.loads(text, object_hook=_drop_markers))
     except (ValueError, RecursionError):
         return adapter.validate_json(text)  # reports it like any other invalid JSON
     value = adapter.validate_json(plain_text)
@@ -141,7 +141,7 @@ def _dump(data: object) -> str:
     return json.dumps(data, ensure_ascii=False, separators=(",", ":"))
 
 
-def _drop_notes(fields: dict[str, Any]) -> dict[str, Any]:
+def _drop_markers(fields: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in fields.items() if key not in (UNSET, COMPUTED)}
 
 
@@ -151,7 +151,7 @@ def _find_records(value: Any, data: Any, get_key: Callable[[Any, str], str]) -> 
     if isinstance(value, RootModel):
         children = [(value.root, data)]
     elif isinstance(data, list) and isinstance(value, list | tuple | deque | set | frozenset):
-        # The receiver's set has another order, so there is no telling which member a note belongs to.
+        # The receiver's set has another order, so there is no telling which member a marker belongs to.
         if get_key is _output_key or not isinstance(value, set | frozenset):
             children = zip(value, data, strict=False)
     elif isinstance(data, dict) and isinstance(value, Mapping):
@@ -219,7 +219,7 @@ def _use_input_keys(record: Any, fields: dict[str, Any]) -> None:
     fields.update(renamed)
 
 
-def _note_unset(model: BaseModel, fields: dict[str, Any], omit: OmitRule) -> None:
+def _mark_unset(model: BaseModel, fields: dict[str, Any], omit: OmitRule) -> None:
     unset = []
     for name, field in type(model).model_fields.items():
         if name in model.model_fields_set:
@@ -241,7 +241,7 @@ def _restore_unset(model: BaseModel, names: object) -> None:
         model.model_fields_set.difference_update(map(str, names))
 
 
-def _note_computed(record: Any, fields: dict[str, Any]) -> None:
+def _mark_computed(record: Any, fields: dict[str, Any]) -> None:
     for field in dataclasses.fields(record):
         key = _output_key(record, field.name)
         if not field.init and key in fields:
@@ -258,7 +258,7 @@ def _restore_computed(record: Any, values: object) -> None:
         # What __post_init__ has computed is better than a copy from JSON, if they agree.
         computed = adapter.dump_json(getattr(record, field.name, None), warnings=False)
         if not hasattr(record, field.name) or json.loads(computed) != values[field.name]:
-            object.__setattr__(record, field.name, read_with_notes(adapter, _dump(values[field.name])))
+            object.__setattr__(record, field.name, read_with_markers(adapter, _dump(values[field.name])))
 
 
 @lru_cache(maxsize=256)

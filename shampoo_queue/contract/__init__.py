@@ -26,7 +26,7 @@ from shampoo_queue.contract.results import LaneSetStateResult as LaneSetStateRes
 from shampoo_queue.contract.results import LogEntry as LogEntry
 from shampoo_queue.contract.results import Meta as Meta
 from shampoo_queue.contract.results import Progress as Progress
-from shampoo_queue.contract.results import Result as Result
+from shampoo_queue.contract.results import ToolReply as ToolReply
 from shampoo_queue.contract.results import ToolResult as ToolResult
 from shampoo_queue.contract.states import JOB_STATES as JOB_STATES
 from shampoo_queue.contract.states import LANE_STATES as LANE_STATES

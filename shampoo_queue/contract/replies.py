@@ -17,10 +17,10 @@ from shampoo_queue.contract.errors import (
     ToolError,
     Unavailable,
 )
-from shampoo_queue.contract.results import Meta, Result, ToolResult
+from shampoo_queue.contract.results import Meta, ToolReply, ToolResult
 
 # The results that operations return, by their name on the wire.
-RESULT_TYPES: dict[str, type[Result]] = {
+RESULT_TYPES: dict[str, type[ToolReply]] = {
     "claim": results.JobClaimResult,
     "completion": results.JobCompleteResult,
     "creation": results.JobCreateResult,
@@ -36,7 +36,7 @@ WIRE_NAMES = {result_type: name for name, result_type in RESULT_TYPES.items()}
 def encode_reply(value: Any) -> Any:
     """Return the JSON form of what an operation returned or raised."""
     match value:
-        case Result():
+        case ToolReply():
             fields = value.model_dump(mode="json", exclude_unset=True)
             return {"type": WIRE_NAMES[type(value)], "fields": fields, "meta": value.meta._asdict()}
         case ToolResult():

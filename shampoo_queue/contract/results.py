@@ -71,7 +71,7 @@ class _Model(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore", populate_by_name=True)
 
 
-class Result(_Model):
+class ToolReply(_Model):
     """Base class of the result models. `meta` is not part of the JSON result."""
 
     # An excluded field rather than a private attribute, which would triple the cost of building a result.
@@ -95,7 +95,7 @@ class Result(_Model):
         return self.meta.durability
 
 
-class JobClaimResult(Result):
+class JobClaimResult(ToolReply):
     """A claimed job. If no job was available, the object is falsy and its other fields are empty."""
 
     claimed: bool
@@ -114,7 +114,7 @@ class JobClaimResult(Result):
         return self.meta.fence
 
 
-class JobCompleteResult(Result):
+class JobCompleteResult(ToolReply):
     """A finished job. `idempotent` is set if it already had this outcome."""
 
     job_id: str
@@ -122,21 +122,21 @@ class JobCompleteResult(Result):
     idempotent: bool = False
 
 
-class JobCreateResult(Result):
+class JobCreateResult(ToolReply):
     """A new job."""
 
     job_id: str
     state: Literal["queued"]
 
 
-class JobReleaseResult(Result):
+class JobReleaseResult(ToolReply):
     """A job that was returned to the queue."""
 
     job_id: str
     state: Literal["queued"]
 
 
-class LaneCreateResult(Result):
+class LaneCreateResult(ToolReply):
     """A new lane, with the project it inherited from its quorum."""
 
     lane_id: str
@@ -160,28 +160,28 @@ class LaneEntry(_Model):
     changed_at: str
 
 
-class LaneListResult(Result):
+class LaneListResult(ToolReply):
     """A page of lanes, newest first."""
 
     lanes: list[LaneEntry]
     count: int
 
 
-class LaneMergeResult(Result):
+class LaneMergeResult(ToolReply):
     """A lane's new merge state."""
 
     lane_id: str
     merge_state: MergeOutcome
 
 
-class LaneReviewResult(Result):
+class LaneReviewResult(ToolReply):
     """A lane's new review state."""
 
     lane_id: str
     review_state: Literal["pending", "approved", "changes_requested"]
 
 
-class LaneSetStateResult(Result):
+class LaneSetStateResult(ToolReply):
     """A lane's new execution state."""
 
     lane_id: str
@@ -197,7 +197,7 @@ class JobEnqueueResult(JobCreateResult):
     duplicate: bool
 
 
-class JobStateResult(Result):
+class JobStateResult(ToolReply):
     """A job's new state. `idempotent` is set if it had already finished with this outcome."""
 
     job_id: str
@@ -205,14 +205,14 @@ class JobStateResult(Result):
     idempotent: bool = False
 
 
-class QuorumResult(Result):
+class QuorumResult(ToolReply):
     """A quorum, and whether the call changed it."""
 
     quorum_id: str
     changed: bool
 
 
-class JobRenewResult(Result):
+class JobRenewResult(ToolReply):
     """A lease's new expiry time."""
 
     job_id: str
@@ -306,7 +306,7 @@ class Note(_Model):
     text: str
 
 
-class LaneNoteResult(Result):
+class LaneNoteResult(ToolReply):
     """A new note or, if `duplicate` is set, the note that already has the `key`."""
 
     lane_id: str
@@ -314,7 +314,7 @@ class LaneNoteResult(Result):
     duplicate: bool
 
 
-class LaneInfo(LaneRecord, Result):
+class LaneInfo(LaneRecord, ToolReply):
     """A lane. It shows jobs and notes only if the caller's grants cover its project.
 
     Attributes:
@@ -335,7 +335,7 @@ class LaneInfo(LaneRecord, Result):
         return {status: count for status, count in counts.items() if status in get_args(JobStatus)}
 
 
-class JobInfo(Result):
+class JobInfo(ToolReply):
     """A job, as every method, tool and command returns it. Times are in UTC, and what is not set is None.
 
     Attributes:
@@ -423,7 +423,7 @@ class LogEntry:
     text: str
 
 
-class JobLogResult(Result):
+class JobLogResult(ToolReply):
     """A page of a job's log, oldest entry first.
 
     Attributes:
@@ -503,7 +503,7 @@ class ProjectCounts(Counts):
     bytes: int
 
 
-class JobListResult(Result):
+class JobListResult(ToolReply):
     """A page of jobs, without the details that `job_get` adds. `cursor` is empty on the last page."""
 
     jobs: list[JobInfo]
@@ -511,7 +511,7 @@ class JobListResult(Result):
     now: str
 
 
-class JobHistoryResult(Result):
+class JobHistoryResult(ToolReply):
     """A page of events. `cursor` is empty on the last page."""
 
     events: list[EventEntry]
@@ -519,7 +519,7 @@ class JobHistoryResult(Result):
     now: str
 
 
-class QueueStatusResult(Result):
+class QueueStatusResult(ToolReply):
     """Jobs by kind and by project, most unfinished jobs first.
 
     Attributes:
@@ -535,7 +535,7 @@ class QueueStatusResult(Result):
     now: str
 
 
-class JobExplainResult(Result):
+class JobExplainResult(ToolReply):
     """Whether the caller could claim a job, and why.
 
     Attributes:

@@ -9,7 +9,7 @@ from typing import Any
 
 from shampoo_queue.contract import arguments, results
 from shampoo_queue.contract.arguments import Arguments
-from shampoo_queue.contract.results import Result
+from shampoo_queue.contract.results import ToolReply
 from shampoo_queue.contract.states import JOB_REASONS
 
 # Any tool can fail with these, so `Tool.error_codes` omits them.
@@ -24,7 +24,7 @@ class Tool:
     access: str  # the specification's access label, such as "Write · Conductor only"
     summary: str
     arguments: type[Arguments]
-    result: type[Result]
+    result: type[ToolReply]
     boundaries: str  # who may call the tool, and on which records
     lifecycle: str = "Read-only; no event is recorded."  # the state changes it makes
     destructive: bool = False  # whether a call can end something for good, so that an agent may ask first

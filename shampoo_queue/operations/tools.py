@@ -15,7 +15,7 @@ from shampoo_queue.contract import (
     BY_NAME,
     JobClaimResult,
     Meta,
-    Result,
+    ToolReply,
     ToolResult,
     limit,
     safe_name,
@@ -179,7 +179,7 @@ def _read_page(field: str, query: AnyOperation, caller: Caller, **arguments: Any
     return {field: list(page.entries), "cursor": page.cursor, "now": page.now}
 
 
-def _get_job(caller: Caller, job_id: str, wait_seconds: float = 0, payload: bool = False) -> Operation[Result]:
+def _get_job(caller: Caller, job_id: str, wait_seconds: float = 0, payload: bool = False) -> Operation[ToolReply]:
     if wait_seconds:
         job = yield from waiting.watch_job(caller, job_id, wait_seconds)
         if not payload:  # which is read only once, after the wait
@@ -193,7 +193,7 @@ def _list_jobs(caller: Caller, **arguments: Any) -> Operation[Fields]:
 
 
 # A query takes the caller and the validated arguments as keywords, and returns the result or its fields.
-QUERIES: dict[str, Callable[..., Operation[Result | Fields]]] = {
+QUERIES: dict[str, Callable[..., Operation[ToolReply | Fields]]] = {
     "job_get": _get_job,
     "lane_get": lanes.get_lane,
     "job_log": logs.job_log,
@@ -243,7 +243,7 @@ def call_tool(
         caller = Caller(caller.client_id, holder, caller.request_ids)
     tool = BY_NAME[name]
     found = yield from QUERIES[name](caller, **validate_arguments(tool, arguments).provided())
-    if isinstance(found, Result):
+    if isinstance(found, ToolReply):
         found = found.model_dump(mode="json", include=set(tool.result.model_fields))
     result = ToolResult(found)
     if request_id is not None:
@@ -272,7 +272,7 @@ def resend(caller: Caller, error: ToolError) -> Operation[Any]:
     return (yield from error.resend())
 
 
-def to_tool_result(model: Result) -> ToolResult:
+def to_tool_result(model: ToolReply) -> ToolResult:
     """Return a result as the JSON object that the tool specifies."""
     result = ToolResult(model.model_dump(exclude_unset=True))
     result.meta = model.meta

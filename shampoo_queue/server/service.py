@@ -13,7 +13,7 @@ from starlette.requests import Request
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.clock import now
-from shampoo_queue.contract import BY_NAME, Result, ToolResult, validate_arguments
+from shampoo_queue.contract import BY_NAME, ToolReply, ToolResult, validate_arguments
 from shampoo_queue.contract.errors import CallError, InvalidArgument, RateLimited, Unavailable
 from shampoo_queue.operations.calls.remote import APPEND_LOG, IDENTIFY, AnyOperation, RemoteOperation, find_all
 from shampoo_queue.operations.jobs.leases import CLAIM
@@ -229,7 +229,7 @@ class ToolService:
                 raise Unavailable("the server is shutting down")
         else:
             result = await context.run(operation, **arguments)
-        if not find_all(result, Result):  # only a result shows that a script has accepted the token
+        if not find_all(result, ToolReply):  # only a result shows that a script has accepted the token
             await context.verify_if_reachable()
         return result
 

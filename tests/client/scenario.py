@@ -11,7 +11,7 @@ from typing import Any
 from pydantic_core import to_jsonable_python
 
 from shampoo_queue import Event, JobOutcome, ShampooError, ToolResult
-from shampoo_queue.contract import Result
+from shampoo_queue.contract import ToolReply
 from tests.support.queue import Clock, Queue
 
 _RANDOM_ID = re.compile(
@@ -45,7 +45,7 @@ class Normalizer:
 
 def serialize(result: Any) -> Any:
     """Convert a result or an error, including its metadata, to JSON-compatible data."""
-    if isinstance(result, Result):
+    if isinstance(result, ToolReply):
         return [type(result).__name__, result.model_dump(), result.meta._asdict(), bool(result)]
     if isinstance(result, ToolResult):
         return [dict(result), result.meta._asdict()]

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar
 
-from shampoo_queue.contract import BY_NAME, Meta, Result, validate_arguments
+from shampoo_queue.contract import BY_NAME, Meta, ToolReply, validate_arguments
 from shampoo_queue.contract.errors import (
     CallError,
     Internal,
@@ -22,7 +22,7 @@ from shampoo_queue.operations.calls.remote import CALL_TOOL, RemoteRequest
 from shampoo_queue.operations.calls.request_ids import Reservation, call_digest, check_request_id, is_final, slot_of
 from shampoo_queue.storage.commands import Operation, OperationCancelled, ScriptCall, T
 
-R = TypeVar("R", bound=Result)
+R = TypeVar("R", bound=ToolReply)
 Fields = Mapping[str, Any]
 Reply = list[Any]
 

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from shampoo_queue import Client, JobOutcome, Shampoo, ToolError
-from shampoo_queue.contract import AttemptError, JobClaimResult, Meta, Result
+from shampoo_queue.contract import AttemptError, JobClaimResult, Meta, ToolReply
 from shampoo_queue.contract.errors import CallError
 from shampoo_queue.operations.schedules import fire_schedules
 from tests.support.queue import Queue
@@ -358,7 +358,7 @@ def _build_outcome(fields: Fields) -> JobOutcome:
 def _dump(result: object) -> Any:
     if isinstance(result, ToolError):
         return result.code
-    if not isinstance(result, Result):
+    if not isinstance(result, ToolReply):
         return result
     fields = {name: value for name, value in result.model_dump().items() if (name, value) != ("idempotent", False)}
     return fields | {"duplicate": True} if result.meta.duplicate else fields
