@@ -208,8 +208,8 @@ def _control_lines(controls: Mapping[str, Any]) -> Iterator[Text]:
         if controls["paused"] not in ("", "1"):
             message += f": {streams.escape(controls['paused'])}"
         yield Text(message, style="bold red")
-    drained = {f"drained {target}": names for target, names in controls["drained"].items()}
-    for label, names in {"paused kinds": controls["paused_kinds"], **drained}.items():
+    paused = {f"paused {target}": names for target, names in controls["drained"].items()}
+    for label, names in {"paused kinds": controls["paused_kinds"], **paused}.items():
         if names:
             line = f"{label}: {', '.join(map(format_project, names[:MAX_ROWS]))}"
             if len(names) > MAX_ROWS:
@@ -292,7 +292,7 @@ def _projects_table(snapshot: Status, max_rows: int) -> Table:
 def _label_project(project: Mapping[str, Any]) -> str:
     name = format_project(project["project"])
     if project["drained"]:
-        return f"drained: {name}"
+        return f"paused: {name}"
     return name
 
 

@@ -38,10 +38,10 @@ JOB_REASONS = {
     "slot_reserved": "The free slot of the job's limit or group is reserved for a job that is ahead in line. The "
     "reservation ends after five seconds if no worker takes that job.",
     "kind_paused": "The job's kind is paused. An operator can resume it.",
-    "project_drained": "The job's project is drained. An operator can resume it.",
+    "project_drained": "The job's project is paused. An operator can resume it.",
     "profile_paused": "The profile is paused. An operator can resume it.",
-    "principal_drained": "The principal that would claim the job is drained. An operator can resume it.",
-    "holder_drained": "This holder is drained. An operator can resume it.",
+    "principal_drained": "The principal that would claim the job is paused. An operator can resume it.",
+    "holder_drained": "This holder is paused. An operator can resume it.",
     "no_principal_covers": "No enabled principal has a grant for the job's project. An operator can add one.",
     "unindexed": "The job is missing from the indexes. Run `shampoo doctor --repair`.",
     "damaged": "The job's record is corrupt, so claims skip it. Run `shampoo doctor`.",

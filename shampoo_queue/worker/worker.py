@@ -204,7 +204,7 @@ class Worker:
             concurrency: Overrides the constructor's value.
             projects: Overrides the constructor's value.
             burst: Return as soon as no job is running or due. It waits for jobs that are held back by a concurrency
-                or rate limit or a group delay, but not for delayed, blocked, paused or drained ones.
+                or rate limit or a group delay, but not for delayed, blocked or paused ones.
             grace_seconds: Overrides the constructor's value.
             signals: In the main thread, stop on SIGTERM, SIGINT or SIGHUP. Another signal, at least a second
                 later, skips the grace period.
@@ -214,7 +214,7 @@ class Worker:
         Raises:
             ConfigurationError: The worker has no handlers, is already running, or runs under gevent or eventlet.
             ToolError: The queue rejects the principal.
-            WorkerFailed: Too many handlers are stuck, or they cannot be started. The worker has drained.
+            WorkerFailed: Too many handlers are stuck, or they cannot be started. The worker has shut down.
         """
         queues = _list_queues(shampoo)
         options = self._build_options(

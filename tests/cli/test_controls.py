@@ -84,10 +84,10 @@ def test_pause_and_resume_the_whole_profile(cli: Cli) -> None:
     assert cli.done("resume", "--whole-profile") == {"profile": cli.queue.profile, "paused": False, "changed": True}
 
 
-def test_status_lists_pauses_and_drains(cli: Cli) -> None:
+def test_status_lists_pauses(cli: Cli) -> None:
     cli.done("pause", "--kind", "k")
     cli.done("pause", "--project", "")
-    assert re.search(r"paused kinds: k\ndrained projects?: \(untagged\)", plain(on_terminal(cli, "status")))
+    assert re.search(r"paused kinds: k\npaused projects?: \(untagged\)", plain(on_terminal(cli, "status")))
 
 
 def test_drain_does_not_wait_for_expired_leases_but_hands_them_back(cli: Cli, clock: Clock) -> None:

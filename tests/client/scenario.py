@@ -83,7 +83,7 @@ def run_scenario(shampoo: Any, clock: Clock) -> list[Any]:
     _repeat_calls(recorder.record, shampoo, clock)
     _manage_lanes(recorder.record, shampoo, clock)
     _requeue_and_cancel(recorder.record, shampoo, clock)
-    _pause_and_drain(recorder.record, shampoo, clock)
+    _pause_and_resume(recorder.record, shampoo, clock)
     _use_helpers(recorder.record, shampoo, clock)
     recorder.record(shampoo.history, limit=1000)
     return recorder.results
@@ -241,7 +241,7 @@ def _requeue_and_cancel(record: Callable[..., Any], shampoo: Any, clock: Clock) 
     record(shampoo.history, after=3, limit=5)
 
 
-def _pause_and_drain(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None:
+def _pause_and_resume(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None:
     c, ops = shampoo.client("c", holder="h"), shampoo.ops
     record(c.job_create, kind="held", project="p", payload="é")
     for kind in ("held", "held", "", "k" * 65):

@@ -159,7 +159,7 @@ def test_broadest_control_is_the_main_reason(scenario: Scenario) -> None:
     scenario.check_claimable()
 
 
-def test_drained_project_and_principals(scenario: Scenario) -> None:
+def test_paused_project_and_principals(scenario: Scenario) -> None:
     scenario.ops.pause("project", "p")
     scenario.check_claim("project_drained")
     scenario.ops.resume("project", "p")
@@ -171,7 +171,7 @@ def test_drained_project_and_principals(scenario: Scenario) -> None:
     assert scenario.ops.explain(scenario.job_id).claimable_by == "w"
 
 
-def test_drained_holder_does_not_affect_others(scenario: Scenario, queue: Queue) -> None:
+def test_paused_holder_does_not_affect_others(scenario: Scenario, queue: Queue) -> None:
     scenario.ops.pause("holder", "h")
     scenario.check_claim("holder_drained")
     for holder, reason in (("h", "holder_drained"), ("other", "claimable")):

@@ -18,14 +18,14 @@ def test_ungranted_project_is_not_claimed(queue: Queue, clock: Clock) -> None:
     assert claim_ids(conductor) == [foreign]
 
 
-def test_drained_project_is_skipped(queue: Queue, clock: Clock) -> None:
+def test_paused_project_is_skipped(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", *PROJECTS, conductor=True)
-    drained, other = (queue.create(conductor, project=project)[0] for project in PROJECTS[:2])
+    paused, other = (queue.create(conductor, project=project)[0] for project in PROJECTS[:2])
     queue.shampoo.ops.pause("project", PROJECTS[0])
     assert claim_ids(conductor) == [other]
     assert not conductor.job_claim(kind="k")
     queue.shampoo.ops.resume("project", PROJECTS[0])
-    assert claim_ids(conductor) == [drained]
+    assert claim_ids(conductor) == [paused]
 
 
 def test_paused_kind_is_skipped(queue: Queue, clock: Clock) -> None:

@@ -1,4 +1,4 @@
-"""Pausing a kind or profile, and draining a principal, holder or project."""
+"""Pausing a kind, principal, holder, project or profile, and releasing its jobs."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_at_most_fifty_kinds_are_paused_or_limited(queue: Queue) -> None:
 @pytest.mark.parametrize(
     ("what", "name"), [("principal", "w"), ("holder", "w/1"), ("project", PROJECT)], ids=lambda part: str(part)
 )
-def test_drain_blocks_new_claims_but_lets_running_jobs_finish(
+def test_pause_blocks_new_claims_but_lets_running_jobs_finish(
     queue: Queue, clock: Clock, what: PauseTarget, name: str
 ) -> None:
     conductor = queue.principal("c", PROJECT, "other", conductor=True)
@@ -84,7 +84,7 @@ def test_drain_blocks_new_claims_but_lets_running_jobs_finish(
     assert claim_id(worker) == (third if what == "project" else second)
 
 
-def test_wildcard_skips_many_drained_projects(queue: Queue, clock: Clock) -> None:
+def test_wildcard_skips_many_paused_projects(queue: Queue, clock: Clock) -> None:
     projects = [f"p{n:02}" for n in range(70)]
     conductor, star = queue.principal("c", *projects, conductor=True), queue.principal("s", "*")
     for project in projects:
@@ -97,7 +97,7 @@ def test_wildcard_skips_many_drained_projects(queue: Queue, clock: Clock) -> Non
     assert claim_id(star, "k") is None
 
 
-def test_wildcard_skips_a_drained_project_while_a_kind_is_paused(queue: Queue, clock: Clock) -> None:
+def test_wildcard_skips_a_paused_project_while_a_kind_is_paused(queue: Queue, clock: Clock) -> None:
     conductor, star = queue.principal("c", PROJECT, "q", conductor=True), queue.principal("s", "*")
     queue.create(conductor, project=PROJECT)
     clock.advance(1)
@@ -107,7 +107,7 @@ def test_wildcard_skips_a_drained_project_while_a_kind_is_paused(queue: Queue, c
     assert [claim_id(star), claim_id(star)] == [free, None]
 
 
-def test_drain_targets_are_validated_and_limited(queue: Queue) -> None:
+def test_pause_targets_are_validated_and_limited(queue: Queue) -> None:
     ops = queue.shampoo.ops
     with pytest.raises(UnknownPrincipal):
         ops.pause("principal", "nobody")
@@ -201,7 +201,7 @@ def test_paused_profile_rejects_writes_and_serves_reads(queue: Queue, clock: Clo
     no_retries.close()
 
 
-def test_adding_a_drained_principal_again_changes_nothing(queue: Queue) -> None:
+def test_adding_a_paused_principal_again_changes_nothing(queue: Queue) -> None:
     queue.shampoo.registry.add_principal("drained", grants=["p"])
     queue.shampoo.ops.pause("principal", "drained")
     assert queue.shampoo.registry.add_principal("drained", grants=["p"]) is False

@@ -411,7 +411,7 @@ def test_resuming_wakes_one_waiter_per_job(queue: Queue, conductor: Client, wait
     assert sum(waiters.notifications(f"{n}") for n in range(7)) == 5
 
 
-def test_drained_holder_takes_no_wakeup(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
+def test_paused_holder_takes_no_wakeup(queue: Queue, clock: Clock, conductor: Client, waiters: Waiters) -> None:
     assert waiters.waits("w", "other")
     clock.advance(1)
     waiters.wait("w", "drained", holder="leaving")

@@ -162,7 +162,7 @@ def test_claim_quarantines_a_payload_of_the_wrong_type(queue: Queue, caplog: pyt
     admin.doctor(queue.shampoo, repair=True)
 
 
-def test_drained_projects_hide_no_work_in_a_rebuilt_rotation(queue: Queue, clock: Clock) -> None:
+def test_paused_projects_hide_no_work_in_a_rebuilt_rotation(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", "a", "b", "c", conductor=True)
     *_, (job_id,) = (queue.create(conductor, project=project) for project in "abc")
     queue.command("DEL", queue.key("rotation", ""))

@@ -77,10 +77,10 @@ def test_log_is_sent_before_a_time_limit_or_a_shutdown_ends_the_attempt(
     assert harness.log(timed_out) == "before\n"
 
     other = Gate(f"{gate.path}2")
-    drained = harness.create("wait", other.path)
+    interrupted = harness.create("wait", other.path)
     with harness.run(make_logging_worker(log_around_async_action)):
         other.await_arrival()
-    assert (harness.events(drained)[-1], harness.log(drained)) == ("deferred", "before\nafter ?")
+    assert (harness.events(interrupted)[-1], harness.log(interrupted)) == ("deferred", "before\nafter ?")
 
 
 def test_every_short_job_keeps_its_log(harness: Harness) -> None:

@@ -23,7 +23,7 @@ from shampoo_queue.storage.keys import build_key
 
 PauseTarget = Literal["kind", "principal", "holder", "project"]
 
-DRAINABLE = ("principal", "holder", "project")
+_TARGETS_BESIDES_KIND = ("principal", "holder", "project")
 MAX_CONCURRENCY = 1_000_000
 
 _MAX_BULK_SIZE = 1_000
@@ -56,23 +56,26 @@ class ProfileOperations:
 
 
 class Controls(ProfileOperations):
-    """The controls for jobs, kinds, the profile and draining."""
+    """The controls for jobs, kinds, projects, principals, holders and the profile."""
 
     def controls(self) -> Operation[dict[str, Any]]:
         """Return the controls in effect, with names sorted.
 
         ``paused_kinds`` is a list. ``limited_kinds`` (without the paused ones) and ``rate_limits`` map kinds to their
-        limits. ``drained`` has the lists ``principals``, ``holders`` and ``projects``.
+        limits. ``drained`` has the paused ``principals``, ``holders`` and ``projects``.
         """
         limits = yield from self._read_hash("limits")
-        drained = [field.partition(":") for field in (yield from self._read_hash("drained"))]
+        paused = [field.partition(":") for field in (yield from self._read_hash("drained"))]
         holders = yield from run_query(self._operator, "holder_list")
-        drained += [("holder", ":", holder) for holder in sorted(map(decode_text, holders))]
+        paused += [("holder", ":", holder) for holder in sorted(map(decode_text, holders))]
+        paused_names = {
+            f"{target}s": [name for each, _, name in paused if each == target] for target in _TARGETS_BESIDES_KIND
+        }
         return {
             "paused_kinds": [kind for kind, limit in limits.items() if limit == _PAUSED],
             "limited_kinds": {kind: decode_int(limit) for kind, limit in limits.items() if limit != _PAUSED},
             "rate_limits": (yield from self._read_hash("rate_limits")),
-            "drained": {f"{target}s": [name for each, _, name in drained if each == target] for target in DRAINABLE},
+            "drained": paused_names,
         }
 
     # Jobs

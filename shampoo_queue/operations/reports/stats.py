@@ -47,9 +47,9 @@ class Status:
         partial: A scan limit was reached, so counts may be too low.
         kinds: The 1,000 largest kinds.
         unserved: The kinds with claimable jobs that no live worker serves and nobody has claimed for five minutes.
-        projects: The 1,000 largest projects, each with the fields of `ProjectCounts` and ``drained``.
+        projects: The 1,000 largest projects, each with the fields of `ProjectCounts` and ``drained`` (paused).
         throughput: Job counts for the last full ``minute``, the last ``hour`` and each of its ``minutes``.
-        controls: The pauses, concurrency and rate limits, drains and quotas in effect.
+        controls: The pauses, concurrency and rate limits, and quotas in effect.
         history: The number of ``events``, their estimated ``bytes``, and the ID of the ``newest``.
         retention: The settings that are exceeded (``over_limits``, each with its excess), the ``error`` of the latest
             step, ``keep_jobs_covers_seconds`` at the current traffic, and ``keep_jobs_too_low`` if that is under 60.
@@ -181,7 +181,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
     retention = yield from read_retention(operator)
     controls = yield from Controls(operator, profile).controls()
     quotas = {name: decode_int(stored[name]) for name in _QUOTAS if stored.get(name, "").isdigit()}
-    drained_projects = controls["drained"]["projects"]
+    paused_projects = controls["drained"]["projects"]
     rates: Sequence[Mapping[str, Any]] = yield from read_rates(operator)
     minutes = [{"at": row["at"], **{name: row[name] for name in JOB_COUNTERS}} for row in rates]
     unserved = yield from list_unserved(operator)
@@ -198,7 +198,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
         oldest_seconds=counts.total["oldest_seconds"],
         kinds=tuple(counts.kinds[:_MAX_ROWS]),
         unserved=tuple(unserved[:_MAX_ROWS]),
-        projects=tuple({**row, "drained": row["project"] in drained_projects} for row in counts.projects[:_MAX_ROWS]),
+        projects=tuple({**row, "drained": row["project"] in paused_projects} for row in counts.projects[:_MAX_ROWS]),
         throughput={"minute": _sum_minutes(rates[-2:-1]), "hour": _sum_minutes(rates), "minutes": minutes},
         controls={"paused": stored.get("paused"), **controls, "quotas": quotas},
         history=history,

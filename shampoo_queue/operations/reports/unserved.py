@@ -21,7 +21,7 @@ def list_unserved(scope: Scope) -> Operation[list[UnservedKind]]:
     """Return the unserved kinds, largest first, among the scope's first 5,000 combinations of project and kind.
 
     A kind is unserved in a project if it has claimable jobs there, no live worker asks for them and has a grant, and
-    nobody holds one or has run one in the last five minutes. A job that a pause, drain or limit holds back is not
+    nobody holds one or has run one in the last five minutes. A job that a pause or limit holds back is not
     claimable.
     """
     kinds: dict[str, UnservedKind] = {}

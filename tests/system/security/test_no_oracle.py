@@ -186,7 +186,7 @@ def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds, st
     # To find the next timer for its waiters, a call checks each rate limit of the profile, so give both as many.
     worlds[1].queue.shampoo.ops.rate_limit_kind("also-unused", "1/s")
     worlds[0].queue.shampoo.registry.add_task("unused")  # so that the same calls write every hundredth event
-    # Calls that add, take or explain work also read the profile-wide quotas, drains and waiters.
+    # Calls that add, take or explain work also read the profile-wide quotas, pauses and waiters.
     compare_costs(*worlds, steps, exempt=(*scans, "job_claim", "job_create", "job_enqueue", "enqueue", "job_explain"))
 
 

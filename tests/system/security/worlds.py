@@ -192,13 +192,13 @@ def create_worlds(first: Interface, second: Interface, *, lanes: bool = True) ->
 
 
 def add_hidden_controls(full: World, empty: World) -> None:
-    """Add limits, a quota, a drain and waiters that concern only hidden entries."""
+    """Add limits, a quota, a pause and waiters that concern only hidden entries."""
     ops = full.queue.shampoo.ops
     ops.limit_kind("hidden-kind", 1)
     ops.rate_limit_kind("hidden-kind", "2/10s")
     ops.change_setting("max_jobs", 30, project="hidden")
     ops.pause("project", "hidden-q")
-    full.queue.principal("hidden-idler", "hidden-q")  # its project is drained, so it claims nothing
+    full.queue.principal("hidden-idler", "hidden-q")  # its project is paused, so it claims nothing
     for kinds in (("",), ("k",), KINDS):
         full.start_waiting("hidden-idler", ClaimSpec(1, kinds, (60,) * len(kinds)), suffix="".join(kinds))
     assert not full.start_waiting("hidden-worker", ClaimSpec(1, ("l", "k:l"), (60, 60)))

@@ -240,7 +240,7 @@ class Simulation:
             case "pause":
                 kind = random.choice(list(self._scenario.kinds))
                 self.loop.spawn(self._pause(kind, self._ops.pause, self._ops.resume, "kind"))
-            case "drain":
+            case "pause project":
                 project = random.choice(self._scenario.projects)
                 self.loop.spawn(self._pause(project, self._ops.pause, self._ops.resume, "project"))
 

@@ -12,7 +12,7 @@ ACTIVE_MS = 40_000  # most jobs arrive, and all incidents happen, during this ti
 PLAIN_POLL_MS = 1200  # the longest pause of a loop that calls `job_claim`
 PLAIN_LEASE_SECONDS = 30
 FAULTS = ("lost wake-up", "hung wait", "lost request", "lost reply", "crash", "freeze")
-ROUTINE_INCIDENTS = ("race", "cancel", "stop", "pause", "drain")
+ROUTINE_INCIDENTS = ("race", "cancel", "stop", "pause", "pause project")
 
 
 @dataclass
