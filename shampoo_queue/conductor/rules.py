@@ -69,7 +69,7 @@ def decide(plan: Plan, snapshot: Snapshot) -> dict[str, Decision]:
     for task in plan.tasks:
         context = Context(plan, snapshot, task, decided)
         decision = next(filter(None, (rule(context) for rule in RULES)), None)
-        decided[task.name] = decision or Decision("merge", "approved; waiting for its turn")
+        decided[task.name] = decision or Decision("merge", "approved; in the merge queue")
         is_approved = context.state.lanes and context.lane.review_state == "approved"
         if is_approved and decided[task.name].step not in ("stuck", "merged"):
             line.append((context, decision))

@@ -14,7 +14,7 @@ from shampoo_queue.conductor.plan import load_plan
 from shampoo_queue.contract.results import JobClaimResult, LaneInfo
 from tests.support.programs import require
 
-MAX_TURNS = 200
+MAX_ROUNDS = 200
 
 
 def git(directory: Path, *arguments: str) -> str:
@@ -57,7 +57,7 @@ class Scene:
     def conduct(self, *, stop_after: Callable[[Write], bool] = lambda _write: False) -> Decisions | None:
         """Start a conductor and run it until nothing moves. Return None if it was stopped after a write."""
         with self.open() as conductor:
-            for _ in range(MAX_TURNS):
+            for _ in range(MAX_ROUNDS):
                 decided = conductor.decide()
                 for task in conductor.plan.tasks:
                     writes = decided[task.name].writes

@@ -199,7 +199,7 @@ class ClaimOrder(Lanes):
     def apply_limits(self, ready: list[Job], reserved_ids: set[str]) -> tuple[list[Job], list[Job]]:
         """Return the jobs that may be claimed, and those of them that must not be passed over.
 
-        They differ because a job's slot may be kept for another, as for `reserved_ids`, and because a group stays in
+        They differ because a slot may be reserved for another job, as for `reserved_ids`, and because a group stays in
         order: a job may have to wait behind one with a lower `group_limit`.
         """
         slots = {kind: self.count_kind_slots(kind) for kind in {job.kind for job in ready}}

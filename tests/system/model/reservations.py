@@ -15,7 +15,7 @@ from tests.system.model.order import ClaimOrder, Job
 RESERVATION_MS = 5000
 REST_MS = 10_000  # after a reservation that was not used
 RECENT_CLAIM_MS = 30_000
-RECHECK_MS = 1000  # until a group notices that it need not keep a slot any longer
+RECHECK_MS = 1000  # until a group notices that it need not reserve a slot any longer
 
 Resource = tuple[str, ...]  # a limited kind, or a project and a group
 
@@ -64,7 +64,7 @@ class Reservations(ClaimOrder):
                     job.rivals[kind] = max(job.rivals.get(kind, 0), self.now + RECHECK_MS)
 
     def recheck_groups(self) -> None:
-        """A project that has waited for a kept slot may rejoin the rotations as late as this claim."""
+        """A project that has waited for a reserved slot may rejoin the rotations as late as this claim."""
         for job in self.find_ready(""):
             if job.rivals:
                 self.last_change[job.project] = self.tick

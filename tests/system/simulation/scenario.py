@@ -218,7 +218,7 @@ class Scenario:
         return job
 
     def _occupy_workers(self) -> None:
-        """Keep all workers but the last busy for a while, so that they miss their turns."""
+        """Keep all workers but the last busy for a while, so that they miss their reservations."""
         self.kinds["long"] = Kind("long", attempts=5, time_limit=None)
         jobs = []
         for deployment in self.deployments[:-1]:

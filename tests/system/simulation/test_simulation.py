@@ -45,7 +45,7 @@ FAULTS = {
     "eager polls": Fault("is idle, but", 0, f"{STATE}.polling.POLL_SECONDS", "", 2.0),
     "no project turns": Fault("served project", 41, "engine/claim/rotations.lua", "'XX', int(position)", "'NX', 1"),
     "no kind turns": Fault("served queue", 49, "engine/claim/claims.lua", "and other == rotation", "and false"),
-    "no kept turns": Fault(
+    "no reservations": Fault(
         "starves", 1651, "engine/scheduling/reservations.lua", "if Controls.is_paused", "if true or Controls.is_paused"
     ),
     "larger pool": Fault("exceeds the threads", 97, f"{STATE}.slots.DEFAULT_THREADS", "", 24),

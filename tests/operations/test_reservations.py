@@ -64,7 +64,7 @@ def contest(request: pytest.FixtureRequest, queue: Queue, clock: Clock) -> Conte
     return Contest(queue, clock, request.param)
 
 
-def test_slot_is_kept_for_an_idle_rival(queue: Queue, contest: Contest) -> None:
+def test_slot_is_reserved_for_an_idle_rival(queue: Queue, contest: Contest) -> None:
     assert not contest.claim("rival").claims
     assert not contest.release_and_claim().claims
     assert Waiters(queue).notifications("rival") == 1
@@ -72,7 +72,7 @@ def test_slot_is_kept_for_an_idle_rival(queue: Queue, contest: Contest) -> None:
     assert contest.claim("rival").claims
 
 
-def test_busy_rival_can_take_the_kept_slot(clock: Clock, contest: Contest) -> None:
+def test_busy_rival_can_take_the_reserved_slot(clock: Clock, contest: Contest) -> None:
     contest.add_busy_rival()
     assert not contest.release_and_claim().claims
     clock.advance(4)
@@ -80,7 +80,7 @@ def test_busy_rival_can_take_the_kept_slot(clock: Clock, contest: Contest) -> No
     assert contest.claim("rival").claims
 
 
-def test_slot_is_kept_for_a_busy_rival_for_5_seconds(clock: Clock, contest: Contest) -> None:
+def test_slot_is_reserved_for_a_busy_rival_for_5_seconds(clock: Clock, contest: Contest) -> None:
     contest.add_busy_rival()
     reply = contest.release_and_claim()
     freed_at = clock.now
@@ -206,7 +206,7 @@ def test_stuck_rivals_idle_a_slot_a_third_of_the_time_at_most_and_each_gets_a_re
 
 
 @pytest.mark.parametrize("slot", ["limit", "group"])
-def test_busy_rivals_do_not_keep_a_slot_one_after_another(queue: Queue, clock: Clock, slot: str) -> None:
+def test_busy_rivals_do_not_reserve_a_slot_one_after_another(queue: Queue, clock: Clock, slot: str) -> None:
     if slot == "limit":
         queue.shampoo.ops.limit_kind("a", 1)
         jobs = [{"project": project, "kind": "a"} for project in "pqr"]
@@ -222,7 +222,7 @@ def test_busy_rivals_do_not_keep_a_slot_one_after_another(queue: Queue, clock: C
     assert worker_claim(worker, own["kind"] + "z", waiter="last").claims
 
 
-def test_claim_for_both_kinds_keeps_the_order_of_a_group_after_a_missed_turn(queue: Queue, clock: Clock) -> None:
+def test_claim_for_both_kinds_keeps_the_order_of_a_group_after_a_missed_reservation(queue: Queue, clock: Clock) -> None:
     client = queue.principal("c", "p", conductor=True)
     worker_claim(client, "ab", free=(0, 0), waiter="w")
     plain = client.enqueue(kind="b", project="p", priority=-1).job_id  # so that this kind is first in the rotation
@@ -240,11 +240,11 @@ def test_rival_that_dies_while_idle_delays_the_slot_briefly(clock: Clock, contes
         clock.advance(1)
         if contest.claim("first").claims:
             return
-    pytest.fail("the slot is still kept")
+    pytest.fail("the slot is still reserved")
 
 
 @pytest.mark.parametrize("rival", ["absent", "dead", "stopped"])
-def test_no_slot_is_kept_without_a_live_worker(queue: Queue, clock: Clock, contest: Contest, rival: str) -> None:
+def test_no_slot_is_reserved_without_a_live_worker(queue: Queue, clock: Clock, contest: Contest, rival: str) -> None:
     if rival != "absent":
         assert not contest.claim("rival").claims
     if rival == "dead":
