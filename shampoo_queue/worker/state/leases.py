@@ -1,4 +1,9 @@
-"""The jobs that a worker holds, and when each must be renewed, checked or given up."""
+"""Decides when a worker renews a lease, and when it gives one up, so that a job never has two live owners.
+
+The worker counts a lease from when it *sent* the claim or renewal, and subtracts a margin. Its own deadline therefore
+comes before the server's. It renews after a third of the lease, which leaves time to retry. A lease of 30 s that was
+requested at 0 s is renewed at 10 s. If no renewal succeeds, the handler is interrupted at 29.5 s.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,9 @@ EXPIRED = "the lease expired before it could be renewed"
 class Lease:
     """The worker's state for one claim. The handler's thread calls `begin`, and sets ``progress`` and ``log``.
 
-    The handler's return, its abandonment and the loss of the lease race to end the job. `Leases.settle` picks one.
+    Three events can end a job: the handler returns, the handler is abandoned, or the lease is lost. The first to call
+    `Leases.settle` decides the outcome. If the lease is lost at 29.5 s and the handler returns at 31 s, its result is
+    dropped.
     """
 
     # Class attributes, so that a job that never logs or times out does not pay for them.
@@ -42,7 +49,7 @@ class Lease:
         self.started_at = inf
         self.timeout_at = inf  # when the handler exceeds its time limit
         self.settled_at = inf  # when the outcome was decided
-        self.accepted = False  # whether the job's end is reported; false for one that is returned unseen
+        self.accepted = False  # whether its end must still be reported; a job deferred on arrival has no report
         self.progress: Progress | None = None
         self.sent_progress: Progress | None = None
         self.stop_reason = ""  # why the handler must stop
@@ -73,7 +80,8 @@ class Lease:
 
     def begin(self, now: float) -> None:
         """Start the attempt and its time limit, or raise `Lost` if the handler must not be called any more."""
-        # Set before the check: a thread that interrupts this lease and finds it unstarted may safely defer the job.
+        # The dispatcher sets `stop_reason` and then reads `started_at`; this thread does the reverse. So at least one
+        # sees the other's write, and a job that is deferred as unstarted never runs.
         self.started_at = now
         if self.stop_reason:
             self.started_at = inf
@@ -137,7 +145,11 @@ class Leases:
         return True
 
     def review(self, now: float) -> Review:
-        """Return what is due, and set ``review_at`` to when more will be."""
+        """Return the leases that need attention now, and set ``review_at`` to the next time that any will.
+
+        Renewals can be minutes apart, so every 2 s a progress report also checks for cancellations. That check skips
+        jobs that have run for less than 1 s, so quick jobs cost no extra call.
+        """
         review = Review([], [], [], [], [])
         check_all = not self.reporting and now >= self._check_at
         self.review_at = now + REVIEW_SECONDS if self._open else inf

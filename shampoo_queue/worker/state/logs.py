@@ -1,4 +1,9 @@
-"""When to send what handlers have logged, and how long an outcome waits for the rest of it."""
+"""Decides when to send what handlers have logged, and how long an outcome waits for the rest of its log.
+
+A running job's output is sent about once a second. The server accepts output only while the job is claimed, so the
+outcome is *held* until the rest has been sent. But the outcome matters more than the log. It waits for 10 s at most,
+for 2 s if no append succeeds, and never into the last third of the lease. Output that is still unsent then is dropped.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +23,12 @@ WARNING_INTERVAL_SECONDS = 30.0
 
 
 class Logs:
-    """Each job has at most one `SendLog` in flight."""
+    """Schedules appends. Each job has at most one `SendLog` in flight, which keeps its output in order."""
 
     def __init__(self, outbox: Outbox, emit: Callable[[Command], None]) -> None:
         self._outbox = outbox
         self._emit = emit
-        self._sending: dict[Lease, float] = {}  # since when
+        self._sending: dict[Lease, float] = {}  # when each append in flight was sent, oldest first
         self._succeeded_at = -inf
         self._warn_at = -inf
 
@@ -49,13 +54,16 @@ class Logs:
         """Send the rest for the jobs that have ended, and release each outcome that should wait no longer."""
         for lease in list(self._outbox.held):
             self.send(lease, now)
-            # A settled lease is not renewed, so its outcome must leave in good time.
+            # The lease is no longer renewed, so keep a third of it for sending the outcome: 10 s of 30.
             deadline = min(lease.settled_at + MAX_HOLD_SECONDS, lease.expires_at - lease.handler.lease_seconds / 3)
             if lease not in self._sending or now >= deadline or self._is_silent(now):
                 self._release(lease)
 
     def _is_silent(self, now: float) -> bool:
-        """Return whether appends are stuck, as opposed to queued behind others that succeed."""
+        """Return whether an append has been in flight for 2 s, during which no other has succeeded.
+
+        An append that has waited 5 s behind others that succeed is slow, but not stuck.
+        """
         oldest_sent_at = next(iter(self._sending.values()), inf)
         return now >= max(oldest_sent_at, self._succeeded_at) + SILENCE_SECONDS
 

@@ -1,4 +1,9 @@
-"""The outcomes that a worker has yet to send, and what to do about each reply."""
+"""Decides which outcomes go into the next call, and what to do about the reply to each.
+
+An outcome stays here until the queue has answered it, so a short outage does not make finished jobs run again. If a
+handler returns at 5 s during an outage that ends at 20 s, its result is sent at 20 s. If its lease has expired by then,
+the job may have another owner, so the result is dropped and the job counts as lost.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +31,8 @@ from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.state.commands import Command, Log, ReportDone, ReportFailure, ReportLost
 from shampoo_queue.worker.state.leases import Lease
 
-SHUTDOWN_REASON = "drained"  # the reason of a deferral caused by shutdown
-MAX_ESCAPE_FACTOR = 6  # of text in the JSON of an HTTP request
+SHUTDOWN_REASON = "drained"  # stored in the history of a job that a shutdown defers
+MAX_ESCAPE_FACTOR = 6  # in the JSON of an HTTP request, one character can become six, as in \u001f
 # A cancelled job can cause any of these, depending on the outcome and on whether it was retried or deleted since.
 MAYBE_CANCELLED = (JobAlreadyTerminal, JobNotClaimed, JobNotFound, LeaseExpired)
 
@@ -54,7 +59,8 @@ class Outbox:
     def add(self, lease: Lease, result: HandlerResult) -> None:
         """Queue a handler's result.
 
-        An exception after a shutdown interrupt defers the job, unless it has started and may start only once.
+        A handler that raises after a shutdown has interrupted it is not at fault, so its job is deferred and keeps the
+        attempt. But a job that allows only 1 attempt must not start twice: if it has started, it fails.
         """
         if lease.interrupted_by_shutdown and result.action == "retry":
             if not lease.started or min(lease.handler.attempts, lease.claim.meta.max_attempts) > 1:
@@ -89,7 +95,10 @@ class Outbox:
         self._pending.append((lease, self.held.pop(lease)))
 
     def confirm_stop(self, lease: Lease) -> None:
-        """Free the group slot that a cancelled job has kept while its handler ran."""
+        """Tell the server that a cancelled job's handler has stopped, so that the next job of its group can start.
+
+        The server keeps the group's slot until then, or until the lease would have ended.
+        """
         if lease.claim.meta.group is not None:
             self._pending.append((lease, JobOutcome(lease.claim, "stopped")))
 
@@ -123,7 +132,12 @@ class Outbox:
         self._pending.extendleft(reversed(batch))
 
     def handle_rejection(self, batch: Sequence[Pending], error: RequestRejected) -> None:
-        """Find the outcomes that a proxy objects to, by sending each alone. Record the reason in place of those."""
+        """Find out which outcome made a proxy, such as a firewall, reject a whole request.
+
+        If a batch of 50 is rejected, each outcome is sent alone, so the 49 harmless ones are recorded. If one is
+        rejected again, the rejection replaces its error text, or fails the job if it had completed. After a third
+        rejection the job is lost.
+        """
         for lease, outcome in reversed(batch):
             lease.rejections += 1
             lease.outcome_unknown |= error.outcome_unknown
@@ -163,7 +177,7 @@ class Outbox:
             message = f"the result of job {lease.claim.job_id} was written, but: {error.message}"
             self._emit(Log(logging.WARNING, message))
             return True
-        # An earlier call, whose reply was lost, has returned the job to the queue.
+        # If a release was sent before and its reply was lost, "not claimed" means that the first one worked.
         returned = lease.outcome_unknown and outcome.outcome in ("released", "deferred")
         return returned and isinstance(error, JobNotClaimed | LeaseExpired)
 

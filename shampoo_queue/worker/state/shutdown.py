@@ -1,4 +1,9 @@
-"""The phases of a shutdown."""
+"""Decides how long a stopping worker waits, so that jobs can finish but a stuck handler cannot keep it running.
+
+With a grace period of 30 s and a stop at 0 s, claims end at once, and handlers may finish until 30 s. Those that still
+run are interrupted, and abandoned at 32 s. Then the last outcomes are sent. If the queue is down, the worker gives up
+on them at 37 s, and their leases expire.
+"""
 
 from __future__ import annotations
 
