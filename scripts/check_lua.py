@@ -54,7 +54,7 @@ def read_fields(source: str, variable: str) -> set[str]:
 
 def find_problems(folder: Path) -> list[str]:
     """Return a message for each broken rule."""
-    problems = []
+    problems: list[str] = []
     sources = {path.relative_to(folder).as_posix(): path.read_text("utf-8") for path in sorted(folder.rglob("*.lua"))}
     for name, source in sources.items():
         code = re.sub(r"-- .*", "", source)

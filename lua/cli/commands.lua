@@ -89,7 +89,8 @@ function Commands.status(ctx, input)
   show(ctx, 'damaged jobs', damaged > 0 and damaged)
   show_paused_kinds(ctx)
   for _, row in ipairs(rows) do
-    local parts, counts, limit, paused, stopped, rate = {}, unpack(row)
+    local counts, limit, paused, stopped, rate = unpack(row)
+    local parts = {}
     for n, status in ipairs(STATUSES) do
       if n == 1 or counts[n + 2] > 0 then
         table.insert(parts, counts[n + 2] .. ' ' .. status)
@@ -102,7 +103,7 @@ function Commands.status(ctx, input)
       table.insert(parts, 'rate ' .. rate)
     end
     if stopped == 1 then
-      table.insert(parts, (paused == 1 or ctx.controls.paused) and 'paused' or 'drained')
+      table.insert(parts, (paused == 1 or ctx.controls.paused) and 'paused' or 'project paused')
     end
     show(ctx, counts[2] .. (counts[1] ~= '' and ' in ' or '') .. counts[1], table.concat(parts, ', '))
   end
