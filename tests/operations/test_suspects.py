@@ -87,6 +87,7 @@ def test_deferral_says_why(queue: Queue, client: Client, clock: Clock) -> None:
     event = queue.shampoo.history(job_id)[-1]
     assert event.event == "job.deferred"
     assert "expired twice" in (event.reason or "")
+    assert "It was deferred" in queue.shampoo.ops.explain(job_id).message
 
 
 def test_suspect_on_its_last_attempt_is_not_exhausted_by_a_deferral(client: Client, clock: Clock) -> None:

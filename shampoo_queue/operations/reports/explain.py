@@ -158,6 +158,9 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
     message = JOB_REASONS[reason]
     if "group_delayed" in other_reasons:
         message += " " + JOB_REASONS["group_delayed"]
+    is_deferred = reply.last_event == b"job.deferred"
+    if reason == "delayed" and is_deferred and job.last_error:
+        message += " It was deferred, for a reason that `shampoo history` shows."
     if reply.unserved_jobs:
         message += " " + _UNSERVED
     return JobExplanation(
@@ -176,7 +179,7 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
         other_reasons=other_reasons,
         jobs_ahead=reply.jobs_ahead,
         kind_limit=None if reply.kind_limit < 0 else reply.kind_limit,
-        deferred=reply.last_event == b"job.deferred",
+        deferred=is_deferred,
         unserved=bool(reply.unserved_jobs),
         claimable_by=decode_text(reply.claimable_by),
         partial=bool(reply.partial),
