@@ -268,6 +268,21 @@ def test_projects_of_one_worker_take_turns_at_a_limit(queue: Queue, clock: Clock
     assert "".join(served) == "pqrpqrpqr"
 
 
+@pytest.mark.parametrize(("kinds", "priority"), [("ab", 5), ([""], 0)], ids=["higher priority", "older"])
+def test_turn_at_a_limit_is_kept_for_an_idle_worker_if_the_caller_would_spend_it_on_another_kind(
+    queue: Queue, clock: Clock, kinds: str, priority: int
+) -> None:
+    shared, own = queue.principal("shared", "p", "q", conductor=True), queue.principal("own", "p")
+    queue.shampoo.ops.limit_kind("a", 1)
+    shared.create_many([{"kind": "b", "project": "p", "priority": priority}] * 9)
+    shared.create_many({"kind": "a", "project": project} for project in "qpq")
+    (claim,) = worker_claim(shared, "a").claims
+    assert not worker_claim(own, "a", waiter="own").claims
+    assert worker_claim(shared, kinds, 4, outcomes=[JobOutcome(claim, "completed")], waiter="s").kinds == "bbbb"
+    assert Waiters(queue).notifications("own") == 1
+    assert worker_claim(own, "a", waiter="own").projects == ["p"]
+
+
 def test_group_goes_by_priority_and_then_age_across_kinds(queue: Queue, clock: Clock) -> None:
     client = queue.principal("c", "", conductor=True)
     for kind, priority in zip("aabcbc", (0, 0, 0, 0, 1, 2), strict=True):

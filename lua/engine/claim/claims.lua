@@ -38,6 +38,7 @@ local Limits = require('limits')
 local Queues = require('engine.store.queues')
 local Reservations = require('engine.scheduling.reservations')
 local Rotations = require('engine.claim.rotations')
+local Subscriptions = require('engine.scheduling.subscriptions')
 local Suspects = require('engine.claim.suspects')
 local Timers = require('engine.lifecycle.timers')
 
@@ -126,6 +127,20 @@ local function most_urgent_kind(ctx, batch, rotation, project)
   return best.kind, best.n, int((best_level + 1) * PRIORITY_STEP - 1)
 end
 
+-- Leaves a project's turn at a limit to an idle worker, if there is one. Otherwise a project with a backlog of urgent
+-- emails would spend every turn for `render` on those, while its render worker has nothing to do.
+local function pass_to_idle_worker(ctx, rotation, project, share)
+  if not Controls.is_limited(ctx, rotation.kind) then
+    return false
+  end
+  local queue = Queues.get(ctx, project, rotation.kind)
+  if not Subscriptions.has_idle_worker(ctx, queue) then
+    return false
+  end
+  queue.wakeups = math.max(queue.wakeups, share)
+  return true
+end
+
 -- Leases up to `share` jobs of one of a project's kinds. Returns whether the project may have more to offer.
 local function serve_kind(ctx, batch, rotation, project, share)
   local kind, n, max_score
@@ -135,6 +150,10 @@ local function serve_kind(ctx, batch, rotation, project, share)
     kind, n, max_score = most_urgent_kind(ctx, batch, rotation, project)
   end
   if not kind then
+    return false
+  end
+  local is_other_kind = kind ~= rotation.kind
+  if is_other_kind and pass_to_idle_worker(ctx, rotation, project, share) then
     return false
   end
   local count = math.min(share, ClaimSpec.free(batch.spec, n), allowance(ctx, rotation, project, kind))
@@ -153,7 +172,6 @@ local function serve_kind(ctx, batch, rotation, project, share)
   end
 
   -- The project moves back in the rotation whose turn it was, unless it has left that because its queue is empty.
-  local is_other_kind = kind ~= rotation.kind
   if is_other_kind or not is_empty then
     Rotations.move_to_back(ctx, rotation.kind, project)
   end
