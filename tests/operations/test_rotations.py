@@ -98,24 +98,31 @@ def test_busy_workers_of_one_kind_do_not_delay_a_projects_other_kind(client: Cli
     assert worker_claim(client, "bc").projects == ["p0"]
 
 
-def test_claim_continues_past_the_work_bound(unaudited: Queue) -> None:
-    """Each paused project has an entry in the rotation of every kind, and all of those come first."""
-    paused = [f"p{n}" for n in range(100)]
-    client = unaudited.principal("c", *paused, "last", conductor=True)
-    for project in paused:
-        unaudited.shampoo.ops.pause("project", project)
-    client.create_many({"kind": kind, "project": project} for project in paused for kind in "abcde")
+@pytest.mark.parametrize("grants", [["*"], PROJECTS], ids=["star", "many grants"])
+def test_paused_projects_cost_a_claim_no_extra_call(queue: Queue, client: Client, grants: list[str]) -> None:
+    kinds = "abcdefghij"
+    for project in PROJECTS[:-1]:
+        queue.shampoo.ops.pause("project", project)
+    client.create_many({"kind": kind, "project": project} for project in PROJECTS for kind in kinds)
+    assert worker_claim(queue.principal("w", *grants), kinds).projects == [PROJECTS[-1]]
+
+
+@pytest.mark.parametrize(("grant", "expected"), [("last", ["last"]), ("*", ["last"]), ("other", [])])
+def test_claim_continues_past_the_work_bound(unaudited: Queue, grant: str, expected: list[str]) -> None:
+    """Each of 100 groups was filled by a job of kind z. Its markers in the other kinds come first, and yield nothing."""
+    projects = [f"p{n}" for n in range(100)]
+    client = unaudited.principal("c", *projects, "last", conductor=True)
+    client.create_many({"kind": kind, "project": project, "group": "g"} for project in projects for kind in "zabcde")
+    assert len(client.claim_many(100, kind="z")) == 100
     client.enqueue(kind="a", project="last")
-    narrow, star = unaudited.principal("n", *paused), unaudited.principal("s", "*")
-    assert worker_claim(narrow, "abcde", waiter="w").poll_seconds is None, (
-        "it stopped at the bound, so it does not wait"
-    )
-    for worker, expected in ((narrow, []), (client, ["last"]), (star, [])):
-        replies = [worker_claim(worker, "abcde", 2)]
-        while replies[-1].cursor is not None:
-            assert len(replies) < 10
-            replies.append(worker_claim(worker, "abcde", 2, cursor=replies[-1].cursor))
-        assert [project for reply in replies for project in reply.projects] == expected
+    worker = unaudited.principal("w", *projects, grant)
+    replies = [worker_claim(worker, "abcde", 2, waiter="w")]
+    assert replies[0].cursor is not None
+    assert replies[0].poll_seconds is None, "it stopped at the bound, so it does not wait"
+    while replies[-1].cursor is not None:
+        assert len(replies) < 10
+        replies.append(worker_claim(worker, "abcde", 2, cursor=replies[-1].cursor))
+    assert [project for reply in replies for project in reply.projects] == expected
 
 
 @pytest.mark.parametrize("change", ["no limit", "no rate", "resume", "other kind"])

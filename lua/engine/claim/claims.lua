@@ -185,9 +185,6 @@ end
 -- Leases up to `share` jobs of a project. Returns whether the project may have more to offer.
 local function take_turn(ctx, batch, rotation, project, share)
   batch.steps = batch.steps - 1
-  if ctx.controls and Controls.is_paused(ctx, 'project', project) then
-    return false
-  end
   if ctx.controls and allowance(ctx, rotation, project, rotation.kind) <= 0 then
     rotation.is_closed = true -- the free slots are kept for projects ahead, so none behind can have one either
     batch.met_limit = true
@@ -207,6 +204,9 @@ end
 local function take_turns(ctx, batch)
   local listed = Rotations.listed_projects(ctx, batch.spec)
   if listed and #listed == 1 and #batch.rotations == 1 then -- one project and one kind: every turn is theirs
+    if ctx.controls and Controls.is_paused(ctx, 'project', listed[1]) then
+      return false
+    end
     return take_turn(ctx, batch, batch.rotations[1], listed[1], batch.size)
   end
   repeat

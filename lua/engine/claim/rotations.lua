@@ -2,7 +2,8 @@
 --
 -- All rotations take their positions from one counter, so the lowest position has waited longest. With A at 10 and B at
 -- 30 in the rotation of `email`, and A at 20 in that of `report`, the turns go to A, A and B. Only the front of each
--- rotation is read, so the cost does not depend on how many projects wait.
+-- rotation is read, so 1,000 waiting projects cost no more than 20. A caller that meets a project outside its grants
+-- looks up its own instead, with one command.
 --
 -- A claim reads each rotation through a table:
 --   kind        its kind, or '' for the rotation of any kind
@@ -113,6 +114,23 @@ local function read_page(ctx, spec, rotation, size)
   return page
 end
 
+-- Like `read_page`, without the paused projects. They keep their positions, and so gather at the front of every
+-- rotation. With 10 of them, this reads 10 more entries, so the page may be longer than `size`.
+local function read_unpaused(ctx, spec, rotation, size)
+  local paused = Controls.count_paused_projects(ctx)
+  local page = read_page(ctx, spec, rotation, size + paused)
+  if paused == 0 then
+    return page
+  end
+  local unpaused = {}
+  for _, entry in ipairs(page) do
+    if not Controls.is_paused(ctx, 'project', entry.project) then
+      unpaused[#unpaused + 1] = entry
+    end
+  end
+  return unpaused
+end
+
 -- Returns a rotation's next entry, or nil if it has none, or if the caller or the kind's limits have no room.
 local function peek(ctx, batch, rotation)
   local room = ClaimSpec.free(batch.spec, rotation.n)
@@ -129,7 +147,7 @@ local function peek(ctx, batch, rotation)
   if not rotation.page[1] then
     -- For a batch of 12 and 3 kinds, read 4 entries, and a fifth to learn whether there are more.
     local size = min(room, math.ceil(batch.size / #batch.rotations)) + 1
-    rotation.page = read_page(ctx, batch.spec, rotation, size)
+    rotation.page = read_unpaused(ctx, batch.spec, rotation, size)
     rotation.projects = #rotation.page < size and #rotation.page or math.huge
     rotation.room = room
   end
@@ -167,7 +185,7 @@ end
 
 -- Moves a project that has just been served to the back of a kind's rotation.
 function Rotations.move_to_back(ctx, kind, project)
-  local position = ctx.newest_event + ctx.offset -- no other entry has it, because the claim's event is new
+  local position = ctx.newest_event + ctx.offset -- unique in this rotation, because the claim's event is new
   call('ZADD', ctx.prefix .. 'rotation:' .. kind, 'XX', int(position), project)
 end
 

@@ -12,8 +12,8 @@ local int = require('lib.codec').int
 local call = redis.call
 local Controls = {}
 
--- Reads a field of `limits` or `drained`. Both have a size limit, and are read at most once per call.
-local function lookup(ctx, name, field)
+-- Returns the fields of `limits` or `drained`. Both have a size limit, and are read at most once per call.
+local function read_hash(ctx, name)
   local cache = ctx.controls[name .. '_cache']
   if not cache then
     cache = {}
@@ -23,7 +23,7 @@ local function lookup(ctx, name, field)
     end
     ctx.controls[name .. '_cache'] = cache
   end
-  return cache[field]
+  return cache
 end
 
 -- `target` is 'principal', 'holder' or 'project'.
@@ -31,7 +31,20 @@ function Controls.is_paused(ctx, target, name)
   if target == 'holder' then
     return Holders.is_paused(ctx, name)
   end
-  return ctx.controls and ctx.controls.drained and lookup(ctx, 'drained', target .. ':' .. name)
+  return ctx.controls and ctx.controls.drained and read_hash(ctx, 'drained')[target .. ':' .. name]
+end
+
+function Controls.count_paused_projects(ctx)
+  if not (ctx.controls and ctx.controls.drained) then
+    return 0
+  end
+  local count = 0
+  for field in pairs(read_hash(ctx, 'drained')) do
+    if field:find('^project:') then
+      count = count + 1
+    end
+  end
+  return count
 end
 
 function Controls.caller_is_paused(ctx)
@@ -40,7 +53,7 @@ end
 
 -- Returns a kind's concurrency limit, if it has one.
 function Controls.limit(ctx, kind)
-  return ctx.controls and ctx.controls.limited and tonumber((lookup(ctx, 'limits', kind) or ''):match('^%d+$'))
+  return ctx.controls and ctx.controls.limited and tonumber((read_hash(ctx, 'limits')[kind] or ''):match('^%d+$'))
 end
 
 -- Whether any kind has a concurrency limit or a rate limit, or is paused.
