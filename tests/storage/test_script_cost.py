@@ -272,3 +272,17 @@ def test_reserved_slot_costs_no_search_for_an_idle_worker_further_back(engine: E
         with metered(queue, tmp_path) as costs:
             assert worker_claim(busy, ["sync"], outcomes=[JobOutcome(claim, "completed")], waiter="busy").claims
         assert 0 < costs["finish_and_claim commands"] <= 100
+
+
+def test_search_for_idle_workers_ends_when_the_last_one_is_woken(engine: Engine, tmp_path: Path) -> None:
+    projects = [f"p{n}" for n in range(200)]
+    with closing(Queue(engine)) as queue:
+        producer, worker = queue.principal("c", *projects, conductor=True), queue.principal("w", "*")
+        queue.shampoo.ops.pause("kind", "sync")
+        producer.create_many({"kind": "sync", "project": project} for project in projects)
+        for kind in ("sync", "email"):
+            assert worker_claim(worker, [kind], 4, waiter=kind).poll_seconds
+        with metered(queue, tmp_path) as costs:
+            queue.shampoo.ops.resume("kind", "sync")
+        assert Waiters(queue).notifications("sync") == 1
+        assert 0 < costs["kind_set commands"] <= 150

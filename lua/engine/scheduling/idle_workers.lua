@@ -236,16 +236,21 @@ function IdleWorkers.wake_for_kind(ctx, kind, count)
     return
   end
   local projects = call('ZRANGE', ctx.prefix .. 'rotation:' .. kind, 0, MAX_QUEUES - 1)
-  if not projects[1] or not Subscriptions.has_idle_worker(ctx, Subscriptions.merge(ctx, kind, projects)) then
+  if not projects[1] then
     return
   end
-  if is_reserved_for_first(ctx, kind, projects) then
+  local all_projects = Subscriptions.merge(ctx, kind, projects)
+  if not Subscriptions.has_idle_worker(ctx, all_projects) or is_reserved_for_first(ctx, kind, projects) then
     return
   end
   for _, project in ipairs(projects) do
-    count = count - IdleWorkers.wake_for_backlog(ctx, Queues.get(ctx, project, kind), count)
+    local woken = IdleWorkers.wake_for_backlog(ctx, Queues.get(ctx, project, kind), count)
+    count = count - woken
     if count <= 0 then
       return
+    end
+    if woken > 0 and not Subscriptions.has_idle_worker(ctx, all_projects) then
+      return -- that was the last idle worker
     end
   end
 end
