@@ -283,6 +283,18 @@ def test_turn_at_a_limit_is_kept_for_an_idle_worker_if_the_caller_would_spend_it
     assert worker_claim(own, "a", waiter="own").projects == ["p"]
 
 
+def test_idle_worker_behind_many_projects_polls_when_a_reservation_ends(queue: Queue, clock: Clock) -> None:
+    without_worker = [f"p{n}" for n in range(50)]
+    conductor = queue.principal("c", "p", "q", *without_worker, conductor=True)
+    gone, idle = queue.principal("gone", "q"), queue.principal("idle", "p")
+    queue.shampoo.ops.limit_kind("a", 1)
+    conductor.create_many({"kind": "a", "project": project} for project in ["p", "q", *without_worker, "p"])
+    (claim,) = worker_claim(idle, "a", waiter="w").claims
+    assert not gone.job_claim(kind="a")
+    reply = worker_claim(idle, "a", outcomes=[JobOutcome(claim, "completed")], waiter="w")
+    assert (reply.claims, reply.poll_seconds) == ([], 1)
+
+
 def test_group_goes_by_priority_and_then_age_across_kinds(queue: Queue, clock: Clock) -> None:
     client = queue.principal("c", "", conductor=True)
     for kind, priority in zip("aabcbc", (0, 0, 0, 0, 1, 2), strict=True):

@@ -10,6 +10,7 @@ local Controls = require('engine.scheduling.controls')
 local Limits = require('limits')
 local Queues = require('engine.store.queues')
 local RateLimits = require('engine.scheduling.rate_limits')
+local Reservations = require('engine.scheduling.reservations')
 local Subscriptions = require('engine.scheduling.subscriptions')
 
 local call = redis.call
@@ -36,12 +37,17 @@ local function awaited_queue(ctx, name)
 end
 
 local function awaited_in_kind(ctx, kind)
-  for _, project in ipairs(call('ZRANGE', ctx.prefix .. 'rotation:' .. kind, 0, PAGE_SIZE - 1)) do
-    local queue = Queues.get(ctx, project, kind)
-    if is_awaited(ctx, queue) then
-      return queue
+  if Controls.limit(ctx, kind) == 0 then
+    return false
+  end
+  local unpaused = {}
+  for _, project in ipairs(call('ZRANGE', ctx.prefix .. 'rotation:' .. kind, 0, Reservations.MAX_RIVALS - 1)) do
+    if not Controls.is_paused(ctx, 'project', project) then
+      unpaused[#unpaused + 1] = project
     end
   end
+  local all_projects = unpaused[1] and Subscriptions.merge(ctx, kind, unpaused)
+  return all_projects and Subscriptions.has_idle_worker(ctx, all_projects) and all_projects
 end
 
 local function awaited_in_group(ctx, name)
