@@ -295,6 +295,16 @@ def test_idle_worker_behind_many_projects_polls_when_a_reservation_ends(queue: Q
     assert (reply.claims, reply.poll_seconds) == ([], 1)
 
 
+def test_group_keeps_no_slot_for_a_job_that_must_wait_for_other_projects(queue: Queue, clock: Clock) -> None:
+    client = queue.principal("c", "p", "q", conductor=True)
+    queue.shampoo.ops.limit_kind("a", 1)
+    assert not worker_claim(queue.principal("other", "q"), "a", waiter="other").claims
+    assert not worker_claim(queue.principal("own", "p"), "a", waiter="own").claims
+    client.enqueue(kind="a", project="q")
+    client.create_many({"kind": kind, "project": "p", "group": "g"} for kind in "ab")
+    assert client.job_claim(kind="b")
+
+
 def test_group_goes_by_priority_and_then_age_across_kinds(queue: Queue, clock: Clock) -> None:
     client = queue.principal("c", "", conductor=True)
     for kind, priority in zip("aabcbc", (0, 0, 0, 0, 1, 2), strict=True):

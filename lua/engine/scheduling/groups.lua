@@ -16,7 +16,6 @@
 --   unblocking                         groups with more kinds than one step handles, and where to continue
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
-local Controls = require('engine.scheduling.controls')
 local Counters = require('engine.store.counters')
 local Expiring = require('lib.expiring')
 local Limits = require('limits')
@@ -86,7 +85,7 @@ end
 local function slots_for_rival(ctx, line, rival, group, used, score)
   local key = Groups.queue_key(ctx, rival, group)
   local job_id, _, limit = Groups.peek(ctx, key, 0)
-  if not job_id or used >= limit or Controls.capacity(ctx, rival.kind) <= 0 then
+  if not job_id or used >= limit or Reservations.kind_slots(ctx, rival, 1) <= 0 then
     return 0
   end
   -- If the claim in progress has room for the rival's kind, it takes those jobs first, and needs no reservation.
@@ -98,7 +97,7 @@ local function slots_for_rival(ctx, line, rival, group, used, score)
 end
 
 -- Returns how many of a group's slots are left for a job with this score and limit, after those in use and those for
--- the older jobs of other kinds. Also returns the line if that had to be checked. It writes nothing.
+-- other kinds' jobs that are ahead of it. Also returns the line if that had to be checked. It writes nothing.
 function Groups.slots_left(ctx, queue, group, used, score, limit)
   local free = limit - used
   if free <= 0 then
