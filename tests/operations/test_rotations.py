@@ -109,7 +109,7 @@ def test_paused_projects_cost_a_claim_no_extra_call(queue: Queue, client: Client
 
 @pytest.mark.parametrize(("grant", "expected"), [("last", ["last"]), ("*", ["last"]), ("other", [])])
 def test_claim_continues_past_the_work_bound(unaudited: Queue, grant: str, expected: list[str]) -> None:
-    """Each of 100 groups was filled by a job of kind z. Its markers in the other kinds come first, and yield nothing."""
+    """Each of 100 groups was filled by a job of kind z. Its markers in other kinds come first, and yield nothing."""
     projects = [f"p{n}" for n in range(100)]
     client = unaudited.principal("c", *projects, "last", conductor=True)
     client.create_many({"kind": kind, "project": project, "group": "g"} for project in projects for kind in "zabcde")

@@ -75,7 +75,7 @@ end
 local function oldest_kind(ctx, rotation, project)
   local last_rank = '1'
   if Controls.has_limits(ctx) then
-    last_rank = int(MAX_LIMITED + 1) -- every limited kind may be full, so read two more than there can be
+    last_rank = int(MAX_LIMITED + 1) -- every limited kind may be full, and two others have to be found
   end
   local kinds = call('ZRANGE', ctx.prefix .. 'kinds:' .. project, '0', last_rank, 'WITHSCORES')
   local first

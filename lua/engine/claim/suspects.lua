@@ -1,6 +1,6 @@
 -- A suspect is a job whose lease has expired twice, so it may be what kills its workers. A worker runs one at a time,
 -- beside its ordinary jobs. A job that crashes workers therefore costs a healthy one two attempts at most: after that,
--- both are suspects, and never meet again.
+-- both are suspects, and a worker starts one of them only if the other has not started there in the last five minutes.
 --
 -- A worker's claim spec has `suspect_delay`: 0 if it may start a suspect, or else the seconds for which to defer one.
 -- The script defers the surplus suspects itself, because a crash could cost them an attempt once the worker has them.
