@@ -34,6 +34,13 @@ def test_limit_caps_running_jobs(queue: Queue, clock: Clock) -> None:
     assert [claim.job_id for claim in claim_all(worker)] == [jobs[1]]
 
 
+def test_batch_gets_only_the_free_slots(queue: Queue) -> None:
+    client = queue.principal("c", "", conductor=True)
+    queue.shampoo.ops.limit_kind("k", 2)
+    client.create_many([{"kind": "k"}] * 5)
+    assert len(client.claim_many(5, kind="k")) == 2
+
+
 def test_only_a_changed_limit_records_an_event(queue: Queue, clock: Clock) -> None:
     assert queue.shampoo.ops.limit_kind("k", 3)
     before = queue.contents()
