@@ -140,10 +140,12 @@ def check_concurrency_limits(history: History, timeline: list[Phase]) -> Iterato
         if job.kind in KIND_LIMITS:
             limits[f"kind {job.kind}"] = KIND_LIMITS[job.kind]
         held[job_id] = phase, limits
+        # A deferred suspect gets no lease, although its script writes the second event only after its other claims.
+        is_deferred = any(event.defers_suspect for event in job.events[phase.event.version :][:1])
         for name, limit in limits.items():
             if sum(now < end for end in slot_ends[name].values()) >= limit:
                 yield job_id, f"{name} exceeds its limit of {limit}"
-            slot_ends[name][job_id, phase.fence] = phase.until
+            slot_ends[name][job_id, phase.fence] = 0 if is_deferred else phase.until
 
 
 def check_priorities(history: History, timeline: list[Phase]) -> Iterator[tuple[str, str]]:

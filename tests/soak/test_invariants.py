@@ -164,6 +164,17 @@ def test_kind_limit() -> None:
     assert "kind limited exceeds its limit of 3" in find_messages(history)
 
 
+@pytest.mark.parametrize("reason", [SUSPECT_REASON, "the handler asked for it"])
+def test_deferred_suspect_holds_no_slot(reason: str) -> None:
+    deferred = create().claim(1_999, "w1", 1).call(2_001, "w1", "defer")
+    history = build_job_history(deferred=deferred, **dict.fromkeys("abc", CLAIMED))
+    for job in history.jobs.values():
+        job.kind = "limited"
+    events = history.jobs["deferred"].events
+    events[-1] = events[-1]._replace(reason=reason)
+    assert ("kind limited exceeds its limit of 3" in find_messages(history)) == (reason != SUSPECT_REASON)
+
+
 @pytest.mark.parametrize("priority", [0, 1])
 def test_priority(priority: int) -> None:
     messages = find_messages(build_job_history(waiting=create(priority=priority), claimed=CLAIMED))
