@@ -261,17 +261,23 @@ def test_limited_job_costs_no_more_beside_a_busy_worker_and_another_tenants_idle
         assert 0 < costs["finish_and_claim commands"] <= 75
 
 
-def test_reserved_slot_costs_no_search_for_an_idle_worker_further_back(engine: Engine, tmp_path: Path) -> None:
+@pytest.mark.parametrize("idle_projects", [["p70"], [f"p{n}" for n in range(70, 80)]], ids=["one", "ten"])
+@pytest.mark.parametrize("is_front_paused", [False, True])
+def test_reserved_slot_costs_no_walk_to_an_idle_worker_further_back(
+    engine: Engine, tmp_path: Path, idle_projects: list[str], is_front_paused: bool
+) -> None:
     projects = [f"p{n}" for n in range(80)]
     with closing(Queue(engine)) as queue:
         producer, busy = queue.principal("c", *projects, conductor=True), queue.principal("busy", "*")
         queue.shampoo.ops.limit_kind("sync", 2)
         producer.create_many({"kind": "sync", "project": project} for project in projects)
+        if is_front_paused:
+            queue.shampoo.ops.pause("project", "p0")
         (claim,) = worker_claim(busy, ["sync"], waiter="busy").claims
-        assert worker_claim(queue.principal("idle", "p70"), ["sync"], waiter="idle").poll_seconds
+        assert worker_claim(queue.principal("idle", *idle_projects), ["sync"], waiter="idle").poll_seconds
         with metered(queue, tmp_path) as costs:
             assert worker_claim(busy, ["sync"], outcomes=[JobOutcome(claim, "completed")], waiter="busy").claims
-        assert 0 < costs["finish_and_claim commands"] <= 100
+        assert 0 < costs["finish_and_claim commands"] <= 150
 
 
 def test_search_for_idle_workers_ends_when_the_last_one_is_woken(engine: Engine, tmp_path: Path) -> None:

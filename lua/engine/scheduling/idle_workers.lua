@@ -215,15 +215,29 @@ function IdleWorkers.wake_for_project(ctx, project)
   end
 end
 
--- Returns whether a kind's only free slot is reserved for the first of its waiting projects, whose worker is busy.
-local function is_reserved_for_first(ctx, kind, projects)
-  if not projects[2] or Controls.capacity(ctx, kind) > 1 then
-    return false
+local function any_has_idle_worker(ctx, kind, projects, first, last)
+  return Subscriptions.has_idle_worker(ctx, Subscriptions.merge(ctx, kind, { unpack(projects, first, last) }))
+end
+
+-- Returns the index of the next project from `first` on that has an idle worker for a kind, or nil.
+-- It bisects, so finding the 70th of 100 projects takes 9 looks.
+local function find_idle_project(ctx, kind, projects, first)
+  local last = #projects
+  if first > last or not any_has_idle_worker(ctx, kind, projects, first, last) then
+    return nil
   end
-  if Subscriptions.has_idle_worker(ctx, Queues.get(ctx, projects[1], kind)) then
-    return false
+  if Subscriptions.has_idle_worker(ctx, Queues.get(ctx, projects[first], kind)) then
+    return first -- the usual case
   end
-  return Reservations.allowance(ctx, Queues.get(ctx, projects[2], kind)) <= 0
+  while first < last do
+    local middle = math.floor((first + last) / 2)
+    if any_has_idle_worker(ctx, kind, projects, first, middle) then
+      last = middle
+    else
+      first = middle + 1
+    end
+  end
+  return first
 end
 
 -- Wakes up to `count` idle workers for the projects that are next in a kind's rotation.
@@ -236,22 +250,18 @@ function IdleWorkers.wake_for_kind(ctx, kind, count)
     return
   end
   local projects = call('ZRANGE', ctx.prefix .. 'rotation:' .. kind, 0, MAX_QUEUES - 1)
-  if not projects[1] then
-    return
-  end
-  local all_projects = Subscriptions.merge(ctx, kind, projects)
-  if not Subscriptions.has_idle_worker(ctx, all_projects) or is_reserved_for_first(ctx, kind, projects) then
-    return
-  end
-  for _, project in ipairs(projects) do
-    local woken = IdleWorkers.wake_for_backlog(ctx, Queues.get(ctx, project, kind), count)
+  local index = find_idle_project(ctx, kind, projects, 1)
+  while index do
+    local queue = Queues.get(ctx, projects[index], kind)
+    local woken = IdleWorkers.wake_for_backlog(ctx, queue, count)
     count = count - woken
     if count <= 0 then
       return
     end
-    if woken > 0 and not Subscriptions.has_idle_worker(ctx, all_projects) then
-      return -- that was the last idle worker
+    if woken == 0 and Reservations.allowance(ctx, queue) <= 0 then
+      return -- the free slots are kept for projects ahead, so none behind can have one either
     end
+    index = find_idle_project(ctx, kind, projects, index + 1)
   end
 end
 
