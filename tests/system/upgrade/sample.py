@@ -17,8 +17,7 @@ from pydantic_core import to_json
 
 import shampoo_queue
 from shampoo_queue import Client, Shampoo
-from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
-from shampoo_queue.operations.jobs.waiting import claim_or_register, new_waiter
+from shampoo_queue.operations.jobs import waiting
 from shampoo_queue.worker import Worker
 
 PRINCIPAL = "fleet"
@@ -85,8 +84,9 @@ def keep_a_slot(queue: Shampoo) -> None:
     for project in PROJECTS:
         client.enqueue(kind="limited", project=project)
     # The stable API has no way to register as a waiter and then vanish.
-    spec = ClaimSpec.for_kind(1, "limited", HOUR)
-    assert not client.execute(claim_or_register(client.caller, spec, new_waiter()))
+    spec_class = vars(waiting).get("ClaimSpec") or vars(waiting)["Demand"]  # its name in 1.0.0
+    spec = spec_class.for_kind(1, "limited", HOUR)
+    assert not client.execute(waiting.claim_or_register(client.caller, spec, waiting.new_waiter()))
     client.complete(running)
     assert not rival.claim_wait(kind=["limited", "other"], timeout=0)
 
