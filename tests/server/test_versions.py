@@ -137,9 +137,9 @@ def test_unknown_reply_fields_are_ignored(remote: Shampoo, client: Client, queue
         ("job.get.v1", {"job_id": "j", "added": 1}, errors.InvalidArgument, "unknown argument 'added'"),
         (
             "job.claim.v1",
-            {"spec": {"count": 1, "kinds": ["k"], "lease_seconds": [60], "added": 1}},
+            {"demand": {"count": 1, "kinds": ["k"], "lease_seconds": [60], "added": 1}},
             errors.InvalidArgument,
-            "unknown argument 'spec.added'",
+            "unknown argument 'demand.added'",
         ),
     ],
 )

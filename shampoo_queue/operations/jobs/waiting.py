@@ -101,12 +101,16 @@ def _parse_kinds(kind: object) -> tuple[str, ...]:
 
 
 @remote("job.claim.v1", "job_claim")
-def claim_or_register(caller: Caller, spec: ClaimSpec, waiter: str | None = None) -> Operation[JobClaimResult]:
+def claim_or_register(
+    caller: Caller,
+    demand: ClaimSpec,  # the parameter's name is part of the wire format
+    waiter: str | None = None,
+) -> Operation[JobClaimResult]:
     """Claim one job. If there is none, register the waiter, which must claim again within `Meta.poll_seconds`."""
-    if spec.count != 1:
+    if demand.count != 1:
         raise InvalidArgument("count must be 1")
-    spec.check()
-    return leases.CLAIM.run(caller, {}, extra={"spec": spec, "waiter": waiter})
+    demand.check()
+    return leases.CLAIM.run(caller, {}, extra={"spec": demand, "waiter": waiter})
 
 
 @remote("waiter.wait.v1", "job_claim")
