@@ -32,7 +32,7 @@ class LogHandler(logging.Handler):
 
     def __init__(self, as_json: bool) -> None:
         super().__init__()
-        self.write: Callable[..., None] = streams.log
+        self.write: Callable[..., None] = streams.log_redacted
         self._as_json = as_json
 
     def emit(self, record: logging.LogRecord) -> None:

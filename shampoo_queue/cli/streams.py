@@ -96,7 +96,12 @@ def write_text(text: str) -> None:
 
 def log(*lines: str) -> None:
     """Write lines to stderr, escaping control characters and masking credentials."""
-    write_stderr("".join(escape(redact(line)) + "\n" for line in lines))
+    log_redacted(*map(redact, lines))
+
+
+def log_redacted(*lines: str) -> None:
+    """Like `log`, for lines whose credentials are masked already."""
+    write_stderr("".join([escape(line) + "\n" for line in lines]))
 
 
 def redact(text: str) -> str:
