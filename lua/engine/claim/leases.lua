@@ -192,13 +192,17 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   return Index.for_lease(attempts, max_attempts)
 end
 
--- While jobs are leased from a group, a table has its `name`, the `key` of its queue, the slots that were `used`
--- before, the IDs `taken` since, and the `job_id`, `limit` and `score` of its next job.
+-- While jobs are leased from a group, a table has its `name`, the `key` of its queue, whether it `has_rivals`, the
+-- slots that were `used` before, the IDs `taken` since, and the `job_id`, `limit` and `score` of its next job.
 
 -- Moves on to a group's next job. Its score is infinite if there is none, or no slot for it.
 local function advance(ctx, queue, group)
   local job_id, score, limit = Groups.peek(ctx, group.key, #group.taken)
-  local has_slot = job_id and Groups.has_slot(ctx, queue, group.name, group.used + #group.taken, score, limit)
+  local used = group.used + #group.taken
+  local has_slot = job_id and used < limit
+  if has_slot and group.has_rivals then
+    has_slot = Groups.has_slot(ctx, queue, group.name, used, score, limit)
+  end
   group.job_id = job_id
   group.limit = limit
   group.score = has_slot and tonumber(score) or math.huge
@@ -215,6 +219,7 @@ local function open_groups(ctx, queue, entries, count)
     groups[n] = {
       name = name,
       key = Groups.queue_key(ctx, queue, name),
+      has_rivals = Groups.has_rivals(ctx, queue.project, name),
       used = Groups.used_slots(ctx, queue.project, name),
       taken = {},
     }

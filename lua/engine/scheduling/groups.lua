@@ -116,7 +116,12 @@ function Groups.slots_left(ctx, queue, group, used, score, limit)
   return free, line
 end
 
--- Whether such a job gets a slot.
+-- Whether jobs of more than one kind wait in a group. If not, every free slot is for the next job.
+function Groups.has_rivals(ctx, project, group)
+  return call('ZCARD', Groups.key(ctx, 'group_kinds', project, group)) > 1
+end
+
+-- Whether a job with this score and limit gets a slot.
 function Groups.has_slot(ctx, queue, group, used, score, limit)
   local slots, line = Groups.slots_left(ctx, queue, group, used, score, limit)
   if line then
