@@ -15,6 +15,7 @@ from benchmarks.queues import QUEUES
 
 BENCHMARKS = {
     "peers": comparison.measure_peers,
+    "production": comparison.measure_production,
     "latency": comparison.measure_latency,
     "memory": comparison.measure_memory,
     "depth": depth.measure_depth,

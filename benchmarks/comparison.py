@@ -9,39 +9,80 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from benchmarks.harness import Options, Row, Table, median_row, run_server
-from benchmarks.queues import QUEUES, Deployment
+from benchmarks.harness import Options, Row, Table, choose_cores, median_row, on_core, run_relay, run_server
+from benchmarks.queues import QUEUES, Deployment, RunningWorker
 
 T = TypeVar("T")
 WARM_UP_JOBS = 5
 ACKNOWLEDGE_SECONDS = 1.0
+JOB_SECONDS = 0.005
+ROUND_TRIP_SECONDS = 0.001
 
 
 def measure_peers(options: Options) -> Table:
     """Measure throughput and latency."""
-    throughput, latency = measure_throughput(options), measure_latency(options)
-    return {name: throughput[name] | latency[name] for name in options.queues}
+    tables = [measure(options) for measure in (measure_drain, measure_unpinned, measure_production, measure_latency)]
+    return {
+        name: {column: value for table in tables for column, value in table[name].items()} for name in options.queues
+    }
 
 
-def measure_throughput(options: Options) -> Table:
-    """Measure the rates of creating jobs and of draining a backlog with one worker process."""
+def measure_drain(options: Options) -> Table:
+    """Measure the rate at which one worker process drains a backlog, while it and the server each have a core."""
+    server_core, worker_core = choose_cores()
 
     def measure(deployment: Deployment) -> Row:
-        server, share = deployment.server, deployment.queue.job_share
+        jobs = options.scaled(20_000 * deployment.queue.job_share)
+        deployment.fill(jobs)
+        cpu_before = deployment.server.read_cpu_us()
+        with deployment.run_worker(jobs, core=worker_core) as worker:
+            rate = _wait_for_rate(worker)
+            return {"drain/s": rate, "server µs per drained job": (deployment.server.read_cpu_us() - cpu_before) / jobs}
+
+    return _take_medians(_run_rounds(options, options.rounds, measure, server_core=server_core))
+
+
+def measure_unpinned(options: Options) -> Table:
+    """Measure the rates of creating jobs and of draining them, while the system chooses the cores."""
+
+    def measure(deployment: Deployment) -> Row:
+        share = deployment.queue.job_share
         single_jobs, fill_jobs = options.scaled(5_000 * share), options.scaled(15_000 * share)
-        total = single_jobs + fill_jobs
         row = {"create/s": single_jobs / deployment.produce("single", single_jobs)}
         fill_seconds = deployment.fill(fill_jobs)
         if deployment.queue.has_bulk:
             row["bulk create/s"] = fill_jobs / fill_seconds
-        cpu_before = server.read_cpu_us()
-        with deployment.run_worker(total) as worker:
-            warm = worker.wait_for_samples()[total // 2 :]
-            row["drain/s"] = (len(warm) - 1) / (warm[-1].started_at - warm[0].started_at)
-            row["server µs per drained job"] = (server.read_cpu_us() - cpu_before) / total
-        return row
+        with deployment.run_worker(single_jobs + fill_jobs) as worker:
+            return {"unpinned drain/s": _wait_for_rate(worker)} | row
 
-    return {name: median_row(rows) for name, rows in _run_rounds(options, options.rounds, measure).items()}
+    return _take_medians(_run_rounds(options, options.rounds, measure))
+
+
+def measure_production(options: Options) -> Table:
+    """Like `measure_drain`, with jobs that wait for 5 ms, and a server that is 1 ms away."""
+    server_core, worker_core = choose_cores()
+
+    def measure(deployment: Deployment) -> Row:
+        jobs = options.scaled(4_000 * deployment.queue.job_share)
+        deployment.fill(jobs)
+        with (
+            run_relay(deployment.server, ROUND_TRIP_SECONDS, server_core) as url,
+            deployment.run_worker(jobs, core=worker_core, url=url, job_seconds=JOB_SECONDS) as worker,
+        ):
+            return {"5 ms jobs/s": _wait_for_rate(worker)}
+
+    return _take_medians(_run_rounds(options, options.rounds, measure, server_core=server_core))
+
+
+def _wait_for_rate(worker: RunningWorker) -> float:
+    """Return the jobs per second in the second half of a backlog, when the worker has warmed up."""
+    samples = worker.wait_for_samples()
+    warm = samples[len(samples) // 2 :]
+    return (len(warm) - 1) / (warm[-1].started_at - warm[0].started_at)
+
+
+def _take_medians(rounds: dict[str, list[Row]]) -> Table:
+    return {name: median_row(rows) for name, rows in rounds.items()}
 
 
 def measure_latency(options: Options) -> Table:
@@ -83,13 +124,18 @@ def measure_memory(options: Options) -> Table:
 
 
 def _run_rounds(
-    options: Options, rounds: int, measure: Callable[[Deployment], T], *, keep_finished: bool = False
+    options: Options,
+    rounds: int,
+    measure: Callable[[Deployment], T],
+    *,
+    keep_finished: bool = False,
+    server_core: int | None = None,
 ) -> dict[str, list[T]]:
     """Measure each queue once per round on a new server. Shuffling spreads machine noise evenly."""
     results: dict[str, list[T]] = {name: [] for name in options.queues}
     for number in range(1, rounds + 1):
         for name in random.sample(list(results), len(results)):
             print(f"round {number}/{rounds}: {name}", file=sys.stderr)
-            with run_server(options.server) as server:
+            with run_server(*on_core(server_core, [options.server])) as server:
                 results[name].append(measure(Deployment(QUEUES[name], server, keep_finished=keep_finished)))
     return results

@@ -7,6 +7,7 @@ import signal
 import socket
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -14,6 +15,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
+from urllib.parse import urlsplit
 
 import redis
 
@@ -161,6 +163,31 @@ def run_server(*command: str, snapshot: Path | None = None) -> Iterator[Server]:
             server = Server(f"redis://{HOST}:{port}/0", process.pid, directory, client)
             process.wait_for(lambda: is_listening(port) and not server.is_loading())
             yield server
+
+
+def choose_cores() -> tuple[int, int]:
+    """Return a core for the server and another for the worker. Raises `BenchmarkError` if there is only one."""
+    cores = sorted(os.sched_getaffinity(0))
+    if len(cores) < 2:
+        raise BenchmarkError("the server and the worker each need a core, but only one is available")
+    return cores[0], cores[-1]  # neighbors are often two threads of one physical core
+
+
+def on_core(core: int | None, command: Sequence[str]) -> list[str]:
+    """Return a command that runs only on one core, with all its threads and children. None allows any core."""
+    if core is None:
+        return list(command)
+    return ["taskset", "--cpu-list", str(core), *command]
+
+
+@contextmanager
+def run_relay(server: Server, delay_seconds: float, core: int | None) -> Iterator[str]:
+    """Yield a URL of the server, through which each round trip takes so much longer."""
+    port = find_free_port()
+    arguments = map(str, (port, urlsplit(server.url).port, delay_seconds))
+    with Process(on_core(core, [sys.executable, "-m", "benchmarks.relay", *arguments])) as process:
+        process.wait_for(lambda: is_listening(port))
+        yield f"redis://{HOST}:{port}/0"
 
 
 def median_row(rows: Sequence[Row]) -> Row:

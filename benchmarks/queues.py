@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from benchmarks.harness import Process, Server, run_command
+from benchmarks.harness import Process, Server, on_core, run_command
 from shampoo_queue import __version__
 
 HERE = Path(__file__).parent
@@ -33,6 +33,7 @@ class Queue:
     setup: str = ""
     job_share: float = 1.0  # slower queues get fewer jobs, so that each is timed for a few seconds
     charted: bool = True
+    threaded_worker: str | None = None  # with 8 threads, for jobs that wait, if `worker` has fewer
 
     @property
     def version(self) -> str:
@@ -46,6 +47,12 @@ class Queue:
 _APP = "python with_shampoo_app.py"
 _WORK = "python -m shampoo_queue.cli work with_shampoo_app:app"
 _RAW = "python with_shampoo.py"
+_CELERY = (
+    "celery -q -A with_celery worker --prefetch-multiplier 100 -l ERROR"
+    " --without-gossip --without-mingle --without-heartbeat"
+)
+_DRAMATIQ = "env dramatiq_queue_prefetch=1000 dramatiq with_dramatiq -p 1 --skip-logging"
+_HUEY = "huey_consumer with_huey.huey -q"
 
 QUEUES = {
     "shampoo": Queue(_APP, f"{_WORK} --log-level warning", has_bulk=True, setup="8 threads"),
@@ -66,12 +73,12 @@ QUEUES = {
     ),
     "celery": Queue(
         "python with_celery.py",
-        "celery -q -A with_celery worker -P solo --prefetch-multiplier 100 -l ERROR"
-        " --without-gossip --without-mingle --without-heartbeat",
+        f"{_CELERY} -P solo",
         "celery.txt",
         title="Celery",
         setup="solo pool",
         job_share=0.15,
+        threaded_worker=f"{_CELERY} -P threads -c 8",
     ),
     "docket": Queue(
         "python with_docket.py",
@@ -84,19 +91,21 @@ QUEUES = {
     ),
     "dramatiq": Queue(
         "python with_dramatiq.py",
-        "env dramatiq_queue_prefetch=1000 dramatiq with_dramatiq -p 1 -t 1 --skip-logging",
+        f"{_DRAMATIQ} -t 1",
         "dramatiq.txt",
         title="Dramatiq",
         setup="1 thread",
         job_share=0.5,
+        threaded_worker=f"{_DRAMATIQ} -t 8",
     ),
     "huey": Queue(
         "python with_huey.py",
-        "huey_consumer with_huey.huey -q -w 2",
+        f"{_HUEY} -w 2",
         "huey.txt",
         title="Huey",
         setup="2 threads",
         job_share=0.5,
+        threaded_worker=f"{_HUEY} -w 8",
     ),
     "rq": Queue(
         "python with_rq.py",
@@ -185,8 +194,20 @@ class Deployment:
         return self.produce("bulk" if self.queue.has_bulk else "single", jobs)
 
     @contextmanager
-    def run_worker(self, jobs: int) -> Iterator[RunningWorker]:
-        """Run a worker that reports its samples after `jobs` jobs. Call this once per deployment."""
-        command = self.queue.worker.format(url=self.server.url).split()
-        with Process(command, self._env | {"BENCH_JOBS": str(jobs)}, HERE / "adapters") as process:
+    def run_worker(
+        self, jobs: int, *, core: int | None = None, url: str | None = None, job_seconds: float = 0.0
+    ) -> Iterator[RunningWorker]:
+        """Run a worker that reports its samples after `jobs` jobs. Call this once per deployment.
+
+        Args:
+            core: The only core that it may use.
+            url: Where it connects, if not directly to the server.
+            job_seconds: How long each handler waits.
+        """
+        url = url or self.server.url
+        command = self.queue.worker
+        if job_seconds and self.queue.threaded_worker:
+            command = self.queue.threaded_worker
+        env = self._env | {"BENCH_JOBS": str(jobs), "BENCH_URL": url, "BENCH_JOB_SECONDS": str(job_seconds)}
+        with Process(on_core(core, command.format(url=url).split()), env, HERE / "adapters") as process:
             yield RunningWorker(process, self.server.directory)

@@ -4,6 +4,7 @@ Adapters run in each queue's own environment, so this module uses only the stand
 BENCH_OUTPUT: a producer writes ``seconds``; a worker writes ``first-job`` and, after BENCH_JOBS jobs, ``samples``.
 """
 
+import asyncio
 import itertools
 import json
 import os
@@ -17,6 +18,7 @@ URL = os.environ["BENCH_URL"]
 OUTPUT = Path(os.environ["BENCH_OUTPUT"])
 KEEP_FINISHED = bool(os.environ["BENCH_KEEP_FINISHED"])
 EXPECTED_JOBS = int(os.environ.get("BENCH_JOBS", "0"))
+JOB_SECONDS = float(os.environ.get("BENCH_JOB_SECONDS", "0"))
 PAYLOAD_BYTES = 100
 BULK_SIZE = 500
 
@@ -25,7 +27,20 @@ _counter = itertools.count(1)
 
 
 def handle(payload: str) -> None:
-    """Record when a job was created and started. Thread-safe."""
+    """Record when a job was created and started, and wait as if for a database. Thread-safe."""
+    _record(payload)
+    if JOB_SECONDS:
+        time.sleep(JOB_SECONDS)
+
+
+async def handle_async(payload: str) -> None:
+    """Like `handle`, on an event loop."""
+    _record(payload)
+    if JOB_SECONDS:
+        await asyncio.sleep(JOB_SECONDS)
+
+
+def _record(payload: str) -> None:
     _samples.append((float(payload), time.monotonic()))
     count = next(_counter)
     if count == 1:

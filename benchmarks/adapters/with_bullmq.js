@@ -5,6 +5,7 @@ const { Queue, Worker } = require('bullmq')
 
 const PAYLOAD_BYTES = 100
 const BULK_SIZE = 500
+const JOB_MS = 1000 * Number(process.env.BENCH_JOB_SECONDS ?? 0)
 const url = new URL(process.env.BENCH_URL)
 const connection = { host: url.hostname, port: Number(url.port), maxRetriesPerRequest: null }
 const opts = process.env.BENCH_KEEP_FINISHED ? {} : { removeOnComplete: true }
@@ -24,6 +25,7 @@ function work(expectedJobs) {
     samples.push([Number(job.data), now()])
     if (samples.length === 1) report('first-job', true)
     if (samples.length === expectedJobs) report('samples', samples)
+    if (JOB_MS) await sleep(JOB_MS)
   }
   new Worker('bench', handle, { connection, concurrency: 200 })
 }

@@ -4,14 +4,14 @@ import sys
 from datetime import timedelta
 
 import uvloop
-from common import KEEP_FINISHED, URL, handle, produce_async
+from common import KEEP_FINISHED, URL, handle_async, produce_async
 from docket import Docket, Worker
 
 OPTIONS = {} if KEEP_FINISHED else {"execution_ttl": timedelta(0)}
 
 
 async def noop(payload: str) -> None:
-    handle(payload)
+    await handle_async(payload)
 
 
 async def main() -> None:

@@ -2,7 +2,7 @@
 
 import sys
 
-from common import KEEP_FINISHED, URL, handle, produce
+from common import KEEP_FINISHED, URL, handle, handle_async, produce
 
 from shampoo_queue import Shampoo, ToolError
 from shampoo_queue.worker import Job, Worker
@@ -36,7 +36,7 @@ def handle_in_thread(job: Job) -> None:
 
 
 async def handle_on_loop(job: Job) -> None:
-    handle(job.payload)
+    await handle_async(job.payload)
 
 
 WORKERS = {"threads": (handle_in_thread, 8), "async": (handle_on_loop, 200)}  # 200 is also BullMQ's concurrency

@@ -2,7 +2,7 @@
 
 import os
 
-from common import URL, handle, produce
+from common import URL, handle, handle_async, produce
 from with_shampoo import limit_retention
 
 from shampoo_queue import App
@@ -13,7 +13,7 @@ if os.environ.get("BENCH_ASYNC"):
 
     @app.job(concurrency=200, lease_seconds=60)  # 200 is also BullMQ's concurrency
     async def noop(text: str) -> None:
-        handle(text)
+        await handle_async(text)
 
 else:
 

@@ -23,6 +23,7 @@ def run(benchmark: str, queue: str) -> None:
     "benchmark, queue, column",
     [
         ("peers", "shampoo", "drain/s"),
+        ("production", "shampoo", "5 ms jobs/s"),
         ("latency", "shampoo-async", "p50 ms"),
         ("memory", "shampoo", "bytes per finished job"),
         ("depth", "shampoo", "instructions per job"),
