@@ -90,6 +90,12 @@ def test_scripts_enforce_their_own_limits(queue: Queue) -> None:
         spec(projects=[]),
         spec(projects=["p"] * (limit("grants") + 1)),
         spec(suspect_delay=-1),
+        spec(ahead=[1, 1], slots=0),
+        spec(free=[0, 0], ahead=[1, 1]),
+        spec(free=[0, 0], ahead=[1, 1], slots=2),
+        spec(free=[0, 0], ahead=[1], slots=0),
+        spec(free=[0, 0], ahead=[1, -1], slots=0),
+        spec(kinds=[""], lease_seconds=[1], free=[0], ahead=[1], slots=0),
         spec(waiter="a b"),
     )
     too_many = limit("batch_jobs") + 1

@@ -132,7 +132,7 @@ def find_empty_kinds(record: Record) -> list[str]:
         return list(spec["kinds"])
     kinds = []
     for position, kind in enumerate(spec["kinds"]):
-        room = min(int(count), spec["free"][position])
+        room = min(spec.get("slots", int(count)), spec["free"][position])
         if position < spec["pooled"]:
             room = min(room, spec["pool_free"])
         if room > 0:

@@ -10,6 +10,7 @@
 -- claims.lua
 --   spec, size            the claim spec, whose counts fall as jobs are taken, and its count at the start
 --   is_any_kind           whether the claim names no kind
+--   is_ahead              whether the free slots are filled, and further jobs wait in the worker; see ahead.lua
 --   steps                 how much more work the call may do; rotations.lua and leases.lua subtract theirs
 --   lease_until, lease_until_text   when the leases of the current turn end
 --   more                  whether other jobs may be claimable. If so and the batch is empty, the client calls again
@@ -29,6 +30,7 @@
 --   quarantined           the IDs of the corrupt jobs that the claim has met, separated by spaces
 -- suspects.lua
 --   suspects              the IDs of the suspects to defer
+local Ahead = require('engine.claim.ahead')
 local Cascade = require('engine.lifecycle.cascade')
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
@@ -160,6 +162,10 @@ local function serve_kind(ctx, batch, rotation, project, share)
   if count <= 0 then
     return false
   end
+  if batch.is_ahead and not Ahead.admits_kind(ctx, batch.spec, n) then
+    Ahead.stop(batch)
+    return false
+  end
 
   local size_before = #batch.claims
   local served_before = batch.served
@@ -226,6 +232,19 @@ local function take_turns(ctx, batch)
   return true
 end
 
+-- Goes on beyond the free slots. This leaves `more` as it is, which tells whether another claim could fill a slot.
+local function take_ahead(ctx, batch)
+  local spec = Ahead.build_spec(batch.spec, #batch.claims)
+  if not spec then
+    return
+  end
+  batch.is_ahead = true
+  batch.spec = spec
+  batch.size = spec.count
+  batch.rotations = Rotations.open(ctx, batch)
+  take_turns(ctx, batch)
+end
+
 -- Claims jobs for a claim spec, skipping the turns at positions up to `cursor`. Returns the batch.
 function Claims.take(ctx, spec, cursor)
   Cascade.advance(ctx)
@@ -247,12 +266,17 @@ function Claims.take(ctx, spec, cursor)
   if ctx.controls and Controls.caller_is_paused(ctx) then
     return batch
   end
-  ctx.spec = spec -- see groups.lua
-  batch.rotations = Rotations.open(ctx, batch)
-  batch.more = take_turns(ctx, batch)
-  ctx.spec = nil
+  if spec.count > 0 then
+    ctx.spec = spec -- see groups.lua
+    batch.rotations = Rotations.open(ctx, batch)
+    batch.more = take_turns(ctx, batch)
+    ctx.spec = nil
+  end
   if batch.suspects then
     batch.suspects_due_ms = Suspects.defer(ctx, batch)
+  end
+  if spec.ahead and has_budget(batch) then
+    take_ahead(ctx, batch)
   end
   -- An empty claim must mean that nothing is claimable. That is not known yet if timers are left to promote, or if a
   -- promotion may have given work to a project before the cursor. The next call then starts from the front.

@@ -3,6 +3,7 @@
 -- An entry of the queue is a job, or a marker that stands for a group's next job (see groups.lua). One call of `take`
 -- handles either the jobs before the first marker, or the markers before the first job. For `j1 j2 @ada j3`, the first
 -- call leases j1 and j2, the second leases ada's jobs that are older than j3, and the third leases j3.
+local Ahead = require('engine.claim.ahead')
 local Attempts = require('engine.store.attempts')
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')
@@ -31,6 +32,7 @@ local try_call = redis.pcall
 local type = type
 local unpack = unpack
 local MARKER_BYTE = byte(Groups.MARKER)
+local STAYS = 'stays'
 local LARGE_BATCH = 24
 local LONG_MEMBER = string.rep('-', 65) -- over the default of zset-max-listpack-value
 local MAX_MERGED_GROUPS = 8
@@ -123,6 +125,7 @@ local function fail_overdue(ctx, batch)
 end
 
 -- Claims one job. Returns the index for its lease, or nil if the job is corrupt, overdue, deferred or not waiting.
+-- Returns STAYS, and changes nothing, if the job may not be claimed ahead.
 local function lease(ctx, batch, queue, job_id, group, group_limit)
   local key = ctx.prefix .. 'job:' .. job_id
   local state, prev, attempts, ready_at, created_at =
@@ -131,6 +134,9 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   if attempts then
     fence, max_attempts, trace, expiries, start_by, watchers, changed_at =
       unpack(call('HMGET', key, 'fence', 'max_attempts', 'trace', 'expiries', 'start_by', 'watchers', 'changed_at'))
+  end
+  if batch.is_ahead and not Ahead.admits_job(ctx, fence, max_attempts, start_by) then
+    return STAYS
   end
   local payload = checked(try_call('GET', ctx.prefix .. 'payload:' .. job_id))
   local expired = state == 'claimed' and Records.read(ctx, job_id)
@@ -292,6 +298,9 @@ local function lease_entries(ctx, batch, queue, entries, count)
       local size = #leases
       leases[size + 1] = batch.lease_until_text
       leases[size + 2] = job_id
+    elseif index == STAYS then
+      Ahead.stop(batch)
+      break
     elseif index then
       call('ZADD', Queues.key(ctx, index, queue), batch.lease_until_text, job_id)
     end
@@ -317,7 +326,10 @@ function Leases.take(ctx, batch, queue, count, max_score)
     entries = call('ZRANGE', key, '0', TEXT[count])
   end
   local used = lease_entries(ctx, batch, queue, entries, count)
-  if used == 0 and entries[1] and byte(entries[1]) == MARKER_BYTE then
+  local is_at_marker = used == 0 and entries[1] and byte(entries[1]) == MARKER_BYTE
+  if is_at_marker and batch.is_ahead then
+    Ahead.stop(batch)
+  elseif is_at_marker then
     lease_from_groups(ctx, batch, queue, entries, count, max_score)
   else
     if used > 0 then

@@ -220,6 +220,13 @@ local function score_after_regrouping(ctx, queue, job, options)
   end
 end
 
+-- Returns a score near the front for a job that was just claimed from there. The number of its creation event is no
+-- higher than the position that it had, so jobs that go back together stay in the order of their creation.
+local function former_score(ctx, job)
+  local created = tonumber(call('ZSCORE', ctx.prefix .. 'jobs', job.id)) or 1
+  return created - (job.priority or 0) * Queues.PRIORITY_STEP
+end
+
 local function return_to_queue(ctx, job, event_name, attempts, options)
   local queue = Queues.get(ctx, job.project, job.kind)
   local event = record(ctx, event_name, queue, job, attempts, options)
@@ -233,9 +240,12 @@ local function return_to_queue(ctx, job, event_name, attempts, options)
   job.attempts = attempts
   job.lease_until = false
   job.last_event = event
-  local score = options.group and score_after_regrouping(ctx, queue, job, options)
+  local score
   if options.group then
+    score = score_after_regrouping(ctx, queue, job, options)
     set_group(job, options)
+  elseif options.keep_place then
+    score = former_score(ctx, job)
   end
   if job.after_any and event_name == 'job.requeued' then
     Dependencies.refresh(ctx, job)

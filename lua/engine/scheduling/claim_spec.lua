@@ -4,6 +4,9 @@
 -- Three numbers limit the jobs of a kind: `count` for the whole batch, the kind's own entry in `free`, and `pool_free`
 -- for the first `pooled` kinds together, which share a worker's threads. With a count of 10, 8 free slots for `email`
 -- and 3 free threads, a claim takes 3 emails.
+--
+-- A claim with `ahead` may take more jobs than it has slots for (see ahead.lua). The script's argument is then the size
+-- of the whole batch, which is kept as `total`, and `count` comes from the field `slots`, which may be 0.
 local Auth = require('lib.auth')
 local Limits = require('limits')
 local Options = require('engine.store.options')
@@ -38,6 +41,13 @@ local function is_integer_list(list, size, minimum, maximum)
     end
   end
   return true
+end
+
+local function is_valid_ahead(spec, count)
+  if not spec.free or spec.kinds[1] == '' then
+    return false
+  end
+  return is_integer(spec.slots, 0, count) and is_integer_list(spec.ahead, #spec.kinds, 0, math.huge)
 end
 
 local function is_valid(spec)
@@ -76,6 +86,13 @@ function ClaimSpec.decode(ctx, count, text)
     return nil
   end
   spec.count = count
+  if spec.ahead then
+    if not is_valid_ahead(spec, count) then
+      return nil
+    end
+    spec.total = count
+    spec.count = spec.slots
+  end
   if spec.projects then
     local covered = {}
     for _, project in ipairs(spec.projects) do

@@ -14,6 +14,7 @@ local OTHER_RULES = {
   result = { 'bytes', 0, Limits.result },
   group_delay_ms = { 'number', 0, MAX_DELAY_MS },
   started = { 'number', 1, 1 },
+  keep_place = { 'number', 1, 1 },
 }
 local Options = { NONE = {} }
 

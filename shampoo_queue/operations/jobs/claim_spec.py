@@ -21,7 +21,7 @@ class ClaimSpec:
     """The jobs that a caller has room for.
 
     Attributes:
-        count: The most jobs to claim in total, from 1 to 100.
+        count: The most jobs to claim for free slots, from 1 to 100. With ``ahead`` it may be 0.
         kinds: Up to 1,000 different kinds, or only `ANY_KIND`.
         lease_seconds: The lease duration of each kind.
         free: The most jobs to claim of each kind. By default only `count` limits them.
@@ -31,6 +31,7 @@ class ClaimSpec:
         suspect_delay: What to do with suspects, the jobs whose lease has expired twice. With 0, claim one at most.
             With more, claim none, and defer those that are next for that many seconds. By default they are claimed
             like any other job.
+        ahead: How many more jobs of each kind to claim without a slot, within a batch of 100. It needs ``free``.
     """
 
     count: int
@@ -41,6 +42,7 @@ class ClaimSpec:
     pool_free: int | None = None
     projects: tuple[str, ...] | None = None
     suspect_delay: int | None = None
+    ahead: tuple[int, ...] | None = None
 
     @classmethod
     def for_kind(cls, count: int, kind: str | None, lease_seconds: int) -> ClaimSpec:
@@ -68,8 +70,12 @@ class ClaimSpec:
                 fields[name] = value
         if waiter:
             fields["waiter"] = waiter
+        total = self.count
+        if self.ahead is not None:
+            fields |= {"ahead": self.ahead, "slots": self.count}
+            total = min(self.count + sum(self.ahead), limit("batch_jobs"))
         try:
-            return str(self.count), orjson.dumps(fields).decode(), cursor
+            return str(total), orjson.dumps(fields).decode(), cursor
         except orjson.JSONEncodeError as error:  # a huge integer or a lone surrogate
             raise InvalidArgument(f"invalid claim spec: {error}") from None
 

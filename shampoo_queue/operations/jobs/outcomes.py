@@ -59,6 +59,7 @@ class JobOutcome(NamedTuple):
         error: What went wrong in this attempt, stored with a failed, released or deferred job.
         result_json: The output of a completed job, as JSON text of up to 1 MiB.
         started: A deferred job was interrupted after its work began, so its `ttl_seconds` no longer apply.
+        keep_place: A deferred job goes back to the front of its priority, unless it gets a delay or a group.
     """
 
     claim: JobClaimResult
@@ -72,6 +73,7 @@ class JobOutcome(NamedTuple):
     error: AttemptError | None = None
     result_json: str | None = None
     started: bool = False
+    keep_place: bool = False
 
 
 _PLAIN_COMPLETION = JobOutcome(JobClaimResult(claimed=False), "completed")[1:]
@@ -133,6 +135,8 @@ def outcome_options(item: JobOutcome) -> Fields:
         raise InvalidArgument("only a completed job can be given a result")
     if item.outcome != "deferred" and item.started:
         raise InvalidArgument("only a deferred job can be marked as started")
+    if item.outcome != "deferred" and item.keep_place:
+        raise InvalidArgument("only a deferred job can keep its place")
     if item.outcome == "stopped":
         return _stop_options(item.claim.meta)
     options: dict[str, Any] = {}
@@ -148,6 +152,8 @@ def outcome_options(item: JobOutcome) -> Fields:
         raise InvalidArgument("outcome must be 'completed', 'failed', 'released', 'deferred' or 'stopped'")
     if item.started:
         options["started"] = 1
+    if item.keep_place:
+        options["keep_place"] = 1
     reason = encode_reason(item.reason or "")
     if reason:
         options["reason"] = reason

@@ -50,7 +50,7 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
     grouped_claim = claim | {"meta": {"fence": fence, "project": project, "group": "g"}}
     stopped = {"claim": grouped_claim, "outcome": "stopped"}
     kinds = {"count": 1, "kinds": ["k", "l"], "lease_seconds": [60, 60]}
-    slots = {"free": [1, 1], "pooled": 1, "pool_free": 1}
+    slots = {"free": [1, 1], "pooled": 1, "pool_free": 1, "ahead": [1, 1]}
     spec = kinds | slots | {"projects": [project], "suspect_delay": 1}
     call_options = {"request_id": None, "fence": fence, "holder": "h"}
     return {
