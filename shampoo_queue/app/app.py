@@ -50,6 +50,7 @@ class RunSettings(TypedDict, total=False):
     projects: Sequence[str] | None
     burst: bool
     grace_seconds: float | None
+    claim_ahead: bool | None
     signals: bool
     on_stuck: Callable[[], None] | None
 

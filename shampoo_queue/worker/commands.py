@@ -73,7 +73,7 @@ def build_worker(
     if checkouts:
         settings = Settings(resolve_program(command), time_limit, idle_limit, asdict(checkouts))
     os.environ[SETTINGS_VARIABLE] = json.dumps(asdict(settings))
-    worker = Worker(concurrency=options["concurrency"])
+    worker = Worker(concurrency=options["concurrency"], claim_ahead=False)
     for kind in dict.fromkeys(kinds):
         worker.handles(kind, runs_in="process", **options)(handle)
     return worker

@@ -45,17 +45,26 @@ class Worker:
             also the size of the pool that thread handlers share, which is 16 by default.
         projects: Run only the jobs of these projects. By default, or with ``["*"]``, all that the grants cover.
         grace_seconds: How long running handlers may continue after a stop request.
+        claim_ahead: Whether to claim about 50 ms of work beyond the free slots while jobs are short. A job that is
+            cancelled or paused may then still start, up to 0.5 s later. It is off with several profiles.
 
     Raises:
         ConfigurationError: An argument is out of range.
     """
 
     def __init__(
-        self, *, concurrency: int | None = None, projects: Sequence[str] | None = None, grace_seconds: float = 30.0
+        self,
+        *,
+        concurrency: int | None = None,
+        projects: Sequence[str] | None = None,
+        grace_seconds: float = 30.0,
+        claim_ahead: bool = True,
     ) -> None:
         self._handlers: dict[str, Handler] = {}
         self._schedules: dict[str, dict[str, Any]] = {}
-        self._defaults = RunOptions(concurrency, grace_seconds, self._schedules.values(), parse_projects(projects))
+        self._defaults = RunOptions(
+            concurrency, grace_seconds, self._schedules.values(), parse_projects(projects), claim_ahead=claim_ahead
+        )
         self._hooks = Hooks()
         self.enqueue_hooks: EnqueueHooks | None = None  # an app's, because `shampoo work` opens its own connection
         self._dispatcher: Dispatcher | None = None
@@ -189,6 +198,7 @@ class Worker:
         projects: Sequence[str] | None = None,
         burst: bool = False,
         grace_seconds: float | None = None,
+        claim_ahead: bool | None = None,
         signals: bool = True,
         on_stuck: Callable[[], None] | None = None,
     ) -> Stats:
@@ -206,6 +216,7 @@ class Worker:
             burst: Return as soon as no job is running or due. It waits for jobs that are held back by a concurrency
                 or rate limit or a group delay, but not for delayed, blocked or paused ones.
             grace_seconds: Overrides the constructor's value.
+            claim_ahead: Overrides the constructor's value.
             signals: In the main thread, stop on SIGTERM, SIGINT or SIGHUP. Another signal, at least a second
                 later, skips the grace period.
             on_stuck: Called from another thread if the worker has stopped but this method cannot return, because an
@@ -224,6 +235,7 @@ class Worker:
             concurrency=concurrency,
             burst=burst,
             grace_seconds=grace_seconds,
+            claim_ahead=claim_ahead,
         )
         functions = [*self._hooks.on_startup, *(handler.function for handler in self._handlers.values())]
         if any(map(inspect.iscoroutinefunction, functions)):
@@ -251,6 +263,7 @@ class Worker:
         projects: Sequence[str] | None = None,
         burst: bool = False,
         grace_seconds: float | None = None,
+        claim_ahead: bool | None = None,
         signals: bool = False,
     ) -> Stats:
         """Like `run`, with async handlers on the current event loop. Cancellation stops without a grace period."""
@@ -262,6 +275,7 @@ class Worker:
             concurrency=concurrency,
             burst=burst,
             grace_seconds=grace_seconds,
+            claim_ahead=claim_ahead,
         )
         async with self._hooks.async_lifespan():
             return await self._run_on_loop(queues, options, signals, None)

@@ -82,9 +82,9 @@ class Outbox:
         else:
             self._pending.append((lease, outcome))
 
-    def defer(self, lease: Lease, reason: str, delay_seconds: float = 0.0) -> None:
+    def defer(self, lease: Lease, reason: str, *, keep_place: bool = False) -> None:
         """Queue a job's return, which refunds its attempt."""
-        outcome = JobOutcome(lease.claim, "deferred", reason=reason, delay_seconds=delay_seconds, started=lease.started)
+        outcome = JobOutcome(lease.claim, "deferred", reason=reason, started=lease.started, keep_place=keep_place)
         if lease.log:
             self.held[lease] = outcome
         else:

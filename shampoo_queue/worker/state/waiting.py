@@ -1,0 +1,100 @@
+"""Decides how many jobs a worker claims ahead of its free slots, and keeps them in line until they start.
+
+With short jobs, a worker that claims only for free slots mostly waits for Redis. So each kind has an *allowance*: as
+many jobs may wait as the worker has run in the last 50 ms. With 8 threads, that is 80 jobs of 5 ms each, and none of
+200 ms. An idle worker has no allowance, so a burst of new jobs spreads over the fleet.
+
+The server decides which jobs may wait; see `lua/engine/claim/ahead.lua`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable
+from itertools import count
+from math import inf
+from typing import NamedTuple
+
+from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.state.leases import Lease
+
+AHEAD_SECONDS = 0.05  # how much work may wait; a run of this length counts as long
+MAX_AHEAD = 200  # one full batch to run, and one on its way
+MAX_WAIT_SECONDS = 0.5
+# Short runs in a row before a kind has an allowance. One whose runs are long half of the time then never gets any.
+WARM_UP_RUNS = 20
+
+
+class Allowances:
+    """Measures the runs of each kind."""
+
+    def __init__(self) -> None:
+        self._streaks = Counter[str]()  # short runs in a row, by kind
+        self._recent: deque[tuple[float, str]] = deque(maxlen=MAX_AHEAD)  # when a short run ended, and its kind
+
+    def record_run(self, handler: Handler, seconds: float, now: float) -> None:
+        """Allow one more job after a short run, and none after a long one."""
+        if seconds >= AHEAD_SECONDS:
+            self.reset(handler.kind)
+        elif handler.attempts > 1:  # a crash costs a waiting job an attempt, which must not be its last
+            self._streaks[handler.kind] += 1
+            if self._streaks[handler.kind] > WARM_UP_RUNS:
+                self._recent.append((now, handler.kind))
+
+    def reset(self, kind: str) -> None:
+        """Allow no job of a kind, until it has warmed up again."""
+        if self._streaks.pop(kind, 0) > WARM_UP_RUNS:
+            others = [(ended_at, other) for ended_at, other in self._recent if other != kind]
+            self._recent = deque(others, maxlen=MAX_AHEAD)
+
+    def by_kind(self, now: float) -> Counter[str]:
+        """Return how many jobs of each kind may wait."""
+        return Counter(kind for ended_at, kind in self._recent if ended_at > now - AHEAD_SECONDS)
+
+
+class _Entry(NamedTuple):
+    number: int  # in the order of the claims
+    deadline: float  # the latest time at which it may start
+    lease: Lease
+
+
+class WaitingLine:
+    """The claimed jobs that have not started. Each kind has its own queue, so a kind without a slot blocks no other."""
+
+    def __init__(self) -> None:
+        self._queues: dict[Handler, deque[_Entry]] = {}  # none is empty
+        self._numbers = count()
+
+    @property
+    def next_deadline(self) -> float:
+        """When the first job has waited for as long as it may."""
+        return min((queue[0].deadline for queue in self._queues.values()), default=inf)
+
+    def by_kind(self) -> Counter[str]:
+        """Return how many jobs of each kind are waiting."""
+        return Counter({handler.kind: len(queue) for handler, queue in self._queues.items()})
+
+    def add(self, lease: Lease, deadline: float) -> None:
+        """Put a job at the back. Its deadline must not be earlier than those of the jobs before it."""
+        self._queues.setdefault(lease.handler, deque()).append(_Entry(next(self._numbers), deadline, lease))
+
+    def take_next(self, has_room: Callable[[Handler], bool]) -> Lease | None:
+        """Remove and return the oldest job that has a slot."""
+        ready = [queue[0] for handler, queue in self._queues.items() if has_room(handler)]
+        if not ready:
+            return None
+        return self._take_first(min(ready).lease.handler)
+
+    def take_overdue(self, at: float) -> list[Lease]:
+        """Remove and return the jobs whose deadline is at this time or earlier."""
+        overdue = []
+        for handler, queue in list(self._queues.items()):
+            while queue and queue[0].deadline <= at:
+                overdue.append(self._take_first(handler))
+        return overdue
+
+    def _take_first(self, handler: Handler) -> Lease:
+        queue = self._queues[handler]
+        if len(queue) == 1:
+            del self._queues[handler]
+        return queue.popleft().lease
