@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import Context
 
-from shampoo_queue.contract import limit
 from shampoo_queue.worker.invoke import invoke_async
 from shampoo_queue.worker.lease_handle import begin
 from shampoo_queue.worker.pools import OnFinished, Pool, exit_if_forked
@@ -16,7 +14,6 @@ from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.state.leases import Lease
 
 CANCEL_SECONDS = 2.0
-SEND_CLAIM_SECONDS = 0.002  # enough to encode and send a full batch
 
 
 class TaskPool(Pool):
@@ -25,14 +22,9 @@ class TaskPool(Pool):
     def __init__(self, on_finished: OnFinished, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(on_finished)
         self._loop = loop
-        self._backlog: deque[Lease] = deque()  # keeps the order of claims, although some batches are delayed
 
     def start(self, leases: Sequence[Lease]) -> None:
-        self._backlog.extend(leases)
-        if len(leases) < limit("batch_jobs"):
-            self._loop.call_soon_threadsafe(self._create_tasks)
-        else:  # If the next claim is sent before the loop takes the GIL, Redis and the handlers work in parallel.
-            self._loop.call_soon_threadsafe(self._loop.call_later, SEND_CLAIM_SECONDS, self._create_tasks)
+        self._loop.call_soon_threadsafe(self._create_tasks, leases)
 
     def interrupt(self, lease: Lease) -> None:
         if not lease.started:  # `Lease.begin` stops it
@@ -42,9 +34,8 @@ class TaskPool(Pool):
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(task.cancel)
 
-    def _create_tasks(self) -> None:
-        while self._backlog:
-            lease = self._backlog.popleft()
+    def _create_tasks(self, leases: Sequence[Lease]) -> None:
+        for lease in leases:
             lease.task = self._loop.create_task(self._run(lease), context=Context())
 
     async def _run(self, lease: Lease) -> None:

@@ -56,6 +56,11 @@ class Outbox:
     def __len__(self) -> int:
         return len(self._pending) + len(self.held)
 
+    @property
+    def ready(self) -> int:
+        """The number of outcomes that could be sent now."""
+        return len(self._pending)
+
     def add(self, lease: Lease, result: HandlerResult) -> None:
         """Queue a handler's result.
 

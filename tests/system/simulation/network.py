@@ -12,12 +12,14 @@ from shampoo_queue.storage.commands import BlockingPop, Operation, ScriptCall
 from tests.system.simulation.loop import Process, T, Wait
 from tests.system.simulation.server import Server
 
+MISHAPS = ("lost request", "lost reply", "late request", "late reply")
+
 
 class Link:
     """The connections of one process.
 
     Attributes:
-        losses: What happens to the next round trips: "lost request" or "lost reply".
+        losses: What happens to the next round trips; see `MISHAPS`.
         is_closed: Set when the process has gone. A request that is on its way still arrives.
     """
 
@@ -60,6 +62,7 @@ class Link:
         yield Wait(self._random.randint(0, 1))  # a handler that starts at the same time may kill the process first
         yield from self._halt_if_closed()
         yield Wait(self._random.randint(1, self._max_delay_ms))
+        yield from self._delay_if("late request")
         if self._take_loss("lost request"):
             return None
         replies = []
@@ -71,7 +74,14 @@ class Link:
             else:
                 replies.append(self._server.run(request))
         yield Wait(self._random.randint(1, self._max_delay_ms))
+        yield from self._delay_if("late reply")
         return None if self._take_loss("lost reply") else replies
+
+    def _delay_if(self, name: str) -> Process[None]:
+        if self._take_loss(name):
+            self._on_fault()
+            yield Wait(self._random.randint(100, 1500))
+            self._on_fault()
 
     def _take_loss(self, name: str) -> bool:
         if name not in self.losses:

@@ -24,7 +24,7 @@ def poll(worker: Worker, loop: Loop, link: Link, ledger: Ledger, random: Random)
         claim = yield from link.execute(claims.job_claim(caller, kind=kind, lease_seconds=PLAIN_LEASE_SECONDS))
         if claim:
             job = ledger.jobs[claim.job_id]
-            hold = ledger.started(worker, job)
+            hold = ledger.started(worker, job, job.find_claim(claim.meta.fence))
             yield Wait(job.plan.duration_ms)
             hold.release(loop.now)
             (error,), *_ = yield from link.execute(

@@ -20,7 +20,7 @@ from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from tests.support import audit
 from tests.support.queue import Engine, Queue
 from tests.support.retention import prune_jobs, set_retention
-from tests.system.simulation import retention
+from tests.system.simulation import ahead, retention
 from tests.system.simulation.driver import Driver
 from tests.system.simulation.fairness import Fairness
 from tests.system.simulation.ledger import Ledger
@@ -164,6 +164,7 @@ class Simulation:
         for _ in range(duration_ms // CHECK_MS):
             self.loop.run_for(CHECK_MS)
             check_progress(self.ledger, self.loop.now)
+            ahead.check_returned(self.ledger.jobs.values(), self.ledger.faulty_until, self.loop.now)
             if self.loop.now % RETENTION_CHECK_MS == 0:
                 retention.check_deletions(self._queue, self.ledger, self.loop.now)
                 retention.check_bounds(self._queue)
@@ -215,10 +216,12 @@ class Simulation:
     # Incidents
 
     def _cause(self, incident: str) -> None:
-        if not self._drivers:
+        incident, _, principal = incident.partition(" of ")
+        drivers = [driver for driver in self._drivers if principal in ("", driver.worker.deployment.principal)]
+        if not drivers:
             return
         random = self._random
-        driver = random.choice(self._drivers)
+        driver = random.choice(drivers)
         self.ledger.log(f"incident: {incident}, near {driver.worker.name}")
         match incident:
             case "lost wake-up":

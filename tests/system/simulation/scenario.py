@@ -38,6 +38,8 @@ class Deployment:
     is_remote: bool  # like a worker over HTTP: it is slower to reach
     replicas: int
     is_plain: bool = False  # a loop that calls `job_claim`, not a worker
+    claims_ahead: bool = True
+    has_bad_link: bool = False  # whether one of two calls in flight is often lost or late
 
     def covers(self, project: str, kind: str) -> bool:
         """Return whether the worker may run the jobs of a queue."""
@@ -77,7 +79,8 @@ class Scenario:
 
     Attributes:
         arrivals: Batches of jobs, each after the time at which it is created.
-        incidents: Names from `FAULTS` and `ROUTINE_INCIDENTS`, each after its time.
+        incidents: Names from `FAULTS` and `ROUTINE_INCIDENTS`, each after its time. One that ends in "of short"
+            strikes a worker of that principal.
     """
 
     def __init__(self, random: Random) -> None:
@@ -101,6 +104,7 @@ class Scenario:
             self._add_plain_claimers()
         if self._chance(0.04):
             self._add_crowd()
+        self._add_short_jobs()
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
@@ -306,6 +310,55 @@ class Scenario:
         owners = projects[:1] * 20 + projects
         jobs = [JobPlan(project, random.choice(kinds).name, random.randrange(1, 60)) for project in owners]
         self.arrivals.append((random.randrange(10_000), jobs))
+
+    def _add_short_jobs(self) -> None:
+        """Add a backlog that workers claim ahead, with jobs that may not wait in it, and incidents while it lasts.
+
+        Like `_add_ttls`, this has a generator of its own.
+        """
+        random = Random(self.arrivals[0][0] * 3229 + len(self.arrivals))
+        if random.random() >= 0.2:
+            return
+        kinds = [Kind(f"short{n}", random.choice([1, 2, 5, 5, 5, 5]), None) for n in range(random.choice([1, 1, 2, 3]))]
+        kinds[-1].limit = random.choice([None, None, None, None, 20])
+        self.kinds |= {kind.name: kind for kind in kinds}
+        projects = [f"s{n}" for n in range(random.choice([1, 1, 2, 3]))]
+        self.projects = [*self.projects, *projects]
+        handlers = {}
+        for kind in kinds:
+            function: Any = random.choice([_thread_handler, _async_handler])
+            slots = random.choice([2, 8, 8, 60, 200])
+            handlers[kind.name] = Handler(
+                kind.name, function, concurrency=slots, lease_seconds=6, attempts=kind.attempts, backoff=(0.02,)
+            )
+        deployment = Deployment("short", projects, None, handlers, random.choice([None, None, 4]), False, replicas=1)
+        deployment.replicas = random.choice([1, 1, 2])
+        deployment.claims_ahead = random.random() < 0.9
+        deployment.has_bad_link = random.random() < 0.6
+        self.deployments.append(deployment)
+        jobs = [JobPlan(random.choice(projects), random.choice(kinds).name, random.randrange(6)) for _ in range(400)]
+        changes: list[dict[str, Any]] = [
+            {"max_attempts": 1},
+            {"group": "g", "group_limit": 2},
+            {"actions": ["retry"]},
+            {"actions": ["defer"]},
+            {"ttl_ms": random.randrange(100, 2000)},
+            {"duration_ms": 80},
+            {"priority": 1, "delay_ms": random.randrange(1, 500)},
+        ]
+        for change in random.sample(changes, random.randint(0, 3)):
+            for n in random.sample(range(len(jobs)), random.choice([2, 8])):
+                jobs[n] = replace(jobs[n], **change)
+        if random.random() < 0.4:  # the handlers suddenly turn slow, so the jobs behind them must go back
+            first = random.randrange(100, 300)
+            for job in jobs[first : first + 10]:
+                job.duration_ms = 900
+            for job in jobs[first + 10 : first + 20]:
+                job.ttl_ms = random.choice([0, 0, random.randrange(200, 1500)])
+        at = random.randrange(4000, 20_000)
+        self.arrivals.append((at, jobs))
+        for name in random.sample(["stop", "crash", "cancel", "lost request", "lost reply"], random.randint(0, 2)):
+            self.incidents.append((at + random.randrange(50, 400), f"{name} of short"))
 
     def _add_ttls(self) -> None:
         """Draw from a generator of their own, which leaves the seeds that have found bugs without any."""

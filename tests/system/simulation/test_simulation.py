@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import NamedTuple
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 from tests.support.queue import Engine
 from tests.system.simulation.__main__ import main
 from tests.system.simulation.run import run_seed
+from tests.system.simulation.scenario import Scenario
 from tests.system.simulation.server import copy_scripts
 
 MAX_SEEDS = 200  # in which a planted fault must be found
@@ -71,6 +73,12 @@ FAULTS = {
     "two suspects at once": Fault("second suspect", 2, f"{STATE}.slots.Slots._suspect_delay", "", lambda *_: 0),
     "one suspect for ever": Fault("refuses suspects", 39, f"{STATE}.slots.SUSPECT_SECONDS", "", 3600),
     "long deferrals": Fault("was deferred for", 2, "engine/claim/suspects.lua", "delay * 1000", "delay * 2000"),
+    "retries ahead": Fault("was claimed ahead, although", 0, "engine/claim/ahead.lua", "if fence or not", "if not"),
+    "passing ahead": Fault("starves", 0, "engine/claim/ahead.lua", "batch.steps = 0", "batch.steps = batch.steps - 9"),
+    "ahead of a TTL": Fault("after its TTL", 0, "engine/claim/ahead.lua", "MARGIN_MS = 1000", "MARGIN_MS = 0"),
+    "long waits": Fault("after waiting for", 0, f"{STATE}.machine.MAX_WAIT_SECONDS", "", 0.7),
+    "large allowance": Fault("short runs", 0, f"{STATE}.waiting.AHEAD_SECONDS", "", 0.2),
+    "back of the queue": Fault("lost its place", 0, "engine/lifecycle/transitions.lua", "options.keep_place", "false"),
 }
 
 
@@ -95,6 +103,18 @@ def test_seed_passes(engine: Engine, scripts: Path, seed: int) -> None:
     report = run_seed(engine.url, scripts, seed)
     assert report.violation is None, report.describe()
     assert report.deleted > report.jobs / 2
+
+
+@pytest.mark.integration
+def test_seeds_reach_waiting_jobs_and_each_fate_of_two_calls(engine: Engine, scripts: Path) -> None:
+    fates = ("is lost", "is late", "is answered first")
+    missing = {f"beside another call, a {call} {fate}" for call in ("claim", "report") for fate in fates}
+    missing |= {"is claimed ahead", "goes back unstarted"}
+    for seed in range(MAX_SEEDS):
+        if missing and "short0" in Scenario(Random(seed)).kinds:
+            trace = run_seed(engine.url, scripts, seed).trace
+            missing = {text for text in missing if not any(line.endswith(text) for line in trace)}
+    assert not missing
 
 
 def test_seed_replays_exactly(engine: Engine, scripts: Path, capsys: pytest.CaptureFixture[str]) -> None:
