@@ -68,7 +68,7 @@ def with_options(**options: Any) -> Callable[[Client, Clock], object]:
         sent_back,
         pytest.param(with_options(max_attempts=1), id="one attempt"),
         pytest.param(with_options(group="g", group_limit=9), id="group"),
-        pytest.param(with_options(ttl_seconds=1), id="ttl"),
+        pytest.param(with_options(ttl_seconds=3600), id="ttl"),
     ],
 )
 def test_claim_stops_at_a_job_that_may_not_wait(
@@ -83,7 +83,7 @@ def test_claim_stops_at_a_job_that_may_not_wait(
     assert others == behind
 
 
-@pytest.mark.parametrize("options", [{"max_attempts": 2}, {"ttl_seconds": 1.1}, {"priority": 5}, {"unique_key": "u"}])
+@pytest.mark.parametrize("options", [{"max_attempts": 2}, {"priority": 5}, {"unique_key": "u"}])
 def test_other_options_do_not_keep_a_job_from_waiting(client: Client, options: dict[str, Any]) -> None:
     job_ids = enqueue(client, **options)
     assert claim_ahead(client).job_ids == job_ids
@@ -112,6 +112,27 @@ def test_slow_kind_is_passed_only_if_its_own_slots_are_full(client: Client, own_
     enqueue(client, kind="s")
     enqueue(client, 3)
     assert worker_claim(client, "as", 0, free=(0, own_slots), ahead=(10, 0)).kinds == claimed
+
+
+@pytest.mark.parametrize("urgent_slots", [0, 4], ids=["fills the worker", "shares the worker"])
+@pytest.mark.parametrize("allowed", [0, 3])
+def test_urgent_kind_is_not_passed_when_enough_of_its_jobs_wait(
+    client: Client, urgent_slots: int, allowed: int
+) -> None:
+    enqueue(client, 9)
+    enqueue(client, 9, "u", priority=1)
+    assert worker_claim(client, "au", 0, free=(4, urgent_slots), ahead=(9, allowed)).kinds == "u" * allowed
+
+
+@pytest.mark.parametrize(("before_the_stop", "rival"), [(0, 1), (3, 7), (15, 31)])
+def test_project_gets_about_twice_as_much_at_most_as_one_that_stops_the_claim(
+    client: Client, before_the_stop: int, rival: int
+) -> None:
+    enqueue(client, 60, project="p")
+    enqueue(client, before_the_stop, project="q")
+    enqueue(client, project="q", max_attempts=1)
+    projects = claim_ahead(client, ahead=100).projects
+    assert (projects.count("p"), projects.count("q")) == (rival, before_the_stop)
 
 
 def test_worker_with_a_slot_left_for_another_kind_still_becomes_idle(client: Client) -> None:

@@ -146,6 +146,21 @@ def test_kind_without_a_slot_does_not_hold_up_another() -> None:
     assert [lease.claim.kind for lease in started] == ["k", "other"]
 
 
+def test_worker_does_not_claim_while_large_results_pile_up() -> None:
+    driver = Driver()
+    for lease in driver.start(*(claim() for _ in range(8))):
+        driver.machine.jobs.handler_returned(lease, HandlerResult("complete", result=f'"{"x" * 600_000}"'), driver.now)
+    driver.advance()
+    claims_at = []
+    while driver.machine.unsent:
+        command, *later = driver.take(FinishAndClaim)
+        driver.commands += later
+        if command.spec:
+            claims_at.append(driver.machine.unsent)
+        driver.answer(command)
+    assert 0 < max(claims_at) <= 2
+
+
 # Two calls
 
 
@@ -178,6 +193,7 @@ def test_next_claim_does_not_wait_for_a_report_but_there_is_no_third_call() -> N
 def test_only_one_claim_is_in_flight() -> None:
     driver, _, second = with_two_calls()
     driver.answer(second)
+    driver.advance(1)
     assert driver.machine.jobs.outbox.counts == {"completed": 50}
     assert not driver.take(FinishAndClaim)
 

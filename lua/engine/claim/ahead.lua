@@ -8,28 +8,44 @@
 -- These jobs may not wait:
 --   one that was claimed before, or has only one attempt   a crash costs every waiting job an attempt
 --   one in a group, or of a kind with a limit              it would keep a slot that another worker could use
---   one whose `ttl_seconds` are about to end               it could start too late
---   one of a kind for which the worker allows none         its runs are long, or have not been measured yet
+--   one with `ttl_seconds`                                 a claim ends its deadline, so it could start too late
+--   one of a kind for which the worker allows no more      its runs are long, or enough of its jobs are waiting
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Controls = require('engine.scheduling.controls')
 local Records = require('engine.store.records')
 
-local DEADLINE_MARGIN_MS = 1000 -- a worker starts or returns a waiting job within 500 ms
 local Ahead = {}
 
+-- Whether a kind has slots of its own left, but the worker or its thread pool has none.
+local function lacks_shared_slot(spec, n)
+  return spec.free[n] > 0 and ClaimSpec.free(spec, n) <= 0
+end
+
+-- Whether a waiting job could take a slot that a job of another kind frees.
+local function competes_for_slots(spec)
+  for n, jobs in ipairs(spec.ahead) do
+    if jobs > 0 and lacks_shared_slot(spec, n) then
+      return true
+    end
+  end
+  return false
+end
+
 -- Returns the claim spec for the jobs ahead, once the free slots have been filled. Returns nil if there can be none.
+--
+-- A kind is passed once its `free` is used up. That is right only if the kinds behind it take no slot from it, as with
+-- 8 reports and 8 emails in 16 threads. Any other kind stays open, so that its next job stops the claim.
 function Ahead.build_spec(spec, claimed)
+  local is_contested = competes_for_slots(spec)
   local free = {}
   local wanted = 0
-  for n, allowed in ipairs(spec.ahead) do
+  for n, jobs in ipairs(spec.ahead) do
     if ClaimSpec.free(spec, n) > 0 then
       free[n] = 0 -- a slot was left over, so the kind has no claimable job
-    elseif allowed > 0 then
-      free[n] = allowed
-      wanted = wanted + allowed
     else
-      -- A kind that lacks only a shared slot keeps its turns, so that its next job stops the claim.
-      free[n] = math.min(1, spec.free[n])
+      local stays_open = is_contested or lacks_shared_slot(spec, n)
+      free[n] = stays_open and math.huge or jobs
+      wanted = wanted + jobs
     end
   end
   local count = math.min(wanted, spec.total - claimed)
@@ -42,24 +58,33 @@ function Ahead.build_spec(spec, claimed)
     lease_seconds = spec.lease_seconds,
     projects = spec.projects,
     free = free,
-    ahead = spec.ahead,
+    may_wait = spec.ahead,
   }
 end
 
--- Whether jobs of the n-th kind of a claim spec may wait.
-function Ahead.admits_kind(ctx, spec, n)
-  return spec.ahead[n] > 0 and not Controls.is_limited(ctx, spec.kinds[n])
+-- Returns how many jobs a project may take in its turn: 1 in its first, then 2, 4 and so on, up to `share`.
+-- With whole shares, A would get 50 jobs before the claim stops at B, and B only the one free slot after that.
+function Ahead.limit_share(rotation, project, share)
+  rotation.next_shares = rotation.next_shares or {}
+  local limit = rotation.next_shares[project] or 1
+  rotation.next_shares[project] = 2 * limit
+  return math.min(share, limit)
+end
+
+-- Returns how many more jobs of the n-th kind of a claim spec may wait.
+function Ahead.room(ctx, spec, n)
+  if Controls.is_limited(ctx, spec.kinds[n]) then
+    return 0
+  end
+  return spec.may_wait[n]
 end
 
 -- Whether a job with these fields may wait. Only a job that has been claimed has a fence.
-function Ahead.admits_job(ctx, fence, max_attempts, start_by)
-  if fence or not Records.has_attempts_left('1', max_attempts) then
-    return false
-  end
-  return (tonumber(start_by) or math.huge) > ctx.now + DEADLINE_MARGIN_MS
+function Ahead.admits_job(fence, max_attempts, start_by)
+  return not fence and not start_by and Records.has_attempts_left('1', max_attempts)
 end
 
--- Ends the claim at a job that may not wait. Its project keeps its turn, unless it has got a job in that turn.
+-- Ends the claim at a job that may not wait, by using up the call's budget of work.
 function Ahead.stop(batch)
   batch.steps = 0
 end

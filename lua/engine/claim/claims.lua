@@ -162,9 +162,12 @@ local function serve_kind(ctx, batch, rotation, project, share)
   if count <= 0 then
     return false
   end
-  if batch.is_ahead and not Ahead.admits_kind(ctx, batch.spec, n) then
-    Ahead.stop(batch)
-    return false
+  if batch.is_ahead then
+    count = math.min(count, Ahead.room(ctx, batch.spec, n))
+    if count == 0 then
+      Ahead.stop(batch)
+      return false
+    end
   end
 
   local size_before = #batch.claims
@@ -219,6 +222,9 @@ local function take_turns(ctx, batch)
     local rotation, project, share = Rotations.next_turn(ctx, batch)
     if not rotation then
       return false
+    end
+    if batch.is_ahead then
+      share = Ahead.limit_share(rotation, project, share)
     end
     local has_more = take_turn(ctx, batch, rotation, project, share)
     if not has_more and rotation.projects == 1 and #batch.rotations == 1 then

@@ -135,7 +135,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
     fence, max_attempts, trace, expiries, start_by, watchers, changed_at =
       unpack(call('HMGET', key, 'fence', 'max_attempts', 'trace', 'expiries', 'start_by', 'watchers', 'changed_at'))
   end
-  if batch.is_ahead and not Ahead.admits_job(ctx, fence, max_attempts, start_by) then
+  if batch.is_ahead and not Ahead.admits_job(fence, max_attempts, start_by) then
     return STAYS
   end
   local payload = checked(try_call('GET', ctx.prefix .. 'payload:' .. job_id))

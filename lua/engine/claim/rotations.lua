@@ -13,6 +13,7 @@
 --   projects    how many projects were left when the page was read; infinite if there were more than a page
 --   room        how many jobs of the kind the caller could take then
 --   is_closed   set by claims.lua when no further project can get a slot of the kind's limit
+--   next_shares by project, how many jobs ahead.lua allows in its next turn
 local Auth = require('lib.auth')
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')

@@ -222,7 +222,7 @@ end
 
 -- Returns a score near the front for a job that was just claimed from there. The number of its creation event is no
 -- higher than the position that it had, so jobs that go back together stay in the order of their creation.
-local function former_score(ctx, job)
+local function front_score(ctx, job)
   local created = tonumber(call('ZSCORE', ctx.prefix .. 'jobs', job.id)) or 1
   return created - (job.priority or 0) * Queues.PRIORITY_STEP
 end
@@ -245,7 +245,7 @@ local function return_to_queue(ctx, job, event_name, attempts, options)
     score = score_after_regrouping(ctx, queue, job, options)
     set_group(job, options)
   elseif options.keep_place then
-    score = former_score(ctx, job)
+    score = front_score(ctx, job)
   end
   if job.after_any and event_name == 'job.requeued' then
     Dependencies.refresh(ctx, job)

@@ -7,6 +7,7 @@
 --
 -- A claim with `ahead` may take more jobs than it has slots for (see ahead.lua). The script's argument is then the size
 -- of the whole batch, which is kept as `total`, and `count` comes from the field `slots`, which may be 0.
+-- The jobs beyond the slots get a claim spec of their own, in which `may_wait` is a further limit for each kind.
 local Auth = require('lib.auth')
 local Limits = require('limits')
 local Options = require('engine.store.options')
@@ -86,6 +87,7 @@ function ClaimSpec.decode(ctx, count, text)
     return nil
   end
   spec.count = count
+  spec.may_wait = nil -- not a field for callers
   if spec.ahead then
     if not is_valid_ahead(spec, count) then
       return nil
@@ -131,6 +133,9 @@ function ClaimSpec.fill(spec, n, jobs)
   spec.count = spec.count - jobs
   if spec.free then
     spec.free[n] = spec.free[n] - jobs
+  end
+  if spec.may_wait then
+    spec.may_wait[n] = spec.may_wait[n] - jobs
   end
   if spec.pooled and n <= spec.pooled then
     spec.pool_free = spec.pool_free - jobs

@@ -33,10 +33,13 @@ class Allowances:
         self._recent: deque[tuple[float, str]] = deque(maxlen=MAX_AHEAD)  # when a short run ended, and its kind
 
     def record_run(self, handler: Handler, seconds: float, now: float) -> None:
-        """Allow one more job after a short run, and none after a long one."""
+        """Allow one more job after a short run, and none after a long one.
+
+        A handler with one attempt never gets an allowance, because a crash costs each waiting job an attempt.
+        """
         if seconds >= AHEAD_SECONDS:
             self.reset(handler.kind)
-        elif handler.attempts > 1:  # a crash costs a waiting job an attempt, which must not be its last
+        elif handler.attempts > 1:
             self._streaks[handler.kind] += 1
             if self._streaks[handler.kind] > WARM_UP_RUNS:
                 self._recent.append((now, handler.kind))

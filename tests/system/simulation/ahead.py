@@ -40,6 +40,7 @@ def check_may_wait(job: Job, kind: Kind) -> None:
         "it has been claimed before": len(job.claims) > 1,
         "it has only one attempt": min(job.plan.max_attempts, kind.attempts) == 1,
         "it is in a group": job.plan.group,
+        "it has a TTL": job.plan.ttl_ms,
         "its kind has a limit": kind.limit or kind.rate,
     }
     for obstacle, applies in obstacles.items():
@@ -71,8 +72,6 @@ def check_start(worker: Worker, job: Job, claim: Claim, now: int) -> None:
         raise Violation(f"{job} has waited in {worker.name}, although it was claimed for a free slot")
     if now > claim.lease.start + MAX_WAIT_MS:
         raise Violation(f"{job} starts after waiting for {now - claim.lease.start} ms")
-    if now >= job.start_by:
-        raise Violation(f"{job} starts after its TTL")
     if now > worker.working.end:
         raise Violation(f"{job} starts during the shutdown of {worker.name}")
 

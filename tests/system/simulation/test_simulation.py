@@ -73,12 +73,12 @@ FAULTS = {
     "two suspects at once": Fault("second suspect", 2, f"{STATE}.slots.Slots._suspect_delay", "", lambda *_: 0),
     "one suspect for ever": Fault("refuses suspects", 39, f"{STATE}.slots.SUSPECT_SECONDS", "", 3600),
     "long deferrals": Fault("was deferred for", 2, "engine/claim/suspects.lua", "delay * 1000", "delay * 2000"),
-    "retries ahead": Fault("was claimed ahead, although", 0, "engine/claim/ahead.lua", "if fence or not", "if not"),
-    "passing ahead": Fault("starves", 0, "engine/claim/ahead.lua", "batch.steps = 0", "batch.steps = batch.steps - 9"),
-    "ahead of a TTL": Fault("after its TTL", 0, "engine/claim/ahead.lua", "MARGIN_MS = 1000", "MARGIN_MS = 0"),
-    "long waits": Fault("after waiting for", 0, f"{STATE}.machine.MAX_WAIT_SECONDS", "", 0.7),
-    "large allowance": Fault("short runs", 0, f"{STATE}.waiting.AHEAD_SECONDS", "", 0.2),
-    "back of the queue": Fault("lost its place", 0, "engine/lifecycle/transitions.lua", "options.keep_place", "false"),
+    "retries ahead": Fault("ahead, although it has used", 43, "engine/claim/ahead.lua", "not fence and ", ""),
+    "passing ahead": Fault("starves", 99, "engine/claim/ahead.lua", "batch.steps = 0", "batch.steps = batch.steps - 9"),
+    "ahead with a TTL": Fault("it has a TTL", 28, "engine/claim/ahead.lua", "not start_by and ", ""),
+    "long waits": Fault("after waiting for", 73, f"{STATE}.machine.MAX_WAIT_SECONDS", "", 1.0),
+    "large allowance": Fault("short runs", 5, f"{STATE}.waiting.AHEAD_SECONDS", "", 0.2),
+    "back of the queue": Fault("lost its place", 28, "engine/lifecycle/transitions.lua", "options.keep_place", "false"),
 }
 
 
