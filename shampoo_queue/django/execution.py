@@ -33,6 +33,7 @@ from shampoo_queue.django.records import UnknownTask, decode_error, decode_resul
 from shampoo_queue.django.registry import class_path, list_queue_names
 from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
+from shampoo_queue.worker.invoke import call_unwrapping
 
 DEFAULT_QUEUE = "default"
 UNAVAILABLE_DELAY_SECONDS = 1.0
@@ -109,7 +110,7 @@ def run_task(job: Job) -> Result:
         raise Lost("the job was cancelled, or its lease has expired")
     signals.task_started.send_robust(type(backend), task_result=result)
     try:
-        value_json = json.dumps(normalize_json(_call(result)), ensure_ascii=False, allow_nan=False)
+        value_json = json.dumps(normalize_json(call_unwrapping(_call, result)), ensure_ascii=False, allow_nan=False)
     except (Defer, Fail, Release, Lost):
         raise
     except BaseException as error:

@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from shampoo_queue.worker.hooks import Middleware, log
-from shampoo_queue.worker.job import Job
+from shampoo_queue.worker.job import Job, find_decision
 
 _current_job: ContextVar[Job] = ContextVar("job")  # the pools run each job in a new context
 
@@ -40,14 +40,14 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
     _current_job.set(job)
     uses_django = not inline and _uses_django()
     if not middleware and not uses_django:
-        return function(job)
+        return call_unwrapping(function, job)
     with ExitStack() as stack:
         if uses_django:
             _clean_up_django()  # a connection may have aged out while the thread was idle
             stack.callback(_clean_up_django)
         for wrap in middleware:
             stack.enter_context(contextmanager(wrap)(job))
-        return function(job)
+        return call_unwrapping(function, job)
 
 
 async def invoke_async(
@@ -57,7 +57,7 @@ async def invoke_async(
     _current_job.set(job)
     uses_django = not inline and _uses_django()
     if not middleware and not uses_django:
-        return await function(job)
+        return await _await_unwrapping(function, job)
     async with AsyncExitStack() as stack:
         if uses_django:
             from asgiref.sync import ThreadSensitiveContext, sync_to_async
@@ -67,7 +67,28 @@ async def invoke_async(
             stack.push_async_callback(sync_to_async(_clean_up_django), close_all=True)
         for wrap in middleware:
             stack.enter_context(contextmanager(wrap)(job))
+        return await _await_unwrapping(function, job)
+
+
+def call_unwrapping(function: Callable[..., Any], *arguments: object) -> Any:
+    """Call a function. If it raises a group with `Fail`, `Release` or `Defer` in it, raise that instead."""
+    try:
+        return function(*arguments)
+    except BaseExceptionGroup as group:
+        decision = find_decision(group)
+        if decision is None:
+            raise
+    raise decision  # outside the `except`, so that it keeps its own cause
+
+
+async def _await_unwrapping(function: Callable[[Job], Any], job: Job) -> Any:
+    try:
         return await function(job)
+    except BaseExceptionGroup as group:
+        decision = find_decision(group)
+        if decision is None:
+            raise
+    raise decision
 
 
 def _uses_django() -> bool:

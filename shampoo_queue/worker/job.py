@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Literal
 
@@ -129,6 +129,30 @@ class Defer(Decision):
         super().__init__(reason, delay_seconds=delay_seconds, error=error, group_delay_seconds=group_delay_seconds)
         self.group = group
         self.group_limit = group_limit
+
+
+def find_decision(group: BaseExceptionGroup[BaseException]) -> Decision | None:
+    """Return the decision that an exception group stands for, such as one from an `asyncio.TaskGroup`.
+
+    `Fail` always decides. Otherwise any ordinary exception makes the group an error, which is retried as usual. Among
+    the rest, `Release` goes before `Defer`, and then the longest delay wins.
+    """
+    errors = list(_flatten(group))
+    decisions = [error for error in errors if isinstance(error, Decision)]
+    for decision in decisions:
+        if decision.action == "fail":
+            return decision
+    if len(decisions) < len(errors):
+        return None
+    return max(decisions, key=lambda decision: (decision.action == "release", decision.delay_seconds))
+
+
+def _flatten(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:
+    for error in group.exceptions:
+        if isinstance(error, BaseExceptionGroup):
+            yield from _flatten(error)
+        else:
+            yield error
 
 
 class Lost(Exception):
