@@ -11,6 +11,7 @@ import hashlib
 import importlib.util
 import os
 import platform
+import shutil
 import socket
 import stat
 import subprocess
@@ -129,12 +130,24 @@ class EmbeddedServer:
         )
 
 
+def _find_python() -> str:
+    """Return a Python program. In a host that embeds Python, such as uWSGI, `sys.executable` is that host."""
+    if Path(sys.executable or "").name.lower().startswith(("python", "pypy")):
+        return sys.executable
+    folders = [os.path.join(sys.exec_prefix, "bin"), os.path.join(sys.base_exec_prefix, "bin"), *os.get_exec_path()]
+    for name in (f"python{sys.version_info.major}.{sys.version_info.minor}", "python3"):
+        program = shutil.which(name, path=os.pathsep.join(folders))
+        if program:
+            return program
+    raise EngineError("the embedded server needs python3 on PATH: add it, or set SHAMPOO_URL to a Redis server")
+
+
 class _Supervisor:
     """A `supervisor` process. It starts a server once the folder's lock is free, and stops it when ``pipe`` closes."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        command = [sys.executable, "-I", "-S", str(Path(__file__).with_name("supervisor.py")), LOCK, find_binary()]
+        command = [_find_python(), "-I", "-S", str(Path(__file__).with_name("supervisor.py")), LOCK, find_binary()]
         with open(os.open(folder / LOG, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW, 0o600), "ab") as log:
             self.log_start = log.truncate(0) if log.tell() > LOG_LIMIT else log.tell()
             read_end, self.pipe = os.pipe()

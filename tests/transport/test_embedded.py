@@ -166,6 +166,16 @@ def test_server_is_private_persistent_and_has_no_tcp_port(folder: Path, server: 
     assert (folder / "appendonlydir").stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.parametrize("executable", ["/usr/bin/uwsgi", ""])
+def test_server_starts_in_a_host_that_embeds_python(
+    server: EmbeddedServer, monkeypatch: pytest.MonkeyPatch, executable: str
+) -> None:
+    monkeypatch.setattr(sys, "executable", executable)
+    server.ensure()
+    with client(server) as connection:
+        assert connection.ping()
+
+
 def test_unused_handle_creates_nothing_and_stays_closed(folder: Path) -> None:
     handle = EmbeddedServer(folder)
     handle.close()
