@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import atexit
+import inspect
+import os
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
@@ -138,6 +140,14 @@ class App:
         """
         if function is None:
             return partial(self.job, **settings)
+        try:
+            return self._register(function, settings)
+        except InvalidArgument as error:
+            raise InvalidArgument(f"{_locate(function)}: {error.detail}") from None
+        except ConfigurationError as error:
+            raise ConfigurationError(f"{_locate(function)}: {error}") from None
+
+    def _register(self, function: Any, settings: dict[str, Any]) -> JobFunction[..., Any, Any]:
         known = JobSettings.__optional_keys__
         unknown = settings.keys() - known
         if unknown:
@@ -217,6 +227,14 @@ class App:
     def close(self) -> None:
         """Disconnect until the next use. This also happens at exit."""
         self.connection.close()
+
+
+def _locate(function: object) -> str:
+    """Name a decorated function for an error message, such as ``sync_prices (pricing.py:4)``."""
+    code = getattr(inspect.unwrap(function), "__code__", None) if callable(function) else None
+    if code is None:
+        return "@app.job"
+    return f"{code.co_name} ({os.path.basename(code.co_filename)}:{code.co_firstlineno})"
 
 
 def _split_settings(settings: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:

@@ -14,6 +14,8 @@ from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker import Worker
 from shampoo_queue.worker.pools import require_native_threads
 
+_OWN_FOLDER = f"{Path(__file__).parents[1]}{os.sep}"
+
 
 def load_worker(target: str) -> App | Worker:
     """Import the app or worker named by "module:attribute", or raise `ConfigurationError`."""
@@ -47,7 +49,7 @@ def _describe(error: BaseException) -> str:
         return f"{type(error).__name__}: {error.msg} ({Path(error.filename or '?').name}:{error.lineno})"
     description = f"{type(error).__name__}: {error}"
     frames = traceback.extract_tb(error.__traceback__)[2:]  # skip load_worker and import_module
-    frames = [frame for frame in frames if not frame.filename.startswith("<frozen ")]
+    frames = [frame for frame in frames if not frame.filename.startswith(("<frozen ", _OWN_FOLDER))]
     if frames:
         description += f" ({Path(frames[-1].filename).name}:{frames[-1].lineno})"
     return description

@@ -203,6 +203,14 @@ def test_unknown_setting_lists_the_worker_options_too(app: App) -> None:
         app.job(max_retries=3)(add)  # type: ignore[call-overload]
 
 
+@pytest.mark.parametrize("settings", [{"priority": 1000}, {"concurrency": 0}, {"cron": "often"}, {"retries": 1}])
+def test_invalid_setting_names_the_job_and_its_file(app: App, settings: dict[str, Any]) -> None:
+    def sync_prices() -> None: ...
+
+    with pytest.raises((InvalidArgument, ConfigurationError), match=r"sync_prices \(test_jobs\.py:\d+\): "):
+        app.job(**settings)(sync_prices)
+
+
 def test_plain_wrapper_of_an_async_function_is_explained(app: App) -> None:
     with pytest.raises(JobFailed, match="async def"):
         app.job(kind="wrapped")(lambda: asyncio.sleep(0)).enqueue().result()
