@@ -24,6 +24,7 @@ _TRACE_HEADERS = (b"traceparent", b"tracestate")
 
 # A remote client's `export_context`, which a server passes on even if it does not use OpenTelemetry itself.
 forwarded_context = ContextVar("forwarded_context", default="")
+_in_background = ContextVar("in_background", default=False)
 
 
 def span(name: str, **fields: str) -> AbstractContextManager[Any]:
@@ -31,7 +32,19 @@ def span(name: str, **fields: str) -> AbstractContextManager[Any]:
     trace = find_api()
     if trace is None:
         return _NO_SPAN
+    if _in_background.get() and not trace.get_current_span().get_span_context().is_valid:
+        return _NO_SPAN
     return _start_span(trace, name, fields)
+
+
+@contextmanager
+def background() -> Iterator[None]:
+    """Start no traces in this block, only children of existing ones. An idle worker's polls would each be a trace."""
+    token = _in_background.set(True)
+    try:
+        yield
+    finally:
+        _in_background.reset(token)
 
 
 def continue_trace(headers: Iterable[tuple[bytes, bytes]]) -> AbstractContextManager[Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Any, Self
 
@@ -33,12 +33,14 @@ from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.server.metrics import Interface, Metrics
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.trace import span
+from shampoo_queue.trace import background, span
 
 _DECLINED_PAUSE_SECONDS = 1.0
 _DECLINED_CHECK_SECONDS = 0.01
 _MIN_PUBLIC_BURST = 20  # enough for a page and its static files
 _OPTIONAL_AUTH_SECONDS = 1.0
+# How the names of the operations begin that a remote worker calls even while it is idle.
+_WORKER_OPERATIONS = ("worker.", "waiter.", "schedule.fire.", "grant.list.")
 # For each tool that has `wait_seconds`: the operation that waits for it, and the arguments that this takes.
 _WATCHES: dict[str, tuple[AnyOperation, tuple[str, ...]]] = {
     "job_get": (watch_job, ("job_id",)),
@@ -191,9 +193,11 @@ class ToolService:
         code = "ok"
         label = _metric_label(tool, operation)
         profile = context.identity.profile
+        is_worker_call = operation is not None and operation.name.startswith(_WORKER_OPERATIONS)
         try:
             with (
                 self.metrics.in_flight.track_inprogress(),
+                background() if is_worker_call else nullcontext(),
                 span(f"shampoo.call {label}", interface=interface, profile=profile, token=context.token_id),
             ):
                 await context.require_scope("ops:write" if interface == "ui" else get_scope(tool))

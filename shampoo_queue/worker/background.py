@@ -10,6 +10,8 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
+from shampoo_queue import trace
+
 log = logging.getLogger("shampoo_queue.worker")
 
 
@@ -41,6 +43,7 @@ class SerialThread(threading.Thread):
         """Queue a call."""
         self._calls.put(partial(function, *arguments))
 
+    @trace.background()
     def run(self) -> None:
         while call := self._calls.get():
             try:
@@ -67,6 +70,7 @@ class PeriodicThread(threading.Thread):
         self._on_close = on_close
         self._closed = threading.Event()
 
+    @trace.background()
     def run(self) -> None:
         while not self._closed.is_set():
             try:

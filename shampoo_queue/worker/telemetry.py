@@ -126,6 +126,8 @@ def record_job_end(lease: Lease, outcome: str, level: int = logging.INFO, reason
     """End an attempt's span and log one line. Do not pass a handler's reason: it may quote the payload."""
     if lease.span is not None:
         lease.span.set_attribute("shampoo.job.outcome", outcome)
+        if outcome in ("failed", "released"):  # without a description, which could quote the payload
+            lease.span.set_status(find_api().StatusCode.ERROR)
         lease.span.end()
     if not log.isEnabledFor(level):
         return

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from opentelemetry import trace
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from opentelemetry.trace import StatusCode
 
 from shampoo_queue import systemd
 from shampoo_queue.worker import Job, JobResult, Worker
@@ -132,10 +133,19 @@ def test_each_job_has_a_span_that_parents_the_handlers_spans(
         done: {"shampoo.job.id": done, "shampoo.job.attempt": 1, "shampoo.job.outcome": "completed"},
         failed: {"shampoo.job.id": failed, "shampoo.job.attempt": 1, "shampoo.job.outcome": "failed"},
     }
+    assert (jobs[done].status.status_code, jobs[failed].status.status_code) == (StatusCode.UNSET, StatusCode.ERROR)
     inner = [span.parent.span_id for span in spans if span.name == "inner" and span.parent]
     assert sorted(inner) == sorted(span.context.span_id for span in jobs.values() if span.context)
     exported = [span.to_json() for span in jobs.values()]
     assert not any(SECRET in text for text in exported)
+
+
+def test_idle_worker_starts_no_traces(harness: Harness, exporter: InMemorySpanExporter) -> None:
+    exporter.clear()
+    with harness.run(make_worker()) as run:
+        harness.await_idle()
+        run.stop()
+    assert [span.name for span in exporter.get_finished_spans()] == []
 
 
 # systemd --------------------------------------------------------------------------------------------------------
