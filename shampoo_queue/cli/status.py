@@ -297,6 +297,8 @@ def _label_project(project: Mapping[str, Any]) -> str:
 
 
 def _format_load(running: int, concurrency: int | None) -> str:
+    if concurrency and running > concurrency:  # the others were claimed ahead, and wait for a slot
+        return f"{concurrency:,}/{concurrency:,} +{running - concurrency:,} waiting"
     if concurrency:
         return f"{running:,}/{concurrency:,}"
     return f"{running:,}"

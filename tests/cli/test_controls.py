@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
+from shampoo_queue.operations.jobs.workers import send_heartbeat
 from tests.cli.helpers import add_jobs
 from tests.support.cli import Cli, on_terminal, plain
 from tests.support.queue import Clock
@@ -120,3 +121,11 @@ def test_mistyped_target_gets_a_warning(cli: Cli, command: str, name: str) -> No
     assert cli.run(*command.split(), name).err == ""
     mistyped = cli.run(*command.split(), "typo")
     assert mistyped.json["changed"] and "check its name" in mistyped.err
+
+
+def test_who_shows_the_leases_beyond_a_workers_slots_as_waiting(cli: Cli) -> None:
+    producer = cli.queue.principal("producer", "p", conductor=True)
+    producer.create_many([{"kind": "k", "project": "p"}] * 5)
+    producer.claim_many(5)
+    producer.execute(send_heartbeat(producer.caller, "worker", ["k"], concurrency=2, running=2))
+    assert "2/2 +3 waiting" in plain(on_terminal(cli, "who"))
