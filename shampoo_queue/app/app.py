@@ -79,6 +79,8 @@ class App:
         project: The project of new jobs. If it is set, the app's workers run only that project's jobs.
         projects: The projects whose jobs the workers run instead, or `["*"]` for all that the grants cover.
         durability: When a write is acknowledged.
+        retry_seconds: How long a call is retried while the server is unreachable, from 0 to 45. Defaults to
+            SHAMPOO_RETRY_SECONDS, or else 10.
         defaults: `JobDefaults` for every `App.job`, such as `{"max_attempts": 3, "time_limit": 60}`. The decorator's
             own value replaces a default.
         unknown_argument_seconds: How long workers leave a job with an argument that they do not know for a newer
@@ -102,6 +104,7 @@ class App:
         project: str | None = None,
         projects: Sequence[str] | None = None,
         durability: str | None = None,
+        retry_seconds: float | None = None,
         defaults: JobDefaults | None = None,
         unknown_argument_seconds: float = DEFAULT_WAIT_SECONDS,
     ) -> None:
@@ -115,7 +118,13 @@ class App:
             projects = [own_project]
         self.worker = Worker(projects=projects)
         self.connection = LazyConnection(
-            url, token=token, profile=profile, principal=principal, project=project, durability=durability
+            url,
+            token=token,
+            profile=profile,
+            principal=principal,
+            project=project,
+            durability=durability,
+            retry_seconds=retry_seconds,
         )
         self.worker.enqueue_hooks = self.connection.enqueue_hooks
         atexit.register(self.connection.close)

@@ -39,7 +39,7 @@ Calls = Iterable[tuple[Any, ...] | Mapping[str, Any]]
 class LazyConnection:
     """A blocking and an asyncio client for one queue."""
 
-    def __init__(self, url: str | None, **settings: str | None) -> None:
+    def __init__(self, url: str | None, **settings: Any) -> None:
         self.url = url  # the URL that the app was given, if any
         self.settings = settings  # the fields of `Environment` that the app was given
         self.inline: InlineWorker | None = None  # runs the jobs during `App.testing`

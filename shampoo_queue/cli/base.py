@@ -44,6 +44,7 @@ class Invocation:
     operator: str | None = None
     durability: str | None = None
     durability_seconds: float | None = None
+    retry_seconds: float | None = None  # an app's
     json: bool = False
     principal: str | None = None
     holder: str | None = None

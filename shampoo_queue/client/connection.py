@@ -26,6 +26,7 @@ from shampoo_queue.contract.errors import (
     Unavailable,
 )
 from shampoo_queue.operations.admin.registry import RegistryOperations
+from shampoo_queue.operations.calls.arguments import is_number
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks, Hook
 from shampoo_queue.operations.calls.remote import IDENTIFY
@@ -40,7 +41,6 @@ from shampoo_queue.transport.executor import RedisTransport
 from shampoo_queue.transport.rollback import Rollback
 from shampoo_queue.transport.sync_io import SyncTransport
 
-RETRY_SECONDS = 10.0
 # The server keeps generated request IDs for 60 seconds. A retry after that could apply a write twice.
 MAX_RETRY_SECONDS = 45
 
@@ -60,12 +60,11 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
     _ops_type: Callable[..., OpsT]
     execute: Callable[..., Any]
 
-    def __init__(self, target: Any, environment: Environment, retry_seconds: float = RETRY_SECONDS) -> None:
+    def __init__(self, target: Any, environment: Environment) -> None:
         profile = environment.profile
         if not isinstance(profile, str) or not keys.PROFILE.fullmatch(profile):
             raise ConfigurationError(f"profile {safe_name(profile)} must match {keys.PROFILE.pattern}")
-        if not 0 <= retry_seconds <= MAX_RETRY_SECONDS:
-            raise ConfigurationError(f"retry_seconds must be from 0 to {MAX_RETRY_SECONDS}")
+        retry_seconds = check_retry_seconds(environment.retry_seconds)
         self.profile = profile
         self.principal = DEFAULT_NAME if environment.principal is None else environment.principal
         self.project = DEFAULT_NAME if environment.project is None else environment.project
@@ -145,7 +144,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         principal: str | None = None,
         project: str | None = None,
         operator: str | None = None,
-        retry_seconds: float = RETRY_SECONDS,
+        retry_seconds: float | None = None,
         durability: str | None = None,
         durability_seconds: float | None = None,
     ) -> Self:
@@ -164,8 +163,9 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             principal: The principal that `client()` acts as. Defaults to SHAMPOO_PRINCIPAL, or else `default`.
             project: The default project. Defaults to SHAMPOO_PROJECT, or else `default`.
             operator: The name recorded in the history for `registry` and `ops` calls. Defaults to the login name.
-            retry_seconds: How long to retry while the server is unreachable, from 0 to 45. Retries reuse the request
-                ID, so a write is applied at most once. Unless it is 0, it also limits the wait for a silent server.
+            retry_seconds: How long to retry while the server is unreachable, from 0 to 45, by default 10. Retries reuse
+                the request ID, so a write is applied at most once. Unless it is 0, it also limits the wait for a silent
+                server.
             durability: When a write is acknowledged: once it is in the server's `memory`, `fsynced` to its disk, or
                 `replicated:N` to N replicas.
             durability_seconds: How long to wait for that level. After this time the call raises `NotDurable`, but
@@ -180,8 +180,10 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         if token is not None and not _is_remote(read_url() if target is None else target):
             raise ConfigurationError("a token needs the https:// URL of a `shampoo serve`")
         names = {"profile": profile, "principal": principal, "project": project, "operator": operator, "token": token}
-        environment = Environment.read(durability=durability, durability_seconds=durability_seconds, **names)
-        return cls(target, environment, retry_seconds)
+        environment = Environment.read(
+            durability=durability, durability_seconds=durability_seconds, retry_seconds=retry_seconds, **names
+        )
+        return cls(target, environment)
 
     def client(self, principal: str | EllipsisType = ..., *, holder: str | None = None) -> ClientT:
         """Return a `Client` that calls the tools as one principal.
@@ -353,3 +355,10 @@ def _login_name() -> str:
         return getpass.getuser()[: limit("project")] or "operator"
     except (KeyError, OSError, ImportError):  # Containers often run under a UID without a passwd entry.
         return "operator"
+
+
+def check_retry_seconds(value: object) -> float:
+    """Return the value of ``retry_seconds``, or raise `ConfigurationError`."""
+    if not (is_number(value) and 0 <= value <= MAX_RETRY_SECONDS):
+        raise ConfigurationError(f"retry_seconds must be from 0 to {MAX_RETRY_SECONDS}")
+    return value

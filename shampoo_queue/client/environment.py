@@ -15,6 +15,7 @@ LOCAL_SCHEMES = ("embedded://", "memory://")
 REMOTE_SCHEMES = ("http://", "https://")
 DEFAULT_NAME = "default"  # of the profile, the principal and the project
 DURABILITY_SECONDS = 3.0
+RETRY_SECONDS = 10.0
 
 # In a worker with several profiles, that of the running job. It takes the place of SHAMPOO_PROFILE.
 job_profile: ContextVar[str | None] = ContextVar("job_profile", default=None)
@@ -32,6 +33,7 @@ class Environment:
     token: str | None = field(default=None, repr=False)
     durability: str = "memory"
     durability_seconds: float = DURABILITY_SECONDS
+    retry_seconds: float = RETRY_SECONDS
 
     @classmethod
     def read(cls, **explicit: Any) -> Environment:

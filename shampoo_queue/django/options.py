@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from shampoo_queue.client.connection import check_retry_seconds
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.validation import MORE_ATTEMPTS_HINT
@@ -14,7 +15,7 @@ from shampoo_queue.worker.handlers import PROCESS_OPTIONS, check_handler_options
 
 CONNECTION_OPTIONS = ("url", "token", "profile", "principal", "project", "durability")
 HANDLER_OPTIONS = ("backoff", "concurrency", "lease_seconds", "time_limit", "runs_in", *PROCESS_OPTIONS)
-ALL_OPTIONS = (*CONNECTION_OPTIONS, "retries", *HANDLER_OPTIONS)
+ALL_OPTIONS = (*CONNECTION_OPTIONS, "retry_seconds", "retries", *HANDLER_OPTIONS)
 MAX_RETRIES = limit("attempts") - 1
 
 
@@ -43,6 +44,8 @@ class Options:
         for name, value in connection.items():
             if not (isinstance(value, str) and value):
                 raise ConfigurationError(f"{name} must be a non-empty string, or None")
+        if "retry_seconds" in given:
+            connection["retry_seconds"] = check_retry_seconds(given["retry_seconds"])
         retries = given.get("retries", 0)
         if not is_integer(retries) or retries < 0:
             raise ConfigurationError(f"retries must be a whole number from 0 to {MAX_RETRIES}")

@@ -43,8 +43,8 @@ class Backend:
     def get_queue(self, profile: str) -> AsyncShampoo:
         """Return the client for a profile. It connects on first use."""
         if profile not in self._queues:
-            environment = replace(self._environment, profile=profile)
-            self._queues[profile] = AsyncShampoo(self._url, environment, self.transport.retry_seconds)
+            environment = replace(self._environment, profile=profile, retry_seconds=self.transport.retry_seconds)
+            self._queues[profile] = AsyncShampoo(self._url, environment)
         return self._queues[profile]
 
     async def send_command(self, *command: str | bytes | int) -> Any:

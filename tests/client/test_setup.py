@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import shlex
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from typing import Any
 
 import pytest
 
-from shampoo_queue import AsyncShampoo, Shampoo
+from shampoo_queue import App, AsyncShampoo, Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, Denied, Unauthenticated
 from tests.support.cli import Cli
 from tests.support.queue import Queue
@@ -69,3 +70,15 @@ def test_disabled_principal_stays_disabled(queue: Queue) -> None:
     assert "principal enable" in Cli(queue).run("init").err
     with pytest.raises(Unauthenticated):
         queue.shampoo.client().job_claim()
+
+
+@pytest.mark.extras
+@pytest.mark.parametrize(("variable", "argument", "expected"), [("", None, 10), ("2", None, 2), ("2", 0, 0)])
+def test_retry_seconds_come_from_the_app_or_the_environment(
+    monkeypatch: pytest.MonkeyPatch, variable: str, argument: float | None, expected: float
+) -> None:
+    monkeypatch.setenv("SHAMPOO_RETRY_SECONDS", variable)
+    with closing(App("memory://retry", retry_seconds=argument)) as app:
+        assert app.queue.retry_seconds == expected
+    with Shampoo.connect("memory://retry", retry_seconds=argument) as queue:
+        assert queue.retry_seconds == expected
