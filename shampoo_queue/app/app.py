@@ -17,6 +17,7 @@ from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import encode_job_options, is_number
 from shampoo_queue.operations.calls.enqueue_hooks import Hook
 from shampoo_queue.worker import Stats, Worker
@@ -28,8 +29,8 @@ class JobDefaults(ExecutionOptions, total=False):
     """The value of `App(defaults=...)`: `ExecutionOptions`, and those `JobOptions` that many jobs can share."""
 
     priority: int | None
-    delay_seconds: float | None
-    ttl_seconds: float | None
+    delay_seconds: Duration | None
+    ttl_seconds: Duration | None
     max_attempts: int | None
     group: str | None
     group_limit: int | None
@@ -51,7 +52,7 @@ class RunSettings(TypedDict, total=False):
     concurrency: int | None
     projects: Sequence[str] | None
     burst: bool
-    grace_seconds: float | None
+    grace_seconds: Duration | None
     claim_ahead: bool | None
     signals: bool
     on_stuck: Callable[[], None] | None
@@ -104,13 +105,14 @@ class App:
         project: str | None = None,
         projects: Sequence[str] | None = None,
         durability: str | None = None,
-        retry_seconds: float | None = None,
+        retry_seconds: Duration | None = None,
         defaults: JobDefaults | None = None,
-        unknown_argument_seconds: float = DEFAULT_WAIT_SECONDS,
+        unknown_argument_seconds: Duration = DEFAULT_WAIT_SECONDS,
     ) -> None:
-        if not (is_number(unknown_argument_seconds) and unknown_argument_seconds >= 0):
+        wait_seconds = to_seconds(unknown_argument_seconds)
+        if not (is_number(wait_seconds) and wait_seconds >= 0):
             raise ConfigurationError("unknown_argument_seconds must be a number of seconds, at least 0")
-        self._policy = UnknownArgumentPolicy(unknown_argument_seconds)
+        self._policy = UnknownArgumentPolicy(wait_seconds)
         self._defaults = {} if defaults is None else _parse_defaults(defaults)
         self.jobs: dict[str, JobFunction[..., Any, Any]] = {}
         own_project = Environment.read(project=project).project

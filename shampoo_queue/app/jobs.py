@@ -20,6 +20,7 @@ from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
 from shampoo_queue.client.environment import Environment, job_profile
 from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, ToolError
+from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import encode_job_options
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.transport.topology import memory_servers
@@ -118,7 +119,7 @@ class JobHandle(Generic[R]):
     _connection: LazyConnection = field(repr=False, compare=False)
     _decode: Callable[[str], R] = field(default=json.loads, repr=False, compare=False)
 
-    def result(self, timeout: float | None = None) -> R:
+    def result(self, timeout: Duration | None = None) -> R:
         """Wait for the job to end, and return its result.
 
         Raises:
@@ -128,14 +129,16 @@ class JobHandle(Generic[R]):
         if self._connection.inline:
             self._connection.inline.drain(until=self.job_id)
             timeout = 0
-        return self._decode(json.dumps(self._connection.client.result(self.job_id, timeout=timeout)))
+        return self._decode(json.dumps(self._connection.client.result(self.job_id, timeout=to_seconds(timeout))))
 
-    async def aresult(self, timeout: float | None = None) -> R:
+    async def aresult(self, timeout: Duration | None = None) -> R:
         """Like `result`, for asyncio."""
         if self._connection.inline:
             await self._connection.inline.adrain(until=self.job_id)
             timeout = 0
-        return self._decode(json.dumps(await self._connection.async_client.result(self.job_id, timeout=timeout)))
+        return self._decode(
+            json.dumps(await self._connection.async_client.result(self.job_id, timeout=to_seconds(timeout)))
+        )
 
     def info(self) -> JobInfo:
         """Return the job's current `status`, `progress`, `attempts` and `errors`."""

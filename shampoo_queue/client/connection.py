@@ -25,6 +25,7 @@ from shampoo_queue.contract.errors import (
     Unauthenticated,
     Unavailable,
 )
+from shampoo_queue.contract.option_types import to_seconds
 from shampoo_queue.operations.admin.registry import RegistryOperations
 from shampoo_queue.operations.calls.arguments import is_number
 from shampoo_queue.operations.calls.caller import Caller, Operator
@@ -359,6 +360,7 @@ def _login_name() -> str:
 
 def check_retry_seconds(value: object) -> float:
     """Return the value of ``retry_seconds``, or raise `ConfigurationError`."""
-    if not (is_number(value) and 0 <= value <= MAX_RETRY_SECONDS):
+    seconds = to_seconds(value)
+    if not (is_number(seconds) and 0 <= seconds <= MAX_RETRY_SECONDS):
         raise ConfigurationError(f"retry_seconds must be from 0 to {MAX_RETRY_SECONDS}")
-    return value
+    return seconds

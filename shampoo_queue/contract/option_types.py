@@ -17,6 +17,18 @@ from shampoo_queue.contract.text import NO_CONTROLS, Text, encode_id
 _BYTES_PER_CHARACTER = 4
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
+Duration = float | timedelta
+"""The type of an option in seconds."""
+
+
+def to_seconds(value: Any) -> Any:
+    """Return a `timedelta` as seconds, which are an `int` if they are whole. Any other value is left to validation."""
+    if not isinstance(value, timedelta):
+        return value
+    if value.microseconds:
+        return value.total_seconds()
+    return value // timedelta(seconds=1)
+
 
 class ScriptRule(NamedTuple):
     """What a script accepts, which it must check itself because any Redis client can call it.
@@ -95,7 +107,7 @@ class Seconds(OptionType):
 
     @property
     def annotation(self) -> Any:
-        return Annotated[float, Field(ge=self.minimum, le=self.maximum)]
+        return Annotated[float, Field(ge=self.minimum, le=self.maximum), BeforeValidator(to_seconds)]
 
     @property
     def script_rule(self) -> ScriptRule:

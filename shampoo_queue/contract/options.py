@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import Any, Protocol, TypedDict
 
 from shampoo_queue.contract.limits import limit
-from shampoo_queue.contract.option_types import Integer, JobIds, Name, OptionType, Seconds, Time
+from shampoo_queue.contract.option_types import Duration, Integer, JobIds, Name, OptionType, Seconds, Time
 
 
 @dataclass(frozen=True)
@@ -100,6 +100,8 @@ class JobReference(Protocol):
 class JobOptions(TypedDict, total=False):
     """The options that every way of enqueueing a job accepts. `None` counts as omitted.
 
+    Options in seconds also take a `timedelta`.
+
     Attributes:
         priority: From -100 to 100, by default 0. Higher goes first within the project, on every attempt.
         delay_seconds: How long until the job becomes claimable, up to a year.
@@ -118,9 +120,9 @@ class JobOptions(TypedDict, total=False):
     """
 
     priority: int | None
-    delay_seconds: float | None
+    delay_seconds: Duration | None
     run_at: datetime | None
-    ttl_seconds: float | None
+    ttl_seconds: Duration | None
     max_attempts: int | None
     group: str | None
     group_limit: int | None

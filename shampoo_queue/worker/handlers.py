@@ -6,10 +6,12 @@ import inspect
 import pickle
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import Any, Literal, NamedTuple, TypedDict
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.contract.validation import MORE_ATTEMPTS_HINT
 from shampoo_queue.jitter import uniform
 from shampoo_queue.operations.calls.arguments import check_integer, is_integer, is_number
@@ -29,7 +31,7 @@ PROCESS_OPTIONS = ("max_jobs_per_child", "max_memory_mb")
 
 
 class ExecutionOptions(TypedDict, total=False):
-    """How a worker runs the jobs of one kind.
+    """How a worker runs the jobs of one kind. Options in seconds also take a `timedelta`.
 
     Attributes:
         runs_in: ``"async"`` (the default for ``async def``), ``"thread"`` (the default for ``def``) or
@@ -50,9 +52,9 @@ class ExecutionOptions(TypedDict, total=False):
 
     runs_in: RunsIn | None
     concurrency: int
-    lease_seconds: int
-    time_limit: float | None
-    backoff: Sequence[float]
+    lease_seconds: int | timedelta
+    time_limit: Duration | None
+    backoff: Sequence[Duration]
     retry_on: ExceptionClasses | None
     no_retry_on: ExceptionClasses | None
     max_jobs_per_child: int | None
@@ -103,7 +105,7 @@ class Handler:
     lease_seconds: int = contract.limit("lease_default")
     time_limit: float | None = None
     attempts: int = contract.limit("attempts")
-    backoff: Sequence[float] = DEFAULT_BACKOFF
+    backoff: Sequence[Duration] = DEFAULT_BACKOFF
     max_jobs_per_child: int | None = None
     max_memory_mb: int | None = None
     retry_on: ExceptionClasses | None = None
@@ -119,6 +121,8 @@ class Handler:
             self._check_function()
         except InvalidArgument as error:
             raise ConfigurationError(f"handler for {contract.safe_name(self.kind)}: {error.message}") from None
+        self.lease_seconds = to_seconds(self.lease_seconds)
+        self.time_limit = to_seconds(self.time_limit)
         self.backoff = tuple(self.backoff)
         self.usable_lease_seconds = self.lease_seconds - min(LEASE_MARGIN_SECONDS, self.lease_seconds / 10)
 
@@ -149,6 +153,8 @@ class Handler:
 
 def check_handler_options(options: Mapping[str, Any]) -> None:
     """Check each of the `HandlerOptions` that is given, by itself. Raises `InvalidArgument`."""
+    durations = {name: to_seconds(options[name]) for name in ("lease_seconds", "time_limit") if name in options}
+    options = {**options, **durations}
     max_attempts = contract.limit("attempts")
     attempts = options.get("attempts")
     if is_integer(attempts) and attempts > max_attempts:
@@ -195,16 +201,18 @@ def _require_importable(retry_filter: RetryFilter) -> None:
             raise InvalidArgument(f"runs_in='process' needs the class {name} at the top level of a module") from None
 
 
-def backoff_seconds(backoff: Sequence[float], attempt: int) -> float:
+def backoff_seconds(backoff: Sequence[Duration], attempt: int) -> float:
     """Return the jittered delay after a failed attempt, counted from 1. The last value of ``backoff`` repeats."""
     if not backoff:
         return 0.0
     step = min(attempt, len(backoff))
-    return backoff[step - 1] * uniform(1 - JITTER, 1 + JITTER)
+    seconds: float = to_seconds(backoff[step - 1])
+    return seconds * uniform(1 - JITTER, 1 + JITTER)
 
 
 def _is_duration(value: object) -> bool:
-    return is_number(value) and 0 <= value <= MAX_BACKOFF_SECONDS
+    seconds = to_seconds(value)
+    return is_number(seconds) and 0 <= seconds <= MAX_BACKOFF_SECONDS
 
 
 def is_importable(function: object) -> bool:

@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Literal
 from shampoo_queue.client import Client
 from shampoo_queue.contract import AttemptError, JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import check_progress, encode_job_options, is_number
 from shampoo_queue.trace import decode_fields
 
@@ -44,20 +45,24 @@ class Decision(Exception):
         self,
         reason: str = "",
         *,
-        delay_seconds: float = 0.0,
+        delay_seconds: Duration = 0.0,
         error: AttemptError | None = None,
-        group_delay_seconds: float = 0.0,
+        group_delay_seconds: Duration = 0.0,
     ) -> None:
-        if isinstance(reason, (int, float)):
+        if isinstance(reason, Duration | int):
             raise TypeError("the first argument is the reason: pass a delay as delay_seconds=")
-        for name, seconds in (("delay_seconds", delay_seconds), ("group_delay_seconds", group_delay_seconds)):
-            if not (is_number(seconds) and 0 <= seconds <= MAX_DELAY):
-                raise ValueError(f"{name} must be a number from 0 to {MAX_DELAY:,}")
         super().__init__(reason)
         self.reason = reason
-        self.delay_seconds = delay_seconds
+        self.delay_seconds = _check_delay("delay_seconds", delay_seconds)
         self.error = error
-        self.group_delay_seconds = group_delay_seconds
+        self.group_delay_seconds = _check_delay("group_delay_seconds", group_delay_seconds)
+
+
+def _check_delay(name: str, delay: Duration) -> float:
+    seconds = to_seconds(delay)
+    if not (is_number(seconds) and 0 <= seconds <= MAX_DELAY):
+        raise ValueError(f"{name} must be a number from 0 to {MAX_DELAY:,}")
+    return seconds
 
 
 class Fail(Decision):
@@ -72,7 +77,7 @@ class Fail(Decision):
     action = "fail"
 
     def __init__(
-        self, reason: str = "", *, error: AttemptError | None = None, group_delay_seconds: float = 0.0
+        self, reason: str = "", *, error: AttemptError | None = None, group_delay_seconds: Duration = 0.0
     ) -> None:
         super().__init__(reason=reason, error=error, group_delay_seconds=group_delay_seconds)
 
@@ -116,11 +121,11 @@ class Defer(Decision):
         self,
         reason: str = "",
         *,
-        delay_seconds: float = 0.0,
+        delay_seconds: Duration = 0.0,
         group: str | None = None,
         group_limit: int | None = None,
         error: AttemptError | None = None,
-        group_delay_seconds: float = 0.0,
+        group_delay_seconds: Duration = 0.0,
     ) -> None:
         try:
             encode_job_options({"group": group, "group_limit": group_limit})

@@ -9,11 +9,12 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from copy import copy
 from dataclasses import replace
-from typing import Any, TypeVar, Unpack
+from typing import Any, TypeVar, Unpack, cast
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import JobOptions, limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations import schedules
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.jobs.claim_spec import check_projects
@@ -57,13 +58,17 @@ class Worker:
         *,
         concurrency: int | None = None,
         projects: Sequence[str] | None = None,
-        grace_seconds: float = 30.0,
+        grace_seconds: Duration = 30.0,
         claim_ahead: bool = True,
     ) -> None:
         self._handlers: dict[str, Handler] = {}
         self._schedules: dict[str, dict[str, Any]] = {}
         self._defaults = RunOptions(
-            concurrency, grace_seconds, self._schedules.values(), parse_projects(projects), claim_ahead=claim_ahead
+            concurrency,
+            to_seconds(grace_seconds),
+            self._schedules.values(),
+            parse_projects(projects),
+            claim_ahead=claim_ahead,
         )
         self._hooks = Hooks()
         self.enqueue_hooks: EnqueueHooks | None = None  # an app's, because `shampoo work` opens its own connection
@@ -84,7 +89,7 @@ class Worker:
         """
 
         def register(function: HandlerFunction) -> HandlerFunction:
-            handler = Handler(kind, function, **options)
+            handler = Handler(kind, function, **cast(dict[str, Any], options))
             if kind in self._handlers:
                 raise ConfigurationError(f"kind {safe_name(kind)} already has a handler")
             self._handlers[kind] = handler
@@ -197,7 +202,7 @@ class Worker:
         concurrency: int | None = None,
         projects: Sequence[str] | None = None,
         burst: bool = False,
-        grace_seconds: float | None = None,
+        grace_seconds: Duration | None = None,
         claim_ahead: bool | None = None,
         signals: bool = True,
         on_stuck: Callable[[], None] | None = None,
@@ -234,7 +239,7 @@ class Worker:
             holder=holder,
             concurrency=concurrency,
             burst=burst,
-            grace_seconds=grace_seconds,
+            grace_seconds=to_seconds(grace_seconds),
             claim_ahead=claim_ahead,
         )
         functions = [*self._hooks.on_startup, *(handler.function for handler in self._handlers.values())]
@@ -262,7 +267,7 @@ class Worker:
         concurrency: int | None = None,
         projects: Sequence[str] | None = None,
         burst: bool = False,
-        grace_seconds: float | None = None,
+        grace_seconds: Duration | None = None,
         claim_ahead: bool | None = None,
         signals: bool = False,
     ) -> Stats:
@@ -274,7 +279,7 @@ class Worker:
             holder=holder,
             concurrency=concurrency,
             burst=burst,
-            grace_seconds=grace_seconds,
+            grace_seconds=to_seconds(grace_seconds),
             claim_ahead=claim_ahead,
         )
         async with self._hooks.async_lifespan():

@@ -1,11 +1,11 @@
 """`App(defaults=...)`, and options that are rejected."""
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
 
-from shampoo_queue import App, ConfigurationError, JobDefaults, JobFailed
+from shampoo_queue import App, ConfigurationError, Defer, JobDefaults, JobFailed, current_job
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.options import JOB_OPTIONS, SCHEDULE_OPTIONS
 
@@ -86,3 +86,24 @@ def test_rejected_decoration_registers_nothing(app: App, settings: Any, message:
     with pytest.raises((ConfigurationError, InvalidArgument), match=message):
         app.job(**{"cron": "* * * * *", **settings})(break_down)
     assert app.job(cron="* * * * *")(break_down).kind == "break_down"
+
+
+def test_options_in_seconds_take_a_timedelta() -> None:
+    minute = timedelta(minutes=1)
+    app = App(defaults={"time_limit": minute, "ttl_seconds": 9 * minute}, unknown_argument_seconds=minute)
+
+    @app.job(backoff=[minute], lease_seconds=minute)
+    def wait() -> None:
+        if current_job().attempts == 1:
+            raise ValueError
+        raise Defer(delay_seconds=3 * minute)
+
+    with app.testing() as inline:
+        handle = wait.options(delay_seconds=1.5 * minute).enqueue()
+        delays = []
+        for seconds in (0, 91, 73):
+            inline.drain(seconds=seconds)
+            job = handle.info()
+            assert job.due_at
+            delays.append((job.due_at - job.changed_at).total_seconds())
+    assert delays == [90, pytest.approx(60, rel=0.21), 180]

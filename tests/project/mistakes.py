@@ -4,8 +4,6 @@ Nothing here runs. In `make check`, strict mypy reports each `type: ignore` that
 one of these lines is accepted.
 """
 
-from datetime import timedelta
-
 from shampoo_queue import App, AsyncClient, Client, Event, JobHandle, Shampoo
 from shampoo_queue.worker import JobResult, Worker
 
@@ -39,7 +37,7 @@ def misspelled_options(client: Client, app: App, worker: Worker) -> None:
 
 
 def wrong_types(client: Client, async_client: AsyncClient, handle: JobHandle[int]) -> None:
-    client.enqueue(kind="k", delay_seconds=timedelta(minutes=1))  # type: ignore[arg-type]
+    client.enqueue(kind="k", delay_seconds="1h")  # type: ignore[arg-type]
     client.enqueue(kind="k", run_at="tomorrow")  # type: ignore[arg-type]
     client.complete("a job ID")  # type: ignore[arg-type]
     async_client.job_claim()  # type: ignore[unused-coroutine]
