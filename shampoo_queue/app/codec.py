@@ -77,7 +77,7 @@ class _Formats(NamedTuple):
     is_exact_argument: dict[str, Predicate]
     result: _Format
     is_exact_result: Predicate
-    returns_none: bool
+    hints: dict[str, Any]  # of the parameters that have one, and of "return"
 
 
 class Codec:
@@ -123,7 +123,7 @@ class Codec:
             advice = "annotate it with types that pydantic can convert to JSON, available at module level at run time"
             raise ConfigurationError(f"job {self._name}: {problem}: {advice}") from None
         is_exact = {name: build_exact_test(hints.get(name, Any)) for name in fields}
-        return _Formats(arguments, is_exact, result, build_exact_test(returns), returns in (type(None), Any))
+        return _Formats(arguments, is_exact, result, build_exact_test(returns), hints)
 
     def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
         """Return the payload for a call. Raises `InvalidArgument` unless the job would receive the same arguments."""
@@ -135,7 +135,7 @@ class Codec:
 
         def check(received: dict[str, Any]) -> None:
             for name, value in arguments.items():
-                check_same(value, received[name], name)
+                check_same(value, received[name], name, formats.hints.get(name))
 
         try:
             if all(formats.is_exact_argument[name](value) for name, value in arguments.items()):
@@ -183,7 +183,8 @@ class Codec:
     def encode_result(self, value: object) -> Result | None:
         """Return the result to store, if any. Raises `Fail`, because a retry would repeat the job's side effects."""
         formats = self._formats
-        if value is None and formats.returns_none:
+        hint = formats.hints.get("return", Any)
+        if value is None and hint in (type(None), Any):
             return None
         if inspect.iscoroutine(value):
             value.close()
@@ -192,7 +193,7 @@ class Codec:
             if formats.is_exact_result(value):
                 text = formats.result.dump(value)
             else:
-                text = formats.result.encode(value, lambda received: check_same(value, received, "return value"))
+                text = formats.result.encode(value, lambda received: check_same(value, received, "return value", hint))
         except Exception as error:
             raise Fail(f"invalid result of {self._name}: {_describe(error, 'return value')}") from None
         return None if text == "null" else Result(text)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import dataclasses
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, time
 from decimal import Decimal
+from functools import lru_cache
 from types import NoneType, UnionType
-from typing import Any, Union, get_args, get_origin
+from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 from pydantic import BaseModel
 
@@ -50,31 +52,75 @@ def build_exact_test(hint: Any) -> Predicate:
     return lambda _value: False
 
 
-def check_same(sent: Any, received: Any, path: str) -> None:
-    """Raise `ChangedValue` unless the values are equal, with the same types and the same fields set at every level."""
+def check_same(sent: Any, received: Any, path: str, hint: Any = Any) -> None:
+    """Raise `ChangedValue` unless the values are equal, with the same types and the same fields set at every level.
+
+    Three conversions count as the same: an `int` to a `float`, a subclass of `str` or `int` to its base, and a tuple to
+    a list where ``hint``, the value's annotation, has a `Sequence`.
+    """
+    if type(sent) is tuple and type(received) is list and Sequence in map(_get_class, _list_alternatives(hint)):
+        sent = list(sent)
     if type(sent) is not type(received):
         _check_conversion(sent, received, path)
     elif isinstance(sent, BaseModel):
         _check_model(sent, received, path)
     elif dataclasses.is_dataclass(sent):
+        hints = _get_field_hints(type(sent))
         for field in dataclasses.fields(sent):
             if field.init or field.compare:
-                check_same(getattr(sent, field.name, None), getattr(received, field.name, None), f"{path}.{field.name}")
+                values = getattr(sent, field.name, None), getattr(received, field.name, None)
+                check_same(*values, f"{path}.{field.name}", hints.get(field.name))
     elif isinstance(sent, Mapping):
         _check_members(sent, received, f"a key of {path}")
+        item_hints = _list_item_hints(hint)
         for key, value in sent.items():
-            check_same(value, received[key], f"{path}[...]")
+            check_same(value, received[key], f"{path}[...]", item_hints)
     elif isinstance(sent, set | frozenset):
         _check_members(sent, received, f"a member of {path}")
     elif isinstance(sent, list | tuple | deque) and len(sent) == len(received):
+        item_hints = _list_item_hints(hint)
         for index, value in enumerate(sent):
-            check_same(value, received[index], f"{path}[{index}]")
+            check_same(value, received[index], f"{path}[{index}]", item_hints)
     elif not _is_equal(sent, received):
         raise _describe_change(sent, path)
 
 
+def _get_class(hint: Any) -> Any:
+    return get_origin(hint) or hint
+
+
+def _list_alternatives(hint: Any) -> list[Any]:
+    """Return the members of a union or of a list of annotations, without their `Annotated`."""
+    if get_origin(hint) is Annotated:
+        return _list_alternatives(get_args(hint)[0])
+    if get_origin(hint) in (Union, UnionType):
+        hint = list(get_args(hint))
+    if isinstance(hint, list):
+        return [alternative for member in hint for alternative in _list_alternatives(member)]
+    return [hint]
+
+
+def _list_item_hints(hint: Any) -> list[Any]:
+    """Return the annotations that the items of a container may have, such as `int` for ``list[int] | None``."""
+    item_hints: list[Any] = []
+    for alternative in _list_alternatives(hint):
+        item_hints += get_args(alternative) or _get_field_hints(alternative).values()
+    return item_hints
+
+
+@lru_cache(maxsize=1024)
+def _get_field_hints(cls: Any) -> dict[str, Any]:
+    """Return the annotations of a dataclass, `TypedDict` or named tuple, and none for anything else."""
+    with suppress(NameError, TypeError):
+        return get_type_hints(cls)
+    return {}
+
+
 def _check_conversion(sent: object, received: object, path: str) -> None:
     if type(sent) is int and type(received) is float and sent == received:
+        return
+    is_subclass = type(received) in (str, int) and isinstance(sent, type(received))
+    if is_subclass and not isinstance(sent, bool) and sent == received:  # such as Django's SafeString, or a StrEnum
         return
     if isinstance(sent, float) and not math.isfinite(sent):
         remedy = "in a model, also set ser_json_inf_nan='strings'"
@@ -93,8 +139,8 @@ def _check_conversion(sent: object, received: object, path: str) -> None:
 
 def _check_model(sent: BaseModel, received: BaseModel, path: str) -> None:
     model = type(sent)
-    for name in model.model_fields:  # vars() does not warn about deprecated fields
-        check_same(vars(sent).get(name), vars(received).get(name), f"{path}.{name}")
+    for name, field in model.model_fields.items():  # vars() does not warn about deprecated fields
+        check_same(vars(sent).get(name), vars(received).get(name), f"{path}.{name}", field.annotation)
     check_same(sent.model_extra, received.model_extra, f"{path}.model_extra")
     if sent.model_fields_set != received.model_fields_set:
         problem = "it would arrive with other fields set"

@@ -1,7 +1,7 @@
 """An argument or result arrives as it was sent, or is refused."""
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
@@ -246,7 +246,8 @@ REFUSED: list[tuple[Any, Any, str]] = [
     (Any, object(), "cannot be sent as JSON"),
     (int, True, "bool would arrive as int"),
     (list[int], ["1"], "str would arrive as int"),
-    (int, Level.LOW, "Level would arrive as int"),
+    (list[int], (1,), "tuple would arrive as list"),
+    (Sequence[Any], [(1,)], "tuple would arrive as list"),
     (float, 2**53 + 1, "int would arrive as float"),
     (str, "\ud800", "cannot be sent as JSON"),
     (Annotated[str, AfterValidator(str.strip)], " a", "validators"),
@@ -287,6 +288,38 @@ def test_value_is_refused(app: App, annotation: Any, value: Any, message: str) -
 
 def test_int_may_arrive_as_a_declared_float(app: App) -> None:
     assert repr(app.job(echo_of(list[float])).enqueue([1]).result()) == "[1.0]"
+
+
+class Markup(str):
+    __slots__ = ()
+
+
+class Tagged(BaseModel):
+    tags: Sequence[str]
+
+
+@dataclass
+class Listed:
+    tags: "Sequence[str]"
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "received"),
+    [
+        (str, Markup("<p>"), "<p>"),
+        (None, {Markup("a"): [Markup("b"), Level.LOW]}, {"a": ["b", 1]}),
+        (int, Level.LOW, 1),
+        (Sequence[int], (1, 2), [1, 2]),
+        (Annotated[Sequence[Sequence[int]], Field(max_length=9)] | None, ((1,), [2]), [[1], [2]]),
+        (dict[str, Sequence[int]], {"a": (1,)}, {"a": [1]}),
+        (Tagged, Tagged(tags=("a",)), Tagged(tags=["a"])),
+        (Listed, Listed(("a",)), Listed(["a"])),
+    ],
+)
+def test_value_may_arrive_as_the_plain_type_that_its_annotation_allows(
+    app: App, annotation: Any, value: Any, received: Any
+) -> None:
+    assert describe(app.job(echo_of(annotation)).enqueue(value).result()) == describe(received)
 
 
 def test_refused_call_creates_none_of_a_large_batch(app: App) -> None:
