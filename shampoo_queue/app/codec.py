@@ -17,7 +17,9 @@ from shampoo_queue.app import records
 from shampoo_queue.app.comparison import ChangedValue, Predicate, build_exact_test, check_same
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.operations.jobs.outcomes import check_result
 from shampoo_queue.worker import Fail, Result
+from shampoo_queue.worker.results import Unstored
 
 _UNKNOWN_NAME_ERRORS = ("extra_forbidden", "unexpected_keyword_argument")
 
@@ -180,7 +182,7 @@ class Codec:
             if records.has_dropped_field(value, sent.get(name)):
                 raise UnknownArgument(f"this worker's {self._name}() does not know a field in the argument {name!r}")
 
-    def encode_result(self, value: object) -> Result | None:
+    def encode_result(self, value: object) -> Result | Unstored | None:
         """Return the result to store, if any. Raises `Fail`, because a retry would repeat the job's side effects."""
         formats = self._formats
         hint = formats.hints.get("return", Any)
@@ -189,6 +191,8 @@ class Codec:
         if inspect.iscoroutine(value):
             value.close()
             raise Fail(f"{self._name} returned a coroutine: await it, and use async def in the job's decorators too")
+        if "return" not in formats.hints:
+            return self._encode_unannotated(value)
         try:
             if formats.is_exact_result(value):
                 text = formats.result.dump(value)
@@ -197,6 +201,17 @@ class Codec:
         except Exception as error:
             raise Fail(f"invalid result of {self._name}: {_describe(error, 'return value')}") from None
         return None if text == "null" else Result(text)
+
+    def _encode_unannotated(self, value: object) -> Result | Unstored:
+        """Store what JSON can hold, such as a list for a tuple. The work is done, and often nobody reads the result."""
+        try:
+            text = self._formats.result.dump(value)
+        except Exception as error:
+            return Unstored(f"{type(value).__name__} cannot be converted to JSON ({type(error).__name__})")
+        try:
+            return Result(check_result(text))
+        except InvalidArgument as error:
+            return Unstored(error.detail)
 
     def decode_result(self, text: str) -> Any:
         """Convert a stored result to the return type."""

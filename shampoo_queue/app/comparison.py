@@ -65,7 +65,8 @@ def check_same(sent: Any, received: Any, path: str, hint: Any = Any) -> None:
     elif isinstance(sent, BaseModel):
         _check_model(sent, received, path)
     elif dataclasses.is_dataclass(sent):
-        hints = _get_field_hints(type(sent))
+        cls: type = type(sent)
+        hints = _get_field_hints(cls)
         for field in dataclasses.fields(sent):
             if field.init or field.compare:
                 values = getattr(sent, field.name, None), getattr(received, field.name, None)

@@ -124,6 +124,7 @@ class JobHandle(Generic[R]):
 
         Raises:
             JobFailed: The job failed, ran out of attempts or was cancelled.
+            ResultNotStored: It completed, but JSON cannot hold what its unannotated function returned.
             TimeoutError: It did not end within `timeout` seconds. The job itself is unaffected.
         """
         if self._connection.inline:

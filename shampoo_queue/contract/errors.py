@@ -362,6 +362,10 @@ class JobFailed(ShampooError):
         return summary
 
 
+class ResultNotStored(ShampooError):
+    """A job completed, but its function, which has no return annotation, returned something that JSON cannot hold."""
+
+
 class ConfigurationError(ShampooError):
     """A URL, profile or option is invalid."""
 

@@ -354,7 +354,7 @@ class JobInfo(ToolReply):
         start_by: When its `ttl_seconds` end. It fails then, unless it has used an attempt.
         changed_at: When its state last changed, so for a finished job when it finished.
         last_event: The ID of its latest event.
-        reason: Why the job failed.
+        reason: Why the job failed, or why a completed job has no result.
         last_error: A summary of why the job failed or is back in the queue.
         result: The JSON text that the job was completed with.
         errors: The last five errors recorded for its attempts, oldest first.

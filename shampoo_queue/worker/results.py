@@ -10,9 +10,15 @@ from typing import Literal, NamedTuple
 from shampoo_queue.contract import AttemptError, JobClaimResult, limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.arguments import encode_json
-from shampoo_queue.operations.jobs.outcomes import COMPLETE, JobOutcome, check_result
+from shampoo_queue.operations.jobs.outcomes import COMPLETE, RESULT_NOT_STORED, JobOutcome, check_result
 from shampoo_queue.worker.handlers import RETRY_ALL, Handler, RetryFilter, backoff_seconds
 from shampoo_queue.worker.job import Decision, Result
+
+
+class Unstored(NamedTuple):
+    """Stands for a return value that cannot be stored. The job completes, and keeps the problem as its reason."""
+
+    problem: str
 
 
 class HandlerResult(NamedTuple):
@@ -41,6 +47,8 @@ class HandlerResult(NamedTuple):
         """Convert a return value. One that cannot be stored fails the job: a retry would repeat its side effects."""
         if value is None:
             return _COMPLETE
+        if isinstance(value, Unstored):
+            return cls("complete", reason=f"{RESULT_NOT_STORED}: {value.problem}")
         if inspect.iscoroutine(value):
             value.close()
         try:
@@ -101,7 +109,7 @@ class HandlerResult(NamedTuple):
     def to_outcome(self, claim: JobClaimResult, handler: Handler) -> JobOutcome:
         """Return the outcome to record. Both the handler's ``attempts`` and the job's own limit apply."""
         if self.action == "complete":
-            return JobOutcome(claim, "completed", self.result_ref, result_json=self.result)
+            return JobOutcome(claim, "completed", self.result_ref, self.reason, result_json=self.result)
         reason = self.reason
         delay = self.delay_seconds
         if self.action == "defer":

@@ -17,7 +17,7 @@ import pytest
 from pydantic import BaseModel, Field, field_validator
 
 from shampoo_queue import App, ConfigurationError, JobFailed, ToolError, current_job
-from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.errors import InvalidArgument, ResultNotStored
 from shampoo_queue.worker.inline import InlineWorker
 from tests.app.helpers import echo_of
 
@@ -105,10 +105,31 @@ def test_bad_payload_fails_at_once_and_names_fields_but_not_values(app: App) -> 
 
 
 def test_bad_result_is_not_retried(app: App) -> None:
-    handle = app.job(kind="odd")(lambda: object()).enqueue()
+    def odd() -> Any:
+        return object()
+
+    handle = app.job(odd).enqueue()
     with pytest.raises(JobFailed, match="invalid result"):
         handle.result()
     assert handle.info().attempts == 1
+
+
+@pytest.mark.parametrize(
+    ("value", "stored"),
+    [((1, {2}), [1, [2]]), ({7: Decimal("1.50")}, {"7": "1.50"}), (datetime(2026, 1, 2), "2026-01-02T00:00:00")],
+)
+def test_unannotated_result_is_stored_as_json_can_hold_it(app: App, value: object, stored: object) -> None:
+    assert app.job(kind="loose")(lambda: value).enqueue().result() == stored
+
+
+@pytest.mark.parametrize(
+    ("value", "problem"), [([object()], "cannot be converted"), ("x" * 2**20, "limit")], ids=[0, 1]
+)
+def test_job_completes_although_its_unannotated_result_cannot_be_stored(app: App, value: object, problem: str) -> None:
+    handle = app.job(kind="loose")(lambda: value).enqueue()
+    with pytest.raises(ResultNotStored, match=f"has completed, but the result was not stored: .*{problem}"):
+        handle.result()
+    assert (handle.info().status, handle.info().attempts) == ("completed", 1)
 
 
 def test_none_is_not_stored(app: App) -> None:

@@ -19,6 +19,7 @@ from typing_extensions import TypedDict
 from shampoo_queue.app.codec import Codec
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.worker import Fail
+from shampoo_queue.worker.results import Unstored
 from tests.app.helpers import describe, echo_of
 
 examples = settings(
@@ -158,5 +159,6 @@ def test_value_arrives_unchanged_or_is_refused(shape: Shape, data: st.DataObject
     except Fail:
         assert not shape.ordinary
     else:
+        assert not isinstance(result, Unstored)
         assert matches(sent, describe(receiver.decode_result(result.json_text if result else "null")))
     assert describe(value) == sent

@@ -279,7 +279,7 @@ def test_value_is_refused(app: App, annotation: Any, value: Any, message: str) -
     def produce() -> Any:
         return value
 
-    produce.__annotations__ = {"return": annotation} if annotation else {}
+    produce.__annotations__ = {"return": annotation or Any}
     handle = app.job(produce).enqueue()
     with pytest.raises(JobFailed, match=f"return value.*{message}"):
         handle.result()

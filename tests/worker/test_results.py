@@ -9,6 +9,7 @@ import pytest
 from shampoo_queue import JobFailed
 from shampoo_queue.contract import limit
 from shampoo_queue.worker import Fail, Job, Release, Result, Worker
+from shampoo_queue.worker.results import Unstored
 from tests.worker.handlers import ERRORS, Gate
 from tests.worker.helpers import Harness, each_pool, make_worker
 
@@ -161,3 +162,12 @@ def test_time_limit_stores_the_stack(harness: Harness, gate: Gate, pool: str) ->
     harness.burst(make_worker(pool, attempts=1, time_limit=0.1))
     (error,) = harness.job(job_id).errors
     assert error.type == "TimeLimitExceeded" and "File " in error.detail
+
+
+def test_worker_warns_of_a_result_that_was_not_stored(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
+    worker = Worker()
+    worker.handles("k")(lambda _job: Unstored("it is a socket"))
+    job_id = harness.create()
+    assert harness.burst(worker).completed == 1
+    assert f"job {job_id} has completed, but the result was not stored: it is a socket" in caplog.messages
+    assert harness.job(job_id).reason == "the result was not stored: it is a socket"

@@ -30,6 +30,7 @@ from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.operations.jobs.leases import require_fence
 
 NO_CLAIM = ("0",)  # Takes the place of a `ClaimSpec` in a call that only records outcomes.
+RESULT_NOT_STORED = "the result was not stored"  # how the only reason begins that a completed job keeps
 
 FinishResult = JobCompleteResult | JobReleaseResult
 _RESULTS = TypeAdapter(list[Annotated[FinishResult, Field(discriminator="state")]])
@@ -145,6 +146,8 @@ def outcome_options(item: JobOutcome) -> Fields:
     if item.outcome == "completed":
         if item.result_json is not None:
             options["result"] = check_result(item.result_json)
+        if str(item.reason).startswith(RESULT_NOT_STORED):
+            options["reason"] = encode_reason(item.reason)
         return options
     if item.outcome in ("released", "deferred"):
         options |= encode_job_options({name: getattr(item, name) for name in ("delay_seconds", "group", "group_limit")})

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, JobInfo, limit, safe_name
-from shampoo_queue.contract.errors import InvalidArgument, JobFailed, Unavailable
+from shampoo_queue.contract.errors import InvalidArgument, JobFailed, ResultNotStored, Unavailable
 from shampoo_queue.jitter import uniform
 from shampoo_queue.operations.calls.arguments import is_number, is_unicode
 from shampoo_queue.operations.calls.caller import Caller
@@ -181,11 +181,14 @@ def result(caller: Caller, job_id: str, *, timeout: float | None = None) -> Oper
 
     Raises:
         JobFailed: The job failed, was cancelled, ran out of attempts or was quarantined.
+        ResultNotStored: The job completed, but its function returned something that could not be stored.
     """
     job = yield from wait(caller, job_id, timeout=timeout)
     if job.status == "completed":
         if job.result:
             return json.loads(job.result)  # orjson would round large integers
+        if job.reason:
+            raise ResultNotStored(f"job {job.job_id} has completed, but {job.reason}")
         return job.result_ref or None
     reason = job.reason or job.result_ref or _DEFAULT_REASONS.get(job.status, "no reason was given")
     raise JobFailed(job.job_id, job.status, reason, job.errors[-1] if job.errors else None)
