@@ -24,7 +24,8 @@ DEFAULT_CONCURRENCY = 8
 MAX_CONCURRENCY = 10_000
 MAX_RECYCLE_LIMIT = 10_000_000
 LEASE_MARGIN_SECONDS = 0.5  # allows for clock drift and for stopping the handler
-DEFAULT_BACKOFF = (1.0, 2.0, 4.0, 8.0)
+# The five default attempts span 18 minutes, which outlasts a deploy or the restart of a database.
+DEFAULT_BACKOFF = (5.0, 30.0, 180.0, 900.0)
 JITTER = 0.2
 MAX_BACKOFF_SECONDS = round(contract.limit("delay") / (1 + JITTER))
 PROCESS_OPTIONS = ("max_jobs_per_child", "max_memory_mb")
@@ -41,7 +42,8 @@ class ExecutionOptions(TypedDict, total=False):
         lease_seconds: Lease duration, by default 300. The lease is renewed for as long as the handler runs.
         time_limit: Seconds after which the handler counts as having raised `TimeoutError`, and is cancelled or killed.
             A thread, or a task that ignores cancellation, sees `Job.lost` and is replaced if it does not return.
-        backoff: Seconds before each retry, by default 1, 2, 4 and 8, with 20% jitter. The last value repeats.
+        backoff: Seconds before each retry, with 20% jitter. The last value repeats. By default 5 s, 30 s, 3 min and
+            15 min.
         retry_on: An exception class, or a list of them. Only these and their subclasses are retried, and any other
             exception fails the job at once. By default all are retried. `Fail`, `Release` and `Defer` keep their
             meaning, and a job whose process dies is always retried.

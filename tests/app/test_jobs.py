@@ -204,7 +204,8 @@ def test_traceback_starts_in_the_application(app: App) -> None:
 def test_timeout_names_the_error_of_a_job_that_is_being_retried(app: App, inline: InlineWorker) -> None:
     handle = app.job(kind="divide", backoff=[3600])(lambda: 1 / 0).enqueue()
     inline.drain(seconds=1)
-    with pytest.raises(TimeoutError, match="attempt 1 failed with ZeroDivisionError"):
+    due_at = f"{handle.info().due_at:%Y-%m-%d %H:%M:%S} UTC"
+    with pytest.raises(TimeoutError, match=f"attempt 1 failed with ZeroDivisionError.*next attempt is due at {due_at}"):
         app.client.result(handle.job_id, timeout=0)
 
 

@@ -50,7 +50,7 @@ def test_any_exception_is_recorded_and_frees_its_slot(harness: Harness, pool: st
         assert len(reason) <= limit("reason")
 
 
-@pytest.mark.parametrize("options, delays", [({}, [1, 2, 4, 8]), ({"backoff": [3, 9]}, [3, 9, 9, 9])])
+@pytest.mark.parametrize("options, delays", [({}, [5, 30, 180, 900]), ({"backoff": [3, 9]}, [3, 9, 9, 9])])
 def test_retries_back_off_with_jitter_and_then_fail(
     harness: Harness, options: dict[str, Any], delays: list[int]
 ) -> None:

@@ -170,7 +170,10 @@ def _describe(job: JobInfo) -> str:
     """Say why a job may not have ended yet."""
     if job.errors:
         last = job.errors[-1]
-        return f"it is {job.status}, and attempt {last.attempt} failed with {last.type}: {last.message}"
+        failure = f"it is {job.status}, and attempt {last.attempt} failed with {last.type}: {last.message}"
+        if job.status == "retrying" and job.due_at:
+            return f"{failure}; the next attempt is due at {job.due_at:%Y-%m-%d %H:%M:%S} UTC"
+        return failure
     if job.status == "queued":
         return f"it is queued: is a worker running for kind {safe_name(job.kind)}? See: shampoo explain {job.job_id}"
     return f"it is {job.status}"
