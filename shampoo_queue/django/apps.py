@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from django.apps import AppConfig
+from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import autodiscover_modules
@@ -13,6 +14,8 @@ from django.utils.module_loading import autodiscover_modules
 from shampoo_queue.client.environment import LOCAL_SCHEMES, read_url
 from shampoo_queue.django.backend import APP_NAME, ShampooBackend
 from shampoo_queue.django.compat import task_backends
+
+LOCKING_MODES = ("IMMEDIATE", "EXCLUSIVE")  # these take the write lock at the start, and can therefore wait for it
 
 
 class ShampooConfig(AppConfig):
@@ -24,6 +27,7 @@ class ShampooConfig(AppConfig):
 
     def ready(self) -> None:
         checks.register(check_backends)
+        checks.register(check_sqlite)
         checks.register(check_deployment, deploy=True)
         autodiscover_modules("tasks")
 
@@ -45,6 +49,23 @@ def check_backends(**kwargs: Any) -> Iterator[checks.CheckMessage]:
                 f"TASKS[{backend.alias!r}] accepts any queue name, but workers know only those in task declarations.",
                 hint="List the names in QUEUES, or pass the others to shampoo_work with --queue.",
                 id="shampoo.W001",
+            )
+
+
+def check_sqlite(**kwargs: Any) -> Iterator[checks.CheckMessage]:
+    """Warn about a SQLite database in which a task's write can fail a request."""
+    if not list_backends():
+        return
+    for alias, database in settings.DATABASES.items():
+        name = str(database.get("NAME"))
+        is_in_memory = name == ":memory:" or "mode=memory" in name
+        mode = str(database.get("OPTIONS", {}).get("transaction_mode")).upper()
+        if database["ENGINE"].endswith(("sqlite3", "spatialite")) and not is_in_memory and mode not in LOCKING_MODES:
+            yield checks.Warning(
+                f"DATABASES[{alias!r}] is SQLite, and a worker writes to it beside the site. A transaction that reads "
+                "before it writes then fails with 'database is locked', without waiting.",
+                hint='Set its OPTIONS to {"transaction_mode": "IMMEDIATE", "timeout": 20}.',
+                id="shampoo.W003",
             )
 
 

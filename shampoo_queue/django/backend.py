@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Mapping, Sequence
-from functools import cache, cached_property
+from datetime import timedelta
+from functools import cache, cached_property, partial
 from typing import Any
 
 from django.apps import apps
@@ -14,7 +16,7 @@ from django.utils import timezone
 from shampoo_queue.app import App
 from shampoo_queue.client import Client
 from shampoo_queue.contract import limit
-from shampoo_queue.contract.errors import ConfigurationError, JobNotFound
+from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, JobNotFound
 from shampoo_queue.django.compat import (
     BaseTaskBackend,
     InvalidTask,
@@ -27,10 +29,14 @@ from shampoo_queue.django.compat import (
 from shampoo_queue.django.options import Options
 from shampoo_queue.django.records import UnknownTask, decode_result, encode_payload, to_aware, update_result
 from shampoo_queue.django.registry import record_task
+from shampoo_queue.django.transactions import after_commits, list_open_transactions
+from shampoo_queue.operations.jobs.creation import PreparedJob
 
 APP_NAME = "shampoo_queue.django"
 DEFAULT_ALIAS = "default"
 KIND_PREFIX = "django"
+
+log = logging.getLogger("shampoo_queue.django")
 
 
 class ShampooBackend(BaseTaskBackend):
@@ -76,7 +82,9 @@ class ShampooBackend(BaseTaskBackend):
         record_task(task)
 
     def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
-        """Create the task's job at once, even inside a transaction.
+        """Create the task's job: at once, or when the open transactions have committed.
+
+        The result has its final ID either way. An error after the commit is logged, because the caller has moved on.
 
         Raises:
             InvalidArgument: The arguments exceed 1 MiB or contain NaN, or `run_after` is more than a year away.
@@ -100,15 +108,32 @@ class ShampooBackend(BaseTaskBackend):
             errors=[],
             worker_ids=[],
         )
-        created = self.client.enqueue(
-            kind=self.kind(task.queue_name),
-            payload=encode_payload(result),
-            priority=int(task.priority),
-            run_at=to_aware(task.run_after) if task.run_after else None,
+        run_at = to_aware(task.run_after) if task.run_after else None
+        if run_at and run_at > to_aware(now) + timedelta(seconds=limit("delay")):
+            raise InvalidArgument("run_after must be within a year")  # the server would tell only after the commit
+        job = PreparedJob(
+            kind=self.kind(task.queue_name), payload=encode_payload(result), priority=int(task.priority), run_at=run_at
         )
-        update_result(result, id=created.job_id)
-        signals.task_enqueued.send(type(self), task_result=result)
+        update_result(result, id=job.job_id)
+        databases = list_open_transactions()
+        if self.config.enqueue_on_commit and databases:
+            after_commits(databases, partial(self._create_after_commit, job, result))
+        else:
+            self._create(job)
+            signals.task_enqueued.send(type(self), task_result=result)
         return result
+
+    def _create(self, job: PreparedJob) -> None:
+        self.client.execute(job.create(self.client.caller))
+
+    def _create_after_commit(self, job: PreparedJob, result: TaskResult) -> None:
+        """Raise nothing: Django would drop the transaction's other callbacks, and with them its other tasks."""
+        try:
+            self._create(job)
+        except Exception:
+            log.exception("could not enqueue task %s (%s) after its commit", result.task.module_path, result.id)
+        else:
+            signals.task_enqueued.send_robust(type(self), task_result=result)
 
     def get_result(self, result_id: str) -> TaskResult:
         """Return a task's current result.

@@ -15,7 +15,7 @@ from shampoo_queue.worker.handlers import PROCESS_OPTIONS, check_handler_options
 
 CONNECTION_OPTIONS = ("url", "token", "profile", "principal", "project", "durability")
 HANDLER_OPTIONS = ("backoff", "concurrency", "lease_seconds", "time_limit", "runs_in", *PROCESS_OPTIONS)
-ALL_OPTIONS = (*CONNECTION_OPTIONS, "retry_seconds", "retries", *HANDLER_OPTIONS)
+ALL_OPTIONS = (*CONNECTION_OPTIONS, "retry_seconds", "enqueue_on_commit", "retries", *HANDLER_OPTIONS)
 MAX_RETRIES = limit("attempts") - 1
 
 
@@ -25,11 +25,13 @@ class Options:
 
     Attributes:
         connection: The arguments of `App`.
+        enqueue_on_commit: Whether a task waits for the transactions in which it is enqueued.
         retries: How often a task that raises is run again.
         handler: The options of `Worker.handles`.
     """
 
     connection: dict[str, Any]
+    enqueue_on_commit: bool
     retries: int
     handler: dict[str, Any]
 
@@ -46,6 +48,9 @@ class Options:
                 raise ConfigurationError(f"{name} must be a non-empty string, or None")
         if "retry_seconds" in given:
             connection["retry_seconds"] = check_retry_seconds(given["retry_seconds"])
+        enqueue_on_commit = given.get("enqueue_on_commit", True)
+        if not isinstance(enqueue_on_commit, bool):
+            raise ConfigurationError("enqueue_on_commit must be True or False")
         retries = given.get("retries", 0)
         if not is_integer(retries) or retries < 0:
             raise ConfigurationError(f"retries must be a whole number from 0 to {MAX_RETRIES}")
@@ -53,7 +58,7 @@ class Options:
             raise ConfigurationError(f"retries must be from 0 to {MAX_RETRIES}: {MORE_ATTEMPTS_HINT}")
         handler = {name: given[name] for name in HANDLER_OPTIONS if name in given}
         _check_handler(handler)
-        return cls(connection, retries, handler)
+        return cls(connection, enqueue_on_commit, retries, handler)
 
 
 def _check_handler(options: Mapping[str, Any]) -> None:

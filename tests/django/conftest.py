@@ -21,7 +21,9 @@ from tests.support.queue import Queue
 @pytest.fixture(scope="module")
 def _django() -> Iterator[None]:
     settings.configure(
-        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+        DATABASES={
+            alias: {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"} for alias in ("default", "other")
+        },
         INSTALLED_APPS=["shampoo_queue.django", "tests.django.shop"],
         LOGGING_CONFIG=None,
         TASKS=backends(),

@@ -188,9 +188,57 @@ def test_rejected_task_creates_nothing(site: Site) -> None:
     assert not site.queue.shampoo.ops.jobs().entries
 
 
-def test_enqueue_does_not_wait_for_a_transaction(site: Site) -> None:
+def list_job_ids(site: Site) -> list[str]:
+    return [job.job_id for job in site.queue.shampoo.ops.jobs().entries]
+
+
+def test_task_is_enqueued_when_every_database_has_committed(site: Site, received: list[tuple[Any, ...]]) -> None:
+    values = [1]
+    with transaction.atomic(using="other"):
+        with transaction.atomic():
+            result = site.tasks.echo.enqueue(values)
+            values.append(2)
+        assert (result.status, list_job_ids(site), received) == ("READY", [], [])
+    assert list_job_ids(site) == [result.id]
+    assert [event[0] for event in received] == ["enqueued"]
+    assert site.tasks.echo.get_result(result.id).args == [[1]]
+
+
+@pytest.mark.parametrize("database", ["default", "other"])
+def test_rollback_of_a_savepoint_or_of_one_database_creates_nothing(site: Site, database: str) -> None:
+    with transaction.atomic(), transaction.atomic(using="other"):
+        kept = site.tasks.echo.enqueue()
+        with transaction.atomic(using=database):
+            site.tasks.echo.enqueue()
+            transaction.set_rollback(True, using=database)
+    with transaction.atomic(), transaction.atomic(using="other"):
+        site.tasks.echo.enqueue()
+        transaction.set_rollback(True, using=database)
+    assert list_job_ids(site) == [kept.id]
+
+
+def test_invalid_task_is_rejected_before_the_commit(site: Site) -> None:
+    with transaction.atomic():
+        for argument in (float("nan"), "x" * 2**20):
+            with pytest.raises(InvalidArgument, match="payload"):
+                site.tasks.echo.enqueue(argument)
+        with pytest.raises(InvalidArgument, match="run_after"):
+            site.tasks.echo.using(run_after=datetime.now(UTC) + timedelta(days=400)).enqueue()
+
+
+def test_failure_after_the_commit_names_each_task(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    site.queue.shampoo.registry.revoke("web", "shop")
+    with transaction.atomic():
+        results = [site.tasks.echo.enqueue(), site.tasks.send_mail.enqueue()]
+    errors = [record.getMessage() for record in caplog.records if record.name == "shampoo_queue.django"]
+    assert errors == [
+        f"could not enqueue task {each.task.module_path} ({each.id}) after its commit" for each in results
+    ]
+
+
+def test_enqueue_on_commit_can_be_turned_off(site: Site) -> None:
+    site.configure(enqueue_on_commit=False)
     with transaction.atomic():
         result = site.tasks.echo.enqueue()
-        transaction.on_commit(site.tasks.echo.enqueue)
         transaction.set_rollback(True)
-    assert [job.job_id for job in site.queue.shampoo.ops.jobs().entries] == [result.id]
+    assert list_job_ids(site) == [result.id]

@@ -22,7 +22,7 @@ from tests.support.servers import wait_until
 pytestmark = [pytest.mark.extras, pytest.mark.integration]
 
 PAGE = "docs/how-to/django.md"
-SETTINGS, TASKS, ENQUEUE, ON_COMMIT, OPTIONS = (
+SETTINGS, TASKS, ENQUEUE, ON_COMMIT, SQLITE, OPTIONS = (
     block.replace("django.tasks", API_NAME) for block in find_blocks(PAGE, "python")
 )
 
@@ -70,7 +70,7 @@ def _start_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     run("-m", "django", "startproject", "mysite")
     monkeypatch.chdir("mysite")
-    append("mysite/settings.py", SETTINGS)
+    append("mysite/settings.py", SETTINGS + SQLITE)
     append("mysite/tasks.py", TASKS)
 
 

@@ -6,6 +6,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError
@@ -30,6 +31,7 @@ def list_problems(deploy: bool = False) -> set[str]:
     [
         ({"URL": "redis://:secret@host"}, "unknown option .*URL.*choose from url"),
         ({"project": 7}, "project must be a non-empty string"),
+        ({"enqueue_on_commit": "no"}, "True or False"),
         ({"retries": True}, "retries must be a whole number"),
         ({"retries": 5}, "from 0 to 4.*Defer"),
         ({"runs_in": "async"}, "thread or process"),
@@ -51,6 +53,13 @@ def test_other_checks(site: Site) -> None:
     assert list_problems(deploy=True) == {"shampoo.W001"}
     with override_settings(INSTALLED_APPS=[]):
         assert [message.id for message in api.default_task_backend.check()] == ["shampoo.E001"]
+
+
+@pytest.mark.parametrize(("options", "problems"), [({}, {"shampoo.W003"}), ({"transaction_mode": "immediate"}, set())])
+@pytest.mark.usefixtures("site")
+def test_sqlite_file_must_wait_for_its_lock(options: dict[str, str], problems: set[str]) -> None:
+    with patch.dict(settings.DATABASES["other"], NAME="db.sqlite3", OPTIONS=options):
+        assert list_problems() == problems
 
 
 def test_any_queue_name(site: Site) -> None:

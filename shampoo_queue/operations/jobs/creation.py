@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import uuid
 from collections.abc import Iterable
 from datetime import datetime
 from typing import Any, Unpack
@@ -19,6 +21,7 @@ from shampoo_queue.contract.text import encode_id
 from shampoo_queue.contract.validation import validate_job_options
 from shampoo_queue.operations.calls.arguments import (
     ScriptArgs,
+    check_name,
     encode_job_options,
     encode_payload,
     new_id,
@@ -81,6 +84,15 @@ def encode_job(job: Any, trace: str = "") -> ScriptArgs:
     return CREATE.encode(arguments)
 
 
+def derive_id(seed: str) -> str:
+    """Return the ID of the job that `create` makes from a random seed, for a caller that needs it in advance.
+
+    A caller cannot simply name the ID, because the reply would tell whether a job of another project has it.
+    """
+    digest = hashlib.sha256(seed.encode(errors="replace")).digest()
+    return str(uuid.UUID(bytes=digest[:16], version=4))
+
+
 class _Create(ToolScript[JobCreateResult]):
     creates_job = True
 
@@ -91,7 +103,8 @@ class _Create(ToolScript[JobCreateResult]):
         if "trace" in arguments:
             options = options | {"trace": arguments["trace"]}
         packed = pack_options(options)
-        return (new_id(), arguments.get("project", ""), arguments["kind"], arguments.get("payload", ""), packed)
+        job_id = derive_id(arguments["id_seed"]) if "id_seed" in arguments else new_id()
+        return (job_id, arguments.get("project", ""), arguments["kind"], arguments.get("payload", ""), packed)
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobCreateResult:
         _effect, status = reply
@@ -158,10 +171,29 @@ def enqueue(
     return caller.with_setup(create(caller, arguments, options, request_id), [project])
 
 
+class PreparedJob:
+    """A job that is validated and has its ID, but is created later. Raises `InvalidArgument` like `enqueue`."""
+
+    def __init__(self, *, kind: str, payload: dict[str, Any], **options: Unpack[JobOptions]) -> None:
+        self._arguments = CREATE.validate({"kind": kind, "payload": encode_payload(payload)})
+        self._options = validate_job_options(options)
+        self._seed = new_id()
+        self.job_id = derive_id(self._seed)
+
+    def create(self, caller: Caller) -> Operation[JobCreateResult]:
+        """Create the job in the caller's project. The errors are those of `job_create`."""
+        arguments = self._arguments | {"project": caller.project}
+        return caller.with_setup(create(caller, arguments, self._options, None, self._seed), [caller.project])
+
+
 @remote("job.create.v1", "job_create", options=simplify_options)
-def create(caller: Caller, arguments: Fields, options: Fields, request_id: str | None) -> Operation[JobCreateResult]:
+def create(
+    caller: Caller, arguments: Fields, options: Fields, request_id: str | None, id_seed: str = ""
+) -> Operation[JobCreateResult]:
     """Create a job. Without options, the call has the digest of the plain tool call, so the tool can retry it."""
-    extra = {}
+    extra: dict[str, Any] = {}
+    if id_seed:
+        extra["id_seed"] = check_name("id_seed", id_seed)
     if options:
         encoded = encode_job_options(options)
         if encoded:
