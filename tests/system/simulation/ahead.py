@@ -12,6 +12,7 @@ from tests.system.simulation.scenario import Kind
 SHORT_MS = 50  # a run below this counts toward the allowance, for as long again
 MAX_WAIT_MS = 500
 RETURN_MS = 300  # to send a job back: the rest of a call in flight, and one call for each 100 jobs
+IN_FLIGHT_MS = 50  # a request that is on its way when its worker crashes still arrives
 STEP_MS = 1  # between an event and the commands that follow from it
 
 
@@ -81,7 +82,7 @@ def check_returned(jobs: Iterable[Job], faulty_until: int, now: int) -> None:
     for job in jobs:
         for claim in job.claims[-1:]:
             is_waiting = claim.is_ahead and not (claim.has_started or claim.is_closed)
-            if is_waiting and faulty_until < claim.lease.start < now - MAX_WAIT_MS - RETURN_MS:
+            if is_waiting and faulty_until + IN_FLIGHT_MS < claim.lease.start < now - MAX_WAIT_MS - RETURN_MS:
                 raise Violation(f"{job} is still waiting in {claim.holder}")
 
 
