@@ -13,7 +13,7 @@ from django.utils.module_loading import autodiscover_modules
 
 from shampoo_queue.client.environment import LOCAL_SCHEMES, read_url
 from shampoo_queue.django.backend import APP_NAME, ShampooBackend
-from shampoo_queue.django.compat import task_backends
+from shampoo_queue.django.compat import NEWEST_API
 
 LOCKING_MODES = ("IMMEDIATE", "EXCLUSIVE")  # these take the write lock at the start, and can therefore wait for it
 
@@ -34,7 +34,7 @@ class ShampooConfig(AppConfig):
 
 def list_backends() -> list[ShampooBackend]:
     """Return the configured backends that are ours."""
-    return [backend for backend in task_backends.all() if isinstance(backend, ShampooBackend)]
+    return [backend for backend in NEWEST_API.backends.all() if isinstance(backend, ShampooBackend)]
 
 
 def check_backends(**kwargs: Any) -> Iterator[checks.CheckMessage]:

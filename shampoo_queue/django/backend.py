@@ -17,15 +17,7 @@ from shampoo_queue.app import App
 from shampoo_queue.client import Client
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, JobNotFound
-from shampoo_queue.django.compat import (
-    BaseTaskBackend,
-    InvalidTask,
-    Task,
-    TaskResult,
-    TaskResultDoesNotExist,
-    TaskResultStatus,
-    signals,
-)
+from shampoo_queue.django.compat import NEWEST_API, BaseTaskBackend, Task, TaskApi, TaskResult, api_of, list_apis
 from shampoo_queue.django.options import Options
 from shampoo_queue.django.records import UnknownTask, decode_result, encode_payload, to_aware, update_result
 from shampoo_queue.django.registry import record_task
@@ -52,6 +44,16 @@ class ShampooBackend(BaseTaskBackend):
     supports_priority = True
 
     @cached_property
+    def api(self) -> TaskApi:
+        """The API that this instance belongs to. Each API creates its own from the setting."""
+        return next((api for api in list_apis() if api.backends[self.alias] is self), NEWEST_API)
+
+    @property
+    def task_class(self) -> Any:
+        """The class that ``@task`` creates."""
+        return self.api.Task
+
+    @cached_property
     def config(self) -> Options:
         """The validated `OPTIONS`. Raises `ImproperlyConfigured`."""
         if ":" in self.alias:
@@ -74,9 +76,13 @@ class ShampooBackend(BaseTaskBackend):
 
     def validate_task(self, task: Task) -> None:
         """Raise `InvalidTask` if the task cannot run here. Django calls this for each task that is declared."""
-        super().validate_task(task)
+        invalid_task = api_of(task).InvalidTask
+        try:
+            super().validate_task(task)
+        except NEWEST_API.InvalidTask as error:
+            raise invalid_task(*error.args) from None
         if len(self.kind(task.queue_name)) > limit("kind"):
-            raise InvalidTask(
+            raise invalid_task(
                 f"Queue names of this backend have at most {limit('kind') - len(self.kind(''))} characters."
             )
         record_task(task)
@@ -93,10 +99,11 @@ class ShampooBackend(BaseTaskBackend):
         """
         self.validate_task(task)
         now = timezone.now()
-        result = TaskResult(
+        api = api_of(task)
+        result: TaskResult = api.TaskResult(
             task=task,
             id="",
-            status=TaskResultStatus.READY,
+            status=api.TaskResultStatus.READY,
             # The server counts in milliseconds, and a task must not seem to start before it was enqueued.
             enqueued_at=now.replace(microsecond=now.microsecond // 1000 * 1000),
             started_at=None,
@@ -120,7 +127,7 @@ class ShampooBackend(BaseTaskBackend):
             after_commits(databases, partial(self._create_after_commit, job, result))
         else:
             self._create(job)
-            signals.task_enqueued.send(type(self), task_result=result)
+            api.signals.task_enqueued.send(type(self), task_result=result)
         return result
 
     def _create(self, job: PreparedJob) -> None:
@@ -133,7 +140,7 @@ class ShampooBackend(BaseTaskBackend):
         except Exception:
             log.exception("could not enqueue task %s (%s) after its commit", result.task.module_path, result.id)
         else:
-            signals.task_enqueued.send_robust(type(self), task_result=result)
+            api_of(result.task).signals.task_enqueued.send_robust(type(self), task_result=result)
 
     def get_result(self, result_id: str) -> TaskResult:
         """Return a task's current result.
@@ -146,14 +153,14 @@ class ShampooBackend(BaseTaskBackend):
         try:
             job = self.client.job(str(result_id), payload=True)
         except JobNotFound:
-            raise TaskResultDoesNotExist(result_id) from None
+            raise self.api.TaskResultDoesNotExist(result_id) from None
         alias, queue_name = parse_kind(job.kind)
         if job.kind != self.kind(queue_name):
-            raise TaskResultDoesNotExist(result_id)
+            raise self.api.TaskResultDoesNotExist(result_id)
         try:
             return decode_result(job, job.payload or "", alias, queue_name)
         except UnknownTask as error:
-            raise TaskResultDoesNotExist(f"{result_id}: {error}") from None
+            raise self.api.TaskResultDoesNotExist(f"{result_id}: {error}") from None
 
     def check(self, **kwargs: Any) -> Iterator[checks.CheckMessage]:
         """Report a missing app. The app has the other checks, which then also run without the backport's own app."""

@@ -1,8 +1,8 @@
 """The app that `manage.py shampoo_work` passes to `shampoo work`, which may import it in further processes."""
 
-from shampoo_queue.django.compat import task_backends
+from shampoo_queue.django.compat import NEWEST_API
 from shampoo_queue.django.execution import Selection, build_app, set_up_django
 
 set_up_django()
 _selection = Selection.from_environment()
-app = build_app(task_backends[_selection.alias], _selection.queue_names, _selection.concurrency)
+app = build_app(NEWEST_API.backends[_selection.alias], _selection.queue_names, _selection.concurrency)

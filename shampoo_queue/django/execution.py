@@ -20,15 +20,7 @@ from shampoo_queue.client.environment import DEFAULT_NAME, Environment
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import JobFailed, Unavailable
 from shampoo_queue.django.backend import ShampooBackend, parse_kind
-from shampoo_queue.django.compat import (
-    TaskContext,
-    TaskResult,
-    TaskResultDoesNotExist,
-    TaskResultStatus,
-    normalize_json,
-    signals,
-    task_backends,
-)
+from shampoo_queue.django.compat import NEWEST_API, TaskResult, api_of, normalize_json
 from shampoo_queue.django.records import UnknownTask, decode_error, decode_result, update_result
 from shampoo_queue.django.registry import class_path, list_queue_names
 from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result
@@ -99,16 +91,17 @@ def set_up_django() -> None:
 def run_task(job: Job) -> Result:
     """Handle a task's job."""
     alias, queue_name = parse_kind(job.kind)
-    backend = task_backends[alias]
+    backend = NEWEST_API.backends[alias]
     try:
         result = decode_result(backend.client.job(job.job_id), job.payload, alias, queue_name)
     except Unavailable:
         raise Defer("could not read the job", delay_seconds=UNAVAILABLE_DELAY_SECONDS) from None
     except UnknownTask as error:
         raise Fail(str(error), error=AttemptError(class_path(UnknownTask), str(error))) from None
-    if result.status != TaskResultStatus.RUNNING:
+    api = api_of(result.task)
+    if result.status != api.TaskResultStatus.RUNNING:
         raise Lost("the job was cancelled, or its lease has expired")
-    signals.task_started.send_robust(type(backend), task_result=result)
+    api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
         value_json = json.dumps(normalize_json(call_unwrapping(_call, result)), ensure_ascii=False, allow_nan=False)
     except (Defer, Fail, Release, Lost):
@@ -119,17 +112,18 @@ def run_task(job: Job) -> Result:
         if job.attempts <= backend.config.retries:
             delay = backoff_seconds(backend.config.handler.get("backoff", DEFAULT_BACKOFF), job.attempts)
             raise Release(reason, delay_seconds=delay, error=cause) from error
-        update_result(result, status=TaskResultStatus.FAILED, errors=[*result.errors, decode_error(cause)])
+        update_result(result, status=api.TaskResultStatus.FAILED, errors=[*result.errors, decode_error(cause, api)])
         _remember(backend, job, _Ending(result, error))
         raise Fail(reason, error=cause) from error
-    update_result(result, status=TaskResultStatus.SUCCESSFUL, _return_value=json.loads(value_json))
+    update_result(result, status=api.TaskResultStatus.SUCCESSFUL, _return_value=json.loads(value_json))
     _remember(backend, job, _Ending(result, None))
     return Result(value_json)
 
 
 def _call(result: TaskResult) -> Any:
     if result.task.takes_context:
-        return result.task.call(TaskContext(task_result=result), *result.args, **result.kwargs)
+        context = api_of(result.task).TaskContext(task_result=result)
+        return result.task.call(context, *result.args, **result.kwargs)
     return result.task.call(*result.args, **result.kwargs)
 
 
@@ -156,12 +150,12 @@ def _send_finished(job: Job, stored: JobResult) -> None:
     if stored.outcome not in ("completed", "failed"):
         return
     alias, _ = parse_kind(job.kind)
-    backend = task_backends[alias]
+    backend = NEWEST_API.backends[alias]
     has_failed = stored.outcome == "failed"
     if ending is None or (has_failed and ending.error is None):  # as for a return value that is too large
         try:
             ending = _Ending(backend.get_result(job.job_id), None)
-        except TaskResultDoesNotExist:
+        except backend.api.TaskResultDoesNotExist:
             return
     if not has_failed:
         _notify(backend, ending.result)
@@ -178,6 +172,6 @@ def _notify(backend: ShampooBackend, result: TaskResult) -> None:
     # The hooks have a thread of their own, and so their own database connections.
     db.close_old_connections()
     try:
-        signals.task_finished.send_robust(type(backend), task_result=result)
+        api_of(result.task).signals.task_finished.send_robust(type(backend), task_result=result)
     finally:
         db.close_old_connections()

@@ -11,7 +11,7 @@ from django.utils import timezone
 from pydantic import AwareDatetime, BaseModel, Field
 
 from shampoo_queue.contract import AttemptError, JobInfo, safe_name
-from shampoo_queue.django.compat import InvalidTask, Task, TaskError, TaskResult, TaskResultStatus
+from shampoo_queue.django.compat import Task, TaskApi, TaskError, TaskResult, api_of
 from shampoo_queue.django.registry import find_task, safe_exception_path
 
 MAX_PATH_LENGTH = 1000
@@ -47,10 +47,12 @@ def decode_result(job: JobInfo, payload_json: str, alias: str, queue_name: str) 
     except (ValueError, RecursionError):  # the message would quote the payload
         raise UnknownTask('the payload must be a JSON object such as {"task": "shop.tasks.report"}') from None
     starts = [_to_project_time(attempt.started_at) for attempt in job.attempt_log]
-    result = TaskResult(
-        task=_decode_task(payload, job.priority, alias, queue_name),
+    task = _decode_task(payload, job.priority, alias, queue_name)
+    api = api_of(task)
+    result: TaskResult = api.TaskResult(
+        task=task,
         id=job.job_id,
-        status=_decode_status(job),
+        status=api.TaskResultStatus[_decode_status(job)],
         enqueued_at=_to_project_time(payload.enqueued_at or job.created_at),
         started_at=starts[0] if starts else None,
         last_attempted_at=starts[-1] if starts else None,
@@ -58,7 +60,7 @@ def decode_result(job: JobInfo, payload_json: str, alias: str, queue_name: str) 
         args=payload.args,
         kwargs=payload.kwargs,
         backend=alias,
-        errors=_decode_errors(job),
+        errors=_decode_errors(job, api),
         worker_ids=[attempt.holder or attempt.owner for attempt in job.attempt_log],
     )
     if job.result is not None:
@@ -72,13 +74,13 @@ def update_result(result: TaskResult, **fields: Any) -> None:
         object.__setattr__(result, name, value)
 
 
-def decode_error(error: AttemptError) -> TaskError:
+def decode_error(error: AttemptError, api: TaskApi) -> TaskError:
     """Convert a stored error, whose type is the path of a class if a task raised it."""
     traceback = error.detail
     class_name = error.type.rpartition(".")[2]
     if not traceback or class_name not in traceback:  # after a time limit, the detail is only the task's stack
         traceback = f"{traceback}\n{error.type}: {error.message}\n".removeprefix("\n")
-    return TaskError(exception_class_path=safe_exception_path(error.type), traceback=traceback)
+    return api.TaskError(exception_class_path=safe_exception_path(error.type), traceback=traceback)
 
 
 def to_aware(time: datetime) -> datetime:
@@ -106,24 +108,24 @@ def _decode_task(payload: Payload, priority: int, alias: str, queue_name: str) -
     run_after = _to_project_time(payload.run_after) if payload.run_after else None
     try:
         return task.using(priority=priority, queue_name=queue_name, run_after=run_after, backend=alias)
-    except InvalidTask as error:  # such as for a queue that was removed from the settings
+    except api_of(task).InvalidTask as error:  # such as for a queue that was removed from the settings
         raise UnknownTask(str(error)) from None
 
 
-def _decode_status(job: JobInfo) -> TaskResultStatus:
+def _decode_status(job: JobInfo) -> str:
     if job.status == "completed":
-        return TaskResultStatus.SUCCESSFUL
+        return "SUCCESSFUL"
     if job.ended:
-        return TaskResultStatus.FAILED
+        return "FAILED"
     if job.status == "claimed":
-        return TaskResultStatus.RUNNING
-    return TaskResultStatus.READY
+        return "RUNNING"
+    return "READY"
 
 
-def _decode_errors(job: JobInfo) -> list[TaskError]:
+def _decode_errors(job: JobInfo, api: TaskApi) -> list[TaskError]:
     errors: list[AttemptError] = [error for error in job.errors if not error.deferred]
     has_failed = job.ended and job.status != "completed"
     if has_failed and (job.cancelled or job.status != "failed" or not errors):  # no exception has ended it
         status = "cancelled" if job.cancelled else job.status
         errors.append(AttemptError(status, job.reason or job.last_error or "the task did not finish"))
-    return [decode_error(error) for error in errors]
+    return [decode_error(error, api) for error in errors]

@@ -11,7 +11,7 @@ from inspect import getattr_static
 from typing import Any
 
 from shampoo_queue.contract.errors import JobFailed
-from shampoo_queue.django.compat import Task
+from shampoo_queue.django.compat import Task, list_apis
 
 _declared: dict[str, Task] = {}
 
@@ -34,7 +34,7 @@ def find_task(path: str) -> Task | None:
         return _declared[path]
     # A task that is declared for another backend gets here through `using(backend=...)`.
     found = _find_loaded(path)
-    if issubclass(type(found), Task):
+    if any(issubclass(type(found), api.Task) for api in list_apis()):
         return found
     return None
 

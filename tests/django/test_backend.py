@@ -18,7 +18,7 @@ from django.test import override_settings
 from shampoo_queue import JobFailed
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.django import ShampooBackend
-from shampoo_queue.django.compat import InvalidTask, TaskResultDoesNotExist, signals
+from shampoo_queue.django.compat import NEWEST_API
 from tests.django.helpers import Site, api
 from tests.support.queue import Clock
 
@@ -33,7 +33,11 @@ pytestmark = [
 @pytest.fixture
 def received(site: Site) -> Iterator[list[tuple[Any, ...]]]:
     """Each signal with its sender, the result's status, the stored status and the exception being handled."""
-    names = {signals.task_enqueued: "enqueued", signals.task_started: "started", signals.task_finished: "finished"}
+    names = {
+        NEWEST_API.signals.task_enqueued: "enqueued",
+        NEWEST_API.signals.task_started: "started",
+        NEWEST_API.signals.task_finished: "finished",
+    }
     events = []
 
     def receive(signal: Any, sender: type, task_result: Any, **kwargs: Any) -> None:
@@ -159,7 +163,7 @@ def test_queues_and_backends_are_separate(site: Site) -> None:
     assert site.tasks.calls == ["mail", ("second",)]
     stored = api.task_backends["second"].get_result(second.id)
     assert (stored.backend, stored.task.queue_name, stored.status) == ("second", "mail", "SUCCESSFUL")
-    with pytest.raises(TaskResultDoesNotExist):
+    with pytest.raises(NEWEST_API.TaskResultDoesNotExist):
         api.default_task_backend.get_result(second.id)
 
 
@@ -172,14 +176,14 @@ def test_missing_results(site: Site) -> None:
     site.queue.shampoo.ops.change_setting("keep_jobs", 1)
     site.run(site.tasks.echo)
     for result_id in ("123", 123, hidden, not_a_task, deleted.id):
-        with pytest.raises(TaskResultDoesNotExist):
+        with pytest.raises(NEWEST_API.TaskResultDoesNotExist):
             api.default_task_backend.get_result(result_id)
 
 
 def test_rejected_task_creates_nothing(site: Site) -> None:
     mail = site.tasks.send_mail
     site.configure(queues=("default",))
-    with pytest.raises(InvalidTask, match="not valid for backend"):
+    with pytest.raises(NEWEST_API.InvalidTask, match="not valid for backend"):
         mail.enqueue()
     with pytest.raises(TypeError, match="Unsupported type"):
         site.tasks.echo.enqueue(datetime.now(UTC))

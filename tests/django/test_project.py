@@ -30,7 +30,7 @@ DATABASE_TASKS = """
 import pathlib, time
 from django.db import connection
 from django.dispatch import receiver
-from shampoo_queue.django.compat import signals
+from shampoo_queue.django.compat import NEWEST_API
 
 def use_and_break_the_connection():
     connection.cursor().execute("SELECT 1")
@@ -44,7 +44,7 @@ def wait_for(name):
         time.sleep(0.01)
     return name
 
-@receiver(signals.task_finished)
+@receiver(NEWEST_API.signals.task_finished)
 def record(task_result, **kwargs):
     use_and_break_the_connection()
     pathlib.Path(task_result.return_value + ".finished").touch()

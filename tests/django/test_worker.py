@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from importlib import import_module
 from typing import Any
 from unittest.mock import patch
 
@@ -14,7 +15,7 @@ from django.test import override_settings
 
 from shampoo_queue import Client, Unavailable
 from shampoo_queue.django import execution
-from shampoo_queue.django.compat import InvalidTask, signals
+from shampoo_queue.django.compat import NEWEST_API
 from tests.django.helpers import BACKEND, IMMEDIATE, Site, api
 from tests.support.queue import Clock
 
@@ -66,7 +67,7 @@ def test_any_queue_name(site: Site) -> None:
     site.configure(queues=())
     site.tasks.send_mail.enqueue()
     site.tasks.echo.using(queue_name="x" * 57).enqueue("long")
-    with pytest.raises(InvalidTask, match="at most 57 characters"):
+    with pytest.raises(NEWEST_API.InvalidTask, match="at most 57 characters"):
         site.tasks.echo.using(queue_name="x" * 58)
     site.work()
     assert site.tasks.calls == ["mail"]
@@ -132,11 +133,11 @@ def test_receiver_that_raises_changes_nothing_and_nothing_is_kept(site: Site) ->
         raise RuntimeError
 
     site.tasks.fail.enqueue("plain")
-    signals.task_started.connect(receive)
+    NEWEST_API.signals.task_started.connect(receive)
     try:
         assert site.run(site.tasks.echo).status == "SUCCESSFUL"
     finally:
-        signals.task_started.disconnect(receive)
+        NEWEST_API.signals.task_started.disconnect(receive)
     assert not execution._endings
 
 
@@ -146,3 +147,23 @@ def test_worker_knows_the_tasks_that_the_urlconf_imports(site: Site) -> None:
     with override_settings(ROOT_URLCONF="tests.django.shop.urls"):
         site.work()
     assert site.client.job(job.job_id).result == '"hello"'
+
+
+def test_task_of_the_backport_gets_its_classes_signals_and_exceptions(site: Site) -> None:
+    backport = pytest.importorskip("django_tasks")
+    task = site.tasks.from_the_backport
+    received = []
+
+    def receive(task_result: Any, **kwargs: Any) -> None:
+        received.append(task_result.status)
+
+    for name in ("task_enqueued", "task_started", "task_finished"):
+        getattr(import_module("django_tasks.signals"), name).connect(receive)
+    result = site.run(task)
+    assert received == ["READY", "RUNNING", "FAILED"]
+    assert type(result) is type(task.get_result(result.id)) is backport.TaskResult
+    assert result.errors[0].traceback.endswith("OutOfStock: django_tasks.base\n")
+    with pytest.raises(backport.exceptions.TaskResultDoesNotExist):
+        task.get_result("missing")
+    with pytest.raises(backport.exceptions.InvalidTaskError):
+        task.using(queue_name="unknown")

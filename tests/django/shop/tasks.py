@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 
 from shampoo_queue import Defer, current_job
-from shampoo_queue.django.compat import TaskContext, task_backends
+from shampoo_queue.django.compat import NEWEST_API
 from tests.django.helpers import api
 
 calls: list[Any] = []
@@ -44,7 +46,7 @@ def fail(how: str) -> Any:
 
 
 @api.task(takes_context=True)
-def succeed_on(context: TaskContext, attempt: int) -> Any:
+def succeed_on(context: Any, attempt: int) -> Any:
     if context.attempt < attempt:
         raise OutOfStock(f"attempt {context.attempt}")
     result = context.task_result
@@ -60,7 +62,7 @@ def postpone() -> None:
 def outlast_the_lease(cancel: bool = False) -> None:
     job = current_job()
     if cancel:
-        task_backends["default"].client.cancel(job.job_id)
+        NEWEST_API.backends["default"].client.cancel(job.job_id)
     while not job.lost:
         job.check()
 
@@ -73,3 +75,10 @@ def send_mail() -> None:
 @api.task(backend="immediate")
 def declared_elsewhere() -> str:
     return "here"
+
+
+if find_spec("django_tasks"):  # Wagtail uses the backport even on Django 6
+
+    @import_module("django_tasks").task(takes_context=True)
+    def from_the_backport(context: Any) -> None:
+        raise OutOfStock(type(context).__module__)
