@@ -18,16 +18,17 @@ WORKER_ERRORS = {"TimeLimitExceeded", "ProcessDied", "InvalidResult", "NoAttempt
 
 
 def drop_job_logs(event: Event, hint: Hint) -> Event | None:
-    """Drop the worker's log lines about jobs, which Sentry's logging integration would report as second events."""
+    """Drop the log lines about failed jobs, which Sentry's logging integration would report as second events."""
     record = hint.get("log_record")
     if record and record.name == "shampoo_queue.worker" and hasattr(record, "job_id"):
+        return None
+    if record and record.name in ("django.tasks", "django_tasks"):
         return None
     return event
 
 
 # This reads SENTRY_DSN. It runs on import, and so also in each handler process.
 sentry_sdk.init(before_send=drop_job_logs)
-app = App()
 
 
 def tag_job(scope: sentry_sdk.Scope, job: Job) -> None:
@@ -36,7 +37,6 @@ def tag_job(scope: sentry_sdk.Scope, job: Job) -> None:
     scope.set_tag("job.attempt", job.attempts)
 
 
-@app.worker.middleware
 def report_exception(job: Job) -> Iterator[None]:
     with sentry_sdk.isolation_scope() as scope:  # keeps the tags and breadcrumbs of concurrent jobs apart
         scope.clear_breadcrumbs()
@@ -54,7 +54,6 @@ def report_exception(job: Job) -> Iterator[None]:
             raise
 
 
-@app.worker.on_done
 def report_worker_error(job: Job, result: JobResult) -> None:
     if result.error and result.error.type in WORKER_ERRORS:
         with sentry_sdk.isolation_scope() as scope:
@@ -63,9 +62,18 @@ def report_worker_error(job: Job, result: JobResult) -> None:
             sentry_sdk.capture_message(f"{result.error.type}: {result.error.message}", level="error")
 
 
-@app.worker.on_shutdown
 def send_pending_events() -> None:
     sentry_sdk.flush(timeout=8)  # a handler process has ten seconds for its shutdown hooks
+
+
+def report_to_sentry(app: App) -> None:
+    app.worker.middleware(report_exception)
+    app.worker.on_done(report_worker_error)
+    app.worker.on_shutdown(send_pending_events)
+
+
+app = App()
+report_to_sentry(app)
 
 
 @app.job(max_attempts=1, runs_in="process")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -13,7 +13,9 @@ import django
 from django import db
 from django.apps import apps
 from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
+from django.utils.module_loading import import_string
 
 from shampoo_queue.app import App
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment
@@ -75,7 +77,18 @@ def build_app(backend: ShampooBackend, queue_names: Sequence[str], concurrency: 
     app.worker.on_startup(set_up_django)
     app.worker.on_done(_send_finished)
     app.worker.on_lost(_forget)
+    if backend.config.setup:
+        _import_setup(backend)(app)
     return app
+
+
+def _import_setup(backend: ShampooBackend) -> Callable[[App], object]:
+    """Return the function that the option ``setup`` names. Raises `ImproperlyConfigured`."""
+    try:
+        function: Callable[[App], object] = import_string(backend.config.setup)
+    except ImportError as error:
+        raise ImproperlyConfigured(f"TASKS[{backend.alias!r}]: cannot import setup: {error}") from error
+    return function
 
 
 def set_up_django() -> None:

@@ -15,7 +15,7 @@ from shampoo_queue.worker.handlers import PROCESS_OPTIONS, check_handler_options
 
 CONNECTION_OPTIONS = ("url", "token", "profile", "principal", "project", "durability")
 HANDLER_OPTIONS = ("backoff", "concurrency", "lease_seconds", "time_limit", "runs_in", *PROCESS_OPTIONS)
-ALL_OPTIONS = (*CONNECTION_OPTIONS, "retry_seconds", "enqueue_on_commit", "retries", *HANDLER_OPTIONS)
+ALL_OPTIONS = (*CONNECTION_OPTIONS, "retry_seconds", "enqueue_on_commit", "setup", "retries", *HANDLER_OPTIONS)
 MAX_RETRIES = limit("attempts") - 1
 
 
@@ -26,12 +26,14 @@ class Options:
     Attributes:
         connection: The arguments of `App`.
         enqueue_on_commit: Whether a task waits for the transactions in which it is enqueued.
+        setup: The dotted path of a function that receives a worker's `App`.
         retries: How often a task that raises is run again.
         handler: The options of `Worker.handles`.
     """
 
     connection: dict[str, Any]
     enqueue_on_commit: bool
+    setup: str | None
     retries: int
     handler: dict[str, Any]
 
@@ -51,6 +53,9 @@ class Options:
         enqueue_on_commit = given.get("enqueue_on_commit", True)
         if not isinstance(enqueue_on_commit, bool):
             raise ConfigurationError("enqueue_on_commit must be True or False")
+        setup = given.get("setup")
+        if not (setup is None or (isinstance(setup, str) and "." in setup)):
+            raise ConfigurationError("setup must be the dotted path of a function, such as 'mysite.workers.set_up'")
         retries = given.get("retries", 0)
         if not is_integer(retries) or retries < 0:
             raise ConfigurationError(f"retries must be a whole number from 0 to {MAX_RETRIES}")
@@ -58,7 +63,7 @@ class Options:
             raise ConfigurationError(f"retries must be from 0 to {MAX_RETRIES}: {MORE_ATTEMPTS_HINT}")
         handler = {name: given[name] for name in HANDLER_OPTIONS if name in given}
         _check_handler(handler)
-        return cls(connection, enqueue_on_commit, retries, handler)
+        return cls(connection, enqueue_on_commit, setup, retries, handler)
 
 
 def _check_handler(options: Mapping[str, Any]) -> None:

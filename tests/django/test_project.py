@@ -17,6 +17,7 @@ from tests.django.helpers import API_NAME
 from tests.project.docs.pages import find_blocks, find_commands
 from tests.server.ui.helpers import Browser
 from tests.support.http_server import RunningServer
+from tests.support.sentry import run_sentry
 from tests.support.servers import wait_until
 
 pytestmark = [pytest.mark.extras, pytest.mark.integration]
@@ -110,6 +111,35 @@ def test_supervised_handler_processes_finish_on_sigterm(tmp_path: Path, monkeypa
         assert worker.returncode == 0
         assert (client.job(job.job_id).result, client.job(job.job_id).attempts) == ('"second"', 1)
     assert sorted(path.stem for path in tmp_path.glob("*.finished")) == ["first", "second"]
+
+
+FAILING_TASK = """
+import logging
+from sentry_sdk.integrations.logging import EventHandler
+
+@task
+def charge():
+    raise ValueError("card declined")
+
+logging.getLogger().addHandler(EventHandler(logging.ERROR))  # the default in version 2 of the SDK
+"""
+
+
+@pytest.mark.parametrize("runs_in", ["thread", "process"])
+def test_sentry_gets_one_event_with_the_tasks_own_exception(monkeypatch: pytest.MonkeyPatch, runs_in: str) -> None:
+    module, settings = find_blocks("docs/how-to/sentry.md", "python")
+    append("mysite/reporting.py", module)
+    append("mysite/settings.py", f'{settings}TASKS["default"]["OPTIONS"]["runs_in"] = "{runs_in}"')
+    append("mysite/tasks.py", FAILING_TASK)
+    with Shampoo.connect() as queue, run_sentry() as sentry:
+        job_id = queue.client().enqueue(kind="django:default", payload={"task": "mysite.tasks.charge"}).job_id
+        monkeypatch.setenv("SENTRY_DSN", sentry.dsn)
+        monkeypatch.setenv("no_proxy", "127.0.0.1")
+        run("manage.py", "shampoo_work", "--burst")
+    (event,) = sentry.events
+    error = event["exception"]["values"][-1]
+    assert (error["type"], error["stacktrace"]["frames"][-1]["function"]) == ("ValueError", "charge")
+    assert event["tags"]["job.id"] == job_id
 
 
 @pytest.mark.slow

@@ -33,6 +33,7 @@ def list_problems(deploy: bool = False) -> set[str]:
         ({"URL": "redis://:secret@host"}, "unknown option .*URL.*choose from url"),
         ({"project": 7}, "project must be a non-empty string"),
         ({"enqueue_on_commit": "no"}, "True or False"),
+        ({"setup": print}, "dotted path"),
         ({"retries": True}, "retries must be a whole number"),
         ({"retries": 5}, "from 0 to 4.*Defer"),
         ({"runs_in": "async"}, "thread or process"),

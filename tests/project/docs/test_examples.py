@@ -156,7 +156,7 @@ def test_definitions_are_accepted(guide: str, monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_sentry_guide_quotes_the_tested_example() -> None:
-    (source,) = find_blocks("docs/how-to/sentry.md", "python")
+    source, _django_settings = find_blocks("docs/how-to/sentry.md", "python")
     assert source in (ROOT / "examples" / "sentry_app.py").read_text("utf-8")
 
 

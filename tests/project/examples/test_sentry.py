@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import gzip
-import json
 import os
-import threading
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +12,7 @@ import pytest
 from scripts.generate import ROOT
 from tests.support.cli import Cli
 from tests.support.queue import Queue
+from tests.support.sentry import Sentry, run_sentry
 
 pytestmark = pytest.mark.extras
 
@@ -23,33 +20,10 @@ pytestmark = pytest.mark.extras
 HIDDEN_PACKAGES = "aiohttp celery django fastapi flask httpx httpx2 mcp rq sqlalchemy starlette"
 
 
-class Sentry(HTTPServer):
-    """Collects the error events that an SDK sends."""
-
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), EnvelopeHandler)
-        self.dsn = f"http://key@127.0.0.1:{self.server_port}/1"
-        self.events: list[dict[str, Any]] = []
-
-
-class EnvelopeHandler(BaseHTTPRequestHandler):
-    server: Sentry
-
-    def do_POST(self) -> None:
-        body = gzip.decompress(self.rfile.read(int(self.headers["Content-Length"])))
-        _, item_header, item, *_ = body.splitlines()
-        if json.loads(item_header)["type"] == "event":
-            self.server.events.append(json.loads(item))
-        self.send_response(200)
-        self.end_headers()
-
-
 @pytest.fixture
 def sentry() -> Iterator[Sentry]:
-    with Sentry() as server:
-        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+    with run_sentry() as server:
         yield server
-        server.shutdown()
 
 
 def summarize(event: dict[str, Any]) -> tuple[str, str, int, str]:
