@@ -44,6 +44,13 @@ def check_backends(**kwargs: Any) -> Iterator[checks.CheckMessage]:
             _ = backend.config
         except ImproperlyConfigured as error:
             yield checks.Error(str(error), id="shampoo.E002")
+            continue
+        if backend.options.get("retries") is not None:
+            yield checks.Warning(
+                f"TASKS[{backend.alias!r}] has the option 'retries', which is deprecated.",
+                hint="Use 'max_attempts', which also counts the first run: 'retries': 2 becomes 'max_attempts': 3.",
+                id="shampoo.W004",
+            )
         if not backend.queues:
             yield checks.Warning(
                 f"TASKS[{backend.alias!r}] accepts any queue name, but workers know only those in task declarations.",

@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import os
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -22,11 +23,13 @@ from shampoo_queue.client.environment import DEFAULT_NAME, Environment
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import JobFailed, Unavailable
 from shampoo_queue.django.backend import ShampooBackend, parse_kind
-from shampoo_queue.django.compat import NEWEST_API, TaskResult, api_of, normalize_json
-from shampoo_queue.django.records import UnknownTask, decode_error, decode_result, update_result
-from shampoo_queue.django.registry import class_path, list_queue_names
+from shampoo_queue.django.compat import NEWEST_API, Task, TaskResult, api_of, normalize_json
+from shampoo_queue.django.options import Options
+from shampoo_queue.django.policies import JOB_OPTIONS, list_cron_tasks, pick
+from shampoo_queue.django.records import UnknownTask, decode_error, decode_result, read_task_path, update_result
+from shampoo_queue.django.registry import class_path, find_task, list_queue_names
 from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result
-from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
+from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, Handler, RetryFilter, backoff_seconds
 from shampoo_queue.worker.invoke import call_unwrapping
 
 DEFAULT_QUEUE = "default"
@@ -71,15 +74,62 @@ def build_app(backend: ShampooBackend, queue_names: Sequence[str], concurrency: 
     options = backend.config.handler.copy()
     if concurrency:
         options.setdefault("concurrency", concurrency)
-    for name in queue_names or sorted(backend.queues or {DEFAULT_QUEUE, *list_queue_names(backend.alias)}):
-        # A task's own exceptions never reach the worker, so this is for the time limit.
-        app.worker.handles(backend.kind(name), no_retry_on=TimeoutError, **options)(run_task)
+    queue_names = queue_names or sorted(backend.queues or {DEFAULT_QUEUE, *list_queue_names(backend.alias)})
+    for name in queue_names:
+        app.worker.handles(backend.kind(name), **options)(run_task)
+        app.worker._vary(backend.kind(name), _Policies(backend.config).choose)  # noqa: SLF001
+    for task in list_cron_tasks():
+        if task.backend == backend.alias and task.queue_name in queue_names:
+            _schedule(app, backend, task, project)
     app.worker.on_startup(set_up_django)
     app.worker.on_done(_send_finished)
     app.worker.on_lost(_forget)
     if backend.config.setup:
         _import_setup(backend)(app)
     return app
+
+
+def _schedule(app: App, backend: ShampooBackend, task: Task, project: str) -> None:
+    options = backend.config.for_task(task.module_path)
+    app.worker.schedule(
+        backend.kind(task.queue_name),
+        options["cron"],
+        name=task.module_path,
+        timezone=options.get("timezone", settings.TIME_ZONE),
+        project=project,
+        payload={"task": task.module_path},
+        priority=int(task.priority),
+        **pick(options, JOB_OPTIONS),
+    )
+
+
+class _Policies:
+    """Gives the worker the time limit and the name of each task of one queue; see `Handler.choose_policy`."""
+
+    def __init__(self, config: Options) -> None:
+        self._config = config
+        self._by_path: dict[str, Handler] = {}  # only for known tasks, because anyone can invent paths
+
+    def choose(self, handler: Handler, payload: str) -> Handler:
+        path = read_task_path(payload)
+        if path is None or find_task(path) is None:
+            return handler  # `run_task` fails it
+        if path not in self._by_path:
+            options = self._config.for_task(path)
+            # `run_task` decides about the task's own exceptions. This filter is for the time limit.
+            retries_timeout = "max_attempts" in options and _build_filter(options).allows(TimeoutError)
+            self._by_path[path] = replace(
+                handler,
+                task=path,
+                attempts=options.get("max_attempts", handler.attempts),
+                no_retry_on=None if retries_timeout else TimeoutError,
+                **pick(options, ("time_limit", "backoff")),
+            )
+        return self._by_path[path]
+
+
+def _build_filter(options: Mapping[str, Any]) -> RetryFilter:
+    return RetryFilter.parse(options.get("retry_on"), options.get("no_retry_on"))
 
 
 def _import_setup(backend: ShampooBackend) -> Callable[[App], object]:
@@ -122,8 +172,10 @@ def run_task(job: Job) -> Result:
     except BaseException as error:
         cause = _describe(error)
         reason = f"{type(error).__name__}: {cause.message}"
-        if job.attempts <= backend.config.retries:
-            delay = backoff_seconds(backend.config.handler.get("backoff", DEFAULT_BACKOFF), job.attempts)
+        options = backend.config.for_task(result.task.module_path)
+        attempts = min(options.get("max_attempts", 1 + backend.config.retries), job.max_attempts)
+        if job.attempts < attempts and _build_filter(options).allows(type(error)):
+            delay = backoff_seconds(options.get("backoff", DEFAULT_BACKOFF), job.attempts)
             raise Release(reason, delay_seconds=delay, error=cause) from error
         update_result(result, status=api.TaskResultStatus.FAILED, errors=[*result.errors, decode_error(cause, api)])
         _remember(backend, job, _Ending(result, error))

@@ -10,12 +10,22 @@ from shampoo_queue.client.connection import check_retry_seconds
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.validation import MORE_ATTEMPTS_HINT
+from shampoo_queue.django.policies import HANDLER_OPTIONS, JOB_OPTIONS, check_task_options, get_task_options, pick
 from shampoo_queue.operations.calls.arguments import is_integer
 from shampoo_queue.worker.handlers import PROCESS_OPTIONS, check_handler_options
 
 CONNECTION_OPTIONS = ("url", "token", "profile", "principal", "project", "durability")
-HANDLER_OPTIONS = ("backoff", "concurrency", "lease_seconds", "time_limit", "runs_in", *PROCESS_OPTIONS)
-ALL_OPTIONS = (*CONNECTION_OPTIONS, "retry_seconds", "enqueue_on_commit", "setup", "retries", *HANDLER_OPTIONS)
+QUEUE_OPTIONS = ("concurrency", "lease_seconds", "runs_in", *PROCESS_OPTIONS)
+TASK_DEFAULTS = (*JOB_OPTIONS, *HANDLER_OPTIONS, "timezone")
+ALL_OPTIONS = (
+    *CONNECTION_OPTIONS,
+    "retry_seconds",
+    "enqueue_on_commit",
+    "setup",
+    "retries",
+    *QUEUE_OPTIONS,
+    *TASK_DEFAULTS,
+)
 MAX_RETRIES = limit("attempts") - 1
 
 
@@ -27,8 +37,9 @@ class Options:
         connection: The arguments of `App`.
         enqueue_on_commit: Whether a task waits for the transactions in which it is enqueued.
         setup: The dotted path of a function that receives a worker's `App`.
-        retries: How often a task that raises is run again.
-        handler: The options of `Worker.handles`.
+        retries: How often a task without ``max_attempts`` is run again if it raises. Deprecated.
+        handler: The options of `Worker.handles` that all tasks of a queue share.
+        task_defaults: The defaults of `task_options`.
     """
 
     connection: dict[str, Any]
@@ -36,15 +47,22 @@ class Options:
     setup: str | None
     retries: int
     handler: dict[str, Any]
+    task_defaults: dict[str, Any]
+
+    def for_task(self, path: str) -> dict[str, Any]:
+        """Return a task's options, with the defaults."""
+        return self.task_defaults | get_task_options(path)
 
     @classmethod
     def parse(cls, options: Mapping[str, Any]) -> Options:
         """Validate options, of which None counts as omitted. Raises `ConfigurationError`."""
+        if "cron" in options:
+            raise ConfigurationError("cron would run every task: give it to one with @task_options(cron=...)")
         for name in options:
             if name not in ALL_OPTIONS:
                 raise ConfigurationError(f"unknown option {safe_name(name)}: choose from {', '.join(ALL_OPTIONS)}")
         given = {name: value for name, value in options.items() if value is not None}
-        connection = {name: given[name] for name in CONNECTION_OPTIONS if name in given}
+        connection = pick(given, CONNECTION_OPTIONS)
         for name, value in connection.items():
             if not (isinstance(value, str) and value):
                 raise ConfigurationError(f"{name} must be a non-empty string, or None")
@@ -61,9 +79,11 @@ class Options:
             raise ConfigurationError(f"retries must be a whole number from 0 to {MAX_RETRIES}")
         if retries > MAX_RETRIES:
             raise ConfigurationError(f"retries must be from 0 to {MAX_RETRIES}: {MORE_ATTEMPTS_HINT}")
-        handler = {name: given[name] for name in HANDLER_OPTIONS if name in given}
+        task_defaults = pick(given, TASK_DEFAULTS)
+        check_task_options(task_defaults)
+        handler = pick(given, QUEUE_OPTIONS)
         _check_handler(handler)
-        return cls(connection, enqueue_on_commit, setup, retries, handler)
+        return cls(connection, enqueue_on_commit, setup, retries, handler, task_defaults)
 
 
 def _check_handler(options: Mapping[str, Any]) -> None:

@@ -40,6 +40,14 @@ def encode_payload(result: TaskResult) -> dict[str, Any]:
     return payload
 
 
+def read_task_path(payload_json: str) -> str | None:
+    """Return the path of the task in a payload, or None if that is invalid."""
+    try:
+        return Payload.model_validate(json.loads(payload_json)).task
+    except (ValueError, RecursionError):
+        return None
+
+
 def decode_result(job: JobInfo, payload_json: str, alias: str, queue_name: str) -> TaskResult:
     """Return the result that a job stands for, or raise `UnknownTask`."""
     try:

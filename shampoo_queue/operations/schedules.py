@@ -28,6 +28,7 @@ from shampoo_queue.storage.commands import Operation, Sleep
 
 POLL_SECONDS = 5.0
 CODE_PREFIX = "code:"
+MAX_CODE_NAME = limit("project") - len(CODE_PREFIX)  # so that `remove_schedule` accepts the whole name
 STOP_REASONS = {
     "denied": "Its owner is no longer an enabled conductor with a grant for the project.",
     "quota_exceeded": "Its job would exceed a quota.",
@@ -227,8 +228,9 @@ def fire_schedules(
     """
     own = {}
     for arguments in declared:
-        definition = define(**arguments)
-        own[definition["project"], CODE_PREFIX + definition["kind"]] = definition
+        definition = define(**{field: value for field, value in arguments.items() if field != "name"})
+        name = check_name("name", arguments.get("name", definition["kind"]), max_length=MAX_CODE_NAME)
+        own[definition["project"], CODE_PREFIX + name] = definition
         yield Sleep(0)  # Finding a rare tick takes milliseconds, so let a server handle other requests in between.
     result = FireResult(job_ids=[], wait_seconds=POLL_SECONDS, problems=[])
     now_ms, records = yield from _read(scope, POLL_SECONDS)

@@ -98,7 +98,14 @@ RETRY_ALL = RetryFilter()
 
 @dataclass(slots=True, eq=False)
 class Handler:
-    """A handler function and its `HandlerOptions`. Raises `ConfigurationError` if any is invalid."""
+    """A handler function and its `HandlerOptions`. Raises `ConfigurationError` if any is invalid.
+
+    Attributes:
+        choose_policy: For a kind that runs many functions, such as a Django queue. Given this handler and a payload,
+            it returns the job's *policy*: a copy whose ``time_limit``, ``attempts``, ``backoff``, retry filter and
+            ``task`` apply to that job. It runs on the dispatcher thread, so it must be quick and never raise.
+        task: In such a copy, the name of the function, for logs and spans.
+    """
 
     kind: str
     function: Callable[..., Any]
@@ -112,6 +119,8 @@ class Handler:
     max_memory_mb: int | None = None
     retry_on: ExceptionClasses | None = None
     no_retry_on: ExceptionClasses | None = None
+    choose_policy: Callable[[Handler, str], Handler] | None = None
+    task: str = ""
     retry_filter: RetryFilter = field(init=False)
     usable_lease_seconds: float = field(init=False)
 

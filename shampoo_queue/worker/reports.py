@@ -67,7 +67,7 @@ class Reporter:
         lease.middleware = self._hooks.middleware
         if tracing or claim.meta.trace:
             if tracing:
-                lease.span = start_span(tracing, claim)
+                lease.span = start_span(tracing, claim, lease.policy.task)
             lease.middleware = [partial(use_span, lease.span, claim.meta.trace), *lease.middleware]
         for hook in self._hooks.on_claim:
             self._hook_thread.submit(call_hook, hook, lease.job)
@@ -82,7 +82,8 @@ class Reporter:
                 self._report_lost(report.lease, report.reason)
             case ReportFailure():
                 level = logging.ERROR if report.final else logging.WARNING
-                self.later(log_failure, report.lease.claim, report.result, level, report.lease.profile)
+                lease = report.lease
+                self.later(log_failure, lease.claim, report.result, level, lease.profile, lease.policy.task)
             case Log():
                 self.later(log.log, report.level, "%s", report.message)
 

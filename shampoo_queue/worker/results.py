@@ -84,8 +84,11 @@ class HandlerResult(NamedTuple):
             cause = error.error
             if not cause and error.action != "defer":
                 cause = _describe(error)
+            origin = error.__cause__  # as in `raise Fail(...) from error`; the log then has its traceback
             return cls(
                 error.action,
+                error=origin,
+                traceback_text=cause.detail if cause and origin else "",
                 reason=_safe_str(error.reason),
                 delay_seconds=error.delay_seconds,
                 group=error.group,

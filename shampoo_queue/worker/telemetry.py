@@ -144,6 +144,9 @@ def record_job_end(lease: Lease, outcome: str, level: int = logging.INFO, reason
         "seconds": seconds,
         "outcome": outcome,
     }
+    if lease.policy.task:
+        line += f" task={quote(lease.policy.task)}"
+        extra["task"] = lease.policy.task
     if lease.profile:
         line += f" profile={lease.profile}"
         extra["profile"] = lease.profile
@@ -154,7 +157,7 @@ class HandlerTraceback(Exception):
     """Carries an already formatted traceback through ``exc_info``."""
 
 
-def log_failure(claim: JobClaimResult, result: HandlerResult, level: int, profile: str = "") -> None:
+def log_failure(claim: JobClaimResult, result: HandlerResult, level: int, profile: str = "", task: str = "") -> None:
     """Log a failure with its exception, or with a sanitized traceback if that is remote, huge or not encodable."""
     text = result.traceback_text
     sanitized = text.encode(errors="backslashreplace").decode()[:MAX_TRACEBACK_CHARS]
@@ -167,6 +170,9 @@ def log_failure(claim: JobClaimResult, result: HandlerResult, level: int, profil
     if result.cause:
         extra["http_status"] = result.cause.status
     job = claim.job_id
+    if task:
+        job += f" of task {quote(task)}"
+        extra["task"] = task
     if profile:
         job += f" of profile {profile}"
         extra["profile"] = profile
@@ -183,11 +189,13 @@ def quote(value: object) -> str:
     return json.dumps(text)
 
 
-def start_span(api: Any, claim: JobClaimResult) -> Any:
+def start_span(api: Any, claim: JobClaimResult, task: str = "") -> Any:
     """Start the span of one attempt with the OpenTelemetry API."""
     attributes = {"shampoo.job.id": claim.job_id, "shampoo.job.attempt": claim.attempts}
+    if task:
+        attributes["shampoo.job.task"] = task
     with attach_context(claim.meta.trace):
-        return api.get_tracer("shampoo_queue").start_span(f"shampoo.job {claim.kind}", attributes=attributes)
+        return api.get_tracer("shampoo_queue").start_span(f"shampoo.job {task or claim.kind}", attributes=attributes)
 
 
 def use_span(span: Any, trace: str, _job: object = None) -> Iterator[None]:

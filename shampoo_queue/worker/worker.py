@@ -16,6 +16,7 @@ from shampoo_queue.contract import JobOptions, limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations import schedules
+from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.jobs.claim_spec import check_projects
 from shampoo_queue.signals import stop_on_signals
@@ -102,6 +103,7 @@ class Worker:
         kind: str,
         cron: str,
         *,
+        name: str | None = None,
         timezone: str | None = None,
         project: str | None = None,
         payload: Any = None,
@@ -110,19 +112,23 @@ class Worker:
         """Create a job of a kind at each tick of ``cron``, for as long as any worker with this schedule runs.
 
         Options and required rights are those of `Client.add_schedule`, but ``project`` defaults to `Shampoo.project`.
+        ``name`` defaults to the kind. Give one to have several schedules for a kind.
 
         Raises:
-            ConfigurationError: An argument is invalid, or the kind already has a schedule.
+            ConfigurationError: An argument is invalid, or the name already has a schedule.
         """
         given: dict[str, Any] = {"timezone": timezone, "project": project, "payload": payload, **options}
         arguments = {name: value for name, value in given.items() if value is not None}
         try:
             schedules.define(kind, cron, **arguments)
+            if name is not None:
+                arguments["name"] = check_name("name", name, max_length=schedules.MAX_CODE_NAME)
         except InvalidArgument as error:
             raise ConfigurationError(f"cannot schedule {safe_name(kind)}: {error.message}") from None
-        if kind in self._schedules:
-            raise ConfigurationError(f"kind {safe_name(kind)} already has a schedule")
-        self._schedules[kind] = {"kind": kind, "cron": cron, **arguments}
+        name = name or kind
+        if name in self._schedules:
+            raise ConfigurationError(f"{safe_name(name)} already has a schedule: give the new one another name=")
+        self._schedules[name] = {"kind": kind, "cron": cron, **arguments}
 
     def middleware(self, function: Middleware) -> Middleware:
         """Register a generator ``function(job)`` that wraps every handler, in the handler's thread, task or process.
@@ -186,6 +192,10 @@ class Worker:
         worker = copy(self)
         worker._handlers = {kind: self._handlers[kind] for kind in kinds}  # noqa: SLF001
         return worker
+
+    def _vary(self, kind: str, choose: Callable[[Handler, str], Handler]) -> None:
+        """Let the jobs of a kind differ in their policy; see `Handler.choose_policy`."""
+        self._handlers[kind].choose_policy = choose
 
     def inline(self, shampoo: Shampoo) -> InlineWorker:
         """Return a runner for tests. Raises `ConfigurationError` unless the queue is in memory."""

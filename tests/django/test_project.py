@@ -23,7 +23,7 @@ from tests.support.servers import wait_until
 pytestmark = [pytest.mark.extras, pytest.mark.integration]
 
 PAGE = "docs/how-to/django.md"
-SETTINGS, TASKS, ENQUEUE, ON_COMMIT, SQLITE, OPTIONS = (
+SETTINGS, TASKS, ENQUEUE, ON_COMMIT, SQLITE, TASK_OPTIONS, OPTIONS = (
     block.replace("django.tasks", API_NAME) for block in find_blocks(PAGE, "python")
 )
 
@@ -72,7 +72,7 @@ def _start_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     run("-m", "django", "startproject", "mysite")
     monkeypatch.chdir("mysite")
     append("mysite/settings.py", SETTINGS + SQLITE)
-    append("mysite/tasks.py", TASKS)
+    append("mysite/tasks.py", TASKS + TASK_OPTIONS)
 
 
 def test_guide() -> None:

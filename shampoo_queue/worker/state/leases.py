@@ -42,6 +42,9 @@ class Lease:
     def __init__(self, claim: JobClaimResult, handler: Handler, sent_at: float) -> None:
         self.claim = claim
         self.handler = handler
+        self.policy = handler  # decides the job's time limit and retries
+        if handler.choose_policy:
+            self.policy = handler.choose_policy(handler, claim.payload)
         self.is_suspect = claim.meta.expiries >= SUSPECT_EXPIRIES  # it may be what kills its workers
         self.profile = ""  # see `Settings.profile`
         self.expires_at = sent_at + handler.usable_lease_seconds  # when the job counts as lost, unless renewed
@@ -86,8 +89,8 @@ class Lease:
         if self.stop_reason:
             self.started_at = inf
             raise Lost(self.stop_reason)
-        if self.handler.time_limit is not None:
-            self.timeout_at = now + self.handler.time_limit
+        if self.policy.time_limit is not None:
+            self.timeout_at = now + self.policy.time_limit
 
     def time_out(self, result: HandlerResult, now: float) -> None:
         """Decide the outcome, but go on renewing the lease until the handler returns or is abandoned.
@@ -133,8 +136,8 @@ class Leases:
         """Keep a lease until it is settled."""
         self._open[lease] = None
         self.review_at = min(self.review_at, now + REVIEW_SECONDS, lease.renew_at)
-        if lease.handler.time_limit is not None:
-            self.review_at = min(self.review_at, now + lease.handler.time_limit)
+        if lease.policy.time_limit is not None:
+            self.review_at = min(self.review_at, now + lease.policy.time_limit)
 
     def settle(self, lease: Lease, now: float) -> bool:
         """Stop renewing a lease, and take the right to send its outcome. Returns True only once."""

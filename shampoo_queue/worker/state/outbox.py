@@ -68,12 +68,12 @@ class Outbox:
         attempt. But a job that allows only 1 attempt must not start twice: if it has started, it fails.
         """
         if lease.interrupted_by_shutdown and result.action == "retry":
-            if not lease.started or min(lease.handler.attempts, lease.claim.meta.max_attempts) > 1:
+            if not lease.started or min(lease.policy.attempts, lease.claim.meta.max_attempts) > 1:
                 self.defer(lease, SHUTDOWN_REASON)
                 return
             reason = "interrupted by a worker shutdown during its only attempt"
             result = HandlerResult.failure("fail", "Shutdown", reason)
-        outcome = result.to_outcome(lease.claim, lease.handler)
+        outcome = result.to_outcome(lease.claim, lease.policy)
         if result.action != "complete":
             try:
                 encode_outcome(outcome)  # an invalid one would fail its whole batch

@@ -1,0 +1,115 @@
+"""The options of single tasks: retries, limits and schedules."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypedDict, TypeVar, Unpack
+
+from shampoo_queue.contract import safe_name
+from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.contract.option_types import Duration
+from shampoo_queue.django.compat import Task, list_apis
+from shampoo_queue.operations import schedules
+from shampoo_queue.operations.calls.arguments import encode_job_options
+from shampoo_queue.worker.handlers import ExceptionClasses, check_handler_options
+
+T = TypeVar("T")
+
+
+class TaskOptions(TypedDict, total=False):
+    """The options of `task_options`. They mean the same as for `App.job`, and None keeps the backend's default.
+
+    Attributes:
+        max_attempts: How often the task may run. Without it, a task that raises fails at once.
+        backoff: Seconds before each retry.
+        retry_on: The only exceptions that are retried.
+        no_retry_on: Exceptions that fail the task at once.
+        time_limit: Seconds after which an attempt counts as having raised `TimeoutError`.
+        ttl_seconds: The task fails if it has not started this long after it is due.
+        cron: Workers also run the task, without arguments, on this schedule.
+        timezone: That of ``cron``. Defaults to the setting ``TIME_ZONE``.
+    """
+
+    max_attempts: int | None
+    backoff: Sequence[Duration] | None
+    retry_on: ExceptionClasses | None
+    no_retry_on: ExceptionClasses | None
+    time_limit: Duration | None
+    ttl_seconds: Duration | None
+    cron: str | None
+    timezone: str | None
+
+
+JOB_OPTIONS = ("max_attempts", "ttl_seconds")  # stored with each job
+HANDLER_OPTIONS = ("backoff", "retry_on", "no_retry_on", "time_limit")  # applied by the worker
+
+_options: dict[str, dict[str, Any]] = {}  # by the task's path, so they also apply to the copies from `Task.using`
+_cron_tasks: dict[str, Task] = {}
+
+
+def task_options(**options: Unpack[TaskOptions]) -> Callable[[T], T]:
+    """Return a decorator that gives a task its own options. Put it above ``@task``.
+
+    It returns the task unchanged, so other backends ignore it. For a task of another package, call it in one of your
+    ``tasks`` modules: ``task_options(max_attempts=3)(their_task)``. A second call adds to the first.
+
+    Raises:
+        ConfigurationError: An option is unknown or invalid, or the decorator is below ``@task``.
+    """
+
+    def record(task: Any) -> Any:
+        if not any(isinstance(task, api.Task) for api in list_apis()):
+            raise ConfigurationError("task_options takes a task: put it above @task")
+        path = task.module_path
+        merged = get_task_options(path) | {name: value for name, value in options.items() if value is not None}
+        try:
+            check_task_options(merged)
+            if "cron" in merged:
+                _check_callable_without_arguments(task)
+        except ConfigurationError as error:
+            raise ConfigurationError(f"task {path}: {error}") from None
+        _options[path] = merged
+        if "cron" in merged:
+            _cron_tasks[path] = task
+        return task
+
+    return record
+
+
+def get_task_options(path: str) -> dict[str, Any]:
+    """Return what `task_options` has recorded for a task."""
+    return _options.get(path, {})
+
+
+def list_cron_tasks() -> list[Task]:
+    """Return the tasks that have a schedule."""
+    return list(_cron_tasks.values())
+
+
+def pick(options: Mapping[str, Any], names: Sequence[str]) -> dict[str, Any]:
+    """Return those of the options that have one of these names."""
+    return {name: options[name] for name in names if name in options}
+
+
+def check_task_options(options: Mapping[str, Any]) -> None:
+    """Raise `ConfigurationError` unless these are valid `TaskOptions`."""
+    known = TaskOptions.__optional_keys__
+    for name in options:
+        if name not in known:
+            raise ConfigurationError(f"unknown option {safe_name(name)}: choose from {', '.join(sorted(known))}")
+    try:
+        encode_job_options(pick(options, JOB_OPTIONS))
+        check_handler_options(pick(options, HANDLER_OPTIONS))
+        if "cron" in options or "timezone" in options:
+            schedules.define("task", options.get("cron", "* * * * *"), options.get("timezone", "UTC"))
+    except InvalidArgument as error:
+        raise ConfigurationError(error.detail) from None
+
+
+def _check_callable_without_arguments(task: Task) -> None:
+    context = [None] if task.takes_context else []
+    try:
+        inspect.signature(task.func).bind(*context)
+    except TypeError as error:
+        raise ConfigurationError(f"every parameter of a cron task needs a default: {error}") from None

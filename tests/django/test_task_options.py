@@ -1,0 +1,123 @@
+"""`task_options`, and the same options as defaults of a backend."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from datetime import timedelta
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from django.core import checks
+from django.test import override_settings
+
+from shampoo_queue import ConfigurationError
+from shampoo_queue.django import policies, task_options
+from tests.django.helpers import Site
+from tests.support.queue import Clock
+
+pytestmark = pytest.mark.extras
+
+
+@pytest.fixture(autouse=True)
+def _forget_options() -> Iterator[None]:
+    with patch.dict(policies._options), patch.dict(policies._cron_tasks):
+        yield
+
+
+@pytest.mark.parametrize(
+    ("defaults", "own", "attempts"),
+    [
+        ({}, {}, 1),
+        ({}, {"max_attempts": 3}, 3),
+        ({"max_attempts": 2}, {}, 2),
+        ({"max_attempts": 2}, {"max_attempts": 4}, 4),
+        ({"retries": 3}, {"max_attempts": 2}, 2),
+        ({"retry_on": OSError}, {"max_attempts": 3}, 1),
+        ({"retry_on": OSError}, {"max_attempts": 3, "retry_on": [LookupError]}, 3),
+        ({}, {"max_attempts": 3, "no_retry_on": LookupError}, 1),
+    ],
+)
+def test_retries(site: Site, defaults: dict[str, Any], own: Any, attempts: int) -> None:
+    site.configure(backoff=[0], **defaults)
+    assert task_options(**own)(site.tasks.succeed_on) is site.tasks.succeed_on
+    result = site.run(site.tasks.succeed_on.using(priority=1), 99)
+    assert (result.status, result.attempts, len(result.errors)) == ("FAILED", attempts, attempts)
+
+
+@pytest.mark.parametrize(
+    ("options", "attempts"), [({}, 1), ({"max_attempts": 2}, 2), ({"max_attempts": 2, "retry_on": KeyError}, 1)]
+)
+def test_time_limit_of_one_task(site: Site, options: Any, attempts: int) -> None:
+    task_options(time_limit=timedelta(milliseconds=50), backoff=[0], **options)(site.tasks.outlast_the_lease)
+    result = site.run(site.tasks.outlast_the_lease)
+    assert (result.status, result.attempts) == ("FAILED", attempts)
+    assert "time limit of 0.05 s" in result.errors[-1].traceback
+
+
+def test_ttl_and_backoff(site: Site, clock: Clock) -> None:
+    task_options(ttl_seconds=10)(site.tasks.echo)
+    task_options(max_attempts=2)(task_options(backoff=[100])(site.tasks.succeed_on))
+    late = site.tasks.echo.enqueue()
+    clock.advance(10)
+    retried = site.client.job(site.run(site.tasks.succeed_on, 2).id)
+    assert site.client.job(late.id).reason == "not started within its ttl_seconds"
+    assert retried.due_at and 80 <= (retried.due_at - retried.changed_at).total_seconds() <= 120
+
+
+def test_each_cron_task_of_a_queue_runs_on_its_own_schedule(site: Site, clock: Clock) -> None:
+    site.configure(max_attempts=2)
+    task_options(cron="* * * * *")(site.tasks.echo)
+    task_options(cron="0 0 29 2 *", timezone="Asia/Tokyo")(site.tasks.postpone)
+    task_options(cron="* * * * *")(site.tasks.send_mail)
+    task_options(cron="* * * * *")(site.tasks.declared_elsewhere)
+    with override_settings(TIME_ZONE="Europe/Berlin"):
+        site.work("--queue", "default")
+        clock.advance(60)
+        site.work("--queue", "default")
+    assert site.tasks.calls == [()]
+    assert [(each["name"], each["project"], each["timezone"], each["options"]) for each in site.client.schedules()] == [
+        ("code:tests.django.shop.tasks.echo", "shop", "Europe/Berlin", {"max_attempts": 2}),
+        ("code:tests.django.shop.tasks.postpone", "shop", "Asia/Tokyo", {"max_attempts": 2}),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"max_retries": 3}, "unknown option 'max_retries'.* max_attempts"),
+        ({"max_attempts": 0}, "max_attempts must be"),
+        ({"retry_on": "OSError"}, "exception class"),
+        ({"cron": "daily"}, "invalid cron"),
+        ({"cron": "* * * * *"}, "needs a default.*how"),
+    ],
+)
+def test_invalid_option_names_the_task(site: Site, options: Any, message: str) -> None:
+    with pytest.raises(ConfigurationError, match=f"task tests.django.shop.tasks.fail: .*{message}"):
+        task_options(**options)(site.tasks.fail)
+
+
+def test_decorator_below_task_is_explained() -> None:
+    with pytest.raises(ConfigurationError, match="above @task"):
+        task_options(max_attempts=2)(print)
+
+
+def test_other_backends_ignore_the_options(site: Site) -> None:
+    assert task_options(max_attempts=2, time_limit=1)(site.tasks.declared_elsewhere).enqueue().return_value == "here"
+
+
+def test_retries_option_is_deprecated(site: Site) -> None:
+    site.configure(retries=1)
+    assert {"max_attempts" in str(each) for each in checks.run_checks() if each.id == "shampoo.W004"} == {True}
+
+
+def test_log_names_the_task_and_has_its_traceback(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    logger = logging.getLogger("shampoo_queue.worker")
+    logger.addHandler(caplog.handler)
+    try:
+        result = site.run(site.tasks.fail, "plain")
+    finally:
+        logger.removeHandler(caplog.handler)
+    assert f"job {result.id} of task tests.django.shop.tasks.fail, attempt 1" in caplog.text
+    assert "in fail\n" in caplog.text
