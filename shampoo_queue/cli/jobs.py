@@ -175,7 +175,8 @@ def _read_log(job_id: str, follow: bool) -> Iterator[contract.LogEntry]:
 def failures(status: JobStatus | None, kind: str | None, project: str | None, everything: bool) -> None:
     """Group retrying, exhausted and failed jobs by kind and error.
 
-    Errors that differ only in IDs or numbers are one cause. Read a traceback with 'shampoo job show JOB_ID'. Start
+    Errors that differ only in IDs or numbers are one cause, unless their jobs have different labels, as Django's
+    tasks do. Read a traceback with 'shampoo job show JOB_ID'. Start
     a group's retrying jobs with 'shampoo job run-now --cause CAUSE', and the others with 'shampoo job retry --cause
     CAUSE'.
     """
@@ -188,7 +189,7 @@ def failures(status: JobStatus | None, kind: str | None, project: str | None, ev
     rows = []
     for group in result.groups:
         latest = _to_json(group.jobs[0])
-        example = {name: latest[name] for name in ("kind", "last_error", "cancelled", "job_id", "changed_at")}
+        example = {name: latest[name] for name in ("kind", "label", "last_error", "cancelled", "job_id", "changed_at")}
         counts = {"jobs": group.count, "retrying": group.retrying, "exhausted": group.exhausted}
         rows.append({"cause": group.cause, **counts, **example})
     view = _failures_view(rows) if rows and render.terminal_width() >= WIDE_TERMINAL else None
@@ -201,7 +202,10 @@ def _failures_view(causes: Sequence[Mapping[str, Any]]) -> Iterator[RenderableTy
     """Yield a table in which errors wrap, so that causes and job IDs stay whole."""
     rows = []
     for cause in causes:
-        error = render.cell(cause["last_error"] or "-")
+        text = cause["last_error"] or "-"
+        if cause["label"]:
+            text = f"{cause['label']}: {text}"
+        error = render.cell(text)
         error.truncate(ERROR_PREVIEW_LENGTH, overflow="ellipsis")
         if cause["cancelled"]:
             error.append(" (cancelled)", "dim")

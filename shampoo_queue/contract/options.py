@@ -75,6 +75,9 @@ _TABLE = (
         requires="group",
     ),
     JobOption("unique_key", Name(limit("unique_key")), "no second unfinished job of this kind gets the same key"),
+    JobOption(
+        "label", Name(limit("group")), "what the job does, if its kind has many uses; failures are grouped by it"
+    ),
     JobOption("after", JobIds(limit("after")), "jobs that must complete first", in_schedules=False, default=[]),
     JobOption(
         "after_any",
@@ -113,6 +116,8 @@ class JobOptions(TypedDict, total=False):
         group_limit: The job is claimed only while its group has fewer live leases than this. Defaults to 1.
         unique_key: Up to 512 characters. While an unfinished job of the same project and kind has this key, that job
             is returned with `meta.duplicate` set, and nothing is created.
+        label: Up to 300 characters that say what the job does, if its kind has many uses, such as the path of a Django
+            task. Jobs with different labels never share a row of failures.
         after: The IDs or handles of up to 100 jobs of the same project that must complete first. If one fails or is
             exhausted, this job fails. A missing or hidden one raises `JobNotFound`.
         after_any: Like `after`, but this job runs once they have all ended, however they ended. They are kept until it
@@ -127,5 +132,6 @@ class JobOptions(TypedDict, total=False):
     group: str | None
     group_limit: int | None
     unique_key: str | None
+    label: str | None
     after: Sequence[str | JobReference] | None
     after_any: Sequence[str | JobReference] | None

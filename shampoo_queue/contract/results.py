@@ -343,6 +343,7 @@ class JobInfo(ToolReply):
         state: The stored state. None only if the job is damaged.
         status: The `state`, or more precisely `delayed`, `retrying`, `blocked`, `expired`, `exhausted` or `damaged`.
         cancelled: The job has the status `failed` because it was cancelled.
+        label: What the job does, if its creator has said so.
         after: The jobs that must complete before it runs.
         after_any: The jobs that must end, in any way, before it runs.
         blocked_by: Those of both lists that it still waits for.
@@ -377,6 +378,7 @@ class JobInfo(ToolReply):
     group: str | None
     group_limit: int | None
     unique_key: str | None
+    label: str | None = None
     after: list[str]
     after_any: list[str] = []
     blocked_by: list[str]

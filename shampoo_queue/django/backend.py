@@ -19,7 +19,6 @@ from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, JobNotFound
 from shampoo_queue.django.compat import NEWEST_API, BaseTaskBackend, Task, TaskApi, TaskResult, api_of, list_apis
 from shampoo_queue.django.options import Options
-from shampoo_queue.django.policies import JOB_OPTIONS, pick
 from shampoo_queue.django.records import UnknownTask, decode_result, encode_payload, to_aware, update_result
 from shampoo_queue.django.registry import record_task
 from shampoo_queue.django.transactions import after_commits, list_open_transactions
@@ -119,7 +118,7 @@ class ShampooBackend(BaseTaskBackend):
         run_at = to_aware(task.run_after) if task.run_after else None
         if run_at and run_at > to_aware(now) + timedelta(seconds=limit("delay")):
             raise InvalidArgument("run_after must be within a year")  # the server would tell only after the commit
-        options = pick(self.config.for_task(task.module_path), JOB_OPTIONS)
+        options = self.config.job_options(task.module_path)
         job = PreparedJob(
             kind=self.kind(task.queue_name),
             payload=encode_payload(result),

@@ -25,7 +25,7 @@ from shampoo_queue.contract.errors import JobFailed, Unavailable
 from shampoo_queue.django.backend import ShampooBackend, parse_kind
 from shampoo_queue.django.compat import NEWEST_API, Task, TaskResult, api_of, normalize_json
 from shampoo_queue.django.options import Options
-from shampoo_queue.django.policies import JOB_OPTIONS, list_cron_tasks, pick
+from shampoo_queue.django.policies import list_cron_tasks, pick
 from shampoo_queue.django.records import UnknownTask, decode_error, decode_result, read_task_path, update_result
 from shampoo_queue.django.registry import class_path, find_task, list_queue_names
 from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result
@@ -99,7 +99,7 @@ def _schedule(app: App, backend: ShampooBackend, task: Task, project: str) -> No
         project=project,
         payload={"task": task.module_path},
         priority=int(task.priority),
-        **pick(options, JOB_OPTIONS),
+        **backend.config.job_options(task.module_path),
     )
 
 

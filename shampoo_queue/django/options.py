@@ -53,6 +53,10 @@ class Options:
         """Return a task's options, with the defaults."""
         return self.task_defaults | get_task_options(path)
 
+    def job_options(self, path: str) -> dict[str, Any]:
+        """Return the `JobOptions` of a task's jobs. A queue's tasks share a kind, so the label tells them apart."""
+        return pick(self.for_task(path), JOB_OPTIONS) | {"label": path[-limit("group") :]}
+
     @classmethod
     def parse(cls, options: Mapping[str, Any]) -> Options:
         """Validate options, of which None counts as omitted. Raises `ConfigurationError`."""

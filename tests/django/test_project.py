@@ -23,7 +23,7 @@ from tests.support.servers import wait_until
 pytestmark = [pytest.mark.extras, pytest.mark.integration]
 
 PAGE = "docs/how-to/django.md"
-SETTINGS, TASKS, ENQUEUE, ON_COMMIT, SQLITE, TASK_OPTIONS, OPTIONS = (
+SETTINGS, TASKS, ENQUEUE, ON_COMMIT, SQLITE, TASK_OPTIONS, OPTIONS, _WAGTAIL = (
     block.replace("django.tasks", API_NAME) for block in find_blocks(PAGE, "python")
 )
 

@@ -15,6 +15,7 @@ from django.test import override_settings
 from shampoo_queue import ConfigurationError
 from shampoo_queue.django import policies, task_options
 from tests.django.helpers import Site
+from tests.support.cli import Cli
 from tests.support.queue import Clock
 
 pytestmark = pytest.mark.extras
@@ -77,9 +78,12 @@ def test_each_cron_task_of_a_queue_runs_on_its_own_schedule(site: Site, clock: C
         clock.advance(60)
         site.work("--queue", "default")
     assert site.tasks.calls == [()]
-    assert [(each["name"], each["project"], each["timezone"], each["options"]) for each in site.client.schedules()] == [
-        ("code:tests.django.shop.tasks.echo", "shop", "Europe/Berlin", {"max_attempts": 2}),
-        ("code:tests.django.shop.tasks.postpone", "shop", "Asia/Tokyo", {"max_attempts": 2}),
+    assert [
+        (each["name"], each["project"], each["timezone"], each["options"]["max_attempts"])
+        for each in site.client.schedules()
+    ] == [
+        ("code:tests.django.shop.tasks.echo", "shop", "Europe/Berlin", 2),
+        ("code:tests.django.shop.tasks.postpone", "shop", "Asia/Tokyo", 2),
     ]
 
 
@@ -121,3 +125,14 @@ def test_log_names_the_task_and_has_its_traceback(site: Site, caplog: pytest.Log
         logger.removeHandler(caplog.handler)
     assert f"job {result.id} of task tests.django.shop.tasks.fail, attempt 1" in caplog.text
     assert "in fail\n" in caplog.text
+
+
+def test_tasks_whose_workers_crash_do_not_share_a_row_of_failures(site: Site, clock: Clock) -> None:
+    site.configure(max_attempts=1)
+    tasks = [site.tasks.echo, site.tasks.postpone]
+    for task in tasks:
+        task.enqueue()
+    site.client.claim_many(2, lease_seconds=1)
+    clock.advance(1)
+    causes = Cli(site.queue).done("failures")["causes"]
+    assert sorted((cause["label"], cause["exhausted"]) for cause in causes) == [(task.module_path, 1) for task in tasks]

@@ -29,7 +29,7 @@ def fail_job(client: Client, kind: str = "k", project: str = "p", **outcome: Any
 
 
 def count_causes(*errors: str) -> int:
-    jobs = (cast(JobInfo, SimpleNamespace(kind="k", cancelled=False, last_error=error)) for error in errors)
+    jobs = (cast(JobInfo, SimpleNamespace(kind="k", label=None, cancelled=False, last_error=error)) for error in errors)
     return len(set(map(identify_cause, jobs)))
 
 

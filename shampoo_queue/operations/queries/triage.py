@@ -49,10 +49,10 @@ _VARIABLE_TEXT = re.compile(
 
 @dataclass(slots=True)
 class FailureGroup:
-    """The jobs of one kind that failed the same way.
+    """The jobs of one kind and label that failed the same way.
 
     Attributes:
-        cause: Identifies the kind and the error.
+        cause: Identifies the kind, the label and the error.
         count: The number of jobs. Those that are neither ``retrying`` nor ``exhausted`` have the status ``failed``.
         jobs: The latest 20 in brief, newest first.
     """
@@ -98,9 +98,13 @@ def describe_action(action: str, jobs: str) -> str:
 
 
 def identify_cause(job: JobInfo) -> str:
-    """Return a short ID for a job's kind and error. It ignores IDs and numbers, other than status and exit codes."""
+    """Return a short ID for a job's kind, label and error.
+
+    It ignores the IDs and numbers in the error, other than status and exit codes.
+    """
     pattern = _VARIABLE_TEXT.sub(lambda match: match["keep"] or "#", job.last_error or "")
-    return hashlib.sha256(f"{job.kind}\n{job.cancelled}\n{pattern}".encode()).hexdigest()[:12]
+    origin = f"{job.kind}\t{job.label}" if job.label else job.kind
+    return hashlib.sha256(f"{origin}\n{job.cancelled}\n{pattern}".encode()).hexdigest()[:12]
 
 
 def group_failures(
