@@ -266,8 +266,11 @@ local function lease_from_groups(ctx, batch, queue, entries, count, max_score)
     if group == skipped then
       table.insert(group.taken, group.job_id)
     end
+    local wakeups = queue.wakeups
     Groups.remove(ctx, queue, group.name, group.taken)
     if group.taken[1] then
+      -- Each lease has used up its wake-up. If the marker's removal took another, a different job would go without.
+      queue.wakeups = math.max(wakeups, queue.wakeups)
       Reservations.served(Groups.line(ctx, queue.project, group.name), queue)
     end
   end
