@@ -60,4 +60,4 @@ def test_publishing_replaces_results_and_names_faster_peers(tmp_path: Path, monk
 def test_broken_peer_fails_the_benchmark(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(QUEUES, "broken", Queue("python -m missing_peer", "python -m missing_peer"))
     with pytest.raises(SystemExit, match="No module named missing_peer"):
-        run("peers", "broken")
+        run("latency", "broken")
