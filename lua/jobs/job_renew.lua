@@ -52,7 +52,7 @@ return Script.tool(Index.buffered(function(ctx, job_id, fence, lease_ms, progres
     lease_until = math.max(lease_until, tonumber(job.lease_until))
   end
   local text = int(lease_until)
-  redis.call('ZADD', Queues.key(ctx, Index.for_lease(job.attempts, job.max_attempts), queue), text, job_id)
+  redis.call('ZADD', Queues.key(ctx, Index.for_lease(job), queue), text, job_id)
   redis.call('HSET', job.key, 'lease_until', text)
   if lease_until < tonumber(job.lease_until) then
     Index.set_timer(ctx, queue, lease_until, text)

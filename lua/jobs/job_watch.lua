@@ -45,7 +45,7 @@ return Script.tool(
     if view.status == 'blocked' then -- there may be no worker left to pass on the failure of a dependency
       Cascade.advance(ctx)
       poll_ms = Timers.pending(ctx) and 0 or math.min(poll_ms, BLOCKED_POLL_MS)
-    elseif not Records.has_attempts_left(view.attempts, view.max_attempts) then -- no script runs when a lease expires
+    elseif not Records.has_attempts_left(view) then -- no script runs when a lease expires
       poll_ms = math.min(poll_ms, view.lease_until - ctx.now)
     end
     return { 'unchanged', math.min(poll_ms, (Records.deadline(view) or math.huge) - ctx.now) }

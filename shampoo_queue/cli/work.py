@@ -154,7 +154,11 @@ def _exit_stuck() -> None:
 @click.option("--secrets", metavar="FILE", envvar="SHAMPOO_PUMP_SECRETS", show_envvar=True, help="Signing secrets.")
 @click.option("--per-host", default=4, help="Parallel deliveries per project and host, across all pumps.")
 @click.option("--concurrency", type=click.IntRange(1, 10_000), default=1000, help="Parallel deliveries in total.")
-@click.option("--retry-schedule", default="5s,5m,1h,12h", help="One delay per retry, up to four. Then the job fails.")
+@click.option(
+    "--retry-schedule",
+    default="5s,5m,1h,12h,12h,24h,24h",
+    help="One delay per retry. The job fails after the last, or when it has used its max_attempts.",
+)
 @click.option("--lease-seconds", default=15, metavar="SECONDS", help="How long a crashed pump keeps its jobs.")
 @click.option("--timeout", "timeout_seconds", default=30.0, metavar="SECONDS", help="Time limit of one attempt.")
 @click.option("--ca-file", metavar="FILE", help="Also trust the certificate authorities in this PEM file.")
@@ -171,8 +175,8 @@ def pump(networks: tuple[str, ...], secrets: str | None, **options: Any) -> int:
     A payload is a JSON object with "uri" and optional "method", "headers" and "body". Without "body", the payload
     itself is sent. Only public addresses are allowed by default, and redirects are not followed.
 
-    A 2xx response completes the job. 408, 425, 429, 5xx and network errors are retried, for up to five attempts. Any
-    other response fails the job.
+    A 2xx response completes the job. 408, 425, 429, 5xx and network errors are retried, until the job has used its
+    max_attempts (by default 5) or the retry schedule ends. Any other response fails the job.
 
     The secrets file is a JSON object that maps each project to a base64 secret (the whsec_ prefix is optional), a list
     of two secrets during rotation, or null for unsigned requests. "*" is the fallback. It is reloaded when it changes.

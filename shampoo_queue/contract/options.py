@@ -65,7 +65,7 @@ _TABLE = (
         "the job fails if it has not started this long after it is due",
         stored=False,
     ),
-    JobOption("max_attempts", Integer(1, limit("attempts")), "how often the job can be claimed; default 5"),
+    JobOption("max_attempts", Integer(1, limit("max_attempts")), "how often the job can run; default 5"),
     JobOption("group", Name(limit("group")), "a concurrency group within the project"),
     JobOption(
         "group_limit",
@@ -111,7 +111,8 @@ class JobOptions(TypedDict, total=False):
         run_at: When the job becomes claimable by the server's clock, instead of a delay. Needs a time zone.
         ttl_seconds: The job fails, and never starts, if no worker has claimed it this long after it is due. From
             0.001 to a year. Time spent waiting for other jobs counts. It does not limit retries or running time.
-        max_attempts: How often the job can be claimed, from 1 to 5. Defaults to 5.
+        max_attempts: How often the job can run, from 1 to 100. Defaults to 5. At most five runs may end without an
+            error to report, as in a crash: the job is then exhausted.
         group: A concurrency group within the project, up to 300 characters. It can span kinds.
         group_limit: The job is claimed only while its group has fewer live leases than this. Defaults to 1.
         unique_key: Up to 512 characters. While an unfinished job of the same project and kind has this key, that job

@@ -42,6 +42,8 @@ class Meta(NamedTuple):
         duplicate: Nothing was created, because the returned job already has the `unique_key`.
         expiries: How many earlier leases of the claimed job have expired.
         poll_seconds: After an empty claim that registered a waiter, how long it may wait before it claims again.
+        refunded: If the claimed job's `max_attempts` is over 5, how many of its attempts have ended with a reported
+            error. The claim's `attempts` leaves them out.
     """
 
     request_id: str | None = None
@@ -58,12 +60,20 @@ class Meta(NamedTuple):
     duplicate: bool = False
     expiries: int = 0
     poll_seconds: float = 0.0
+    refunded: int = 0
 
 
 class ToolResult(dict[str, Any]):
     """A tool's JSON result as a dict, with its metadata in the `meta` attribute."""
 
     meta: Meta = Meta()
+
+    @property
+    def total_attempts(self) -> int | None:
+        """For a claim that got a job, `JobClaimResult.total_attempts`. Otherwise None."""
+        if not self.get("claimed"):
+            return None
+        return int(self["attempts"]) + self.meta.refunded
 
 
 class _Model(BaseModel):
@@ -112,6 +122,11 @@ class JobClaimResult(ToolReply):
     def fence(self) -> int | None:
         """The fencing token. Pass it to `job_complete` or `job_release` so a late call cannot affect a newer claim."""
         return self.meta.fence
+
+    @property
+    def total_attempts(self) -> int:
+        """The number of this run, up to `meta.max_attempts`. It equals `attempts` unless that maximum is over 5."""
+        return self.attempts + self.meta.refunded
 
 
 class JobCompleteResult(ToolReply):

@@ -26,7 +26,8 @@ JOB_REASONS = {
     "retrying": "An attempt failed, and the next one is not due yet. An operator can run it now.",
     "blocked": "The job is waiting for other jobs to end.",
     "exhausted": "The job has no attempts left. Unlike a failed job it is unfinished, because its last attempt was "
-    "released or its lease expired. An operator can retry or cancel it.",
+    "released or its lease expired. Five attempts that end without a reported error have this effect, even if its "
+    "`max_attempts` is higher. An operator can retry or cancel it.",
     "ttl_expired": "The job has not started within its `ttl_seconds`, so it never will. It is about to fail, and an "
     "operator can then retry it.",
     "terminal": "The job has already finished.",

@@ -171,7 +171,7 @@ def _describe_error(tool: Tool, error: ValidationError) -> str:
         case "string_pattern_mismatch" if first["input"] == "*":
             return f"{name} must not be '*'"
         case "less_than_equal" if name == "max_attempts":
-            return f"{name} must be from 1 to {limit('attempts')}: {MORE_ATTEMPTS_HINT}"
+            return f"{name} must be from 1 to {limit('max_attempts')}: {MORE_ATTEMPTS_HINT}"
         case "greater_than_equal" | "less_than_equal":
             schema = non_null_schema(tool, name)
             return f"{name} must be from {schema['minimum']} to {schema['maximum']}"

@@ -9,7 +9,6 @@ from typing import Any
 from shampoo_queue.client.connection import check_retry_seconds
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
-from shampoo_queue.contract.validation import MORE_ATTEMPTS_HINT
 from shampoo_queue.django.policies import HANDLER_OPTIONS, JOB_OPTIONS, check_task_options, get_task_options, pick
 from shampoo_queue.operations.calls.arguments import is_integer
 from shampoo_queue.worker.handlers import PROCESS_OPTIONS, check_handler_options
@@ -82,7 +81,7 @@ class Options:
         if not is_integer(retries) or retries < 0:
             raise ConfigurationError(f"retries must be a whole number from 0 to {MAX_RETRIES}")
         if retries > MAX_RETRIES:
-            raise ConfigurationError(f"retries must be from 0 to {MAX_RETRIES}: {MORE_ATTEMPTS_HINT}")
+            raise ConfigurationError(f"retries must be from 0 to {MAX_RETRIES}: for more, use max_attempts instead")
         task_defaults = pick(given, TASK_DEFAULTS)
         check_task_options(task_defaults)
         handler = pick(given, QUEUE_OPTIONS)

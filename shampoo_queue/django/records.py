@@ -69,7 +69,7 @@ def decode_result(job: JobInfo, payload_json: str, alias: str, queue_name: str) 
         kwargs=payload.kwargs,
         backend=alias,
         errors=_decode_errors(job, api),
-        worker_ids=[attempt.holder or attempt.owner for attempt in job.attempt_log],
+        worker_ids=_list_workers(job),
     )
     if job.result is not None:
         update_result(result, _return_value=json.loads(job.result))
@@ -104,6 +104,13 @@ def _to_project_time(time: datetime | str) -> datetime:
     if not settings.USE_TZ:
         time = time.astimezone().replace(tzinfo=None)
     return time
+
+
+def _list_workers(job: JobInfo) -> list[str]:
+    """Return one ID per attempt, because Django counts them. Those that the job's log has dropped are empty."""
+    workers = [attempt.holder or attempt.owner for attempt in job.attempt_log]
+    dropped = max(0, job.attempts - len(workers))
+    return [""] * dropped + workers
 
 
 def _decode_task(payload: Payload, priority: int, alias: str, queue_name: str) -> Task:

@@ -21,7 +21,9 @@ from shampoo_queue.pump.payload import BadPayload, parse
 from shampoo_queue.pump.signing import MissingSecret, Signer
 from shampoo_queue.worker import Defer, Fail, Job, Release, Stats, Worker
 
-MAX_RETRIES = limit("attempts") - 1
+# A job with the default five attempts uses the first four delays, 13 hours in all. One with eight uses all: 73 hours.
+DEFAULT_RETRY_SCHEDULE = (5, 300, 3_600, 43_200, 43_200, 86_400, 86_400)
+MAX_RETRIES = limit("max_attempts") - 1
 MAX_RETRY_SECONDS = 30 * 86_400
 MAX_TRACKED_JOBS = 20_000
 OVERLOAD_STATUSES = (429, 503)
@@ -40,7 +42,8 @@ class Pump:
         per_host: Maximum number of requests in flight per project and host, across all pumps.
         concurrency: Maximum number of requests in flight in this pump.
         lease_seconds: How long a crashed pump keeps its jobs and their slots. Leases are renewed during a request.
-        retry_schedule: Minimum seconds before each retry, for up to four retries. The job fails after the last.
+        retry_schedule: Minimum seconds before each retry. The job fails after the last, or when it has used its
+            `max_attempts`. By default 5 s, 5 min, 1 h, 12 h, 12 h, 24 h and 24 h.
 
     Raises:
         ConfigurationError: An argument is invalid.
@@ -55,13 +58,13 @@ class Pump:
         per_host: int = 4,
         concurrency: int = 1_000,
         lease_seconds: int = 15,
-        retry_schedule: Sequence[float] = (5, 300, 3_600, 43_200),
+        retry_schedule: Sequence[float] = DEFAULT_RETRY_SCHEDULE,
     ) -> None:
         if not (isinstance(per_host, int) and 1 <= per_host <= limit("group_limit")):
             raise ConfigurationError(f"per_host must be an integer from 1 to {limit('group_limit'):,}")
         if len(retry_schedule) > MAX_RETRIES or not all(0 <= delay <= MAX_RETRY_SECONDS for delay in retry_schedule):
             raise ConfigurationError(
-                f"invalid retry schedule: a job has {limit('attempts')} attempts, "
+                f"invalid retry schedule: a job has up to {limit('max_attempts')} attempts, "
                 f"so give at most {MAX_RETRIES} delays, each from 0 seconds to 30 days"
             )
         self._signer = signer or Signer.none()

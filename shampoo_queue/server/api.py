@@ -19,7 +19,16 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
-from shampoo_queue.contract import ALL_TOOLS, BY_NAME, Meta, Tool, argument_schema, limit, result_schema, safe_name
+from shampoo_queue.contract import (
+    ALL_TOOLS,
+    BY_NAME,
+    Tool,
+    ToolResult,
+    argument_schema,
+    limit,
+    result_schema,
+    safe_name,
+)
 from shampoo_queue.contract.errors import BadRequest, CallError, InvalidArgument, NotFound, Unauthenticated
 from shampoo_queue.contract.replies import encode_reply
 from shampoo_queue.contract.strict_json import parse_object
@@ -98,7 +107,7 @@ async def _call_tool(service: ToolService, request: Request) -> Response:
                 job = {"job_id": result["job_id"]}
                 await context.run(RELEASE.run, job, fence=result.meta.fence, extra={"outcome": "deferred"})
         raise ClientDisconnect
-    return JsonResponse(result, headers=_build_result_headers(result.meta, wait_seconds))
+    return JsonResponse(result, headers=_build_result_headers(result, wait_seconds))
 
 
 def _parse_options(headers: Headers) -> dict[str, Any]:
@@ -136,10 +145,12 @@ def _parse_wait(headers: Headers) -> int | None:
     return None
 
 
-def _build_result_headers(meta: Meta, wait_seconds: int | None) -> dict[str, str]:
+def _build_result_headers(result: ToolResult, wait_seconds: int | None) -> dict[str, str]:
+    meta = result.meta
     headers = {}
     if meta.fence is not None:
         headers["shampoo-fence"] = str(meta.fence)
+        headers["shampoo-attempt"] = str(result.total_attempts)
     if meta.replayed:
         headers["idempotency-replayed"] = "true"
     if meta.durability != "memory":

@@ -50,6 +50,10 @@ RESPONSE_HEADERS: dict[str, Json] = {
         "description": "The claim's fencing token. Send it when you complete or release the job.",
         "schema": {"type": "integer"},
     },
+    "Shampoo-Attempt": {
+        "description": "The number of this run. It is the result's `attempts`, unless `max_attempts` is over 5.",
+        "schema": {"type": "integer", "minimum": 1},
+    },
     "Idempotency-Replayed": {"description": "Marks the stored result of an earlier call.", "schema": {"const": "true"}},
     "Shampoo-Durability": {
         "description": "The durability that the write reached: `fsynced` or `replicated:N`. Absent for `memory`.",
@@ -103,7 +107,7 @@ def _describe_tool(tool: Tool) -> Json:
         response_headers += ["Idempotency-Replayed", "Shampoo-Durability"]
     if tool.name == "job_claim":
         request_headers += ["Prefer"]
-        response_headers += ["Shampoo-Fence", "Preference-Applied"]
+        response_headers += ["Shampoo-Fence", "Shampoo-Attempt", "Preference-Applied"]
     body = {"schema": argument_schema(tool), "example": _fill_placeholders(tool.example)}
     example = _fill_placeholders(tool.example_result)
     success = _describe_response("The tool's result.", result_schema(tool), response_headers, example=example)

@@ -25,7 +25,8 @@ MAX_CONCURRENCY = 10_000
 MAX_RECYCLE_LIMIT = 10_000_000
 LEASE_MARGIN_SECONDS = 0.5  # allows for clock drift and for stopping the handler
 # The five default attempts span 18 minutes, which outlasts a deploy or the restart of a database.
-DEFAULT_BACKOFF = (5.0, 30.0, 180.0, 900.0)
+# For a job with more, the delay then doubles up to six hours.
+DEFAULT_BACKOFF = (5.0, 30.0, 180.0, 900.0, 1_800.0, 3_600.0, 7_200.0, 14_400.0, 21_600.0)
 JITTER = 0.2
 MAX_BACKOFF_SECONDS = round(contract.limit("delay") / (1 + JITTER))
 PROCESS_OPTIONS = ("max_jobs_per_child", "max_memory_mb")
@@ -43,7 +44,7 @@ class ExecutionOptions(TypedDict, total=False):
         time_limit: Seconds after which the handler counts as having raised `TimeoutError`, and is cancelled or killed.
             A thread, or a task that ignores cancellation, sees `Job.lost` and is replaced if it does not return.
         backoff: Seconds before each retry, with 20% jitter. The last value repeats. By default 5 s, 30 s, 3 min and
-            15 min.
+            15 min, and then twice as long each time, up to 6 h.
         retry_on: An exception class, or a list of them. Only these and their subclasses are retried, and any other
             exception fails the job at once. By default all are retried. `Fail`, `Release` and `Defer` keep their
             meaning, and a job whose process dies is always retried.
@@ -67,8 +68,8 @@ class HandlerOptions(ExecutionOptions, total=False):
     """The options of `Worker.handles`: `ExecutionOptions`, and a limit for jobs that others create.
 
     Attributes:
-        attempts: How often a job may start, counting crashes and `Release`: by default and at most 5. An attempt
-            that a shutdown interrupts is refunded, unless this is 1: then the job fails.
+        attempts: How often a job may start, counting crashes and `Release`: by default, its `max_attempts`. An
+            attempt that a shutdown interrupts is refunded, unless this is 1: then the job fails.
     """
 
     attempts: int
@@ -113,7 +114,7 @@ class Handler:
     concurrency: int = DEFAULT_CONCURRENCY
     lease_seconds: int = contract.limit("lease_default")
     time_limit: float | None = None
-    attempts: int = contract.limit("attempts")
+    attempts: int = contract.limit("max_attempts")  # so that the job's own limit decides
     backoff: Sequence[Duration] = DEFAULT_BACKOFF
     max_jobs_per_child: int | None = None
     max_memory_mb: int | None = None
@@ -166,7 +167,7 @@ def check_handler_options(options: Mapping[str, Any]) -> None:
     """Check each of the `HandlerOptions` that is given, by itself. Raises `InvalidArgument`."""
     durations = {name: to_seconds(options[name]) for name in ("lease_seconds", "time_limit") if name in options}
     options = {**options, **durations}
-    max_attempts = contract.limit("attempts")
+    max_attempts = contract.limit("max_attempts")
     attempts = options.get("attempts")
     if is_integer(attempts) and attempts > max_attempts:
         raise InvalidArgument(f"attempts must be from 1 to {max_attempts}: {MORE_ATTEMPTS_HINT}")

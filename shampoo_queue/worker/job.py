@@ -231,7 +231,7 @@ class Job:
             claim.kind,
             meta.project,
             claim.payload,
-            claim.attempts,
+            claim.total_attempts,
             meta.max_attempts,
             meta.fence,
             meta.group,

@@ -110,7 +110,10 @@ class HandlerResult(NamedTuple):
         )
 
     def to_outcome(self, claim: JobClaimResult, handler: Handler) -> JobOutcome:
-        """Return the outcome to record. Both the handler's ``attempts`` and the job's own limit apply."""
+        """Return the outcome to record. Both the handler's ``attempts`` and the job's own limit apply.
+
+        The server would also fail a job at its own limit, but the log line and the hooks need to know that first.
+        """
         if self.action == "complete":
             return JobOutcome(claim, "completed", self.result_ref, self.reason, result_json=self.result)
         reason = self.reason
@@ -127,15 +130,16 @@ class HandlerResult(NamedTuple):
                 self.group_delay_seconds,
                 error=self.cause,
             )
-        if self.action != "fail" and self.retryable and claim.attempts < min(handler.attempts, claim.meta.max_attempts):
+        has_attempts_left = claim.total_attempts < min(handler.attempts, claim.meta.max_attempts)
+        if self.action != "fail" and self.retryable and has_attempts_left:
             if self.action == "retry":
-                delay = backoff_seconds(handler.backoff, claim.attempts)
+                delay = backoff_seconds(handler.backoff, claim.total_attempts)
             return JobOutcome(
                 claim, "released", None, reason, delay, group_delay_seconds=self.group_delay_seconds, error=self.cause
             )
         if self.action == "release":
             reason = "no attempts left"
-            if claim.attempts < claim.meta.max_attempts:
+            if claim.total_attempts < claim.meta.max_attempts:
                 reason += f" (the handler allows {handler.attempts})"
             if self.reason:
                 reason += f": {self.reason}"

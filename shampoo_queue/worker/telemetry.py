@@ -118,7 +118,12 @@ def describe_lease(lease: Lease) -> RunningJob:
     claim = lease.claim
     remaining = max(0.0, lease.expires_at - now())
     return RunningJob(
-        claim.job_id, claim.kind, claim.attempts, lease.elapsed_seconds(now()), lease.handler.lease_seconds, remaining
+        claim.job_id,
+        claim.kind,
+        claim.total_attempts,
+        lease.elapsed_seconds(now()),
+        lease.handler.lease_seconds,
+        remaining,
     )
 
 
@@ -133,14 +138,14 @@ def record_job_end(lease: Lease, outcome: str, level: int = logging.INFO, reason
         return
     claim = lease.claim
     seconds = round(lease.elapsed_seconds(now()), 3)
-    line = f"id={quote(claim.job_id)} kind={quote(claim.kind)} attempt={claim.attempts} seconds={seconds}"
+    line = f"id={quote(claim.job_id)} kind={quote(claim.kind)} attempt={claim.total_attempts} seconds={seconds}"
     line += f" outcome={outcome}"
     if reason:
         line += f" reason={quote(reason)}"
     extra = {
         "job_id": claim.job_id,
         "kind": claim.kind,
-        "attempt": claim.attempts,
+        "attempt": claim.total_attempts,
         "seconds": seconds,
         "outcome": outcome,
     }
@@ -166,7 +171,7 @@ def log_failure(claim: JobClaimResult, result: HandlerResult, level: int, profil
         error = HandlerTraceback(f"\n{sanitized}")
     if log.disabled:  # a handler configured logging after the start
         enable_loggers()
-    extra = {"job_id": claim.job_id, "kind": claim.kind, "attempt": claim.attempts, "group": claim.meta.group}
+    extra = {"job_id": claim.job_id, "kind": claim.kind, "attempt": claim.total_attempts, "group": claim.meta.group}
     if result.cause:
         extra["http_status"] = result.cause.status
     job = claim.job_id
@@ -178,7 +183,9 @@ def log_failure(claim: JobClaimResult, result: HandlerResult, level: int, profil
         extra["profile"] = profile
     if claim.meta.group:
         job += f" in group {quote(claim.meta.group)}"
-    log.log(level, "job %s, attempt %d: %s", job, claim.attempts, quote(result.reason), exc_info=error, extra=extra)
+    log.log(
+        level, "job %s, attempt %d: %s", job, claim.total_attempts, quote(result.reason), exc_info=error, extra=extra
+    )
 
 
 def quote(value: object) -> str:
@@ -191,7 +198,7 @@ def quote(value: object) -> str:
 
 def start_span(api: Any, claim: JobClaimResult, task: str = "") -> Any:
     """Start the span of one attempt with the OpenTelemetry API."""
-    attributes = {"shampoo.job.id": claim.job_id, "shampoo.job.attempt": claim.attempts}
+    attributes = {"shampoo.job.id": claim.job_id, "shampoo.job.attempt": claim.total_attempts}
     if task:
         attributes["shampoo.job.task"] = task
     with attach_context(claim.meta.trace):

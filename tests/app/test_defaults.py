@@ -64,7 +64,7 @@ def test_defaults_that_do_not_fit_a_job_are_left_out() -> None:
         ([("priority", 1)], "must be a dict"),
         ({"max_retries": 3}, "cannot have 'max_retries': choose from .*max_attempts"),
         ({"unique_key": "a"}, "cannot have 'unique_key'"),
-        ({"max_attempts": 6}, "from 1 to 5: .* raise Defer"),
+        ({"max_attempts": 101}, "from 1 to 100: .* raise Defer"),
         ({"lease_seconds": None}, "lease_seconds must be"),
         ({"retry_on": "KeyError"}, "retry_on must be"),
     ],
@@ -80,7 +80,7 @@ def test_defaults_have_every_job_option_that_jobs_can_share() -> None:
 
 @pytest.mark.parametrize(
     ("settings", "message"),
-    [({"max_attempts": 6}, "raise Defer"), ({"retry_on": 3}, "retry_on"), ({"cron": "61 * * * *"}, "bad minute")],
+    [({"max_attempts": 101}, "raise Defer"), ({"retry_on": 3}, "retry_on"), ({"cron": "61 * * * *"}, "bad minute")],
 )
 def test_rejected_decoration_registers_nothing(app: App, settings: Any, message: str) -> None:
     with pytest.raises((ConfigurationError, InvalidArgument), match=message):

@@ -47,6 +47,12 @@ def test_retries(site: Site, defaults: dict[str, Any], own: Any, attempts: int) 
     assert (result.status, result.attempts, len(result.errors)) == ("FAILED", attempts, attempts)
 
 
+def test_result_counts_more_attempts_than_a_job_logs(site: Site) -> None:
+    task_options(max_attempts=30, backoff=[0])(site.tasks.succeed_on)
+    result = site.run(site.tasks.succeed_on, 28)
+    assert (result.status, result.attempts, len(result.errors)) == ("SUCCESSFUL", 28, 5)
+
+
 @pytest.mark.parametrize(
     ("options", "attempts"), [({}, 1), ({"max_attempts": 2}, 2), ({"max_attempts": 2, "retry_on": KeyError}, 1)]
 )

@@ -99,7 +99,7 @@ def test_scripts_enforce_their_own_limits(queue: Queue) -> None:
         spec(waiter="a b"),
     )
     too_many = limit("batch_jobs") + 1
-    bad_options = ("{", '{"priority":101}', '{"max_attempts":6}', '{"group_limit":0}', '{"delay_ms":-1}', '{"x":1}')
+    bad_options = ("{", '{"priority":101}', '{"max_attempts":101}', '{"group_limit":0}', '{"delay_ms":-1}', '{"x":1}')
     for script, *arguments in (
         ("job_create",),
         ("job_create", *job()[:-1]),

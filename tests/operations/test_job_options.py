@@ -36,7 +36,7 @@ def claim_all(client: Client, **arguments: Any) -> str:
     ("name", "values", "others"),
     [
         ("priority", [-101, 101, 1.0, "1", True, False], {}),
-        ("max_attempts", [0, 6, 1.0, True], {}),
+        ("max_attempts", [0, 101, 1.0, True], {}),
         ("run_at", [datetime(2027, 1, 1), 1_800_000_000, "2027-01-01", datetime.max.replace(tzinfo=UTC)], {}),
         ("delay_seconds", [0, 1], {"run_at": datetime(2027, 1, 1, tzinfo=UTC)}),
         ("group", ["", "x" * 301, "a\n", "\ud800", 1], {}),

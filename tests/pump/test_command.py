@@ -110,7 +110,7 @@ def test_defaults_block_loopback_and_warn_about_missing_secrets(
         (["--proxy", "proxy:3128"], "configuration: the proxy must be http[s]://host:port"),
         (["--timeout", "0"], "configuration: the timeout must be a positive"),
         (["--retry-schedule", "1,soon"], "invalid_argument: expected a duration"),
-        (["--retry-schedule", "1,2,3,4,5"], "configuration: invalid retry schedule: a job has 5 attempts"),
+        (["--retry-schedule", "1," * 100], "configuration: invalid retry schedule: a job has up to 100 attempts"),
         (["--lease-seconds", "0"], "configuration: "),
         (["--concurrency", "0"], "Usage: "),
         (["--kind", ""], "configuration: handler for ''"),

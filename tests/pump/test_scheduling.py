@@ -177,6 +177,22 @@ def test_retries_follow_the_schedule_and_record_each_failure(queue: Queue, produ
     assert all(error.duration_ms is not None for error in job.errors)
 
 
+@pytest.mark.parametrize(("max_attempts", "hours"), [(5, 13), (8, 73), (100, 73)])
+def test_default_schedule_lasts_as_long_as_the_attempts(
+    queue: Queue, producer: Producer, sink: Sink, max_attempts: int, hours: int
+) -> None:
+    clock = queue.stop_clock()
+    payload = {"uri": sink.on("/", status(502))}
+    job = producer.client.enqueue(kind="delivery", project="p", payload=payload, max_attempts=max_attempts)
+    pump = Pump(sender=Sender(allowed=LOOPBACK))
+    while not pump.run(queue.shampoo, "w", burst=True).failed:
+        info = producer.client.job(job.job_id)
+        assert info.due_at
+        clock.advance((info.due_at - info.changed_at).total_seconds())
+    info = producer.client.job(job.job_id)
+    assert hours <= (info.changed_at - info.created_at).total_seconds() / 3600 <= (hours + 0.1) * 1.25
+
+
 def test_stop_finishes_requests_and_leaves_other_attempts_unused(queue: Queue, producer: Producer, sink: Sink) -> None:
     done = threading.Event()
     jobs = enqueue(producer, sink.on("/", respond_when(done)), 6)
@@ -189,7 +205,7 @@ def test_stop_finishes_requests_and_leaves_other_attempts_unused(queue: Queue, p
     assert states == [("completed", 1)] * 2 + [("queued", 0)] * 4
 
 
-@pytest.mark.parametrize("options", [{"per_host": 0}, {"retry_schedule": [1] * 5}, {"retry_schedule": [-1]}])
+@pytest.mark.parametrize("options", [{"per_host": 0}, {"retry_schedule": [1] * 100}, {"retry_schedule": [-1]}])
 def test_invalid_settings_are_rejected(options: dict[str, Any]) -> None:
     with pytest.raises(ConfigurationError):
         Pump(**options)

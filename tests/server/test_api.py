@@ -36,6 +36,15 @@ def test_create_claim_and_complete_with_a_fence(
     assert "shampoo-fence" not in empty.headers
 
 
+def test_claim_has_the_number_of_its_run(server: RunningServer, conductor: str) -> None:
+    job_id = server.call("job_enqueue", {"kind": "k", "max_attempts": 7}, conductor).json["job_id"]
+    outcome = {"job_id": job_id, "outcome": "released", "error": {"type": "TypeError", "message": "no image"}}
+    for run in range(1, 8):
+        claim = server.call("job_claim", {}, conductor)
+        assert (claim.json["attempts"], claim.headers["shampoo-attempt"]) == (1, str(run))
+        assert server.call("job_finish", outcome, conductor).json["state"] == ("queued" if run < 7 else "failed")
+
+
 def test_idempotency_key_replays_the_first_result(server: RunningServer, queue: Queue, conductor: str) -> None:
     for tool in ("job_create", "job_claim"):
         first = server.call(tool, {"kind": "k"}, conductor, Idempotency_Key=tool)

@@ -50,12 +50,21 @@ def test_any_exception_is_recorded_and_frees_its_slot(harness: Harness, pool: st
         assert len(reason) <= limit("reason")
 
 
-@pytest.mark.parametrize("options, delays", [({}, [5, 30, 180, 900]), ({"backoff": [3, 9]}, [3, 9, 9, 9])])
+@pytest.mark.parametrize(
+    "max_attempts, options, delays",
+    [
+        (None, {}, [5, 30, 180, 900]),
+        (None, {"backoff": [3, 9]}, [3, 9, 9, 9]),
+        (11, {}, [5, 30, 180, 900, 1800, 3600, 7200, 14_400, 21_600, 21_600]),
+        (100, {"attempts": 7, "backoff": [3]}, [3] * 6),
+    ],
+)
 def test_retries_back_off_with_jitter_and_then_fail(
-    harness: Harness, options: dict[str, Any], delays: list[int]
+    harness: Harness, max_attempts: int | None, options: dict[str, Any], delays: list[int]
 ) -> None:
     clock = harness.queue.stop_clock()
-    jobs = harness.create_many(5, "raise", "empty")
+    job: Any = {"kind": "k", "project": "p", "payload": '["raise", "empty"]', "max_attempts": max_attempts}
+    jobs = [harness.conductor.enqueue(**job).job_id for _ in range(5)]
     worker = make_worker(**options)
     for expected in delays:
         harness.create()

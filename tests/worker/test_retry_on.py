@@ -103,7 +103,7 @@ def test_testing_applies_the_options_and_still_defers() -> None:
         ({"retry_on": [Fail]}, "does not apply to Fail"),
         ({"no_retry_on": Defer}, "does not apply to Defer"),
         ({"retry_on": type("Hidden", (Exception,), {}), "runs_in": "process"}, "Hidden at the top level"),
-        ({"attempts": 6}, "from 1 to 5: .* raise Defer"),
+        ({"attempts": 101}, "from 1 to 100: .* raise Defer"),
     ],
 )
 def test_invalid_option_fails_at_decoration(options: Any, message: str) -> None:

@@ -31,7 +31,7 @@ def test_handlers_can_be_called_without_a_queue() -> None:
         ("lease_seconds", [0, 3601, 1.5]),
         ("runs_in", ["fiber", []]),
         ("concurrency", [0, True]),
-        ("attempts", [0, 6]),
+        ("attempts", [0, 101]),
         ("time_limit", [0, "5", True]),
         ("backoff", [[-1], [1e9], [True], ["1"], 5, [float("nan")]]),
     ],

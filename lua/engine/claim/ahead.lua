@@ -12,7 +12,6 @@
 --   one of a kind for which the worker allows no more      its runs are long, or enough of its jobs are waiting
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Controls = require('engine.scheduling.controls')
-local Records = require('engine.store.records')
 
 local Ahead = {}
 
@@ -80,8 +79,8 @@ function Ahead.room(ctx, spec, n)
 end
 
 -- Whether a job with these fields may wait. Only a job that has been claimed has a fence.
-function Ahead.admits_job(fence, max_attempts, start_by)
-  return not fence and not start_by and Records.has_attempts_left('1', max_attempts)
+function Ahead.admits_job(fence, last_attempt, start_by)
+  return not fence and not start_by and last_attempt > 1
 end
 
 -- Ends the claim at a job that may not wait, by using up the call's budget of work.

@@ -21,8 +21,8 @@
 --   rotations             the rotations that may still have a turn to give
 -- leases.lua
 --   claims                per job: `<job ID> <fence> <attempts> <lease_until> <project>`. A job with any option adds
---                         `<max_attempts> <expiries> <trace>`, and then one in a group `<group_limit> <group>`. Names
---                         are percent-encoded
+--                         `<max_attempts> <refunded> <expiries> <trace>`, and then one in a group
+--                         `<group_limit> <group>`. Names are percent-encoded
 --   contents              per job: its kind and its payload
 --   bytes                 the size of the payloads
 --   served                how many jobs have left their queues: those claimed, and overdue ones and deferred suspects

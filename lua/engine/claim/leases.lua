@@ -24,6 +24,7 @@ local ResultWaiters = require('engine.scheduling.result_waiters')
 local Suspects = require('engine.claim.suspects')
 
 local int = Codec.int
+local NUMBER = Codec.NUMBER
 local TEXT = Codec.TEXT
 local checked = Records.checked
 local byte = string.byte
@@ -52,17 +53,20 @@ local function is_count(text)
   return not text or #text < 16 and text:find('^%d+$')
 end
 
-local function encode_options(max_attempts, expiries, trace, group, group_limit)
-  if not (max_attempts and is_count(max_attempts)) then
-    max_attempts = TEXT[Limits.attempts]
+-- Returns a space and a stored count, or the default if that is missing or corrupt.
+local function encode_count(text, default)
+  if text and is_count(text) then
+    return ' ' .. text
   end
-  if not (expiries and is_count(expiries)) then
-    expiries = '0'
-  end
+  return ' ' .. default
+end
+
+local function encode_options(max_attempts, refunded, expiries, trace, group, group_limit)
   if not Options.is_trace(trace) then
     trace = ''
   end
-  local text = ' ' .. max_attempts .. ' ' .. expiries .. ' ' .. trace
+  local attempts = encode_count(max_attempts, TEXT[Limits.attempts]) .. encode_count(refunded, '0')
+  local text = attempts .. encode_count(expiries, '0') .. ' ' .. trace
   if not group then
     return text
   end
@@ -92,7 +96,7 @@ end
 -- Indexes the live lease of a job that is still in its queue, because an earlier claim failed halfway. Without that
 -- entry, the lease would never expire.
 local function restore_lease(ctx, queue, job)
-  call('ZADD', Queues.key(ctx, Index.for_lease(job.attempts, job.max_attempts), queue), job.lease_until, job.id)
+  call('ZADD', Queues.key(ctx, Index.for_lease(job), queue), job.lease_until, job.id)
   Index.set_timer(ctx, queue, tonumber(job.lease_until), job.lease_until)
   if job.group then
     Groups.take_slots(ctx, queue.project, job.group, { job.id })
@@ -130,12 +134,15 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   local key = ctx.prefix .. 'job:' .. job_id
   local state, prev, attempts, ready_at, created_at =
     unpack(checked(try_call('HMGET', key, 'state', 'last_event', 'attempts', 'ready_at', 'created_at')))
-  local fence, max_attempts, trace, expiries, start_by, watchers, changed_at -- the first five imply `attempts`
+  local fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at -- the first six imply `attempts`
+  local last_attempt = Limits.attempts
   if attempts then
-    fence, max_attempts, trace, expiries, start_by, watchers, changed_at =
-      unpack(call('HMGET', key, 'fence', 'max_attempts', 'trace', 'expiries', 'start_by', 'watchers', 'changed_at'))
+    fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at = unpack(
+      call('HMGET', key, 'fence', 'max_attempts', 'refunded', 'trace', 'expiries', 'start_by', 'watchers', 'changed_at')
+    )
+    last_attempt = Records.last_attempt(max_attempts, refunded)
   end
-  if batch.is_ahead and not Ahead.admits_job(fence, max_attempts, start_by) then
+  if batch.is_ahead and not Ahead.admits_job(fence, last_attempt, start_by) then
     return STAYS
   end
   local payload = checked(try_call('GET', ctx.prefix .. 'payload:' .. job_id))
@@ -148,7 +155,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   end
   local valid = (state == 'queued' or expired) and prev and type(payload) == 'string'
   if valid and attempts then
-    valid = is_count(attempts) and is_count(fence) and Records.has_attempts_left(attempts, max_attempts)
+    valid = is_count(attempts) and is_count(fence) and NUMBER[attempts] < last_attempt
   end
   if not valid then
     call('ZREM', Queues.key(ctx, 'expired', queue), job_id)
@@ -166,7 +173,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   local claim = attempts .. ' ' .. fence
   local event
   if expired then
-    expiries = int((Codec.NUMBER[expiries] or 0) + 1)
+    expiries = int((NUMBER[expiries] or 0) + 1)
     event = record_takeover(ctx, queue, expired, claim, expiries)
   else
     event = Events.append(ctx, 'job.claimed', job_id, queue.project, prev, claim)
@@ -189,13 +196,16 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
     return count_dropped(batch)
   end
   local has_options = max_attempts or expiries or trace or group
-  local options = has_options and encode_options(max_attempts, expiries, trace, group, group_limit) or ''
+  local options = has_options and encode_options(max_attempts, refunded, expiries, trace, group, group_limit) or ''
   add_to_batch(batch, queue, job_id, fence, attempts, batch.lease_until_text, options, payload)
   Metrics.add(queue, 'wait', ctx.now - (tonumber(ready_at or changed_at or created_at) or ctx.now))
-  if watchers and not Records.has_attempts_left(attempts, max_attempts) then
+  if NUMBER[attempts] < last_attempt then
+    return 'leases'
+  end
+  if watchers then
     ResultWaiters.notify(ctx, { id = job_id, key = key, watchers = watchers }) -- they must poll when this lease expires
   end
-  return Index.for_lease(attempts, max_attempts)
+  return 'last_leases'
 end
 
 -- While jobs are leased from a group, a table has its `name`, the `key` of its queue, whether it `has_rivals`, the
@@ -377,7 +387,7 @@ function Leases.replay(ctx, stored_claims)
       local payload = call('GET', ctx.prefix .. 'payload:' .. job_id)
       if payload then
         local expiries, trace = unpack(call('HMGET', job.key, 'expiries', 'trace'))
-        local options = encode_options(job.max_attempts, expiries, trace, job.group, job.group_limit)
+        local options = encode_options(job.max_attempts, job.refunded, expiries, trace, job.group, job.group_limit)
         add_to_batch(batch, job, job_id, fence, job.attempts, job.lease_until, options, payload)
       end
     end

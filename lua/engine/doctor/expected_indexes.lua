@@ -29,6 +29,7 @@ local NUMBER_FIELDS = {
   'created_at',
   'changed_at',
   'attempts',
+  'refunded',
   'fence',
   'due_at',
   'ready_at',
@@ -85,6 +86,9 @@ local function validate_job(ctx, job)
     if #value > 15 or not value:find(pattern) then
       return field .. ' is not a valid number'
     end
+  end
+  if job.refunded and tonumber(job.refunded) > tonumber(job.attempts or '0') then
+    return 'refunded exceeds attempts'
   end
   local start_by = job.start_by or ''
   if #start_by > 15 or start_by:find('%D') then
@@ -180,7 +184,7 @@ local function add_unfinished(ctx, job, add, queue)
   if deadline then
     add(ZSET, ctx.prefix .. 'deadlines', job.id, deadline)
   end
-  local leases = Queues.key(ctx, Index.for_lease(job.attempts, job.max_attempts), queue)
+  local leases = Queues.key(ctx, Index.for_lease(job), queue)
   local lease_until = claimed and lease_end(ctx, job, leases)
   add(HASH, job.key, 'lease_until', lease_until)
   if lease_until then
@@ -194,7 +198,7 @@ local function add_unfinished(ctx, job, add, queue)
   if claimed then
     add(HASH, job.key, 'ready_at', since)
   end
-  if not Records.has_attempts_left(job.attempts, job.max_attempts) then
+  if not Records.has_attempts_left(job) then
     add(ZSET, Queues.key(ctx, 'exhausted', queue), job.id, since)
   elseif job.blocked_by then
     add_blocked(ctx, job, add, queue)

@@ -34,8 +34,8 @@ local JOB_INDEXES = { 'failed', 'blocked', 'ready', 'delayed', 'leases', 'last_l
 local Index = {}
 
 -- Returns the name of the index for a job's lease.
-function Index.for_lease(attempts, max_attempts)
-  return Records.has_attempts_left(attempts, max_attempts) and 'leases' or 'last_leases'
+function Index.for_lease(job)
+  return Records.has_attempts_left(job) and 'leases' or 'last_leases'
 end
 
 -- Makes sure that timers.lua checks the queue at this time.
@@ -99,7 +99,7 @@ function Index.add(ctx, queue, job, due_at, score, is_retry)
   if job.start_by then
     add_deadline(ctx, job)
   end
-  if not Records.has_attempts_left(job.attempts, job.max_attempts) then
+  if not Records.has_attempts_left(job) then
     call('ZADD', Queues.key(ctx, 'exhausted', queue), job.lease_until or ctx.now_text, job.id)
     if job.extended then
       OnJobEnd.run(ctx, job, 'exhausted')
@@ -130,7 +130,7 @@ end
 
 -- Removes a job from its lease index and frees its group slot, both buffered until `flush`.
 local function remove_lease(queue, job)
-  local index = Index.for_lease(job.attempts, job.max_attempts)
+  local index = Index.for_lease(job)
   local ended = queue[index]
   if ended then
     ended[#ended + 1] = job.id

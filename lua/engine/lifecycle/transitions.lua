@@ -14,6 +14,7 @@ local OnJobEnd = require('engine.lifecycle.on_job_end')
 local Options = require('engine.store.options')
 local Queues = require('engine.store.queues')
 local RateLimits = require('engine.scheduling.rate_limits')
+local Records = require('engine.store.records')
 local Results = require('engine.store.results')
 local Timers = require('engine.lifecycle.timers')
 local Unique = require('engine.store.unique')
@@ -227,6 +228,11 @@ local function front_score(ctx, job)
   return created - (job.priority or 0) * Queues.PRIORITY_STEP
 end
 
+local function refund(job)
+  job.refunded = int((tonumber(job.refunded) or 0) + 1)
+  call('HSET', job.key, 'refunded', job.refunded)
+end
+
 local function return_to_queue(ctx, job, event_name, attempts, options)
   local queue = Queues.get(ctx, job.project, job.kind)
   local event = record(ctx, event_name, queue, job, attempts, options)
@@ -234,6 +240,9 @@ local function return_to_queue(ctx, job, event_name, attempts, options)
   Timers.promote(ctx) -- jobs that are already due go ahead of this one
   if job.owner and event_name ~= 'job.deferred' then
     Attempts.save(job.key)
+  end
+  if options.error and event_name == 'job.released' and Records.refunds_error(ctx, job) then
+    refund(job)
   end
   call('HSET', job.key, 'state', 'queued', 'last_event', event, 'changed_at', ctx.now_text, 'attempts', attempts)
   call('HDEL', job.key, 'owner', 'holder', 'lease_until', 'ready_at')
@@ -296,7 +305,7 @@ function Transitions.requeue(ctx, job)
   end
   remove_deadline(job)
   return_to_queue(ctx, job, 'job.requeued', '0', options)
-  call('HDEL', job.key, 'expiries')
+  call('HDEL', job.key, 'expiries', 'refunded')
   local queue = Queues.get(ctx, job.project, job.kind)
   if job.unique_key then
     Unique.take(ctx, queue, job.id, job.unique_key)

@@ -6,7 +6,7 @@ local Limits = require('limits')
 local NUMBER = require('lib.codec').NUMBER
 
 local OPTIONAL_FIELDS =
-  { 'blocked_by', 'has_dependents', 'watchers', 'start_by', unpack(require('job_options').STORED) }
+  { 'blocked_by', 'has_dependents', 'watchers', 'start_by', 'refunded', unpack(require('job_options').STORED) }
 local tonumber = tonumber
 local try_call = redis.pcall
 local unpack = unpack
@@ -94,14 +94,41 @@ function Records.is_finished(job)
   return job.state == 'completed' or job.state == 'failed'
 end
 
-function Records.has_attempts_left(attempts, max_attempts)
-  return (attempts and NUMBER[attempts] or 0) < (max_attempts and NUMBER[max_attempts] or Limits.attempts)
+local function to_count(text)
+  return text and NUMBER[text] or 0
+end
+
+-- A job has two counters. `attempts` counts every run, up to `max_attempts`. The one that job_claim reports is
+-- `attempts` minus `refunded`, and ends at 5. With a `max_attempts` of 20, a job is therefore exhausted by its fifth
+-- crash, but may report 19 errors before its last run.
+--
+-- Returns the value of `attempts` at which either counter is used up.
+function Records.last_attempt(max_attempts, refunded)
+  if not max_attempts then
+    return Limits.attempts
+  end
+  return math.min(NUMBER[max_attempts] or Limits.attempts, Limits.attempts + to_count(refunded))
+end
+
+function Records.has_attempts_left(job)
+  return to_count(job.attempts) < Records.last_attempt(job.max_attempts, job.refunded)
+end
+
+-- Whether an error that is reported now adds to `refunded`. After its lease it does not: the job may be exhausted.
+function Records.refunds_error(ctx, job)
+  return to_count(job.max_attempts) > Limits.attempts and Records.has_live_lease(ctx, job)
+end
+
+-- Whether a claimed job could run again after an error that is reported now.
+function Records.can_retry(ctx, job)
+  if Records.refunds_error(ctx, job) then
+    return to_count(job.attempts) < to_count(job.max_attempts)
+  end
+  return Records.has_attempts_left(job)
 end
 
 function Records.is_exhausted(ctx, job)
-  return not Records.is_finished(job)
-    and not Records.has_live_lease(ctx, job)
-    and not Records.has_attempts_left(job.attempts, job.max_attempts)
+  return not Records.is_finished(job) and not Records.has_live_lease(ctx, job) and not Records.has_attempts_left(job)
 end
 
 -- Returns the time at which a job fails unless it has started. There is none once it has used an attempt.

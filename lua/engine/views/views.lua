@@ -16,6 +16,7 @@ local FIELDS = {
   'owner',
   'holder',
   'attempts',
+  'refunded',
   'fence',
   'lease_until',
   'due_at',
@@ -53,7 +54,7 @@ local function derive_status(ctx, job)
   if ctx.has_damaged and redis.call('ZSCORE', ctx.prefix .. 'damaged', job.id) then
     return 'damaged'
   end
-  if not Records.has_attempts_left(job.attempts, job.max_attempts) then
+  if not Records.has_attempts_left(job) then
     return 'exhausted'
   end
   if job.state == 'claimed' then

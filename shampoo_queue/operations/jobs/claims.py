@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, cast
 
 from shampoo_queue.contract import AttemptError, JobClaimResult, JobCompleteResult, JobReleaseResult, JobRenewResult
 from shampoo_queue.contract.states import CompletionOutcome
@@ -142,13 +142,14 @@ def release(
     delay_seconds: float = 0.0,
     reason: str = "",
     error: AttemptError | None = None,
-) -> Operation[JobReleaseResult]:
+) -> Operation[JobReleaseResult | JobCompleteResult]:
     """Return a job to the queue by calling `job_release` with the claim's fence.
 
     Args:
         delay_seconds: How long until the job is claimable again, up to a year. Rounded up to a millisecond.
         reason: Recorded in the history, truncated to 512 characters.
-        error: What went wrong in this attempt. `job` returns it in `errors`.
+        error: What went wrong in this attempt. `job` returns it in `errors`. On the last attempt, an error fails the
+            job, and the result's `state` is then `failed`.
     """
     outcome = JobOutcome(claim, "released", reason=reason, delay_seconds=delay_seconds, error=error)
     return return_to_queue(caller, outcome)
@@ -174,7 +175,7 @@ def defer(
         reason: Recorded in the `job.deferred` event, truncated to 512 characters.
     """
     outcome = JobOutcome(claim, "deferred", None, reason, delay_seconds, group, group_limit)
-    return return_to_queue(caller, outcome)
+    return cast("Operation[JobReleaseResult]", return_to_queue(caller, outcome))  # a deferral never fails the job
 
 
 # These two omit empty options. The call then has the digest of the plain tool call, so the tool can retry it.
@@ -193,7 +194,7 @@ def finish(caller: Caller, item: JobOutcome) -> Operation[JobCompleteResult]:
 
 
 @remote("job.release.v1", "job_release", item=simplify_outcome)
-def return_to_queue(caller: Caller, item: JobOutcome) -> Operation[JobReleaseResult]:
+def return_to_queue(caller: Caller, item: JobOutcome) -> Operation[JobReleaseResult | JobCompleteResult]:
     """Release or defer a job, using the claim's fence."""
     fence = require_fence(item.claim)
     options = outcome_options(item)

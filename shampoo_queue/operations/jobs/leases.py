@@ -28,7 +28,7 @@ from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.commands import Operation
 
 log = logging.getLogger("shampoo_queue")
-_DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "")  # max_attempts, expiries and trace
+_DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "0", "")  # max_attempts, refunded, expiries and trace
 
 _CLAIMS = TypeAdapter(list[JobClaimResult])
 
@@ -76,7 +76,7 @@ def decode_claims(reply: Reply, request_id: str | None, spec: ClaimSpec) -> Clai
 def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, spec: ClaimSpec) -> dict[str, Any]:
     """Return the fields of a claim other than its ID and payload."""
     fence, attempts, lease_until_ms, project, *options = terms.split(" ")
-    max_attempts, expiries, trace, *grouping = options or _DEFAULT_CLAIM_OPTIONS
+    max_attempts, refunded, expiries, trace, *grouping = options or _DEFAULT_CLAIM_OPTIONS
     group = group_limit = None
     if grouping:
         group_limit = int(grouping[0])
@@ -94,9 +94,11 @@ def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, spec: Clai
         group_limit=group_limit,
         trace=trace,
         expiries=int(expiries),
+        refunded=int(refunded),
     )
     lease_until = format_timestamp(int(lease_until_ms))
-    return {"meta": meta, "claimed": True, "kind": kind, "lease_until": lease_until, "attempts": int(attempts)}
+    counted = int(attempts) - meta.refunded
+    return {"meta": meta, "claimed": True, "kind": kind, "lease_until": lease_until, "attempts": counted}
 
 
 class _Claim(ToolScript[JobClaimResult]):

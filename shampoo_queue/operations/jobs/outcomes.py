@@ -57,7 +57,8 @@ class JobOutcome(NamedTuple):
         group: The concurrency group that a deferred job moves to.
         group_limit: That group's limit. Defaults to 1.
         group_delay_seconds: Seconds for which no job of this job's group is claimed. Ignored if it has no group.
-        error: What went wrong in this attempt, stored with a failed, released or deferred job.
+        error: What went wrong in this attempt, stored with a failed, released or deferred job. A job that is released
+            with an error on its last attempt fails.
         result_json: The output of a completed job, as JSON text of up to 1 MiB.
         started: A deferred job was interrupted after its work began, so its `ttl_seconds` no longer apply.
         keep_place: A deferred job goes back to the front of its priority, unless it gets a delay or a group.
@@ -108,7 +109,9 @@ def decode_outcomes(outcomes: Iterable[Sequence[str]], statuses: Iterable[str], 
     results = []
     for (job_id, outcome), status in zip(outcomes, statuses, strict=True):
         fields: dict[str, Any] = {"meta": meta, "job_id": job_id, "state": _STATE_AFTER[outcome]}
-        if status == "idempotent" and outcome in ("completed", "failed"):
+        if status == "failed":  # released with an error on its last attempt
+            fields["state"] = "failed"
+        elif status == "idempotent" and outcome in ("completed", "failed"):
             fields.update(meta=meta._replace(replayed=True), idempotent=True)
         results.append(fields)
     return _RESULTS.validate_python(results)

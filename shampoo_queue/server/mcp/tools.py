@@ -48,7 +48,7 @@ release a job whose lease may have expired: another conversation using the same 
 
 EXTENDED_INSTRUCTIONS = f"""{_INTRODUCTION}
 
-Right after claiming, call job_get for the job's fence and its lane, with repo, branch and worktree. If attempts \
+Right after claiming, call job_get for the job's fence and its lane, with repo, branch and worktree. If lease_until \
 differs from your claim's, you have lost the job. Pass that fence to job_renew, job_finish and job_defer, so that a \
 late call cannot affect a newer claim. After lease_expired, stop working on the job; never fetch a newer fence.
 
@@ -140,6 +140,7 @@ async def _call_tool(
         _meta=_build_meta(
             request_id=meta.request_id,
             fence=meta.fence,
+            attempt=result.total_attempts,
             replayed=meta.replayed or None,
             durability=None if meta.durability == "memory" else meta.durability,
         ),

@@ -104,6 +104,7 @@ async def test_session_preserves_options_and_payloads(
         assert (reused["error"]["code"], meta["shampoo/request_id"]) == ("request_id_reused", "r")
 
         _, meta = await call(client, "job_claim", {})
+        assert meta["shampoo/attempt"] == 1
         completion = {"job_id": job["job_id"], "outcome": "completed"}
         stale, _ = await call(client, "job_complete", completion, fence=meta["shampoo/fence"] - 1)
         assert stale == {"error": {"code": "lease_expired", "message": "lease expired"}}

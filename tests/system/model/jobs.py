@@ -105,7 +105,8 @@ class Jobs(Turns):
             self.rated_claims.append((job, job.fence, self.now))
         self.coverage["dependent claimed"] += bool(job.after)
         self._record_job_event(job, "job.claimed", previous)
-        result = {"job_id": job.job_id, "kind": job.kind, "payload": job.payload, "attempts": job.attempts}
+        counted = job.attempts - job.refunded
+        result = {"job_id": job.job_id, "kind": job.kind, "payload": job.payload, "attempts": counted}
         return {"claimed": True, **result, "lease_until": format_time(job.lease_until)}
 
     def job_renew(self, fields: Fields) -> Fields:
@@ -155,26 +156,34 @@ class Jobs(Turns):
             self.principal.conductor,
             self.fence in (None, job.fence),
         )
-        result = {"job_id": job.job_id, "state": outcome}
         if job.is_terminal():
             require(job.state == outcome and (is_owner or is_conductor) and same_fence, "job_already_terminal")
-            return result | {"idempotent": True}
+            return {"job_id": job.job_id, "state": outcome, "idempotent": True}
         require(job.state == "claimed", "job_not_claimed")
         require(same_fence, "lease_expired")
         require(is_conductor or is_owner, "job_not_claimed")
         require(is_conductor or job.is_running(), "lease_expired")
+        return self._record_outcome(job, outcome, fields)
+
+    def _record_outcome(self, job: Job, outcome: str, fields: Fields) -> Fields:
         self._finish(job, outcome, fields.get("reason", ""))
         self._delay_group(job, fields)
         self._store_error(job, fields)
         job.result_ref, job.result = fields.get("result_ref", ""), fields.get("result", "")
         self._record_job_event(job, f"job.{outcome}", "claimed", reason=job.reason)
-        return result
+        return {"job_id": job.job_id, "state": outcome}
 
     def job_release(self, fields: Fields) -> Fields:
         job = self._get_visible_job(fields)
         require(job.state == "claimed", "job_not_claimed")
         require(self.fence in (None, job.fence), "lease_expired")
         require(job.owner == self.client_id or self.principal.conductor, "job_not_claimed")
+        if "error" in fields and job.attempts < job.max_attempts > 5 and job.is_running():
+            self.coverage["error refunded"] += 1
+            job.refunded += 1
+        if "error" in fields and not job.has_attempts_left():
+            self.coverage["error on the last attempt"] += 1
+            return self._record_outcome(job, "failed", fields)
         self._enqueue(job, fields)
         job.was_released = True
         self._store_error(job, fields)
@@ -195,7 +204,7 @@ class Jobs(Turns):
         job.was_released = False
         if job.blocked_by:  # its time is only compared with the clock once its parents have completed
             job.timer = job.timer if fields.keys() & {"delay", "run_at"} else 0
-        elif job.timer <= self.now or job.attempts >= job.max_attempts:
+        elif job.timer <= self.now or not job.has_attempts_left():
             self.make_ready(job)
             job.regrouped = job.fence > 0 and (job.group != group or job.group_limit < group_limit)
         self._delay_group(job, fields)
@@ -241,7 +250,7 @@ class Jobs(Turns):
         job.blocked_by = [parent_id for parent_id in job.blocked_by if parent_id in job.after]
         job.blocked_by += self._find_unended_parents(job)
         self.coverage["requeue blocks a dependent again"] += bool(job.blocked_by)
-        previous, job.attempts, job.result_ref = job.state, 0, ""
+        previous, job.attempts, job.refunded, job.result_ref = job.state, 0, 0, ""
         schedule = {"run_at": job.first_run_at} if job.first_run_at > self.now else {}
         job.first_run_at = job.start_by = 0
         self._enqueue(job, schedule)

@@ -34,6 +34,7 @@ class Job:
     owner: str = ""
     holder: str = ""
     attempts: int = 0
+    refunded: int = 0  # the attempts that `job_claim` does not count
     attempt_log: list[tuple[int, str]] = field(default_factory=list)  # each attempt's number and owner
     fence: int = 0
     lease_until: int = 0
@@ -97,12 +98,15 @@ class Job:
     def is_running(self) -> bool:
         return self.state == "claimed" and self.timer > 0
 
+    def has_attempts_left(self) -> bool:
+        return self.attempts < self.max_attempts and self.attempts - self.refunded < 5
+
     def is_ready(self) -> bool:
         """Whether it is claimable, apart from concurrency and rate limits."""
-        return not (self.is_terminal() or self.timer or self.blocked_by) and self.attempts < self.max_attempts
+        return not (self.is_terminal() or self.timer or self.blocked_by) and self.has_attempts_left()
 
     def is_exhausted(self) -> bool:
-        return not self.is_terminal() and not self.timer and self.attempts >= self.max_attempts
+        return not self.is_terminal() and not self.timer and not self.has_attempts_left()
 
 
 class ClaimOrder(Lanes):

@@ -14,6 +14,8 @@ SITUATIONS = {
     *(f"cancel of a {status} job" for status in ("queued", "blocked", "claimed")),
     *(f"{output} read" for output in ("result", "errors", "progress")),
     *(f"{status} job overdue" for status in ("queued", "blocked", "deferred")),
+    "error refunded",
+    "error on the last attempt",
     "dependent claimed",
     "parent had already failed",
     "parent's last lease expired",

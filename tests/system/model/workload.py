@@ -54,7 +54,7 @@ class Workload:
         return {"kind": rng.choice(KINDS), "project": rng.choice(self.projects)} | self._pick_some(
             rng.choice(GROUPS),
             {"priority": rng.choice((-100, -1, 1, 100))},
-            {"max_attempts": rng.randint(1, 3)},
+            {"max_attempts": rng.choice((1, 2, 3, 6, 100))},
             rng.choice(({"delay": 500}, {"run_at": self.model.now + rng.choice((-500, 0, 1, 1000))})),
         )
 
