@@ -1,7 +1,7 @@
 -- One step of `shampoo upgrade`, which converts a profile from schema 8 to 9. It also runs on a paused profile.
 --
 -- The stored schema goes from 8 to 809 in `begin`, and to 9 in `finish`. Both versions reject 809, so nothing else
--- writes in between. No job or lane changes, so no event is recorded.
+-- writes in between. No job or lane changes its state, so no event is recorded.
 -- Flags:     allow-oom
 -- Arguments: the stage: begin, keys, failed or finish; the cursor from the stage's last step, or 0
 -- Reply:     effect; the next cursor, or 0 at the end; how many entries were checked; how many were changed
@@ -38,18 +38,30 @@ function Stages.begin(ctx)
   return '0', 1, 1
 end
 
--- Deletes the keys that are no longer used.
+-- In schema 8, a job's deadline ended with its first attempt. It must not come back to fail the job's retry.
+local function lift_deadline(key)
+  local start_by, attempts = unpack(redis.pcall('HMGET', key, 'start_by', 'attempts'))
+  if not start_by or start_by == '' or attempts == '0' then
+    return 0
+  end
+  call('HSET', key, 'start_by', '')
+  return 1
+end
+
+-- Deletes the keys that are no longer used, and lifts the deadlines that had ended.
 function Stages.keys(ctx, cursor)
   local page = call('SCAN', cursor, 'MATCH', ctx.prefix .. '*', 'COUNT', PAGE_SIZE)
   local names = page[2]
-  local deleted = 0
+  local changed = 0
   for _, key in ipairs(names) do
     local family = key:match('^([%a_]+):', #ctx.prefix + 1)
     if OBSOLETE_FAMILIES[family] then
-      deleted = deleted + call('UNLINK', key)
+      changed = changed + call('UNLINK', key)
+    elseif family == 'job' then
+      changed = changed + lift_deadline(key)
     end
   end
-  return page[1], #names, deleted
+  return page[1], #names, changed
 end
 
 -- Moves the failed jobs that never ran to their own index. A damaged job stays where it is, for `shampoo doctor`.

@@ -48,7 +48,11 @@ return Script.tool(
     elseif not Records.has_attempts_left(view) then -- no script runs when a lease expires
       poll_ms = math.min(poll_ms, view.lease_until - ctx.now)
     end
-    return { 'unchanged', math.min(poll_ms, (Records.deadline(view) or math.huge) - ctx.now) }
+    local deadline = Records.deadline(view) or math.huge
+    if view.status == 'claimed' then -- a running job fails only once it is waiting again
+      deadline = math.max(deadline, tonumber(view.lease_until))
+    end
+    return { 'unchanged', math.min(poll_ms, deadline - ctx.now) }
   end),
   { while_paused = true }
 )

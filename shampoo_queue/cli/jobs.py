@@ -426,7 +426,7 @@ def _describe_snippet(entry: Mapping[str, Any], now: str) -> str:
     parts = []
     if entry["due_at"]:
         parts.append(f"due {format_relative(entry['due_at'], now)}")
-    if entry["start_by"] and entry["state"] == "queued" and not entry["attempts"]:
+    if entry["start_by"] and entry["state"] == "queued":
         parts.append(f"TTL ends {format_relative(entry['start_by'], now)}")
     if entry["progress"]:
         parts.append(f"{entry['progress']['fraction']:.0%} {entry['progress']['message'][:40]}".rstrip())

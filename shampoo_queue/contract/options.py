@@ -62,7 +62,7 @@ _TABLE = (
     JobOption(
         "ttl_seconds",
         Seconds(limit("ttl"), minimum=0.001),
-        "the job fails if it has not started this long after it is due",
+        "no attempt starts later than this after the job is due; it fails instead",
         stored=False,
     ),
     JobOption("max_attempts", Integer(1, limit("max_attempts")), "how often the job can run; default 5"),
@@ -109,8 +109,8 @@ class JobOptions(TypedDict, total=False):
         priority: From -100 to 100, by default 0. Higher goes first within the project, on every attempt.
         delay_seconds: How long until the job becomes claimable, up to a year.
         run_at: When the job becomes claimable by the server's clock, instead of a delay. Needs a time zone.
-        ttl_seconds: The job fails, and never starts, if no worker has claimed it this long after it is due. From
-            0.001 to a year. Time spent waiting for other jobs counts. It does not limit retries or running time.
+        ttl_seconds: No attempt starts later than this after the job is due, not even a retry: the job fails instead.
+            From 0.001 to a year. Time spent waiting for other jobs counts. A running attempt is not interrupted.
         max_attempts: How often the job can run, from 1 to 100. Defaults to 5. At most five runs may end without an
             error to report, as in a crash: the job is then exhausted.
         group: A concurrency group within the project, up to 300 characters. It can span kinds.

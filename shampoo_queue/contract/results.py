@@ -367,7 +367,7 @@ class JobInfo(ToolReply):
         holder: That principal's process.
         fence: The fencing token of its latest claim.
         due_at: When a delayed, retrying or blocked job is due.
-        start_by: When its `ttl_seconds` end. It fails then, unless it has used an attempt.
+        start_by: When its `ttl_seconds` end. No attempt starts after that.
         changed_at: When its state last changed, so for a finished job when it finished.
         last_event: The ID of its latest event.
         reason: Why the job failed, or why a completed job has no result.

@@ -28,7 +28,7 @@ JOB_REASONS = {
     "exhausted": "The job has no attempts left. Unlike a failed job it is unfinished, because its last attempt was "
     "released or its lease expired. Five attempts that end without a reported error have this effect, even if its "
     "`max_attempts` is higher. An operator can retry or cancel it.",
-    "ttl_expired": "The job has not started within its `ttl_seconds`, so it never will. It is about to fail, and an "
+    "ttl_expired": "The job's `ttl_seconds` have ended, so no attempt can start. It is about to fail, and an "
     "operator can then retry it.",
     "terminal": "The job has already finished.",
     "group_full": "The job's group is at its concurrency limit.",

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Client, JobFailed, JobOutcome, admin
+from shampoo_queue import AttemptError, Client, JobFailed, JobOutcome, admin
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.waiting import claim_or_register
@@ -16,6 +16,7 @@ from tests.support.queue import Clock, Queue
 from tests.support.retention import Pruner, prune_jobs, set_retention
 
 FAILED = ("failed", "not started within its ttl_seconds")
+NOT_RETRIED = ("failed", "not retried within its ttl_seconds")
 BACKLOG = 450  # more than two calls fail
 
 
@@ -70,14 +71,46 @@ def test_time_counts_from_when_the_job_is_due(client: Client, clock: Clock) -> N
     assert [client.job(job_id).start_by for job_id in job_ids] == deadlines
 
 
-def test_retries_are_not_limited_but_deferrals_are(client: Client, clock: Clock) -> None:
-    released, lost, deferred = (enqueue(client) for _ in range(3))
-    claims = client.claim_many(3, lease_seconds=5)
-    client.release(claims[0])
+@pytest.mark.parametrize("options", [{}, {"group": "g", "group_limit": 9}])
+@pytest.mark.parametrize("seconds_before", [0, 6])  # whether a call notices the expired lease before the deadline
+def test_no_attempt_starts_after_the_deadline(
+    queue: Queue, client: Client, clock: Clock, options: dict[str, Any], seconds_before: int
+) -> None:
+    retrying, crashed, deferred = (enqueue(client, **options) for _ in range(3))
+    exhausted = enqueue(client, max_attempts=1, **options)
+    claims = client.claim_many(4, lease_seconds=5)
+    client.release(claims[0], delay_seconds=60, error=AttemptError("ConnectionError", "refused"))
     client.defer(claims[2], delay_seconds=60)
+    clock.advance(seconds_before)
+    queue.shampoo.ops.expire()
+    assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
+
+    clock.advance(10 - seconds_before)
+    assert {queue.shampoo.ops.explain(job_id).reason for job_id in (retrying, crashed)} == {"ttl_expired"}
+    assert not client.job_claim()
+    outcomes = [outcome(client, job_id) for job_id in (retrying, crashed, deferred, exhausted)]
+    assert outcomes == [NOT_RETRIED, NOT_RETRIED, FAILED, ("exhausted", None)]
+    assert client.job(retrying).last_error == "ConnectionError: refused"
+    assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
+
+
+def test_claim_checks_the_deadline_of_a_retry_that_no_step_has_reached(client: Client, clock: Clock) -> None:
+    client.create_many([{"kind": "other", "ttl_seconds": 9}] * BACKLOG)
+    job_id = enqueue(client)
+    client.release(client.job_claim(kind="k"))
     clock.advance(10)
-    assert [claim.job_id for claim in client.claim_many(3)] == [released, lost]
-    assert outcome(client, deferred) == FAILED
+    assert not client.job_claim(kind="k")
+    assert outcome(client, job_id) == NOT_RETRIED
+
+
+def test_running_job_outlasts_its_deadline(client: Client, clock: Clock) -> None:
+    job_id = enqueue(client)
+    claim = client.job_claim(lease_seconds=15)
+    clock.advance(10)
+    assert not client.job_claim()
+    _, poll_ms = client.execute(client.caller.run_script("job_watch", job_id, "listener"))
+    assert poll_ms == 5000
+    assert client.complete(claim).state == "completed"
 
 
 @pytest.mark.parametrize("options", [{}, {"group": "g", "group_limit": 2}])

@@ -8,7 +8,7 @@
 -- These jobs may not wait:
 --   one that was claimed before, or has only one attempt   a crash costs every waiting job an attempt
 --   one in a group, or of a kind with a limit              it would keep a slot that another worker could use
---   one with `ttl_seconds`                                 a claim ends its deadline, so it could start too late
+--   one with `ttl_seconds`                                 the claim checks its deadline, so it could start too late
 --   one of a kind for which the worker allows no more      its runs are long, or enough of its jobs are waiting
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Controls = require('engine.scheduling.controls')

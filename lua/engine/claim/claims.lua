@@ -26,7 +26,7 @@
 --   contents              per job: its kind and its payload
 --   bytes                 the size of the payloads
 --   served                how many jobs have left their queues: those claimed, and overdue ones and deferred suspects
---   overdue               the IDs of the jobs to fail, because they have not started within their `ttl_seconds`
+--   overdue               the IDs of the jobs to fail, because their `ttl_seconds` have ended
 --   quarantined           the IDs of the corrupt jobs that the claim has met, separated by spaces
 -- suspects.lua
 --   suspects              the IDs of the suspects to defer

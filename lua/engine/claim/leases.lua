@@ -111,7 +111,8 @@ local function count_dropped(batch)
   batch.steps = batch.steps - STEPS_PER_DROPPED_JOB
 end
 
--- Ends a job's deadline. Returns false if it is too late, and lists the job to be failed once it has left its queue.
+-- Takes a job out of `deadlines` while it runs. Returns false if it is too late, and lists the job to be failed once it
+-- has left its queue.
 local function meet_deadline(ctx, batch, job_id, start_by)
   if (tonumber(start_by) or math.huge) > ctx.now then
     return call('ZREM', ctx.prefix .. 'deadlines', job_id)
@@ -162,8 +163,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
     batch.quarantined = batch.quarantined and batch.quarantined .. ' ' .. job_id or job_id
     return Index.quarantine(ctx, job_id)
   end
-  local has_deadline = start_by and attempts == '0'
-  if has_deadline and not meet_deadline(ctx, batch, job_id, start_by) then
+  if start_by and not meet_deadline(ctx, batch, job_id, start_by) then
     return count_dropped(batch)
   end
 

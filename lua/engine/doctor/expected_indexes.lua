@@ -180,10 +180,6 @@ local function add_unfinished(ctx, job, add, queue)
     add(HASH, Queues.key(ctx, 'unique', queue), job.unique_key, holder)
   end
   local claimed = job.state == 'claimed'
-  local deadline = not claimed and Records.deadline(job)
-  if deadline then
-    add(ZSET, ctx.prefix .. 'deadlines', job.id, deadline)
-  end
   local leases = Queues.key(ctx, Index.for_lease(job), queue)
   local lease_until = claimed and lease_end(ctx, job, leases)
   add(HASH, job.key, 'lease_until', lease_until)
@@ -193,6 +189,10 @@ local function add_unfinished(ctx, job, add, queue)
       add(HASH, Groups.slots_key(ctx, job.project), job.id, job.group)
     end
     return add(ZSET, leases, job.id, lease_until)
+  end
+  local deadline = Records.deadline(job)
+  if deadline then
+    add(ZSET, ctx.prefix .. 'deadlines', job.id, deadline)
   end
   local since = tonumber(job.ready_at or job.changed_at or job.created_at)
   if claimed then

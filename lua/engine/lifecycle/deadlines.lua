@@ -1,6 +1,7 @@
--- Fails the jobs that have not started within their `ttl_seconds`. cascade.lua runs the steps.
+-- Fails the jobs that still wait for an attempt when their `ttl_seconds` end, be it the first, a retry or the recovery
+-- from a crash. A running job is left alone. cascade.lua runs the steps.
 --
---   deadlines   the waiting jobs that have used no attempt, by their `start_by`
+--   deadlines   the waiting jobs that have attempts left, by their `start_by`
 --
 -- The profile's `next_deadline` is a lower bound of those, so the check normally costs no command. A step is bounded,
 -- so an overdue job can still be in its queue. leases.lua therefore checks each job that it claims.
@@ -16,14 +17,15 @@ local Deadlines = {}
 -- Fails a job if it is overdue. The job's hash is the authority, so a wrong index entry is corrected instead.
 function Deadlines.enforce(ctx, job_id)
   local job = Records.read(ctx, job_id)
-  local deadline = job and job.state == 'queued' and Records.deadline(job)
+  local deadline = job and Records.is_waiting(ctx, job) and Records.deadline(job)
   if not deadline then
     return call('ZREM', ctx.prefix .. 'deadlines', job_id)
   end
   if deadline > ctx.now then
     return call('ZADD', ctx.prefix .. 'deadlines', job.start_by, job_id)
   end
-  Transitions.fail_as_system(ctx, job, 'not started within its ttl_seconds')
+  local has_run = (job.attempts or '0') ~= '0'
+  Transitions.fail_as_system(ctx, job, has_run and Records.NOT_RETRIED or 'not started within its ttl_seconds')
 end
 
 function Deadlines.step(ctx)

@@ -167,7 +167,7 @@ local function run_time(ctx, job)
 end
 
 local function count_finish(ctx, queue, job, state, options)
-  local ms = not options.cancelled and run_time(ctx, job)
+  local ms = not (options.cancelled or options.by_system) and run_time(ctx, job)
   local is_cancelled = state == 'failed' and not ms -- whoever is not the owner cancels a job by failing it
   Metrics.add(queue, is_cancelled and 'cancelled' or state, ms)
 end
@@ -205,7 +205,7 @@ end
 function Transitions.fail_as_system(ctx, job, reason)
   local caller = ctx.caller
   ctx.caller = Events.SYSTEM_CALLER
-  Transitions.finish(ctx, job, 'failed', '', { reason = reason })
+  Transitions.finish(ctx, job, 'failed', '', { reason = reason, by_system = true })
   ctx.caller = caller
 end
 

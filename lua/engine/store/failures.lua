@@ -35,11 +35,12 @@ function Failures.read(ctx, job_id)
   return entries, bytes
 end
 
--- Returns the type, message and status of the error that came with the latest change of a job (see views.lua).
-function Failures.summary(ctx, job)
+-- Returns the type, message and status of the error of a job's latest attempt (see views.lua), if it has one. With
+-- `changed_at`, only an error that was reported at that time counts.
+function Failures.summary(ctx, job, changed_at)
   local entry = redis.pcall('LRANGE', Failures.key(ctx, job.id), -1, -1)[1] or ''
   local attempt, at, start = entry:match('^(%d+) (%d+) ()')
-  if attempt ~= job.attempts or at ~= job.changed_at then
+  if attempt ~= job.attempts or changed_at and at ~= changed_at then
     return nil
   end
   local ok, text = pcall(function() -- the entry may be corrupt

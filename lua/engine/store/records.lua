@@ -10,7 +10,7 @@ local OPTIONAL_FIELDS =
 local tonumber = tonumber
 local try_call = redis.pcall
 local unpack = unpack
-local Records = {}
+local Records = { NOT_RETRIED = 'not retried within its ttl_seconds' }
 
 -- Returns the reply of a pcall that read a job. A key of the wrong type is a corrupt job. Any other error, such as an
 -- ACL denial, is raised. On fakeredis the error is not a Lua string.
@@ -131,13 +131,18 @@ function Records.is_exhausted(ctx, job)
   return not Records.is_finished(job) and not Records.has_live_lease(ctx, job) and not Records.has_attempts_left(job)
 end
 
--- Returns the time at which a job fails unless it has started. There is none once it has used an attempt.
+-- Whether a job is queued, or its lease has expired.
+function Records.is_waiting(ctx, job)
+  return job.state == 'queued' or job.state == 'claimed' and not Records.has_live_lease(ctx, job)
+end
+
+-- Returns the time from which a job fails instead of waiting for an attempt. Without attempts left it has none.
 function Records.deadline(job)
-  return job.start_by and (job.attempts or '0') == '0' and tonumber(job.start_by)
+  return job.start_by and Records.has_attempts_left(job) and tonumber(job.start_by)
 end
 
 function Records.is_overdue(ctx, job)
-  return job.state == 'queued' and (Records.deadline(job) or math.huge) <= ctx.now
+  return (Records.deadline(job) or math.huge) <= ctx.now and Records.is_waiting(ctx, job)
 end
 
 -- Returns the error for acting on a finished job.

@@ -94,8 +94,11 @@ function Views.last_error(ctx, job)
   if job.cancelled then
     return job.reason
   end
+  if job.reason == Records.NOT_RETRIED then -- the cause is the error that needed a retry
+    return Failures.summary(ctx, job) or job.reason
+  end
   if job.state == 'failed' then
-    return Failures.summary(ctx, job) or job.reason or job.result_ref
+    return Failures.summary(ctx, job, job.changed_at) or job.reason or job.result_ref
   end
   if job.state == 'claimed' then
     return job.status ~= 'claimed' and 'lease expired'
@@ -103,7 +106,8 @@ function Views.last_error(ctx, job)
   if job.state ~= 'queued' or not job.fence then
     return nil
   end
-  return Failures.summary(ctx, job) or History.field(History.get(ctx, tonumber(job.last_event)), 'reason')
+  local summary = Failures.summary(ctx, job, job.changed_at)
+  return summary or History.field(History.get(ctx, tonumber(job.last_event)), 'reason')
 end
 
 -- Returns the names and values of a job's fields, starting with its ID, for JobInfo in contract/results.py.

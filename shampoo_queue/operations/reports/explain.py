@@ -43,7 +43,7 @@ CLAIM_REASONS = {
     "reservation ends after five seconds if no worker takes that job.",
     "group_delayed": "A worker has delayed the next job's whole group. An operator can end that with "
     "`shampoo job run-now` on a waiting job of the group.",
-    "ttl_expired": "The next job has not started within its `ttl_seconds`, so a claim will fail it and go on.",
+    "ttl_expired": "The next job's `ttl_seconds` have ended, so a claim will fail it and go on.",
     "all_delayed": "No job in the principal's projects is due yet.",
     "all_leased": "Every job in the principal's projects is already claimed.",
     "none_due": "Every job in the principal's projects is claimed or not due yet.",

@@ -43,7 +43,7 @@ async def test_official_client_uses_every_tool_without_meta(queue: Queue, clock:
                 lane_id = (await boss("lane_create", quorum_id=quorum_id, assignee_client_id=name, **git))["lane_id"]
                 await boss("lane_set_state", lane_id=lane_id, state="in_progress")
                 await boss(
-                    "job_enqueue", kind="edit", lane_id=lane_id, payload={"file": name}, ttl_seconds=30, priority=5
+                    "job_enqueue", kind="edit", lane_id=lane_id, payload={"file": name}, ttl_seconds=300, priority=5
                 )
 
                 job_id = (await executor("job_claim", kind="edit", lease_seconds=60))["job_id"]

@@ -62,9 +62,11 @@ class Jobs(Turns):
     def settle_dependents(self) -> None:
         """Fail the overdue jobs. Then release or fail the dependents of the jobs that have ended, and theirs."""
         for job in self.find_overdue():
-            self.coverage["deferred job overdue" if job.fence else f"{job.status} job overdue"] += 1
-            self._finish(job, "failed", "not started within its ttl_seconds")
-            self._record_job_event(job, "job.failed", "queued", "system", job.reason)
+            was_deferred = job.fence and not job.attempts
+            self.coverage["deferred job overdue" if was_deferred else f"{job.status} job overdue"] += 1
+            previous = job.state
+            self._finish(job, "failed", f"not {'retried' if job.attempts else 'started'} within its ttl_seconds")
+            self._record_job_event(job, "job.failed", previous, "system", job.reason)
         while self.ended:
             self.ended.sort()
             _, parent_id, status = self.ended.pop(0)

@@ -45,7 +45,7 @@ class Job:
     reason: str = ""
     timer: int = 0  # when its delay or lease ends; 0 once that has happened, whatever the clock does later
     first_run_at: int = 0  # the timer that it had when it failed, if it was never claimed
-    start_by: int = 0  # when it fails unless it has used an attempt; 0 for never
+    start_by: int = 0  # from when it fails instead of waiting for an attempt; 0 for never
     was_released: bool = False  # whether a release was what last queued it
     ready_tick: int = 0
     ready_order: int = 0  # among the jobs of one batch
@@ -153,9 +153,9 @@ class ClaimOrder(Lanes):
             self.ended.append((len(self.events), job.job_id, job.status))
 
     def find_overdue(self) -> list[Job]:
-        """Return the jobs that have not started in time, in the order in which they fail."""
-        unstarted = [job for job in self.jobs.values() if job.state == "queued" and not job.attempts]
-        overdue = [job for job in unstarted if 0 < job.start_by <= self.now]
+        """Return the jobs whose next attempt has not started in time, in the order in which they fail."""
+        waiting = [job for job in self.jobs.values() if not (job.has_ended() or job.is_running())]
+        overdue = [job for job in waiting if 0 < job.start_by <= self.now]
         return sorted(overdue, key=lambda job: (job.start_by, job.job_id))
 
     def note_missing(self, parent_id: str) -> None:

@@ -13,7 +13,7 @@ SITUATIONS = {
     *(f"{rule} {status}" for rule in ("key freed:", "parent") for status in ("completed", "failed", "exhausted")),
     *(f"cancel of a {status} job" for status in ("queued", "blocked", "claimed")),
     *(f"{output} read" for output in ("result", "errors", "progress")),
-    *(f"{status} job overdue" for status in ("queued", "blocked", "deferred")),
+    *(f"{status} job overdue" for status in ("queued", "blocked", "deferred", "expired")),
     "error refunded",
     "error on the last attempt",
     "dependent claimed",

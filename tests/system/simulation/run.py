@@ -352,7 +352,7 @@ def _to_arguments(plan: JobPlan, parent: Job | None) -> dict[str, Any]:
         arguments["delay_seconds"] = (plan.delay_ms - 0.5) / 1000  # it is rounded up
     if plan.ttl_ms:
         arguments["ttl_seconds"] = (plan.ttl_ms - 0.5) / 1000
-    if plan.max_attempts < 5:
+    if plan.max_attempts != 5:
         arguments["max_attempts"] = plan.max_attempts
     if plan.group:
         arguments |= {"group": plan.group, "group_limit": plan.group_limit}

@@ -98,6 +98,7 @@ class Scenario:
             self._occupy_workers()
         self.incidents = self._draw_incidents()
         self._add_ttls()
+        self._add_long_retries()
         if self._chance(0.2):
             self._add_suspects()
         if self._chance(0.2):
@@ -116,7 +117,7 @@ class Scenario:
         return names if self._chance(0.6) else self._some(names)
 
     def _draw_kind(self, name: str) -> Kind:
-        attempts = self._random.choice([1, 2, 5, 5, 5])
+        attempts = self._random.choice([1, 2, 5, 100, 100])
         return Kind(name, attempts, time_limit=self._random.choice([None, None, None, 2.0]))
 
     def _add_limits(self) -> None:
@@ -368,6 +369,17 @@ class Scenario:
             for plan in plans:
                 if random.random() < share:
                     plan.ttl_ms = random.choice([2, 30, 1000, 4000, 15_000])
+
+    def _add_long_retries(self) -> None:
+        """Give a few jobs more than five attempts, and errors or crashes to use them. It has its own generator too."""
+        random = Random(self.arrivals[0][0] * 4327 + 2)
+        if random.random() < 0.75:
+            return
+        plans = [plan for _, plans in self.arrivals for plan in plans]
+        for plan in random.sample(plans, 3):
+            plan.max_attempts = random.choice([6, 8])
+            plan.actions = random.choices(["retry", "release"], weights=[5, 1], k=random.randint(4, 8))
+            plan.duration_ms = min(plan.duration_ms, 1000)
 
     def _draw_incidents(self) -> list[tuple[int, str]]:
         random = self._random

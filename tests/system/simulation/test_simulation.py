@@ -39,6 +39,7 @@ class Fault(NamedTuple):
 
 STATE = "shampoo_queue.worker.state"
 UNLINK_NEWEST_JOB = "unlink(ctx, { { id = call('ZRANGE', ctx.prefix .. 'jobs', -1, -1)[1] }, unpack(jobs) })\n"
+LIFT_DEADLINE = "  if start_by then call('HSET', key, 'start_by', '') end\n  if queue.wakeups > 0"
 FAULTS = {
     "no wake-up": Fault(
         "claimable for 1000 ms", 2, "engine/scheduling/idle_workers.lua", "IdleWorkers.notify(ctx, waiter, 'work')", ""
@@ -78,6 +79,8 @@ FAULTS = {
     "ahead with a TTL": Fault("it has a TTL", 28, "engine/claim/ahead.lua", "not start_by and ", ""),
     "long waits": Fault("after waiting for", 73, f"{STATE}.machine.MAX_WAIT_SECONDS", "", 1.0),
     "large allowance": Fault("short runs", 5, f"{STATE}.waiting.AHEAD_SECONDS", "", 0.2),
+    "no refunds": Fault("claimable for", 21, "engine/lifecycle/transitions.lua", "    refund(job)\n", ""),
+    "late retries": Fault("after its TTL", 27, "engine/claim/leases.lua", "  if queue.wakeups > 0", LIFT_DEADLINE),
     "back of the queue": Fault("lost its place", 28, "engine/lifecycle/transitions.lua", "options.keep_place", "false"),
 }
 

@@ -86,6 +86,9 @@ class Migration:
         """Upgrade twice, and return the records. The services are suspended, so that nothing else changes them."""
         self._fleet.send_signal([*OLD_SERVICES, "new-server"], signal.SIGSTOP)
         before = json.loads(self._run("old-read", "operator", SAMPLE, "read"))
+        for job in before["jobs"].values():
+            if job["attempts"]:
+                job["start_by"] = None  # it had ended with the first attempt
         self._run("new-upgrade", "operator", *CLI, "upgrade")
         keys = self._dump()
         self._run("new-upgrade", "operator", *CLI, "upgrade")

@@ -54,6 +54,7 @@ def write_jobs(client: Client, project: str) -> None:
     enqueue("blocked", after=[ready])
     enqueue("paused")
     client.release(start("retrying"), delay_seconds=HOUR, reason="later")
+    client.release(start("retrying", ttl_seconds=HOUR), delay_seconds=2 * HOUR)
     client.release(start("exhausted", max_attempts=1))
     client.complete(start("completed"), result={"sum": 3})
     start("claimed")
