@@ -97,6 +97,21 @@ class Name(OptionType):
 
 
 @dataclass(frozen=True)
+class Choice(OptionType):
+    """One of a few words."""
+
+    words: tuple[str, ...]
+
+    @property
+    def annotation(self) -> Any:
+        return Literal[self.words]
+
+    @property
+    def script_rule(self) -> ScriptRule:
+        return ScriptRule("bytes", 1, max(map(len, self.words)))
+
+
+@dataclass(frozen=True)
 class Seconds(OptionType):
     """A duration. Scripts get milliseconds, rounded up so that it never ends early."""
 

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime
 from functools import cached_property
-from typing import Any, Protocol, TypedDict
+from typing import Any, Literal, Protocol, TypedDict
 
 from shampoo_queue.contract.limits import limit
-from shampoo_queue.contract.option_types import Duration, Integer, JobIds, Name, OptionType, Seconds, Time
+from shampoo_queue.contract.option_types import Choice, Duration, Integer, JobIds, Name, OptionType, Seconds, Time
 
 
 @dataclass(frozen=True)
@@ -76,6 +76,13 @@ _TABLE = (
     ),
     JobOption("unique_key", Name(limit("unique_key")), "no second unfinished job of this kind gets the same key"),
     JobOption(
+        "unique_until",
+        Choice(("finished", "started")),
+        "when the unique_key becomes free: finished (the default), or started, for the job's first claim",
+        default="finished",
+        requires="unique_key",
+    ),
+    JobOption(
         "label", Name(limit("group")), "what the job does, if its kind has many uses; failures are grouped by it"
     ),
     JobOption("after", JobIds(limit("after")), "jobs that must complete first", in_schedules=False, default=[]),
@@ -117,6 +124,8 @@ class JobOptions(TypedDict, total=False):
         group_limit: The job is claimed only while its group has fewer live leases than this. Defaults to 1.
         unique_key: Up to 512 characters. While an unfinished job of the same project and kind has this key, that job
             is returned with `meta.duplicate` set, and nothing is created.
+        unique_until: `"finished"`, the default, or `"started"` to free the key when the job is first claimed. A change
+            during the run then gets one more run.
         label: Up to 300 characters that say what the job does, if its kind has many uses, such as the path of a Django
             task. Jobs with different labels never share a row of failures.
         after: The IDs or handles of up to 100 jobs of the same project that must complete first. If one fails or is
@@ -133,6 +142,7 @@ class JobOptions(TypedDict, total=False):
     group: str | None
     group_limit: int | None
     unique_key: str | None
+    unique_until: Literal["finished", "started"] | None
     label: str | None
     after: Sequence[str | JobReference] | None
     after_any: Sequence[str | JobReference] | None

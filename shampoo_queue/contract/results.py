@@ -358,6 +358,7 @@ class JobInfo(ToolReply):
         state: The stored state. None only if the job is damaged.
         status: The `state`, or more precisely `delayed`, `retrying`, `blocked`, `expired`, `exhausted` or `damaged`.
         cancelled: The job has the status `failed` because it was cancelled.
+        unique_until: `started` if its first claim frees its `unique_key`.
         label: What the job does, if its creator has said so.
         after: The jobs that must complete before it runs.
         after_any: The jobs that must end, in any way, before it runs.
@@ -393,6 +394,7 @@ class JobInfo(ToolReply):
     group: str | None
     group_limit: int | None
     unique_key: str | None
+    unique_until: str | None = None
     label: str | None = None
     after: list[str]
     after_any: list[str] = []

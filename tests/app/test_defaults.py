@@ -75,7 +75,8 @@ def test_invalid_defaults_fail_at_once(defaults: Any, message: str) -> None:
 
 
 def test_defaults_have_every_job_option_that_jobs_can_share() -> None:
-    assert JobDefaults.__optional_keys__ & JOB_OPTIONS.keys() == set(SCHEDULE_OPTIONS) - {"unique_key", "label"}
+    shared = set(SCHEDULE_OPTIONS) - {"unique_key", "unique_until", "label"}
+    assert JobDefaults.__optional_keys__ & JOB_OPTIONS.keys() == shared
 
 
 @pytest.mark.parametrize(

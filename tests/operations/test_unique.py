@@ -151,3 +151,29 @@ def test_32_racing_processes_create_one_job(queue: Queue) -> None:
     output = subprocess.check_output([sys.executable, "-c", RACE, queue.engine.url, queue.profile], text=True)
     (job,) = queue.shampoo.ops.jobs().entries
     assert sorted(output.splitlines()) == [f"{job.job_id} False", *[f"{job.job_id} True"] * 31]
+
+
+def test_key_until_started_is_free_from_the_first_claim(queue: Queue, client: Client) -> None:
+    first = enqueue(client, unique_until="started")
+    assert enqueue(client).job_id == first.job_id
+    claim = client.job_claim()
+    assert find_index_problems(queue) == set()
+
+    second = enqueue(client, unique_until="started")
+    assert not second.meta.duplicate
+    client.fail(claim)
+    queue.shampoo.ops.retry(first.job_id)  # it neither needs the key nor takes it
+    assert enqueue(client).job_id == second.job_id
+    assert find_index_problems(queue) == set()
+
+
+def test_key_until_started_leaves_no_entry_behind(queue: Queue, client: Client) -> None:
+    enqueue(client, unique_until="started")
+    client.complete(client.job_claim())
+    assert not queue.command("EXISTS", queue.key("unique", "p", "k"))
+
+
+@pytest.mark.parametrize("options", [{"unique_until": "claimed"}, {"unique_until": "started", "unique_key": None}])
+def test_unique_until_needs_a_key_and_a_known_word(client: Client, options: dict[str, Any]) -> None:
+    with pytest.raises(InvalidArgument, match=r"unique_until (needs a unique_key|must be .*started)"):
+        enqueue(client, **options)

@@ -1,4 +1,7 @@
 -- Unique keys. `unique:<project>:<kind>` maps each `unique_key` to the unfinished job that holds it.
+--
+-- A job whose `unique_until` is 'started' holds its key only until its first claim. That claim writes nothing here: the
+-- entry stays until a newer job replaces it, or the job ends.
 local Queues = require('engine.store.queues')
 local Records = require('engine.store.records')
 
@@ -7,6 +10,11 @@ local Unique = {}
 
 local function index_key(ctx, project, kind)
   return Queues.key(ctx, 'unique', Queues.get(ctx, project, kind))
+end
+
+-- Whether a job holds a key for as long as it has not ended. Only a job that has been claimed has a fence.
+function Unique.applies(job)
+  return job.unique_key and not (job.unique_until == 'started' and job.fence)
 end
 
 -- Returns the ID of the job that holds a key, if any. The job's hash decides, because no script runs at the moment
@@ -18,6 +26,7 @@ function Unique.holder(ctx, project, kind, unique_key)
     and job.project == project
     and job.kind == kind
     and job.unique_key == unique_key
+    and Unique.applies(job)
     and not (Records.is_finished(job) or Records.is_exhausted(ctx, job) or Records.is_overdue(ctx, job))
     and job_id
 end

@@ -25,6 +25,7 @@ OPTION_FIELDS = (
     "group",
     "group_limit",
     "unique_key",
+    "unique_until",
     "after",
     "after_any",
     "blocked_by",

@@ -6,7 +6,7 @@ from tests.system.model.order import Job
 from tests.system.model.registry import Fields, Rejected, format_time, require
 from tests.system.model.turns import Turns
 
-OPTIONAL_FIELDS = ("payload", "priority", "max_attempts", "unique_key", "lane_id", "after", "after_any")
+OPTIONAL_FIELDS = ("payload", "priority", "max_attempts", "unique_key", "unique_until", "lane_id", "after", "after_any")
 KEPT_ERRORS = 5
 ENDINGS = {"failed": "failed", "exhausted": "is exhausted", "missing": "is missing"}
 
@@ -52,9 +52,9 @@ class Jobs(Turns):
     def _find_key_holder(self, job: Job) -> Job | None:
         key = job.project, job.kind, job.unique_key
         rivals = [other for other in self.jobs.values() if (other.project, other.kind, other.unique_key) == key]
-        if not (job.unique_key and rivals):
+        if not (job.wants_key() and rivals):
             return None
-        holders = [other for other in rivals if not other.has_ended()]
+        holders = [other for other in rivals if other.wants_key() and not other.has_ended()]
         assert len(holders) <= 1
         self.coverage[f"key freed: {rivals[-1].status}"] += not holders and rivals[-1] is not job
         return holders[0] if holders else None

@@ -23,6 +23,7 @@ class Job:
     group: str = ""
     group_limit: int = 0
     unique_key: str = ""
+    unique_until: str = ""
     lane_id: str = ""
     after: Sequence[str] = ()
     after_any: Sequence[str] = ()
@@ -88,6 +89,9 @@ class Job:
         """Whether both are in one group, and the other job may be first."""
         same_group = self.group != "" and (self.project, self.group) == (other.project, other.group)
         return same_group and other.best_rank <= self.rank
+
+    def wants_key(self) -> bool:
+        return self.unique_key != "" and not (self.unique_until == "started" and self.fence)
 
     def is_terminal(self) -> bool:
         return self.state in ("completed", "failed")

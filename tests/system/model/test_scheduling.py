@@ -14,6 +14,7 @@ SITUATIONS = {
     *(f"cancel of a {status} job" for status in ("queued", "blocked", "claimed")),
     *(f"{output} read" for output in ("result", "errors", "progress")),
     *(f"{status} job overdue" for status in ("queued", "blocked", "deferred", "expired")),
+    "key freed: claimed",
     "error refunded",
     "error on the last attempt",
     "dependent claimed",

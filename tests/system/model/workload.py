@@ -122,6 +122,8 @@ class SchedulingWorkload(Workload):
     def _generate_job(self) -> Fields:
         rng = self.rng
         job = super()._generate_job() | self._pick_some({"unique_key": rng.choice(("u", "é :"))}, {"max_attempts": 1})
+        if "unique_key" in job and rng.random() < 0.3:
+            job["unique_until"] = "started"
         if rng.random() < 0.25:
             job["ttl"] = rng.choice((1, 500, 1000, 3000))
         parents = [
