@@ -26,6 +26,7 @@ ALL = INTEGRATION | {
     "strace": "strace",
     "faketime": "faketime",
     "valgrind": "valgrind",
+    "pg_config": "postgresql",
 }
 
 

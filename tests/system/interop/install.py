@@ -24,6 +24,7 @@ ENVIRONMENTS = {
     "schemathesis": ("schemathesis.txt",),
     "openapi": ("openapi.txt",),
     "deploy": ("deploy.txt",),
+    "wagtail": ("wagtail.txt",),
 }
 
 
