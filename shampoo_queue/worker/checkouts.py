@@ -22,12 +22,16 @@ from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.git import Git, GitError, check_branch, check_ref, check_repo, is_commit_id, without_location
+from shampoo_queue.jitter import uniform
 from shampoo_queue.processes import is_running, list_session
 from shampoo_queue.transport.embedded import default_path
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Fail, Job, Release
 
 FETCH_DELAY_SECONDS = 10.0
+# Longer than an idle worker's poll, and random. After a shorter one, the worker that deferred the job would always be
+# the one that polls for it.
+REFUSED_DELAY_SECONDS = (9.0, 12.0)
 PUSH_DELAYS_SECONDS = (0.5, 2.0)
 PUBLISHED_REF = "refs/shampoo/published"  # the clone's last commit that the repository is known to have
 LEFTOVERS_REF = "refs/shampoo/leftovers"  # its reflog keeps earlier leftovers until `git gc` expires them
@@ -62,32 +66,33 @@ class Checkouts:
         """Yield a clean clone at the tip of the lane's branch, which no other job uses meanwhile.
 
         Raises:
-            Fail: The lane lacks a repository or branch, a name is invalid, or the repository is not allowed.
-            Defer: The repository could not be fetched.
+            Fail: The lane lacks a repository or branch, or a name is invalid.
+            Defer: This worker may not fetch the repository, or cannot reach it.
+            Release: The repository has answered, but the checkout failed.
         """
         try:
             lane = _check_lane(lane)
-            repo = self._find_allowed(lane.repo)
+            location = check_repo(lane.repo)
         except ConfigurationError as error:
             raise Fail(str(error), error=AttemptError("CheckoutRefused", str(error))) from None
+        repo = self._find_allowed(location)
         with _hold_slot(Path(self.folder, _folder_name(job, repo))) as directory:
             clone = Clone(directory, repo, job, lane, environment)
             try:
                 clone.prepare()
-            except GitError as error:
-                job.log(f"{error}\n")
-                cause = AttemptError("FetchFailed", str(error))
-                raise Defer("could not check out the lane", delay_seconds=FETCH_DELAY_SECONDS, error=cause) from None
+            except (GitError, OSError) as error:
+                raise _use_attempt(job, "CheckoutFailed", "could not check out the lane", error) from None
             yield clone
 
-    def _find_allowed(self, repo: str) -> str:
-        location = check_repo(repo)
+    def _find_allowed(self, location: str) -> str:
         if location in self.allowed_repos:
             return location
         for allowed in self.allowed_repos:
             if _identify(allowed) == _identify(location):
                 return allowed
-        raise ConfigurationError(f"this worker may not fetch from {repo!r}: to allow it, start it with --allow-repo")
+        reason = f"this worker may not fetch from {location!r}: start one in that repository, or with --allow-repo"
+        delay = uniform(*REFUSED_DELAY_SECONDS)
+        raise Defer(reason, delay_seconds=delay, error=AttemptError("CheckoutRefused", reason))
 
 
 class Clone:
@@ -137,10 +142,7 @@ class Clone:
                 self._push(head)
                 self._git.run("update-ref", "--no-deref", PUBLISHED_REF, head)
         except (GitError, OSError) as error:
-            self._job.log(f"{error}\n")
-            delay = backoff_seconds(DEFAULT_BACKOFF, self._job.attempts)
-            cause = AttemptError("PushFailed", str(error))
-            raise Release("could not push the command's commits", delay_seconds=delay, error=cause) from None
+            raise _use_attempt(self._job, "PushFailed", "could not push the command's commits", error) from None
         return head
 
     def _remove_metadata(self) -> None:
@@ -162,13 +164,24 @@ class Clone:
         names = [f"refs/heads/{self._lane.branch}", base, f"refs/heads/{base}", f"refs/tags/{base}"]
         names += [f"refs/remotes/{base}", f"refs/heads/{base.removeprefix('origin/')}"]
         ids = {base: base} if is_commit_id(base) else {}
-        for line in self._git.run("ls-remote", "--", self._repo, *names).splitlines():
+        for line in self._list_refs(names).splitlines():
             object_id, _, name = line.partition("\t")
             ids[name] = object_id
         for name in names:
             if name in ids:
                 return name, ids[name]
         raise GitError(f"{self._repo} has neither the branch {self._lane.branch} nor the base_ref {base}")
+
+    def _list_refs(self, names: Sequence[str]) -> str:
+        """This is the first contact with the repository. An outage is not the job's fault, so it raises `Defer`."""
+        try:
+            return self._git.run("ls-remote", "--", self._repo, *names)
+        except GitError as error:
+            self._job.log(f"{error}\n")
+            cause = AttemptError("FetchFailed", str(error))
+            raise Defer(
+                f"could not reach the repository: {error}", delay_seconds=FETCH_DELAY_SECONDS, error=cause
+            ) from None
 
     def _initialize(self) -> None:
         object_format = "sha256" if len(self._start) == SHA256_ID_CHARS else "sha1"
@@ -235,6 +248,12 @@ class Clone:
         _remove(self.directory)
         self.directory.mkdir()
         self._initialize()
+
+
+def _use_attempt(job: Job, error_type: str, reason: str, error: Exception) -> Release:
+    job.log(f"{error}\n")
+    delay = backoff_seconds(DEFAULT_BACKOFF, job.attempts)
+    return Release(reason, delay_seconds=delay, error=AttemptError(error_type, str(error)))
 
 
 def _find_enclosing_repo() -> list[str]:

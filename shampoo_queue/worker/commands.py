@@ -29,7 +29,6 @@ from shampoo_queue.worker.job import Defer, Fail, Job, Release, Result
 from shampoo_queue.worker.pools.processes import describe_exit
 from shampoo_queue.worker.shell import SHELL, check_command, resolve_program
 from shampoo_queue.worker.subprocesses import Run, supervise
-from shampoo_queue.worker.telemetry import log
 from shampoo_queue.worker.worker import Worker
 
 SETTINGS_VARIABLE = "_SHAMPOO_EXEC"  # passes the `Settings` to the handler processes
@@ -91,8 +90,8 @@ def handle(job: Job) -> Result:
             result = _run(settings, job, clone.environment, clone.directory)
             return Result(result.json_text, result_ref=clone.publish())
     except (ShampooError, OSError) as error:
-        log.error("could not start job %s: %s", job.job_id, error)
-        raise Defer("not started", delay_seconds=DEFER_SECONDS) from None
+        cause = AttemptError("NotStarted", str(error))
+        raise Defer(f"not started: {error}", delay_seconds=DEFER_SECONDS, error=cause) from None
 
 
 def _raise_unless_succeeded(run: Run, job: Job) -> None:

@@ -169,15 +169,15 @@ def test_job_cannot_redirect_git_through_the_clone(harness: Harness, repo: Path,
     assert (refs(other), marker.exists()) == ({"refs/heads/main"}, False)
 
 
-def test_hostile_lane_fails_before_git_runs(harness: Harness, repo: Path, tmp_path: Path) -> None:
+def test_hostile_lane_is_refused_before_git_runs(harness: Harness, repo: Path, tmp_path: Path) -> None:
     other = create_repo(tmp_path / "other")
     git("clone", "-q", "--bare", other, f"{repo}.git")
     git("remote", "add", "origin", other)
     Path("link").symlink_to(other)
     forbidden = [other, "link", "origin", f"{repo}/../other", f"file://{repo}/%2e%2e/other", f"{repo}.git"]
     forbidden += [create_repo(repo / "nested"), f"{repo}/link/../other", "https://example.com/repo"]
-    cases = [({"repo": name}, "--allow-repo") for name in forbidden]
-    cases += [
+    left_to_others = [enqueue(harness, repo=name) for name in forbidden]
+    cases = [
         ({"repo": "--upload-pack=touch ran"}, "invalid repo"),
         ({"repo": "ext::sh -c touch% ran"}, "invalid repo"),
         ({"branch": "topic:refs/heads/main"}, "invalid branch"),
@@ -191,6 +191,8 @@ def test_hostile_lane_fails_before_git_runs(harness: Harness, repo: Path, tmp_pa
     for job_id, message in expected.items():
         job = harness.job(job_id)
         assert (job.state, job.attempts) == ("failed", 1) and message in str(job.reason)
+    for job in map(harness.job, left_to_others):
+        assert (job.state, job.attempts) == ("queued", 0) and "--allow-repo" in job.errors[-1].message
     assert not list((tmp_path / "data/shampoo_queue/checkouts").iterdir())
 
 
@@ -221,7 +223,7 @@ def test_allow_repo_replaces_the_default(harness: Harness, tmp_path: Path) -> No
     rewrite = {"GIT_CONFIG_KEY_0": f"url.{other}.insteadOf", "GIT_CONFIG_VALUE_0": "https://example.invalid/other"}
     burst(harness, "--allow-repo", "https://example.invalid/other", GIT_CONFIG_COUNT="1", **rewrite)
     assert pushed_ref(harness.job(allowed)) in refs(other)
-    assert [harness.job(job_id).state for job_id in refused] == ["failed"] * 2
+    assert [harness.job(job_id).state for job_id in refused] == ["queued"] * 2
 
 
 @pytest.mark.direct_only
@@ -232,11 +234,19 @@ def test_each_kind_has_a_clone_inside_the_folder(harness: Harness, tmp_path: Pat
     assert [path.parent.parent for path in paths] == [tmp_path / "clones"] * 3
 
 
-def test_failed_fetch_costs_no_attempt(harness: Harness, tmp_path: Path) -> None:
+def test_failed_checkout_costs_an_attempt_unless_the_repository_is_unreachable(
+    harness: Harness, tmp_path: Path
+) -> None:
     missing = str(tmp_path / "missing")
-    jobs = [enqueue(harness, repo=missing), enqueue(harness, base_ref="unknown")]
-    burst(harness, "--allow-repo", missing, "--allow-repo", ".")
-    assert [(harness.events(job_id)[-1], harness.job(job_id).attempts) for job_id in jobs] == [("deferred", 0)] * 2
+    Path(".gitattributes").write_text("file filter=vault\n")
+    git("add", ".gitattributes")
+    git("commit", "-qm", "filter")
+    (tmp_path / "config").write_text('[filter "vault"]\nsmudge = false\nrequired = true\n')
+    jobs = [enqueue(harness, repo=missing), enqueue(harness, base_ref="unknown"), enqueue(harness)]
+    options = ("--allow-repo", missing, "--allow-repo", ".", "--attempts", "1")
+    burst(harness, *options, GIT_CONFIG_GLOBAL=str(tmp_path / "config"))
+    outcomes = [(job.attempts, job.errors[-1].type) for job in map(harness.job, jobs)]
+    assert outcomes == [(0, "FetchFailed"), (1, "CheckoutFailed"), (1, "CheckoutFailed")]
 
 
 def test_push_is_repeated_and_then_fails_the_attempt(harness: Harness, repo: Path) -> None:
