@@ -38,6 +38,7 @@ LEFTOVERS_REF = "refs/shampoo/leftovers"  # its reflog keeps earlier leftovers u
 KEPT_IN_GIT_DIRECTORY = ("HEAD", "index", "objects", "refs", "packed-refs", "logs", "shallow", "lfs", "modules")
 BRANCHES_REFSPEC = "+refs/heads/*:refs/remotes/origin/*"
 SHA256_ID_CHARS = 64
+SUBMODULE_MODE = "160000"
 
 
 @dataclass(frozen=True)
@@ -224,6 +225,15 @@ class Clone:
             git.run("update-ref", "--no-deref", "--stdin", stdin=f"{deletions}\n")
         git.run("checkout", "--quiet", "-b", self._lane.branch)
         git.run("clean", "--quiet", "--force", "--force", "-d")
+        self._empty_submodules()
+
+    def _empty_submodules(self) -> None:
+        """Git leaves them as they are. If an earlier job had moved one, `git add -A` would commit that in this job."""
+        for entry in self._git.run("ls-files", "--stage", "-z").split("\0"):
+            if entry.startswith(SUBMODULE_MODE):
+                path = self.directory / entry.partition("\t")[2]
+                _remove(path)
+                path.mkdir()
 
     def _push(self, commit: str) -> None:
         arguments = ("push", "--quiet", "--", self._repo, f"{commit}:refs/shampoo/{self._lane.lane_id}/{commit}")

@@ -169,6 +169,17 @@ def test_job_cannot_redirect_git_through_the_clone(harness: Harness, repo: Path,
     assert (refs(other), marker.exists()) == ({"refs/heads/main"}, False)
 
 
+def test_submodule_that_a_job_has_moved_is_not_committed_by_the_next(harness: Harness, tmp_path: Path) -> None:
+    other = create_repo(tmp_path / "other")
+    git("-c", "protocol.file.allow=always", "submodule", "add", "-q", other, "sub")
+    git("commit", "-qm", "submodule")
+    update = "git -c protocol.file.allow=always submodule update -q --init"
+    enqueue(harness, f"{update}; git -C sub -c user.name=A -c user.email=a@b commit -q --allow-empty -m moved")
+    second = enqueue(harness, f"git add -A; git status --short; {update}; cat sub/file")
+    burst(harness)
+    assert outputs(harness, second) == ["other"]
+
+
 def test_hostile_lane_is_refused_before_git_runs(harness: Harness, repo: Path, tmp_path: Path) -> None:
     other = create_repo(tmp_path / "other")
     git("clone", "-q", "--bare", other, f"{repo}.git")
