@@ -236,13 +236,18 @@ class Clone:
                 path.mkdir()
 
     def _push(self, commit: str) -> None:
-        arguments = ("push", "--quiet", "--", self._repo, f"{commit}:refs/shampoo/{self._lane.lane_id}/{commit}")
+        self._git.run("config", "--file=.git/config", "--unset", "remote.origin.pushurl")
         for delay in PUSH_DELAYS_SECONDS:
             with suppress(GitError):
-                self._git.run(*arguments)
+                self._push_once(commit)
                 return
             time.sleep(delay)
-        self._git.run(*arguments)
+        self._push_once(commit)
+
+    def _push_once(self, commit: str) -> None:
+        if any(self.directory.glob(".git/lfs/objects/*")):  # LFS would do this in a hook, and hooks are off
+            self._git.run("lfs", "push", "origin", commit)
+        self._git.run("push", "--quiet", "--", self._repo, f"{commit}:refs/shampoo/{self._lane.lane_id}/{commit}")
 
     def _try_locally(self, *steps: Callable[[], object]) -> bool:
         """Run steps that fail only in a damaged clone, and return whether they succeeded."""

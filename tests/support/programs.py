@@ -26,6 +26,7 @@ ALL = INTEGRATION | {
     "strace": "strace",
     "faketime": "faketime",
     "valgrind": "valgrind",
+    "git-lfs": "git-lfs",
     "pg_config": "postgresql",
 }
 

@@ -260,6 +260,19 @@ def test_failed_checkout_costs_an_attempt_unless_the_repository_is_unreachable(
     assert outcomes == [(0, "FetchFailed"), (1, "CheckoutFailed"), (1, "CheckoutFailed")]
 
 
+@pytest.mark.slow
+def test_lfs_content_is_pushed_with_its_commit(
+    harness: Harness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    require("git-lfs")
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(tmp_path / "config"))
+    git("lfs", "install", "--skip-repo")
+    job_id = enqueue(harness, "git lfs track '*.bin'; echo picture > new.bin; git add -A; git commit -qm work")
+    burst(harness, GIT_CONFIG_GLOBAL=str(tmp_path / "config"))
+    assert git("cat-file", "--filters", f"{harness.job(job_id).result_ref}:new.bin").startswith("version https://")
+    assert [path.read_text() for path in Path(".git/lfs/objects").glob("*/*/*")] == ["picture\n"]
+
+
 def test_push_is_repeated_and_then_fails_the_attempt(harness: Harness, repo: Path) -> None:
     hook = repo / ".git/hooks/pre-receive"
     hook.write_text("#!/bin/sh\necho >> pushes; echo the disk is full; test $(wc -l < pushes) -gt 4\n")
