@@ -25,6 +25,7 @@ from shampoo_queue.git import Git, GitError, check_branch, check_ref, check_repo
 from shampoo_queue.jitter import uniform
 from shampoo_queue.processes import is_running, list_session
 from shampoo_queue.transport.embedded import default_path
+from shampoo_queue.worker import drafts
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Fail, Job, Release
 
@@ -63,8 +64,12 @@ class Checkouts:
         return cls(str(path), repos)
 
     @contextmanager
-    def open(self, job: Job, lane: LaneRecord | None, environment: Mapping[str, str]) -> Iterator[Clone]:
+    def open(
+        self, job: Job, lane: LaneRecord | None, environment: Mapping[str, str], *, resume: bool = False
+    ) -> Iterator[Clone]:
         """Yield a clean clone at the tip of the lane's branch, which no other job uses meanwhile.
+
+        With ``resume``, it also has the changes of this job's previous attempt, if that ran in this folder.
 
         Raises:
             Fail: The lane lacks a repository or branch, or a name is invalid.
@@ -77,10 +82,12 @@ class Checkouts:
         except ConfigurationError as error:
             raise Fail(str(error), error=AttemptError("CheckoutRefused", str(error))) from None
         repo = self._find_allowed(location)
-        with _hold_slot(Path(self.folder, _folder_name(job, repo))) as directory:
+        with _hold_slot(Path(self.folder, _folder_name(job, repo)), job) as directory:
             clone = Clone(directory, repo, job, lane, environment)
             try:
                 clone.prepare()
+                if resume:
+                    clone.resume()
             except (GitError, OSError) as error:
                 raise _use_attempt(job, "CheckoutFailed", "could not check out the lane", error) from None
             yield clone
@@ -121,6 +128,7 @@ class Clone:
         source, self._start = self._find_start()
         if not self._try_locally(self._initialize, self._save_leftovers):
             self._replace()
+        drafts.unmark(self.directory)
         try:
             self._fetch(source)
         except GitError:
@@ -133,6 +141,18 @@ class Clone:
             self._fetch(source)
             self._check_out()
 
+    def resume(self) -> None:
+        """Apply the changes of the job's previous attempt, and have those of this one kept. Raises `GitError`."""
+        patch = drafts.find_patch(self.directory, self._job.job_id)
+        if patch.exists():
+            applied = self._git.call("apply", "--index", "--whitespace=nowarn", str(patch), statuses=(0, 1, 128))
+            if applied.returncode:
+                self._job.log(f"starting without the previous attempt's changes: {applied.stderr}")
+            else:
+                self._job.log("starting from the previous attempt's changes")
+        drafts.mark(self.directory, self._job.job_id, self._start)
+        patch.unlink(missing_ok=True)
+
     def publish(self) -> str:
         """Return the ID of HEAD, after pushing it to a ref of its own if it has moved. Raises `Release`."""
         try:
@@ -142,6 +162,7 @@ class Clone:
             if head != self._start:
                 self._push(head)
                 self._git.run("update-ref", "--no-deref", PUBLISHED_REF, head)
+            drafts.unmark(self.directory)
         except (GitError, OSError) as error:
             raise _use_attempt(self._job, "PushFailed", "could not push the command's commits", error) from None
         return head
@@ -207,6 +228,7 @@ class Clone:
         tree = git.run("write-tree")
         if tree != git.run("rev-parse", f"{head}^{{tree}}"):
             commit = git.run("commit-tree", "-p", head, "-m", "Save the leftovers of an earlier job", tree)
+        drafts.save(git, commit)
         if commit != git.find_commit(PUBLISHED_REF):
             git.run("update-ref", "--no-deref", "--create-reflog", LEFTOVERS_REF, commit)
             self._job.log(f"saved an earlier job's leftovers as commit {commit} in {self.directory}\n")
@@ -308,10 +330,13 @@ def _folder_name(job: Job, repo: str) -> str:
 
 
 @contextmanager
-def _hold_slot(folder: Path) -> Iterator[Path]:
-    """Lock the folder's first free clone, and yield its path. The lock file names the holder's session."""
+def _hold_slot(folder: Path, job: Job) -> Iterator[Path]:
+    """Lock a free clone of the folder, and yield its path. The lock file names the holder's session.
+
+    A clone that still has the job's previous attempt goes first.
+    """
     folder.mkdir(parents=True, exist_ok=True)
-    for slot in itertools.count():
+    for slot in itertools.chain(drafts.list_clones(folder, job.job_id), itertools.count()):
         with open(folder / f"{slot}.lock", "a+") as lock:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -33,6 +33,7 @@ from shampoo_queue.worker.worker import Worker
 
 SETTINGS_VARIABLE = "_SHAMPOO_EXEC"  # passes the `Settings` to the handler processes
 PRIVATE_PREFIXES = ("SHAMPOO_", "_SHAMPOO_", "REDISCLI_AUTH", "CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")
+RESUMED_LABEL = "code"  # any other job, such as a check, must see exactly the commit that it reports
 NOT_RUNNABLE_STATUSES = (126, 127)
 DEFER_SECONDS = 10.0
 TEMPFAIL_SECONDS = 300.0
@@ -82,11 +83,12 @@ def handle(job: Job) -> Result:
     """Run the command for one job."""
     settings = Settings(**json.loads(os.environ[SETTINGS_VARIABLE]))
     try:
-        lane = _connect(job.profile).job(job.job_id).lane
-        environment = _build_environment(job, lane)
+        info = _connect(job.profile).job(job.job_id)
+        environment = _build_environment(job, info.lane)
         if not settings.checkouts:
             return _run(settings, job, environment)
-        with Checkouts(**settings.checkouts).open(job, lane, environment) as clone:
+        checkouts = Checkouts(**settings.checkouts)
+        with checkouts.open(job, info.lane, environment, resume=info.label == RESUMED_LABEL) as clone:
             result = _run(settings, job, clone.environment, clone.directory)
             return Result(result.json_text, result_ref=clone.publish())
     except (ShampooError, OSError) as error:

@@ -52,11 +52,13 @@ def repo(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return path
 
 
-def enqueue(harness: Harness, script: str = "true", *, kind: str = "k", **location: Any) -> str:
+def enqueue(
+    harness: Harness, script: str = "true", *, kind: str = "k", label: str | None = None, **location: Any
+) -> str:
     quorum_id = harness.queue.shampoo.registry.quorum_open("p", ["c"])
     location = {"repo": os.getcwd(), "branch": "topic", "base_ref": "main"} | location
     lane = harness.conductor.lane_create(quorum_id=quorum_id, **location)
-    return harness.conductor.enqueue(kind=kind, project="p", payload=script, lane_id=lane.lane_id).job_id
+    return harness.conductor.enqueue(kind=kind, project="p", payload=script, lane_id=lane.lane_id, label=label).job_id
 
 
 def burst(harness: Harness, *options: str, **env: str) -> None:
@@ -126,6 +128,22 @@ def test_next_job_keeps_ignored_files_but_no_leftovers_or_locks(harness: Harness
     saved = git("-C", str(clone), "rev-parse", "refs/shampoo/leftovers")
     assert f"leftovers as commit {saved}" in harness.conductor.job_log(job_id=second).entries[0].text
     assert refs() == {"refs/heads/main"}
+
+
+@pytest.mark.parametrize(("label", "files"), [("code", "draft\nfile\nwork"), ("check", "file")])
+@pytest.mark.parametrize("is_clone_reused", [False, True])
+def test_retried_code_job_starts_from_its_own_changes(
+    harness: Harness, tmp_path: Path, label: str, files: str, is_clone_reused: bool
+) -> None:
+    script = f"if [ $SHAMPOO_JOB_ATTEMPT = 1 ]; then {COMMIT}; printf '\\0' > draft; exit 1; fi; ls"
+    harness.queue.stop_clock()
+    job_id = enqueue(harness, script, label=label)
+    others = [enqueue(harness, "ls", label="code") for _ in range(is_clone_reused)]
+    burst(harness)
+    harness.queue.shampoo.ops.run_now(job_id)
+    burst(harness)
+    assert outputs(harness, job_id, *others) == [files] + ["file"] * is_clone_reused
+    assert not [path for path in (tmp_path / "data").rglob("*") if path.suffix in (".patch", ".draft")]
 
 
 @pytest.mark.direct_only
