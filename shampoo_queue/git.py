@@ -124,7 +124,9 @@ class Git:
 
     def missing_identity(self) -> dict[str, str]:
         """Return the default ``user.name`` and ``user.email``, each only if it is not configured."""
-        return {key: value for key, value in DEFAULT_IDENTITY.items() if not self.call("config", key).stdout.strip()}
+        listing = self.call("config", "--get-regexp", r"^user\.(name|email)$").stdout
+        configured = dict(line.partition(" ")[::2] for line in listing.splitlines())
+        return {key: value for key, value in DEFAULT_IDENTITY.items() if not configured.get(key, "").strip()}
 
     def _execute(self, command: list[str], stdin: str) -> tuple[int, str, str]:
         # Git stays in the caller's process group, so that it dies with a handler that has lost its job.

@@ -27,7 +27,8 @@ project_option = setting_option(
 @click.command(cls=Command, params=[*caller_options(), project_option])
 @click.argument("path", metavar="PLAN", type=click.Path(path_type=Path))
 @click.option("--quorum", "quorum_id", metavar="ID", help="Continue a plan that was started on another machine.")
-def conduct(path: Path, quorum_id: str | None) -> int:
+@click.option("--restart", is_flag=True, help="Cancel the plan's lanes and begin again. The target is never reset.")
+def conduct(path: Path, quorum_id: str | None, restart: bool) -> int:
     """Take a plan's tasks through coding, review and merging.
 
     PLAN is a TOML file that names a Git repository and its tasks. Each task gets a lane and a branch, jobs that code,
@@ -41,7 +42,8 @@ def conduct(path: Path, quorum_id: str | None) -> int:
     client = queue.client()
     project = _choose_project(client)
     options = {"profile": queue.profile, "project": project}
-    with open_conductor(client, plan, default_path(), quorum_id=quorum_id, **options) as conductor:
+    with open_conductor(client, plan, default_path(), quorum_id=quorum_id, restart=restart, **options) as conductor:
+        conductor.start()
         printer = StepPrinter(max(len(task.name) for task in plan.tasks))
         if is_interactive():
             _show(f"{plan.name}: merging into {plan.target}; quorum {conductor.quorum_id}", "bold")
@@ -80,11 +82,12 @@ class StepPrinter:
     def print_changes(self, decided: Decisions) -> None:
         """Print the decisions that differ from the last ones."""
         for name, decision in decided.items():
-            if decision.writes and decision.step not in ("problem", "merge"):  # the step that follows says more
+            if decision.is_passing:
                 continue
             line = {
                 "task": name,
                 "step": decision.step,
+                "round": decision.round,
                 "detail": decision.detail,
                 "job_id": decision.job_id,
                 "remedy": decision.remedy,
@@ -100,10 +103,10 @@ class StepPrinter:
                 streams.write_json(line)
 
     def _format(self, name: str, decision: Decision) -> str:
-        text = f"{name:<{self._name_width}}  {decision.step:<7}  {decision.detail}"
+        detail = decision.detail
         if decision.job_id:
-            text += f" (job {decision.job_id})"
-        return text
+            detail = f"round {decision.round}, {detail} (job {decision.job_id})"
+        return f"{name:<{self._name_width}}  {decision.step:<7}  {detail}"
 
 
 def _show(text: str, style: str) -> None:

@@ -5,22 +5,25 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import json
+import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import assert_never
 
 from shampoo_queue import clock
 from shampoo_queue.client import Client
 from shampoo_queue.conductor import decisions as writes
+from shampoo_queue.conductor import texts
 from shampoo_queue.conductor.decisions import Decision, Write
 from shampoo_queue.conductor.plan import Plan, Task
-from shampoo_queue.conductor.reader import Reader, log
+from shampoo_queue.conductor.reader import RESTORE_TARGET, Reader, log
 from shampoo_queue.conductor.repository import Repository
 from shampoo_queue.conductor.rules import decide
-from shampoo_queue.contract import errors
+from shampoo_queue.contract import errors, limit
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable, UnknownLane
 from shampoo_queue.git import GitError
 
@@ -39,6 +42,11 @@ REJECTIONS = (
     errors.QuorumNotOpen,
     errors.QuotaExceeded,
 )
+# What Git says about an obstacle that will pass, and how a person can remove it. Such a write is retried for ever.
+OBSTACLES = {
+    "is currently checked out|checked out branch": "switch to another branch in the repository",
+    r"Unable to create '.*\.lock'": "let the other Git process finish, or delete the lock file",
+}
 
 Decisions = dict[str, Decision]
 
@@ -53,20 +61,45 @@ class Conductor:
         self._repository = repository
         self._reader = Reader(client, repository, plan, quorum_id)
         self._failures = Counter[str]()
+        self._obstacles: dict[str, tuple[str, str]] = {}  # by task: Git's message and the remedy
 
-    def start(self) -> None:
-        """Check the plan against its existing lanes, and create the target. Raises `ConfigurationError`."""
+    def check(self) -> None:
+        """Check the plan against its lanes and its repository, and change nothing. Raises `ConfigurationError`."""
         self._reader.read_queue(poll=False)
-        for task in self.plan.tasks:
+        plan = self.plan
+        has_target = bool(self._repository.find_tip(plan.target))
+        for task in plan.tasks:
             lanes = self._reader.lanes_of(task)
             if any(note.key == "task" and note.text != task.prompt for lane in lanes for note in lane.notes):
                 raise ConfigurationError(
                     f"task {task.name!r}: prompt has changed since its lane was created. Restore it, and add a note "
                     f"instead: shampoo call lane_note --lane-id {lanes[-1].lane_id} --text TEXT"
                 )
-        base = self._repository.find_tip(self.plan.base)
-        if base and not self._repository.find_tip(self.plan.target):
-            self._repository.push(self.plan.target, base)
+            if not has_target and any(lane.merge_state == "merged" for lane in lanes):
+                raise ConfigurationError(
+                    f"target: the branch {plan.target!r} is missing, but {task.name} was merged there; {RESTORE_TARGET}"
+                )
+
+    @property
+    def is_new(self) -> bool:
+        """Whether no task had a lane when the queue was last read."""
+        return not any(map(self._reader.lanes_of, self.plan.tasks))
+
+    def start(self) -> None:
+        """Create the target if it is missing. Raises `ConfigurationError`."""
+        plan = self.plan
+        base = self._repository.find_tip(plan.base)
+        target = self._repository.find_tip(plan.target)
+        if base and target:
+            missing = self._repository.count_missing(target, base)
+            if missing:
+                message = "%s lacks %d of the commits on %s. Tasks see those only once you merge %s into %s"
+                log.warning(message, plan.target, missing, plan.base, plan.base, plan.target)
+        elif base:
+            try:
+                self._repository.create_target(base)
+            except GitError as error:
+                raise ConfigurationError(f"target: cannot create {plan.target!r}: {error}") from None
 
     def run(self, report: Callable[[Decisions], None]) -> Decisions:
         """Work until every task is merged or stuck, and return the last decisions. Outages are waited out."""
@@ -98,11 +131,16 @@ class Conductor:
 
     def decide(self, *, poll: bool = True) -> Decisions:
         """Read the queue and the repository, and return each task's next action."""
-        return decide(self.plan, self._reader.read(poll=poll))
+        decided = decide(self.plan, self._reader.read(poll=poll))
+        for name, (message, remedy) in self._obstacles.items():
+            if decided[name].writes:
+                decided[name] = replace(decided[name], detail=f"waiting, because {message}", remedy=remedy)
+        return decided
 
     def apply(self, decided: Decisions) -> bool:
         """Make the writes of each task, up to one that is rejected. Return whether any task has moved."""
         has_moved = False
+        self._obstacles.clear()
         for task in self.plan.tasks:
             if not decided[task.name].writes:
                 continue
@@ -111,7 +149,10 @@ class Conductor:
                 for write in decided[task.name].writes:
                     self.write(task, write)
             except REJECTIONS as error:
-                if isinstance(error, errors.QuotaExceeded) and _has_active_job(decided):
+                obstacle = _find_obstacle(error)
+                if obstacle:
+                    self._obstacles[task.name] = obstacle
+                elif isinstance(error, errors.QuotaExceeded) and _has_active_job(decided):
                     del self._failures[task.name]  # the end of that job makes room
                 else:
                     self._count_failure(task, error)
@@ -140,14 +181,21 @@ class Conductor:
                 client.lane_merge(lane_id=lane_id, outcome=outcome, result_commit=commit)
             case writes.AddNote(lane_id, key, text):
                 client.lane_note(lane_id=lane_id, key=key, text=text)
-            case writes.Enqueue(lane_id, kind, key, max_attempts, payload):
-                client.enqueue(kind=kind, lane_id=lane_id, payload=payload, unique_key=key, max_attempts=max_attempts)
+            case writes.NoteDiff(lane_id, key, base, tip):
+                text = texts.format_diff(base, tip, self._repository.read_diff(base, tip))
+                client.lane_note(lane_id=lane_id, key=key, text=text)
+            case writes.Enqueue(lane_id, step, kind, key, max_attempts, payload):
+                client.enqueue(
+                    kind=kind, lane_id=lane_id, payload=payload, unique_key=key, max_attempts=max_attempts, label=step
+                )
             case writes.CancelJob(job_id):
                 client.cancel(job_id, reason="the conductor no longer needs its result")
-            case writes.StartBranch(start):
-                self._repository.push(branch, start)
-            case writes.MergeCommits(tip, commits):
-                self._repository.merge(branch, tip, commits)
+            case writes.StartBranch(old_tip, target):
+                self._repository.start_branch(branch, old_tip, target)
+            case writes.MergeResult(tip, job_id, start, result, target):
+                self._repository.merge_result(branch, tip, job_id, start, result, target)
+            case writes.MergeTarget(tip, target):
+                self._repository.merge_target(branch, tip, target)
             case writes.Land(lane_id, tip, parent):
                 self._repository.land(task, lane_id, tip, parent)
             case writes.DeleteRefs(lane_ids):
@@ -164,7 +212,7 @@ class Conductor:
         except UnknownLane:
             raise ConfigurationError(
                 f"this queue has no quorum {self.quorum_id} that you can use: connect to the queue that the plan was "
-                "started on, or rename the plan's file to start again"
+                "started on, or add --restart to start again"
             ) from None
 
     def _delete_refs(self, branch: str, lane_ids: tuple[str, ...]) -> None:
@@ -176,9 +224,18 @@ class Conductor:
 
 @contextmanager
 def open_conductor(
-    client: Client, plan: Plan, data_directory: Path, *, profile: str, project: str, quorum_id: str | None = None
+    client: Client,
+    plan: Plan,
+    data_directory: Path,
+    *,
+    profile: str,
+    project: str,
+    quorum_id: str | None = None,
+    restart: bool = False,
 ) -> Iterator[Conductor]:
-    """Lock a plan's directory, and yield a started conductor for the given quorum, the saved one or a new one.
+    """Lock a plan's directory, and yield a conductor for the given quorum, the saved one or a new one.
+
+    Call its `start` next. With ``restart``, the lanes of the saved quorum are cancelled and a new one is opened.
 
     Raises:
         ConfigurationError: The plan does not suit its repository or its lanes, or another conductor is running it.
@@ -193,25 +250,58 @@ def open_conductor(
             fcntl.flock(saved, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise ConfigurationError(f"another conductor is running the plan {plan.name!r}: stop it first") from None
-        repository = Repository(plan, directory / "clone.git")
-        try:
-            repository.open()
-        except GitError as error:
-            raise ConfigurationError(f"repo: {error}") from None
+        saved.seek(0)
+        known = "".join(saved.read().split()[-1:])
         if quorum_id is not None:
             _check_quorum(client, quorum_id)
-        saved.seek(0)
-        known = saved.read().split()[-1:]
-        if quorum_id is None:
-            quorum_id = known[0] if known else client.quorum_open(project=project).quorum_id
-        if known != [quorum_id]:
+        quorum_id = quorum_id or known
+        repository = _open_repository(plan, directory / "clone", is_new=restart or not quorum_id)
+        if restart and quorum_id:
+            _abandon_quorum(client, quorum_id)
+        if restart or not quorum_id:
+            quorum_id = client.quorum_open(project=project).quorum_id
+        if quorum_id != known:
             print(quorum_id, file=saved, flush=True)  # appended, so that a crash cannot lose the previous one
         conductor = Conductor(client, repository, plan, quorum_id)
-        try:
-            conductor.start()
-        except GitError as error:
-            raise ConfigurationError(f"target: cannot create {plan.target!r}: {error}") from None
+        conductor.check()
         yield conductor
+
+
+def _open_repository(plan: Plan, directory: Path, *, is_new: bool) -> Repository:
+    repository = Repository(plan, directory)
+    try:
+        repository.open()
+        # Later on, somebody is looking at the work so far, and the conductor waits. At the start it is a mistake.
+        if is_new and repository.is_target_checked_out():
+            raise ConfigurationError(
+                f"target: {plan.target!r} is checked out in {plan.repo}, so Git would refuse to push to it; "
+                "switch to another branch there, or set another target in the plan"
+            )
+    except GitError as error:
+        raise ConfigurationError(f"repo: {error}") from None
+    return repository
+
+
+def _abandon_quorum(client: Client, quorum_id: str) -> None:
+    """Cancel its unfinished lanes and their jobs, so that no agent goes on with them. Their branches stay."""
+    for lane in client.lane_list(quorum_id=quorum_id, limit=limit("list_max")).lanes:
+        for job in client.call("job_list", {"lane_id": lane.lane_id})["jobs"]:
+            if job["state"] in ("queued", "claimed"):
+                with suppress(errors.JobAlreadyTerminal, errors.JobNotFound):
+                    client.cancel(job["job_id"], reason="the plan was restarted")
+        if lane.state in ("open", "in_progress"):
+            client.lane_set_state(lane_id=lane.lane_id, state="cancelled")
+    with suppress(errors.UnknownQuorum, errors.QuorumNotOpen):  # it may belong to another queue
+        client.quorum_close(quorum_id)
+
+
+def _find_obstacle(error: Exception) -> tuple[str, str] | None:
+    """Return the line of Git's message that names a passing obstacle, and the remedy."""
+    for pattern, remedy in OBSTACLES.items():
+        for line in str(error).splitlines():
+            if re.search(pattern, line):
+                return f"Git says: {line.rpartition('error: ')[2].strip()}", remedy
+    return None
 
 
 def _has_active_job(decided: Decisions) -> bool:

@@ -49,10 +49,21 @@ class AddNote:
 
 
 @dataclass(frozen=True)
-class Enqueue:
-    """Create a job in a lane."""
+class NoteDiff:
+    """Add a note with the start of the difference between two commits, unless the lane has its key."""
 
     lane_id: str
+    key: str
+    base: str
+    tip: str
+
+
+@dataclass(frozen=True)
+class Enqueue:
+    """Create a job in a lane. Its label is the step."""
+
+    lane_id: str
+    step: str
     kind: str
     key: str
     max_attempts: int
@@ -68,17 +79,29 @@ class CancelJob:
 
 @dataclass(frozen=True)
 class StartBranch:
-    """Create the task's branch at a commit."""
+    """Start the task's branch with the target's files. `tip` is that of a branch that an earlier run has left."""
 
-    commit: str
+    tip: str | None
+    target: str
 
 
 @dataclass(frozen=True)
-class MergeCommits:
-    """Merge commits into the task's branch, in order, up to the first one that conflicts."""
+class MergeResult:
+    """Apply a code job's change, from `start` to `result`, to the task's branch."""
 
     tip: str
-    commits: tuple[str, ...]
+    job_id: str
+    start: str
+    result: str
+    target: str
+
+
+@dataclass(frozen=True)
+class MergeTarget:
+    """Bring the task's branch up to date with the target."""
+
+    tip: str
+    target: str
 
 
 @dataclass(frozen=True)
@@ -97,8 +120,8 @@ class DeleteRefs:
     lane_ids: tuple[str, ...]
 
 
-QueueWrite = CreateLane | SetState | Review | RecordMerge | AddNote | Enqueue | CancelJob
-GitWrite = StartBranch | MergeCommits | Land | DeleteRefs
+QueueWrite = CreateLane | SetState | Review | RecordMerge | AddNote | NoteDiff | Enqueue | CancelJob
+GitWrite = StartBranch | MergeResult | MergeTarget | Land | DeleteRefs
 Write = QueueWrite | GitWrite
 
 
@@ -112,6 +135,7 @@ class Decision:
         writes: To apply in order. The conductor may stop after any of them.
         job_id: The job that the task waits for, or that made it stuck.
         remedy: How to continue a task that is stuck or waits for a person.
+        round: The number of the task's current round, from 1.
     """
 
     step: str
@@ -119,3 +143,9 @@ class Decision:
     writes: tuple[Write, ...] = ()
     job_id: str | None = None
     remedy: str | None = None
+    round: int = 1
+
+    @property
+    def is_passing(self) -> bool:
+        """Whether it is not worth showing, because the decision after its writes says more."""
+        return bool(self.writes) and self.step not in ("problem", "merge") and not self.remedy

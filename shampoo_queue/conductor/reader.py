@@ -15,8 +15,10 @@ from shampoo_queue.conductor.state import Branch, Job, Lane, Snapshot, TaskState
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, JobNotFound
 from shampoo_queue.contract.results import JobInfo, LaneEntry
+from shampoo_queue.contract.text import strip_colors
 
 UNCLAIMED_WARNING_SECONDS = 60
+RESTORE_TARGET = "push it again, or add --restart to do the plan's work again"
 
 log = logging.getLogger("shampoo_queue.conductor")
 
@@ -34,7 +36,7 @@ class Reader:
         self._branches: dict[str, str] = {}  # by lane ID, oldest lane first
         self._outdated: set[str] = set()
         self._warned: set[str] = set()
-        self._first_target: dict[str, str] = {}
+        self._is_first_read = True
         self.errors: dict[str, str] = {}  # see `TaskState.error`
 
     def invalidate(self, task: Task) -> None:
@@ -52,7 +54,7 @@ class Reader:
         self._repository.fetch()  # second, so that it includes the commit of every job that was seen to complete
         target = self._repository.find_tip(self._plan.target)
         if not target:
-            raise ConfigurationError(f"target: the branch {self._plan.target!r} was deleted; push it again")
+            raise ConfigurationError(f"target: the branch {self._plan.target!r} was deleted; {RESTORE_TARGET}")
         tasks = {task.name: self._read_task(task, target) for task in self._plan.tasks}
         return Snapshot(target, tasks, len(self._entries))
 
@@ -61,6 +63,7 @@ class Reader:
         for entry in reversed(self._client.lane_list(quorum_id=self._quorum_id, limit=limit("list_max")).lanes):
             if entry != self._entries.get(entry.lane_id) or entry.lane_id in self._outdated:
                 self._read_lane(entry)
+        self._is_first_read = False
         if not poll:
             return
         for task in self._plan.tasks:
@@ -120,24 +123,42 @@ class Reader:
             if info.job_id in jobs or not key.startswith(f"{lane.lane_id}:"):
                 continue
             self._warn_if_unclaimed(info, datetime.fromisoformat(page["now"]))
-            job = Job(info.job_id, key, info.status, info.cancelled, info.result_ref, event=info.last_event)
+            job = self._describe(info)
             known = failed.get(info.job_id)
             if known and known.event == job.event:
                 jobs[job.job_id] = known
             elif job.is_finished:
                 with suppress(JobNotFound):  # deleted since it was listed
-                    jobs[job.job_id] = replace(job, output=self._read_output(job.job_id))
+                    jobs[job.job_id] = self._add_outcome(job)
             else:
                 jobs[job.job_id] = job
         return tuple(sorted(jobs.values(), key=lambda job: job.event))
 
-    def _read_output(self, job_id: str) -> str:
+    def _describe(self, info: JobInfo) -> Job:
+        return Job(
+            info.job_id,
+            info.unique_key or "",
+            info.status,
+            info.cancelled,
+            info.result_ref,
+            event=info.last_event,
+            kind=info.kind,
+            last_error=" ".join(strip_colors(info.last_error or "").split()),
+            due_at=info.due_at and info.due_at.astimezone(),
+            is_old=self._is_first_read and info.status == "completed",
+        )
+
+    def _add_outcome(self, job: Job) -> Job:
+        info = self._client.job(job.job_id)
+        error_type = info.errors[-1].type if info.errors and info.status == "failed" else ""
+        return replace(job, output=strip_colors(self._read_output(info)), error_type=error_type)
+
+    def _read_output(self, job: JobInfo) -> str:
         """Return the end of a job's result or, if it has none, of its last attempt's log."""
-        job = self._client.job(job_id)
         if job.result is not None:
             result = str(json.loads(job.result)) if job.result.startswith('"') else job.result
             return result[-limit("note") :]
-        entries = self._client.job_log(job_id=job_id).entries
+        entries = self._client.job_log(job_id=job.job_id).entries
         output = "".join(entry.text for entry in entries if entry.attempt == job.attempts)
         if not output and job.status == "failed" and job.errors:  # logs may be disabled or evicted
             output = job.errors[-1].detail
@@ -153,28 +174,30 @@ class Reader:
     def _read_task(self, task: Task, target: str) -> TaskState:
         lanes = self.lanes_of(task)
         state = TaskState(lanes, error=self.errors.get(task.name, ""))
-        if not lanes or lanes[-1].merge_state == "merged":
+        if not lanes:
             return state
         lane = lanes[-1]
+        if lane.merge_state == "merged":
+            return replace(state, is_removed=not self._repository.contains(target, lane.result_commit))
         if lane.state == "done":
             state = replace(state, landed=self._repository.find_landing(lane.lane_id, target))
         tip = self._repository.find_tip(self._plan.branch(task))
         if not tip:
             return state
-        if lane.find_note(f"answer:{lane.round}"):
-            return replace(state, branch=self._read_branch(lane, tip, target))
+        state = replace(state, branch=self._read_branch(lane, tip, target))
+        if lane.find_note(f"answer:{lane.revision}"):
+            return state
         results = [job.result_ref for job in lane.find_jobs("code")[-1:] if job.result_ref]
-        has_result = any(self._repository.can_merge(tip, result) for result in results)
-        return replace(state, branch=Branch(tip), has_result=has_result)
+        return replace(state, has_result=any(self._repository.can_merge(tip, result) for result in results))
 
     def _read_branch(self, lane: Lane, tip: str, target: str) -> Branch:
         repository = self._repository
-        # The target's later commits are not part of this tip, so using the first one keeps the cached answers valid.
-        first_target = self._first_target.setdefault(tip, target)
+        base = repository.find_base(tip, target)
         return Branch(
             tip,
+            base,
             conflict=repository.read_conflict(tip),
-            markers=repository.find_markers(tip, first_target),
-            contains_target=repository.contains(tip, target),
-            matches_submission=not lane.submitted or repository.is_clean_merge(tip, lane.submitted, first_target),
+            markers=repository.find_markers(base, tip),
+            is_empty=repository.read_tree(base) == repository.read_tree(tip),
+            matches_submission=not lane.submitted or repository.is_clean_merge(tip, lane.submitted, target),
         )

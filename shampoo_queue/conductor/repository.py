@@ -1,4 +1,12 @@
-"""The conductor's use of Git. It works in a bare clone, so it never checks out or runs the repository's code."""
+"""The conductor's use of Git. It works in a clone that has no files checked out, other than `.gitattributes`.
+
+A task's change is the difference between its branch's tip and the branch's *base*: the commit of the target that the
+branch was last brought up to date with. The conductor's commits on a branch name the base in a trailer.
+
+Git's own merge base would not do. Suppose that the target has the commits A and B when a branch starts, and then
+somebody resets it to A. To Git, the branch now contains the target, and B would land with the task. With B as the base,
+bringing the branch up to date takes B's change out again.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +14,7 @@ import re
 from collections.abc import Sequence
 from functools import lru_cache
 from pathlib import Path
+from typing import NamedTuple
 
 from shampoo_queue.conductor.plan import Plan, Task
 from shampoo_queue.contract.errors import ConfigurationError
@@ -13,27 +22,43 @@ from shampoo_queue.git import Git, is_commit_id
 
 MIN_VERSION = (2, 38)  # for `git merge-tree --write-tree`
 LANE_TRAILER = "Shampoo-Lane"
+BASE_TRAILER = "Shampoo-Base"
+JOB_TRAILER = "Shampoo-Job"
 CONFLICT_TRAILER = "Shampoo-Conflict"
+SIDES = ("shampoo-branch", "shampoo-incoming")  # the labels of conflict markers
+MARKER_PATTERN = f"^(<+|>+) ({'|'.join(SIDES)}|[0-9a-f]{{40}})"  # version 1.0 labelled them with commit IDs
+IDENTITY_PATTERN = r"^(user|author|committer|gpg)\.|^commit\.gpgsign$"
 SUBJECT_LENGTH = 72
-CACHE_SIZE = 1_000
+CACHE_SIZE = 5_000
+
+
+class Merge(NamedTuple):
+    """A merged tree. ``conflicts`` lists the files that have any, and ``messages`` is what Git said about them."""
+
+    tree: str
+    conflicts: Sequence[str] = ()
+    messages: str = ""
 
 
 class Repository:
-    """A bare clone of the branches that a plan uses. Methods take commit IDs, and any can raise `GitError`."""
+    """A clone of the branches that a plan uses. Methods take commit IDs, and any can raise `GitError`."""
 
     def __init__(self, plan: Plan, directory: Path) -> None:
         self._plan = plan
         self._git = Git(directory)
         self._refs: dict[str, str] = {}
+        self._attributes_of = ""  # the commit whose `.gitattributes` files are checked out
         # A pattern, unlike a name, may match nothing, and takes part in pruning.
         prefixes = {plan.base, plan.target, plan.branch_prefix}
         self._patterns = [*sorted(f"refs/heads/{prefix}*" for prefix in prefixes), "refs/shampoo/*"]
         # These depend only on commits, which never change.
-        self.read_conflict = lru_cache(CACHE_SIZE)(self._read_conflict)
+        self.contains = lru_cache(CACHE_SIZE)(self._contains)
+        self.find_base = lru_cache(CACHE_SIZE)(self._find_base)
         self.find_markers = lru_cache(CACHE_SIZE)(self._find_markers)
-        self.find_landing = lru_cache(CACHE_SIZE)(self._find_landing)
         self.is_clean_merge = lru_cache(CACHE_SIZE)(self._is_clean_merge)
-        self._tips_containing: dict[str, set[str]] = {}
+        self.read_conflict = lru_cache(CACHE_SIZE)(self._read_conflict)
+        self.read_tree = lru_cache(CACHE_SIZE)(self._read_tree)
+        self._find_own_commit = lru_cache(CACHE_SIZE)(self._search_own_commit)
 
     def open(self) -> None:
         """Check Git and the repository, and create or update the clone. Raises `ConfigurationError`."""
@@ -42,25 +67,36 @@ class Repository:
         if self._git.version() < MIN_VERSION:
             raise ConfigurationError("conduct needs Git {}.{} or later: upgrade it".format(*MIN_VERSION))
         listing = self._git.run("ls-remote", "--", self._plan.repo, *self._patterns)
-        self._check_target_is_free()
         for lock in list(directory.rglob("*.lock")):  # left by a conductor that was killed
             lock.unlink(missing_ok=True)
+        (directory / ".git/config").unlink(missing_ok=True)  # it has the identity of an earlier run
         object_format = "sha256" if re.match("[0-9a-f]{64}", listing) else "sha1"
-        self._git.run("init", "--quiet", "--bare", "--template=", f"--object-format={object_format}")
+        # Git would refuse to fetch into the branch of HEAD. No plan uses the name `lanes` for one.
+        self._git.run("init", "--quiet", "--template=", "--initial-branch=lanes", f"--object-format={object_format}")
+        self._copy_identity()
         self._download()
         if not self.find_tip(self._plan.target) and not self.find_tip(self._plan.base):
             raise ConfigurationError(f"base: the repo has no branch {self._plan.base!r}; set base in the plan")
 
-    def _check_target_is_free(self) -> None:
+    def _open_local_repo(self) -> Git | None:
         path = Path(self._plan.repo)
-        if not path.is_absolute():
+        return Git(path) if path.is_absolute() else None
+
+    def _copy_identity(self) -> None:
+        """Commit and sign as the user does in a local repository, whose settings may differ from the global ones."""
+        repo = self._open_local_repo()
+        if repo is None:
             return
-        worktrees = Git(path).run("worktree", "list", "--porcelain").splitlines()
-        if f"branch refs/heads/{self._plan.target}" in worktrees:
-            raise ConfigurationError(
-                f"target: {self._plan.target!r} is checked out in {path}, so Git would refuse to push to it; "
-                "switch to another branch there, or set another target in the plan"
-            )
+        for entry in filter(None, repo.call("config", "--null", "--get-regexp", IDENTITY_PATTERN).stdout.split("\0")):
+            key, has_value, value = entry.partition("\n")
+            self._git.run("config", "--file=.git/config", key, value if has_value else "true")
+
+    def is_target_checked_out(self) -> bool:
+        """Return whether a working tree of a local repository is on the target, so that Git would reject a push."""
+        repo = self._open_local_repo()
+        if repo is None:
+            return False
+        return f"branch refs/heads/{self._plan.target}" in repo.run("worktree", "list", "--porcelain").splitlines()
 
     # Reading
 
@@ -72,19 +108,16 @@ class Repository:
     def _download(self) -> None:
         refspecs = [f"+{pattern}:{pattern}" for pattern in self._patterns]
         self._git.run("fetch", "--quiet", "--prune", "--no-tags", "--update-shallow", "--", self._plan.repo, *refspecs)
-        self._refs = _parse_refs(self._git.run("for-each-ref", "--format=%(objectname) %(refname)"))
-        self._tips_containing.clear()
+        listing = self._git.run("for-each-ref", "--format=%(objectname) %(refname)", "refs/heads/", "refs/shampoo/")
+        self._refs = _parse_refs(listing)
 
     def find_tip(self, branch: str) -> str | None:
         """Return a branch's newest commit as of the last fetch."""
         return self._refs.get(f"refs/heads/{branch}")
 
-    def contains(self, tip: str, commit: str) -> bool:
-        """Return whether a commit is part of a branch. One call of Git answers this for all branches."""
-        if commit not in self._tips_containing:
-            tips = self._git.run("for-each-ref", "--format=%(objectname)", f"--contains={commit}", "refs/heads/")
-            self._tips_containing[commit] = set(tips.split())
-        return tip in self._tips_containing[commit]
+    def count_missing(self, tip: str, other: str) -> int:
+        """Return how many commits of ``other`` the tip lacks."""
+        return int(self._git.run("rev-list", "--count", other, f"^{tip}", "--"))
 
     def can_merge(self, tip: str, result_ref: str) -> bool:
         """Return whether a job's untrusted `result_ref` is the ID of a commit that shares history with the tip."""
@@ -92,84 +125,176 @@ class Repository:
             return False
         return bool(self._find_merge_base(tip, result_ref))
 
+    def find_landing(self, lane_id: str, target: str) -> str | None:
+        """Return the commit that was pushed to the target for a lane, even if somebody has since removed it."""
+        pushed = self._git.find_commit(_landed_ref(lane_id))
+        if pushed:
+            return pushed
+        return self._git.run("rev-list", "--max-count=1", f"--grep=^{LANE_TRAILER}: {lane_id}$", target, "--") or None
+
+    def read_diff(self, base: str, tip: str) -> str:
+        """Return a summary of the changed files, followed by the patch."""
+        return self._git.run("diff-tree", "--stat", "--patch", "--find-renames", base, tip)
+
+    def _contains(self, tip: str, commit: str) -> bool:
+        """Return whether an untrusted ID names the tip or one of its ancestors."""
+        if tip == commit or not is_commit_id(commit):
+            return tip == commit
+        return self._git.call("merge-base", "--is-ancestor", commit, tip, statuses=(0, 1, 128)).returncode == 0
+
+    def _read_tree(self, commit: str) -> str:
+        return self._git.run("rev-parse", f"{commit}^{{tree}}")
+
+    def _search_own_commit(self, tip: str) -> tuple[str, dict[str, str]]:
+        """Return a branch's newest commit by the conductor, and its trailers. An agent's commits are second parents."""
+        search = ("--max-count=1", "--first-parent", f"--grep=^{BASE_TRAILER}: ")
+        found = self._git.run("rev-list", *search, "--no-commit-header", "--format=%H%n%(trailers:only)", tip, "--")
+        commit, *lines = found.split("\n")
+        return commit, dict(line.partition(": ")[::2] for line in lines)
+
+    def _find_base(self, tip: str, target: str) -> str:
+        commit, trailers = self._find_own_commit(tip)
+        base = trailers.get(BASE_TRAILER, "")
+        if not self.contains(tip, base):  # version 1.0 started the branch, or somebody has rewritten it
+            return self._find_merge_base(tip, target) or target
+        return self._advance_base(base, commit, tip, target)
+
+    def _advance_base(self, base: str, before: str, after: str, target: str) -> str:
+        """Return the base after the commits from ``before`` to ``after``, whose author may have merged the target."""
+        if before == after:
+            return base
+        shared = self._find_merge_base(after, target)
+        if shared and self.contains(shared, base) and not self.contains(before, shared):
+            return shared
+        return base
+
     def _read_conflict(self, commit: str) -> str:
         """Return a commit's message if it has conflict trailers."""
         message = self._git.run("cat-file", "commit", commit).partition("\n\n")[2]
         trailers = message.rstrip().rpartition("\n\n")[2]
         return message if trailers.startswith(f"{CONFLICT_TRAILER}: ") else ""
 
-    def _find_markers(self, tip: str, target: str) -> tuple[str, ...]:
-        """Return the files with markers from the branch's own merges, which are labelled with the parents' IDs."""
-        parents = self._git.run(
-            "rev-list", "--no-commit-header", "--format=%P", f"--grep=^{CONFLICT_TRAILER}: ", tip, f"^{target}", "--"
-        ).split()
-        if not parents:
+    def _find_markers(self, base: str, tip: str) -> tuple[str, ...]:
+        """Return the files to which a task's change adds the markers of one of the conductor's merges."""
+        changed = self._git.run("diff-tree", "-r", "-z", "--name-only", "--text", f"-G{MARKER_PATTERN}", base, tip)
+        paths = changed.split("\0")[:-1]
+        if not paths:
             return ()
-        pattern = f"^(<+|>+) ({'|'.join(parents)})"
-        found = self._git.call("grep", "--no-color", "-z", "-l", "-E", "-e", pattern, tip, "--").stdout
+        found = self._git.call("grep", "--no-color", "-z", "-l", "-E", "-e", MARKER_PATTERN, tip, "--", *paths).stdout
         return tuple(name.removeprefix(f"{tip}:") for name in found.split("\0") if name)
 
-    def _find_landing(self, lane_id: str, target: str) -> str | None:
-        """Return the target's commit for a lane."""
-        return self._git.run("rev-list", "--max-count=1", f"--grep=^{LANE_TRAILER}: {lane_id}$", target, "--") or None
-
     def _is_clean_merge(self, tip: str, submitted: str, target: str) -> bool:
-        """Return whether the tip's tree is that of `submitted`, merged with as much of the target as the tip has."""
+        """Return whether the tip's tree is the change that was submitted, applied to the tip's base."""
         if tip == submitted:
             return True
-        base = self._find_merge_base(tip, target)
-        if not base or not self.can_merge(base, submitted):
+        if not self.can_merge(tip, submitted):
             return False
-        tree, files, _messages = self._merge_trees(submitted, base)
-        return files is None and tree == self._git.run("rev-parse", f"{tip}^{{tree}}")
+        base = self.find_base(tip, target)
+        merge = self._merge(self.find_base(submitted, target), submitted, base, attributes_of=base)
+        return not merge.conflicts and merge.tree == self.read_tree(tip)
 
     def _find_merge_base(self, first: str, second: str) -> str:
         return self._git.call("merge-base", first, second).stdout.strip()
 
-    def _merge_trees(self, ours: str, theirs: str) -> tuple[str, list[str] | None, str]:
-        """Return the merged tree, the files with conflicts (None for a clean merge) and Git's messages."""
-        merged = self._git.call("merge-tree", "--write-tree", "--name-only", ours, theirs)
+    # Merging
+
+    def _merge(self, ancestor: str, ours: str, theirs: str, *, attributes_of: str) -> Merge:
+        """Apply the change from ``ancestor`` to ``theirs`` to the tree of ``ours``."""
+        if self.read_tree(ancestor) == self.read_tree(ours):
+            return Merge(self.read_tree(theirs))
+        if self.read_tree(ancestor) == self.read_tree(theirs):
+            return Merge(self.read_tree(ours))
+        # `--merge-base` needs Git 2.40. Copies of the three commits, without other history, have the same effect.
+        root = self._copy_commit(ancestor)
+        for side, commit in zip(SIDES, (ours, theirs), strict=True):
+            self._git.run("update-ref", f"refs/{side}", self._copy_commit(commit, "-p", root))
+        self._check_out_attributes(attributes_of)
+        merged = self._git.call("merge-tree", "--write-tree", "--name-only", *SIDES)
         head, _, messages = merged.stdout.partition("\n\n")
         tree, *files = head.rstrip("\n").split("\n")
-        return tree, files if merged.returncode else None, messages.strip()
+        if not merged.returncode:
+            return Merge(tree)
+        return Merge(tree, files or ["."], messages.strip())  # a directory's conflict has no file
+
+    def _copy_commit(self, commit: str, *parents: str) -> str:
+        return self._git.run("commit-tree", self.read_tree(commit), *parents, "-m", commit)
+
+    def _check_out_attributes(self, commit: str) -> None:
+        """Git reads settings such as `merge=union` only from the working tree."""
+        if commit == self._attributes_of:
+            return
+        self._git.run("clean", "--quiet", "--force", "-d", "-x")
+        paths = self._git.run("ls-tree", "-r", "-z", "--name-only", commit).split("\0")
+        wanted = "\0".join(path for path in paths if path.rpartition("/")[2] == ".gitattributes")
+        if wanted:
+            options = (f"--source={commit}", "--overlay", "--pathspec-from-file=-", "--pathspec-file-nul")
+            self._git.run("restore", *options, stdin=wanted)
+        self._attributes_of = commit
 
     # Writing
 
-    def push(self, branch: str, commit: str) -> None:
-        """Create or fast-forward a branch. The push is rejected if that would drop somebody else's commit."""
-        self._git.run("push", "--quiet", "--", self._plan.repo, f"{commit}:refs/heads/{branch}")
+    def create_target(self, commit: str) -> None:
+        """Create the target at a commit."""
+        self._push(self._plan.target, None, commit)
 
-    def merge(self, branch: str, tip: str, commits: Sequence[str]) -> None:
-        """Merge commits into a branch, and push it. A conflict is committed with its markers, and ends the merging."""
-        head = tip
-        for commit in commits:
-            base = self._find_merge_base(head, commit)
-            if base == commit:
-                continue
-            if base == head:
-                head = commit
-                continue
-            tree, files, messages = self._merge_trees(head, commit)
-            message = f"Merge {commit} into {branch}"
-            if files is not None:
-                trailers = [f"{CONFLICT_TRAILER}: {name}" for name in files or ["."]]  # a directory's has no file
-                message = "\n".join([message, "", messages, "", *trailers])
-            head = self._git.run("commit-tree", tree, "-p", head, "-p", commit, stdin=message + "\n")
-            if files is not None:
-                break
-        if head != tip:
-            self.push(branch, head)
+    def start_branch(self, branch: str, tip: str | None, target: str) -> None:
+        """Give a branch the target's files. If it exists, as after `--restart`, its commits remain in its history."""
+        self._commit(branch, tip, target, Merge(self.read_tree(target)), f"Start {branch}", {BASE_TRAILER: target})
+
+    def merge_result(self, branch: str, tip: str, job_id: str, start: str, result: str, target: str) -> None:
+        """Apply what a code job has changed, from its ``start`` to its ``result``, unless that was done before."""
+        if self._find_own_commit(tip)[1].get(JOB_TRAILER) == job_id:
+            return
+        ancestor = self._find_merge_base(tip, result)
+        # After an amend or a rebase, the common ancestor is older. From there, what the job removed would come back.
+        if self.can_merge(tip, start) and not self.contains(ancestor, start):
+            ancestor = start
+        base = self._advance_base(self.find_base(tip, target), tip, result, target)
+        merge = self._merge(ancestor, tip, result, attributes_of=target)
+        self._commit(branch, tip, result, merge, f"Merge job {job_id}", {BASE_TRAILER: base, JOB_TRAILER: job_id})
+
+    def merge_target(self, branch: str, tip: str, target: str) -> None:
+        """Make the target the branch's base, whether it has moved forward or back."""
+        merge = self._merge(self.find_base(tip, target), tip, target, attributes_of=target)
+        self._commit(branch, tip, target, merge, f"Merge {self._plan.target}", {BASE_TRAILER: target})
+
+    def _commit(
+        self, branch: str, tip: str | None, other: str, merge: Merge, subject: str, trailers: dict[str, str]
+    ) -> None:
+        """Commit a merge on top of the tip, even one with conflicts, and push it."""
+        lines = [f"{CONFLICT_TRAILER}: {name}" for name in merge.conflicts]
+        lines += [f"{key}: {value}" for key, value in trailers.items()]
+        message = "\n\n".join(filter(None, [subject, merge.messages, "\n".join(lines)]))
+        parents = ["-p", other]
+        if tip not in (None, other):
+            parents = ["-p", str(tip), *parents]
+        self._push(branch, tip, self._git.run("commit-tree", merge.tree, *parents, stdin=message + "\n"))
 
     def land(self, task: Task, lane_id: str, tip: str, parent: str) -> None:
-        """Push the tip's tree to the target as one commit."""
+        """Push the tip's tree to the target as one commit, signed if `commit.gpgSign` is set."""
         prompt = task.prompt.strip()
         title = f"{task.name}: {prompt}"
         paragraphs = [title.splitlines()[0][:SUBJECT_LENGTH]]
         if paragraphs != [title]:
-            # Indented, a trailer in the prompt cannot pass for the landing of another lane.
-            paragraphs.append(re.sub(f"(?m)^(?={LANE_TRAILER}:)", " ", prompt))
+            # Indented, a line of the prompt cannot pass for a trailer, such as that of another lane.
+            paragraphs.append(re.sub("(?m)^(?=Shampoo-)", " ", prompt))
         message = "\n\n".join([*paragraphs, f"{LANE_TRAILER}: {lane_id}\n"])
-        self.push(self._plan.target, self._git.run("commit-tree", f"{tip}^{{tree}}", "-p", parent, stdin=message))
+        options = ["-p", parent]
+        if self._git.call("config", "--type=bool", "commit.gpgSign").stdout.strip() == "true":
+            options.append("--gpg-sign")  # unlike `git commit`, this command does not read the setting
+        commit = self._git.run("commit-tree", self.read_tree(tip), *options, stdin=message)
+        self._push(self._plan.target, parent, commit)
+        self._git.run("update-ref", _landed_ref(lane_id), commit)
+
+    def _push(self, branch: str, tip: str | None, commit: str) -> None:
+        """Fast-forward a branch if it is still at ``tip``, or create it if that is None.
+
+        A plain push would also succeed after somebody has reset the branch, and restore what they removed.
+        """
+        ref = f"refs/heads/{branch}"
+        self._git.run(
+            "push", "--quiet", f"--force-with-lease={ref}:{tip or ''}", "--", self._plan.repo, f"{commit}:{ref}"
+        )
 
     def delete_refs(self, branch: str, lane_ids: Sequence[str]) -> None:
         """Delete a task's branch and the refs that workers pushed for its lanes."""
@@ -177,6 +302,11 @@ class Repository:
         names = [name for name in self._refs if name == f"refs/heads/{branch}" or name.startswith(prefixes)]
         if names:
             self._git.run("push", "--quiet", "--", self._plan.repo, *(f":{name}" for name in names))
+
+
+def _landed_ref(lane_id: str) -> str:
+    """This ref exists only in the clone."""
+    return f"refs/landed/{lane_id}"
 
 
 def _parse_refs(listing: str) -> dict[str, str]:

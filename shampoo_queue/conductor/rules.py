@@ -18,7 +18,9 @@ from shampoo_queue.conductor.decisions import (
     DeleteRefs,
     Enqueue,
     Land,
-    MergeCommits,
+    MergeResult,
+    MergeTarget,
+    NoteDiff,
     RecordMerge,
     Review,
     SetState,
@@ -33,6 +35,9 @@ MAX_LANES = limit("list_max")  # `lane_list` has no cursor
 ATTEMPTS = {"code": 3, "check": 2, "review": 3}
 MAX_RUNS_PER_TIP = 2  # a check or review that always commits would otherwise run for ever
 BAD_ENDINGS = {"failed": "failed", "exhausted": "has no attempts left", "damaged": "is damaged"}
+STATUS_WORDS = {"claimed": "running", "delayed": "deferred until", "retrying": "retrying at"}
+CHECKOUT_ERRORS = ("CheckoutRefused", "CheckoutFailed", "PushFailed")  # these say nothing about the commit
+LIMIT_ERRORS = ("TimeLimitExceeded", "IdleLimitExceeded")
 START_OVER = "rename the task in the plan to start it again, or remove it"
 
 
@@ -61,9 +66,19 @@ class Context:
         assert self.state.branch
         return self.state.branch
 
+    @property
+    def has_last_ticket(self) -> bool:
+        """Whether the front of the merge queue is kept for the task."""
+        return 0 < self.state.ticket == self.snapshot.last_ticket
+
 
 def decide(plan: Plan, snapshot: Snapshot) -> dict[str, Decision]:
-    """Return the next action of each task, by name. The actions of different tasks can all be applied."""
+    """Return the next action of each task, by name. The actions of different tasks can all be applied.
+
+    Approved tasks land one by one. If the first has to catch up with the target, it takes a *ticket*, which is a note
+    with the next number. The holder of the last ticket stays first until it is merged or stuck, even while it resolves
+    a conflict and is reviewed again. Otherwise another task would land meanwhile, and cause the next conflict.
+    """
     decided: dict[str, Decision] = {}
     line = []
     for task in plan.tasks:
@@ -71,17 +86,35 @@ def decide(plan: Plan, snapshot: Snapshot) -> dict[str, Decision]:
         decision = next(filter(None, (rule(context) for rule in RULES)), None)
         decided[task.name] = decision or Decision("merge", "approved; in the merge queue")
         is_approved = context.state.lanes and context.lane.review_state == "approved"
-        if is_approved and decided[task.name].step not in ("stuck", "merged"):
+        if (is_approved or context.has_last_ticket) and decided[task.name].step not in ("stuck", "merged"):
             line.append((context, decision))
     if line:
-        # Nothing else changes an approved lane until it is done, so `changed_at` is the time of its approval.
-        first, decision = min(line, key=lambda entry: (entry[0].lane.state != "done", entry[0].lane.changed_at))
+        first, decision = min(line, key=lambda entry: _rank(entry[0]))
         decided[first.task.name] = decision or land(first)
-    return decided
+        if first.has_last_ticket:
+            behind = Decision("merge", f"approved; in the merge queue behind {first.task.name}")
+            decided |= {context.task.name: behind for context, own in line if not own and context is not first}
+    return {name: _add_round(decision, snapshot.tasks[name], plan) for name, decision in decided.items()}
+
+
+def _rank(context: Context) -> tuple[bool, bool, str]:
+    # Nothing else changes an approved lane until it is done, so `changed_at` is the time of its approval.
+    return not context.has_last_ticket, context.lane.state != "done", context.lane.changed_at
+
+
+def _add_round(decision: Decision, state: TaskState, plan: Plan) -> Decision:
+    problems = max((len(lane.problems) for lane in state.lanes), default=0)
+    return replace(decision, round=min(problems + 1, plan.rounds))
 
 
 def report_end(context: Context) -> Decision | None:
     """Leave a task alone if it is merged, or if its writes keep failing."""
+    if context.state.is_removed:
+        remedy = (
+            "put that commit back, or remove the task from the plan if its work is there in another form. "
+            "To do the work again, rename the task or add --restart"
+        )
+        return _stuck(f"its commit {context.lane.result_commit} is no longer on {context.plan.target}", remedy)
     if context.state.lanes and context.lane.merge_state == "merged":
         return Decision("merged", f"as {context.lane.result_commit}")
     if context.state.error:
@@ -113,9 +146,10 @@ def start_lane(context: Context) -> Decision | None:
     waiting = _wait_for_dependencies(context)
     if waiting:
         return waiting
+    branch = context.state.branch
     writes: list[Write] = []
-    if not context.state.branch:
-        writes.append(StartBranch(context.snapshot.target))
+    if not (branch and branch.is_empty):
+        writes.append(StartBranch(branch.tip if branch else None, context.snapshot.target))
     writes.append(SetState(lane.lane_id, "in_progress"))
     return Decision("start", f"starting {context.plan.branch(context.task)}", tuple(writes))
 
@@ -130,7 +164,7 @@ def stop_abandoned(context: Context) -> Decision | None:
 
 
 def record_landing(context: Context) -> Decision | None:
-    """Rule 3: clean up after a lane whose commit is on the target."""
+    """Rule 3: clean up after a lane whose commit was pushed to the target."""
     lane = context.lane
     if lane.state != "done" or not context.state.landed:
         return None
@@ -147,76 +181,107 @@ def require_branch(context: Context) -> Decision | None:
 
 
 def report_conflict(context: Context) -> Decision | None:
-    """Rule 4: a merge that was committed with conflicts is a problem, once."""
+    """Rule 4: a merge that was committed with conflicts sends the lane back, once, and uses no round."""
     lane = context.lane
     branch = context.branch
-    if not branch.conflict or any(branch.tip in note.text for note in lane.problems):
+    if not branch.conflict or any(branch.tip in note.text for note in (*lane.problems, *lane.conflicts)):
         return None
-    if not lane.find_note(f"answer:{lane.round}"):  # the conductor stopped between the two writes of rule 5
+    if lane.find_jobs("code") and not lane.find_note(f"answer:{lane.revision}"):  # rule 5 has made one of two writes
         return None
+    summary = "A merge has conflicts."
     advice = f"Commit {branch.tip} has the conflicts and their markers. Resolve them, keeping the work of both sides."
-    return _problem(lane, "A merge has conflicts.", f"{advice}\n\n{branch.conflict}")
+    text = texts.keep_start(f"{summary}\n\n{advice}\n\n{branch.conflict}")
+    return Decision("problem", summary, (AddNote(lane.lane_id, f"conflict:{lane.revision + 1}", text),))
 
 
 def run_code(context: Context) -> Decision | None:
-    """Rule 5: get the task, or its latest problem, answered by a code job."""
+    """Rule 5: get the task, or its latest problem or conflict, answered by a code job."""
     lane = context.lane
-    answer = f"answer:{lane.round}"
-    if lane.find_note(answer):
+    if lane.find_note(f"answer:{lane.revision}"):
         return None
-    if lane.round >= context.plan.rounds:
+    rounds_used = len(lane.problems)
+    if rounds_used >= context.plan.rounds:
         remedy = START_OVER
-        if lane.round < MAX_ROUNDS:
-            remedy = f"raise rounds in the plan above {lane.round}, after reading: shampoo lane show {lane.lane_id}"
+        if rounds_used < MAX_ROUNDS:
+            remedy = f"raise rounds in the plan above {rounds_used}, after reading: shampoo lane show {lane.lane_id}"
         return _stuck(f"no rounds left: {lane.problems[-1].text.splitlines()[0]}", remedy)
     if lane.review_state == "approved":
         return _add_lane(context, "replacing its approved lane, which needs more work", lane.lane_id)
     if lane.review_state == "pending":
         return Decision("review", "requesting changes", (Review(lane.lane_id, "request-changes"),))
-    jobs = lane.find_jobs("code")
+    jobs = _find_jobs(lane, "code", context.task.code)
     if not jobs:
-        return _enqueue(context, "code", context.task.code)
-    job = jobs[-1]
-    if job.status != "completed":
-        return _wait_for_job(lane, "code", job)
+        return _start_code(context)
+    if jobs[-1].status != "completed":
+        return _wait_for_job("code", jobs[-1])
+    return _take_result(context, jobs[-1])
+
+
+def _start_code(context: Context) -> Decision:
+    """An agent is about to run anyway, so it gets the newest target. Afterwards, a conflict would cost another job."""
+    branch = context.branch
+    is_untouched = not (branch.conflict or branch.markers or context.lane.find_jobs("code"))
+    if is_untouched and branch.base != context.snapshot.target:
+        merge = MergeTarget(branch.tip, context.snapshot.target)
+        return Decision("code", f"merging {context.plan.target} into its branch", (merge,))
+    return _enqueue(context, "code", context.task.code)
+
+
+def _take_result(context: Context, job: Job) -> Decision:
+    lane = context.lane
     if not job.result_ref or not context.state.has_result:
         advice = (
             f"The result_ref of job {job.job_id} must be the full ID of a commit that is based on the branch and was "
             f"pushed to refs/shampoo/{lane.lane_id}/<commit>. `shampoo work --checkout` does that."
         )
         return _problem(lane, "The code job delivered no commit.", advice)
-    merge = MergeCommits(context.branch.tip, (job.result_ref, context.snapshot.target))
-    note = AddNote(lane.lane_id, answer, texts.keep_end(job.output))
+    merge = MergeResult(context.branch.tip, job.job_id, job.tip, job.result_ref, context.snapshot.target)
+    note = AddNote(lane.lane_id, f"answer:{lane.revision}", texts.keep_end(job.output))
     return Decision("code", "merging the result into its branch", (merge, note), job.job_id)
 
 
 def run_check(context: Context) -> Decision | None:
-    """Rule 6: the tip must be free of conflict markers and pass the check."""
+    """Rule 6: the tip must change something, be free of conflict markers and pass the check."""
     lane = context.lane
     branch = context.branch
+    if branch.is_empty:
+        advice = f"The branch has the same files as {context.plan.target}. Only committed changes count."
+        return _problem(lane, "The task has changed nothing.", advice)
     if branch.markers:
         return _problem(lane, "Conflict markers remain.", "\n".join(["Resolve them in:", *branch.markers]))
     if context.task.check is None:
         return None
-    job = _find_job_on_tip(context, "check")
+    job = _find_job_on_tip(context, "check", context.task.check)
     if not job:
-        return _enqueue(context, "check", context.task.check, branch.tip)
+        return _enqueue_on_tip(context, "check", context.task.check)
     if job.status == "completed":
         return None
-    if job.status == "failed" and not job.cancelled:
-        return _problem(lane, "The check failed.", texts.keep_end(job.output))
-    return _wait_for_job(lane, "check", job)
+    if job.status != "failed" or job.cancelled or job.error_type in CHECKOUT_ERRORS:
+        return _wait_for_job("check", job)
+    if job.error_type in LIMIT_ERRORS:
+        return _problem(lane, f"The check was stopped: {job.last_error}.", texts.keep_end(job.output))
+    return _problem(lane, "The check failed.", texts.keep_end(job.output))
 
 
 def submit(context: Context) -> Decision | None:
-    """Rule 7: submit the lane, and note which commit that was."""
+    """Rule 7: note the change, submit the lane, and note which commit that was.
+
+    The change comes first, so that an approval cannot cover a commit that was pushed between these writes.
+    """
     lane = context.lane
     if lane.submitted:
         return None
+    diff_key = f"diff:{lane.revision}"
+    diff = lane.find_note(diff_key)
     writes: list[Write] = []
+    if diff:
+        tip = texts.read_diff_tip(diff)
+    else:
+        tip = context.branch.tip
+        writes.append(NoteDiff(lane.lane_id, diff_key, context.branch.base, tip))
     if lane.review_state in ("", "changes_requested"):
         writes.append(Review(lane.lane_id, "submit"))
-    writes.append(AddNote(lane.lane_id, f"submit:{lane.round}", f"Submitted {context.branch.tip}"))
+    writes.append(AddNote(lane.lane_id, f"submit:{lane.revision}", f"Submitted {tip}"))
     return Decision("review", "submitting", tuple(writes))
 
 
@@ -238,12 +303,12 @@ def run_review(context: Context) -> Decision | None:
     if context.task.review is None:
         remedy = f"shampoo call lane_review --lane-id {lane.lane_id} --decision approve  # or request-changes"
         return Decision("review", f"waiting for a person to review {context.plan.branch(context.task)}", remedy=remedy)
-    job = _find_job_on_tip(context, "review")
+    job = _find_job_on_tip(context, "review", context.task.review)
     if not job:
-        return _enqueue(context, "review", context.task.review, context.branch.tip)
+        return _enqueue_on_tip(context, "review", context.task.review)
     if job.status != "completed":
-        return _wait_for_job(lane, "review", job)
-    if job.output.rstrip().rpartition("\n")[2].strip() == texts.APPROVED:
+        return _wait_for_job("review", job)
+    if texts.is_approval(job.output):
         return Decision("review", "approving", (Review(lane.lane_id, "approve"),), job.job_id)
     return _problem(lane, "The review asks for changes.", texts.keep_end(job.output, limit("note") - 100))
 
@@ -253,9 +318,12 @@ def land(context: Context) -> Decision:
     lane = context.lane
     tip = context.branch.tip
     target = context.snapshot.target
-    if not context.branch.contains_target:
-        return Decision("merge", f"merging {context.plan.target} into its branch", (MergeCommits(tip, (target,)),))
     writes: list[Write] = []
+    if context.branch.base != target:
+        if not context.has_last_ticket:
+            key = f"ticket:{context.snapshot.last_ticket + 1}"
+            writes.append(AddNote(lane.lane_id, key, "It is first in the merge queue."))
+        return Decision("merge", f"merging {context.plan.target} into its branch", (*writes, MergeTarget(tip, target)))
     if lane.state != "done":  # before the push, because it fails if the lane has been cancelled
         writes.append(SetState(lane.lane_id, "done"))
     writes.append(Land(lane.lane_id, tip, target))
@@ -303,7 +371,7 @@ def _finish_replacement(old: Lane, new: Lane) -> Decision:
     writes: list[Write] = []
     for note in old.notes:
         key = note.key or f"copy:{old.lane_id}:{note.number}"
-        if not new.find_note(key):
+        if not new.find_note(key) and not key.startswith(("diff:", "status:")):
             writes.append(AddNote(new.lane_id, key, note.text if note.key else texts.quote(note)))
     writes += _cancel_jobs(old)
     if old.merge_state != "conflicted":
@@ -315,41 +383,52 @@ def _finish_replacement(old: Lane, new: Lane) -> Decision:
 
 
 def _report_rejection(lane: Lane) -> Decision:
-    submission = lane.find_note(f"submit:{lane.round}")
-    comments = [texts.quote(note) for note in lane.notes if submission and note.number > submission.number]
+    submission = lane.find_note(f"submit:{lane.revision}")
+    assert submission
+    comments = [texts.quote(note) for note in lane.notes if note.number > submission.number and not note.key]
     if not comments:
         remedy = f"shampoo call lane_note --lane-id {lane.lane_id} --text TEXT"
         return Decision("review", "rejected; waiting for a note that says what to change", remedy=remedy)
     return _problem(lane, "A reviewer asks for changes.", "\n\n".join(comments))
 
 
-def _find_job_on_tip(context: Context, step: str) -> Job | None:
-    """Return the newest job of a step, unless it reports another commit than the tip."""
+def _find_jobs(lane: Lane, step: str, kind: str) -> list[Job]:
+    """Return a step's jobs. If its kind has changed, the earlier one may have no worker, so only what ran counts."""
+    return [job for job in lane.find_jobs(step) if job.kind == kind or job.status in ("claimed", "completed")]
+
+
+def _find_job_on_tip(context: Context, step: str, kind: str) -> Job | None:
+    """Return the newest job of a step for the tip. A completed one counts only if it says that it saw that commit."""
     tip = context.branch.tip
-    jobs = [
-        job for job in context.lane.find_jobs(step, tip) if job.status != "completed" or job.result_ref in (None, tip)
-    ]
-    return jobs[-1] if jobs else None
+    jobs = [job for job in _find_jobs(context.lane, step, kind) if job.tip == tip]
+    return next((job for job in reversed(jobs) if job.status != "completed" or job.result_ref == tip), None)
 
 
-def _enqueue(context: Context, step: str, kind: str, key_tip: str = "") -> Decision:
-    lane = context.lane
-    if len(lane.find_jobs(step, key_tip)) >= MAX_RUNS_PER_TIP:
-        remedy = f"stop the {step} from committing, then push a commit to {context.plan.branch(context.task)}"
+def _enqueue_on_tip(context: Context, step: str, kind: str) -> Decision:
+    jobs = [job for job in context.lane.find_jobs(step) if job.tip == context.branch.tip]
+    if sum(job.status == "completed" and not job.is_old for job in jobs) >= MAX_RUNS_PER_TIP:
+        remedy = f"start the workers of the kind {kind!r} with --checkout, and keep the {step} from committing"
         return _stuck(f"the result_ref of its {step} jobs is not the branch's tip", remedy)
-    tip = context.branch.tip
-    payload = texts.build_payload(context.plan, context.task, lane, step, tip=tip, target=context.snapshot.target)
-    enqueue = Enqueue(lane.lane_id, kind, lane.job_key(step, key_tip), ATTEMPTS[step], payload)
+    return _enqueue(context, step, kind)
+
+
+def _enqueue(context: Context, step: str, kind: str) -> Decision:
+    lane = context.lane
+    payload = texts.build_payload(context.plan, context.task, lane, step, context.branch)
+    enqueue = Enqueue(lane.lane_id, step, kind, lane.job_key(step, context.branch.tip), ATTEMPTS[step], payload)
     return Decision(step, "creating its job", (*_cancel_jobs(lane), enqueue))
 
 
-def _wait_for_job(lane: Lane, step: str, job: Job) -> Decision:
+def _wait_for_job(step: str, job: Job) -> Decision:
+    cause = f": {job.last_error}" if job.last_error and not job.cancelled else ""
     if job.status in BAD_ENDINGS:
         ending = "was cancelled" if job.cancelled else BAD_ENDINGS[job.status]
         remedy = "shampoo doctor --repair" if job.status == "damaged" else f"shampoo job retry {job.job_id}"
-        return Decision("stuck", f"its {step} job {ending}", job_id=job.job_id, remedy=remedy)
-    status = "running" if job.status == "claimed" else job.status
-    return Decision(step, f"round {lane.round + 1}, {status}", job_id=job.job_id)
+        return Decision("stuck", f"its {step} job {ending}{cause}", job_id=job.job_id, remedy=remedy)
+    status = STATUS_WORDS.get(job.status, job.status)
+    if job.due_at:
+        status += f" {job.due_at:%H:%M:%S}"
+    return Decision(step, status + cause, job_id=job.job_id)
 
 
 def _cancel_jobs(lane: Lane) -> tuple[Write, ...]:
@@ -357,7 +436,7 @@ def _cancel_jobs(lane: Lane) -> tuple[Write, ...]:
 
 
 def _problem(lane: Lane, summary: str, body: str) -> Decision:
-    note = AddNote(lane.lane_id, f"problem:{lane.round + 1}", texts.keep_start(f"{summary}\n\n{body}"))
+    note = AddNote(lane.lane_id, f"problem:{lane.revision + 1}", texts.keep_start(f"{summary}\n\n{body}"))
     return Decision("problem", summary, (note,))
 
 

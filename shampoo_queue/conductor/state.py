@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import datetime
 
 from shampoo_queue.contract.results import Note
 from shampoo_queue.contract.states import JobStatus
+from shampoo_queue.storage.codec import decode_int
 
 
 @dataclass(frozen=True)
@@ -17,6 +19,10 @@ class Job:
         key: Its `unique_key`.
         output: The end of a finished job's result, or else of its log.
         event: The ID of its latest event.
+        last_error: A summary of why it failed or is back in the queue.
+        error_type: The type of its last error, if it has failed.
+        due_at: When it is due, if it is deferred or retrying.
+        is_old: Whether it had completed before this conductor started.
     """
 
     job_id: str
@@ -26,6 +32,16 @@ class Job:
     result_ref: str | None = None
     output: str = ""
     event: int = 0
+    kind: str = ""
+    last_error: str = ""
+    error_type: str = ""
+    due_at: datetime | None = None
+    is_old: bool = False
+
+    @property
+    def tip(self) -> str:
+        """The branch's tip when the job was created."""
+        return "".join(self.key.split(":")[3:])
 
     @property
     def is_finished(self) -> bool:
@@ -48,13 +64,18 @@ class Lane:
 
     @property
     def problems(self) -> list[Note]:
-        """The notes that sent the lane back for more work."""
-        return [note for note in self.notes if note.key.startswith("problem:")]
+        """The notes that sent the lane back for more work, and each used one of its rounds."""
+        return self.list_notes("problem")
 
     @property
-    def round(self) -> int:
-        """The number of problems so far."""
-        return len(self.problems)
+    def conflicts(self) -> list[Note]:
+        """The notes that sent it back to resolve a conflict, which uses no round."""
+        return self.list_notes("conflict")
+
+    @property
+    def revision(self) -> int:
+        """How often it has been sent back, for either reason. Notes and jobs have this number in their keys."""
+        return len(self.problems) + len(self.conflicts)
 
     @property
     def is_abandoned(self) -> bool:
@@ -63,22 +84,25 @@ class Lane:
 
     @property
     def submitted(self) -> str | None:
-        """The commit that was submitted in this round."""
-        note = self.find_note(f"submit:{self.round}")
+        """The commit that was submitted in this revision."""
+        note = self.find_note(f"submit:{self.revision}")
         return note.text.rpartition(" ")[2] if note else None
+
+    def list_notes(self, name: str) -> list[Note]:
+        """Return the notes with keys such as `problem:1` and `problem:2`."""
+        return [note for note in self.notes if note.key.startswith(f"{name}:")]
 
     def find_note(self, key: str) -> Note | None:
         """Return the note that has this key."""
         return next((note for note in self.notes if note.key == key), None)
 
-    def job_key(self, step: str, tip: str = "") -> str:
-        """Return the `unique_key` of a step in this round. A check or review is also specific to the tip."""
-        return f"{self.lane_id}:{step}:{self.round}:{tip}".removesuffix(":")
+    def job_key(self, step: str, tip: str) -> str:
+        """Return the `unique_key` of a step in this revision."""
+        return f"{self.lane_id}:{step}:{self.revision}:{tip}"
 
-    def find_jobs(self, step: str, tip: str = "") -> list[Job]:
-        """Return the jobs of a step in this round."""
-        key = self.job_key(step, tip)
-        return [job for job in self.jobs if job.key == key]
+    def find_jobs(self, step: str) -> list[Job]:
+        """Return the jobs of a step in this revision."""
+        return [job for job in self.jobs if job.key.split(":")[1:3] == [step, str(self.revision)]]
 
 
 @dataclass(frozen=True)
@@ -87,16 +111,18 @@ class Branch:
 
     Attributes:
         tip: Its newest commit.
+        base: The commit of the target that it was last brought up to date with; see `repository`.
         conflict: The tip's message, if it is a merge that was committed with conflicts.
         markers: The files that still have the conflict markers of such a merge.
-        contains_target: Whether the target's newest commit is an ancestor of the tip.
-        matches_submission: Whether its tree is the submitted commit, cleanly merged with a commit of the target.
+        is_empty: Whether the tip has the same files as the base.
+        matches_submission: Whether its tree is the submitted change, cleanly applied to the base.
     """
 
     tip: str
+    base: str
     conflict: str = ""
     markers: tuple[str, ...] = ()
-    contains_target: bool = True
+    is_empty: bool = False
     matches_submission: bool = True
 
 
@@ -106,16 +132,24 @@ class TaskState:
 
     Attributes:
         lanes: Its lanes, oldest first. Each replaces the one before it.
-        landed: The target's commit for the newest lane, if that is `done`.
-        has_result: Whether the `result_ref` of this round's code job is a commit that can be merged.
+        landed: The commit that was pushed for the newest lane, if that is `done`.
+        is_removed: Whether the newest lane is merged, but the target does not have its commit.
+        has_result: Whether the `result_ref` of this revision's code job is a commit that can be merged.
         error: Why the conductor's writes for this task keep failing.
     """
 
     lanes: tuple[Lane, ...] = ()
     branch: Branch | None = None
     landed: str | None = None
+    is_removed: bool = False
     has_result: bool = True
     error: str = ""
+
+    @property
+    def ticket(self) -> int:
+        """Its latest number from the merge queue, or 0; see `rules.decide`."""
+        notes = [note for lane in self.lanes for note in lane.list_notes("ticket")]
+        return max((decode_int(note.key.removeprefix("ticket:")) for note in notes), default=0)
 
 
 @dataclass(frozen=True)
@@ -125,3 +159,8 @@ class Snapshot:
     target: str
     tasks: Mapping[str, TaskState]
     lane_count: int
+
+    @property
+    def last_ticket(self) -> int:
+        """The highest number that the merge queue has given out, or 0."""
+        return max(state.ticket for state in self.tasks.values())

@@ -3,38 +3,45 @@
 from __future__ import annotations
 
 from shampoo_queue.conductor.plan import Plan, Task
-from shampoo_queue.conductor.state import Lane
+from shampoo_queue.conductor.state import Branch, Lane
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.results import Note
 
 OUTPUT_BYTES = 8_192
 NOTES_BYTES = 65_536
 APPROVED = "APPROVED"
+DECORATION = " \t*_`#.!\"'"  # of Markdown, and at the end of a sentence
+BOOKKEEPING_NOTES = ("task", "submit", "diff", "ticket", "status")  # no agent reads these
+DIFF_CUT = "\n\n[The rest is left out. To see it, run the command in the first line.]"
 
 INSTRUCTIONS = {
     "code": (
-        "Do the task in a checkout of the branch, and fix the latest problem in the notes if there is one. "
+        "Do the task in a checkout of the branch, and fix any problem or conflict in the notes that has no answer yet. "
         "Commit your work, and do not move any branch of the repository. End with a short summary of what you did.\n"
         "If no worker made the checkout for you, push your commit to refs/shampoo/{lane_id}/<commit>, and complete "
         "the job with the commit's full ID as its result_ref."
     ),
-    "check": "Run the project's checks on commit {tip}, without committing anything. Fail the job if they fail.",
+    "check": (
+        "Run the project's checks on commit {tip}, without committing anything. Fail the job if they fail.\n"
+        "If you claimed this job yourself, complete it with the ID of the commit that you checked as its result_ref."
+    ),
     "review": (
-        "Review commit {tip}, without committing anything. Its changes are: git diff {start}...{tip}\n"
+        "Review commit {tip}, without committing anything. Its changes are: git diff {base} {tip}\n"
         f"If they do the task and can be merged, end your output with a line that says only {APPROVED}. "
         "Otherwise say what must change.\n"
-        "If you claimed this job yourself, give that output as the result of job_finish, with the outcome completed."
+        "If you claimed this job yourself, give that output as the result of job_finish, with the outcome completed "
+        "and the ID of the commit that you reviewed as its result_ref."
     ),
 }
 
 
-def build_payload(plan: Plan, task: Task, lane: Lane, step: str, *, tip: str, target: str) -> str:
+def build_payload(plan: Plan, task: Task, lane: Lane, step: str, branch: Branch) -> str:
     """Return a job's payload: where the code is, the task, the latest notes and the step's instruction."""
     parts = [f"Repo: {plan.repo}\nBranch: {plan.branch(task)}", f"# Task: {task.name}", task.prompt]
     notes = _format_latest_notes(lane)
     if notes:
         parts += ["# Notes, oldest first", *notes]
-    parts += ["# Instruction", INSTRUCTIONS[step].format(lane_id=lane.lane_id, tip=tip, start=target)]
+    parts += ["# Instruction", INSTRUCTIONS[step].format(lane_id=lane.lane_id, tip=branch.tip, base=branch.base)]
     return "\n\n".join(parts) + "\n"
 
 
@@ -42,7 +49,7 @@ def _format_latest_notes(lane: Lane) -> list[str]:
     sections: list[str] = []
     size = 0
     for note in reversed(lane.notes):
-        if note.key == "task" or note.key.startswith("submit:"):
+        if note.key.partition(":")[0] in BOOKKEEPING_NOTES:
             continue
         section = f"## {_format_title(note)}\n\n{note.text}"
         size += len(section.encode())
@@ -56,6 +63,25 @@ def _format_title(note: Note) -> str:
     if note.key.startswith("copy:"):  # its text names the author
         return "Note"
     return note.key or f"Note from {note.author}"
+
+
+def is_approval(output: str) -> bool:
+    """Return whether a review ends with a line such as `APPROVED` or `**APPROVED**`."""
+    lines = [line.rstrip(DECORATION).lstrip(DECORATION.replace("!", "")) for line in output.splitlines()]
+    return [line for line in lines if line][-1:] == [APPROVED]
+
+
+def format_diff(base: str, tip: str, diff: str) -> str:
+    """Return the note of a submitted change. Its first line is the command that shows it."""
+    text = f"git diff {base} {tip}\n\n{diff}".replace("\0", "")
+    if len(text.encode()) <= limit("note"):
+        return text
+    return text.encode()[: limit("note") - len(DIFF_CUT)].decode(errors="ignore") + DIFF_CUT
+
+
+def read_diff_tip(note: Note) -> str:
+    """Return the commit that the note of `format_diff` shows."""
+    return note.text.partition("\n")[0].rpartition(" ")[2]
 
 
 def quote(note: Note) -> str:

@@ -18,6 +18,7 @@ INVALID_ID = "-"
 
 SHORT_ID_LENGTH = 8
 
+_CONTROL_SEQUENCE = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 
 
@@ -35,3 +36,8 @@ def parse_id_prefix(text: str) -> str | None:
     if len(prefix) >= SHORT_ID_LENGTH and _UUID.fullmatch(prefix + padding):
         return prefix
     return None
+
+
+def strip_colors(output: str) -> str:
+    """Remove the codes with which a program colors its output or moves the cursor (the CSI sequences of ECMA-48)."""
+    return _CONTROL_SEQUENCE.sub("", output)

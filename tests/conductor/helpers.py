@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from shampoo_queue import Client
@@ -51,8 +51,13 @@ class Scene:
             lines.append(f'{name} = {{ prompt = "Write {name}.", after = {after} }}')
         self.plan.write_text("\n".join(lines))
 
-    def open(self) -> AbstractContextManager[Conductor]:
-        return open_conductor(self.client, load_plan(self.plan), self.folder / "data", profile="p", project="shop")
+    @contextmanager
+    def open(self, *, restart: bool = False) -> Iterator[Conductor]:
+        plan = load_plan(self.plan)
+        data = self.folder / "data"
+        with open_conductor(self.client, plan, data, profile="p", project="shop", restart=restart) as conductor:
+            conductor.start()
+            yield conductor
 
     def conduct(self, *, stop_after: Callable[[Write], bool] = lambda _write: False) -> Decisions | None:
         """Start a conductor and run it until nothing moves. Return None if it was stopped after a write."""
@@ -92,7 +97,7 @@ class Scene:
         self.runs.append((task, claim.kind))
         self.payloads.append(claim.payload)
         git(self.work, "checkout", "-q", "--detach", lane.branch)
-        finish = {"job_id": claim.job_id, "outcome": "completed"}
+        finish = {"job_id": claim.job_id, "outcome": "completed", "result_ref": git(self.work, "rev-parse", "HEAD")}
         if claim.kind == "code":
             self.code(task, claim.payload)
             commit = self.commit()

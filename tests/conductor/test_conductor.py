@@ -105,12 +105,12 @@ def test_two_lanes_that_pass_alone_and_fail_together_are_reworked(scene: Scene) 
 
 @both
 def test_an_agent_that_leaves_markers_is_stuck_until_it_gets_more_rounds(scene: Scene) -> None:
-    scene.code = lambda task, payload: scene.write("other.txt" if "problem:" in payload else "same.txt", task)
+    scene.code = lambda task, payload: scene.write("other.txt" if "conflict:" in payload else "same.txt", task)
     scene.set_plan("a", "b", "c b", settings="rounds = 3")
 
     assert scene.finish() == {"a": "merged", "b": "stuck", "c": "stuck"}
-    assert scene.runs.count(("b", "code")) == 3
-    assert problems(scene)[1:] == ["Conflict markers remain.\n\nResolve them in:\nsame.txt"] * 2
+    assert scene.runs.count(("b", "code")) == 4  # the first try at the conflict is free
+    assert problems(scene) == ["Conflict markers remain.\n\nResolve them in:\nsame.txt"] * 3
     assert git(scene.repo, "show", "plan:same.txt") == "a"
 
     scene.code = lambda task, _payload: scene.write("same.txt", task)
@@ -200,7 +200,7 @@ def test_the_log_is_the_output_of_a_job_without_a_result(scene: Scene) -> None:
     scene.conduct(stop_after=lambda write: isinstance(write, Enqueue) and write.kind == "review")
     claim = scene.worker.job_claim()
     scene.worker.append_log(claim, 1, "APPROVED\n")
-    scene.worker.complete(claim)
+    scene.worker.complete(claim, result_ref=git(scene.repo, "rev-parse", "lanes/plan/a"))
 
     assert scene.finish() == {"a": "merged"}
     assert scene.runs == [("a", "code"), ("a", "check")]

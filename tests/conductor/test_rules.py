@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import UTC, datetime
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
@@ -15,7 +17,9 @@ from shampoo_queue.conductor.decisions import (
     DeleteRefs,
     Enqueue,
     Land,
-    MergeCommits,
+    MergeResult,
+    MergeTarget,
+    NoteDiff,
     RecordMerge,
     Review,
     SetState,
@@ -29,10 +33,17 @@ from shampoo_queue.contract.results import Note
 A = Task("a", "Do a.")
 B = Task("b", "Do b.")
 B_AFTER_A = replace(B, after=("a",))
-BRANCH = Branch("TIP")
+BRANCH = Branch("TIP", "TARGET")
 ANSWERED = ("task", "answer:0")
 SUBMITTED = (*ANSWERED, "submit:0=Submitted TIP")
-PASSED = Job("checker", "L:check:0:TIP", "completed")
+
+
+def make_job(key: str, status: Any, job_id: str = "J", **fields: Any) -> Job:
+    """Build a job whose kind is the step in its key."""
+    return Job(job_id, key, status, **{"kind": key.split(":")[1], **fields})
+
+
+PASSED = make_job("L:check:0:TIP", "completed", "checker", result_ref="TIP")
 
 
 def lane(*notes: str, lane_id: str = "L", state: str = "in_progress", **fields: Any) -> Lane:
@@ -74,8 +85,9 @@ def test_a_task_gets_a_lane_then_its_note_then_its_branch() -> None:
     start = SetState("L", "in_progress")
     assert decide_one(branch=None).writes == (CreateLane(None),)
     assert decide_one(lane(state="open"), branch=None).writes == (AddNote("L", "task", "Do a."),)
-    assert decide_one(lane("task", state="open"), branch=None).writes == (StartBranch("TARGET"), start)
-    assert decide_one(lane("task", state="open")).writes == (start,)
+    assert decide_one(lane("task", state="open"), branch=None).writes == (StartBranch(None, "TARGET"), start)
+    assert decide_one(lane("task", state="open")).writes == (StartBranch("TIP", "TARGET"), start)
+    assert decide_one(lane("task", state="open"), branch=replace(BRANCH, is_empty=True)).writes == (start,)
 
 
 def test_a_lane_points_at_its_dependency() -> None:
@@ -100,7 +112,7 @@ def test_the_quorum_never_gets_more_lanes_than_can_be_listed() -> None:
     "fields", [{"state": "failed"}, {"state": "cancelled"}, {"state": "open", "merge_state": "skipped"}]
 )
 def test_an_abandoned_lane_is_stuck_and_loses_its_unfinished_jobs(fields: dict[str, Any]) -> None:
-    decision = decide_one(lane("task", jobs=(PASSED, Job("J", "L:code:0", "claimed")), **fields))
+    decision = decide_one(lane("task", jobs=(PASSED, make_job("L:code:0:TIP", "claimed")), **fields))
     assert (decision.step, decision.writes) == ("stuck", (CancelJob("J"),))
 
 
@@ -114,31 +126,59 @@ def test_a_missing_branch_is_not_started_again() -> None:
     assert (decision.step, decision.writes) == ("stuck", ())
 
 
-def test_a_conflict_is_a_problem_once() -> None:
-    branch = Branch("TIP", conflict="Shampoo-Conflict: x.py")
-    text = problem(decide_one(lane(*ANSWERED), branch=branch))
-    assert "x.py" in text
-    assert decide_one(lane(*ANSWERED, f"problem:1={text}", "answer:1"), branch=branch).step == "check"
+def test_a_conflict_is_noted_once_and_uses_no_round() -> None:
+    branch = Branch("TIP", "TARGET", conflict="Shampoo-Conflict: x.py")
+    (note,) = decide_one(lane(*ANSWERED), branch=branch).writes
+    assert isinstance(note, AddNote) and note.key == "conflict:1" and "x.py" in note.text
+    notes = (*ANSWERED, f"conflict:1={note.text}")
+    assert enqueued(decide_all({A: TaskState((lane(*notes),), branch)}, rounds=1)["a"]).key == "L:code:1:TIP"
+    assert decide_one(lane(*notes, "answer:1"), branch=branch).step == "check"
+
+
+def test_a_branch_catches_up_before_a_code_job_but_not_after_it() -> None:
+    behind = Branch("TIP", "EARLIER")
+    assert decide_one(lane(*ANSWERED, "problem:1"), branch=behind).writes == (MergeTarget("TIP", "TARGET"),)
+    assert enqueued(decide_one(lane(*ANSWERED), branch=behind)).kind == "check"
+
+
+def test_a_task_that_changed_nothing_is_a_problem() -> None:
+    assert "changed nothing" in problem(decide_one(lane(*ANSWERED), branch=Branch("TIP", "TARGET", is_empty=True)))
+
+
+@pytest.mark.parametrize(("status", "words"), [("delayed", "deferred until"), ("retrying", "retrying at")])
+def test_a_job_that_waits_says_why_and_until_when(status: str, words: str) -> None:
+    job = make_job("L:code:0:TIP", status, last_error="no credit", due_at=datetime(2027, 1, 1, 14, 5, tzinfo=UTC))
+    assert decide_one(lane("task", jobs=(job,))).detail == f"{words} 14:05:00: no credit"
+
+
+def test_a_waiting_job_is_replaced_when_its_kind_changes() -> None:
+    decision = decide_one(lane("task", jobs=(make_job("L:code:0:TIP", "queued"),)), task=replace(A, code="code.gpu"))
+    assert (decision.writes[0], enqueued(decision).kind) == (CancelJob("J"), "code.gpu")
+
+
+def test_an_agent_is_told_when_a_limit_stopped_its_check() -> None:
+    job = make_job("L:check:0:TIP", "failed", error_type="TimeLimitExceeded", last_error="time limit of 9 s exceeded")
+    assert "was stopped: time limit of 9 s" in problem(decide_one(lane(*ANSWERED, jobs=(job,))))
 
 
 def test_a_code_job_gets_the_task_the_latest_notes_and_last_the_instruction() -> None:
     notes = ["=forgotten", *["=" + "x" * 16_384] * 4, "=Use tabs.", "problem:1=It is slow."]
     job = enqueued(decide_one(lane(*SUBMITTED, *notes), task=replace(A, code="code.gpu")))
 
-    assert (job.kind, job.key, job.max_attempts) == ("code.gpu", "L:code:1", 3)
+    assert (job.kind, job.key, job.max_attempts) == ("code.gpu", "L:code:1:TIP", 3)
     expected = ["/repo", "lanes/plan/a", "Do a.", "Use tabs.", "It is slow.", "# Instruction"]
     assert sorted(expected, key=job.payload.index) == expected
     assert job.payload.count("x" * 16_384) == 3 and "forgotten" not in job.payload
 
 
 def test_a_code_result_is_merged_before_the_end_of_its_output_is_noted() -> None:
-    job = Job("J", "L:code:0", "completed", result_ref="RESULT", output="start" + "é" * 4096)
-    decision = decide_one(lane("task", jobs=(job,)), branch=Branch("TIP", conflict="from before a restart"))
-    assert decision.writes == (MergeCommits("TIP", ("RESULT", "TARGET")), AddNote("L", "answer:0", "é" * 4096))
+    job = make_job("L:code:0:TIP", "completed", result_ref="RESULT", output="start" + "é" * 4096)
+    decision = decide_one(lane("task", jobs=(job,)), branch=Branch("TIP", "TARGET", conflict="from before a restart"))
+    assert decision.writes == (MergeResult("TIP", "J", "TIP", "RESULT", "TARGET"), AddNote("L", "answer:0", "é" * 4096))
 
 
 def test_a_code_job_without_a_commit_is_a_problem() -> None:
-    assert "no commit" in problem(decide_one(lane("task", jobs=(Job("J", "L:code:0", "completed"),))))
+    assert "no commit" in problem(decide_one(lane("task", jobs=(make_job("L:code:0:TIP", "completed"),))))
 
 
 def test_a_problem_ends_a_pending_review() -> None:
@@ -172,12 +212,14 @@ def test_a_replacement_stops_only_if_somebody_else_cancelled_the_old_lane(merge_
 
 
 def test_markers_are_a_problem_even_without_checks() -> None:
-    decision = decide_one(lane(*ANSWERED), task=replace(A, check=None), branch=Branch("TIP", markers=("x.py",)))
+    decision = decide_one(
+        lane(*ANSWERED), task=replace(A, check=None), branch=Branch("TIP", "TARGET", markers=("x.py",))
+    )
     assert "x.py" in problem(decision)
 
 
 def test_a_check_of_an_earlier_tip_is_replaced() -> None:
-    jobs = (replace(PASSED, key="L:check:0:OLDER"), Job("J", "L:check:0:OLD", "queued"))
+    jobs = (replace(PASSED, key="L:check:0:OLDER"), make_job("L:check:0:OLD", "queued"))
     decision = decide_one(lane(*ANSWERED, jobs=jobs))
     job = enqueued(decision)
     assert (decision.writes[0], job.key, job.max_attempts) == (CancelJob("J"), "L:check:0:TIP", 2)
@@ -189,21 +231,27 @@ def test_a_failed_check_is_a_problem_with_its_log() -> None:
 
 
 @pytest.mark.parametrize("step", ["check", "review"])
-def test_a_job_that_reports_another_commit_does_not_count_and_is_repeated_once(step: str) -> None:
+@pytest.mark.parametrize("result_ref", ["OTHER", None])
+def test_a_job_that_does_not_report_the_tip_does_not_count_and_is_repeated_once(
+    step: str, result_ref: str | None
+) -> None:
     task = replace(A, check="check" if step == "check" else None)
-    job = Job("J", f"L:{step}:0:TIP", "completed", result_ref="OTHER", output="APPROVED")
+    job = make_job(f"L:{step}:0:TIP", "completed", result_ref=result_ref, output="APPROVED")
     assert enqueued(decide_one(lane(*SUBMITTED, jobs=(job,)), task=task)).kind == step
     assert decide_one(lane(*SUBMITTED, jobs=(job, job)), task=task).step == "stuck"
+    before_restart = (replace(job, is_old=True),) * 2
+    assert enqueued(decide_one(lane(*SUBMITTED, jobs=before_restart), task=task)).kind == step
 
 
 @pytest.mark.parametrize(
     "notes, job",
     [
-        (("task",), Job("J", "L:code:0", "failed")),
-        (("task",), Job("J", "L:code:0", "exhausted")),
-        (ANSWERED, Job("J", "L:check:0:TIP", "exhausted")),
-        (ANSWERED, Job("J", "L:check:0:TIP", "failed", cancelled=True)),
-        (SUBMITTED, Job("J", "L:review:0:TIP", "failed")),
+        (("task",), make_job("L:code:0:TIP", "failed")),
+        (("task",), make_job("L:code:0:TIP", "exhausted")),
+        (ANSWERED, make_job("L:check:0:TIP", "exhausted")),
+        (ANSWERED, make_job("L:check:0:TIP", "failed", cancelled=True)),
+        (ANSWERED, make_job("L:check:0:TIP", "failed", error_type="CheckoutFailed")),
+        (SUBMITTED, make_job("L:review:0:TIP", "failed")),
     ],
 )
 def test_a_job_that_ends_badly_makes_its_task_stuck_until_it_is_retried(notes: tuple[str, ...], job: Job) -> None:
@@ -214,26 +262,38 @@ def test_a_job_that_ends_badly_makes_its_task_stuck_until_it_is_retried(notes: t
 
 
 def test_a_checked_tip_is_submitted_and_noted() -> None:
-    note = AddNote("L", "submit:0", "Submitted TIP")
-    assert decide_one(lane(*ANSWERED, jobs=(PASSED,))).writes == (Review("L", "submit"), note)
-    assert decide_one(lane(*ANSWERED, jobs=(PASSED,), review_state="pending")).writes == (note,)
+    writes = (
+        NoteDiff("L", "diff:0", "TARGET", "TIP"),
+        Review("L", "submit"),
+        AddNote("L", "submit:0", "Submitted TIP"),
+    )
+    assert decide_one(lane(*ANSWERED, jobs=(PASSED,))).writes == writes
+
+
+def test_an_approval_between_the_writes_of_a_submission_covers_the_commit_that_was_shown() -> None:
+    shown = lane(*ANSWERED, "diff:0=git diff TARGET EARLIER\n\n+ a b", jobs=(PASSED,), review_state="approved")
+    assert decide_one(shown).writes == (AddNote("L", "submit:0", "Submitted EARLIER"),)
 
 
 def test_a_change_after_submission_is_a_problem() -> None:
-    assert "changed after" in problem(decide_one(approved(), branch=Branch("TIP", matches_submission=False)))
+    assert "changed after" in problem(decide_one(approved(), branch=Branch("TIP", "TARGET", matches_submission=False)))
 
 
 def reviewed(output: str) -> Decision:
-    job = Job("J", "L:review:0:TIP", "completed", result_ref="TIP", output=output)
+    job = make_job("L:review:0:TIP", "completed", result_ref="TIP", output=output)
     return decide_one(lane(*SUBMITTED, jobs=(PASSED, job), review_state="pending"))
 
 
-@pytest.mark.parametrize("output", ["APPROVED", "Good.\r\nAPPROVED\r\n\n"])
+@pytest.mark.parametrize(
+    "output", ["APPROVED", "Good.\r\nAPPROVED\r\n\n", "**APPROVED**", "## APPROVED.", "```\nAPPROVED\n```"]
+)
 def test_a_review_approves_with_its_last_line(output: str) -> None:
     assert reviewed(output).writes == (Review("L", "approve"),)
 
 
-@pytest.mark.parametrize("output", ["NOT APPROVED", "APPROVED\nif you fix it", "x" * 20_000 + "end"], ids=len)
+@pytest.mark.parametrize(
+    "output", ["NOT APPROVED", "APPROVED?", "~~APPROVED~~", "APPROVED\nif you fix it", "x" * 20_000 + "end"], ids=len
+)
 def test_any_other_review_is_a_problem_that_fits_in_a_note(output: str) -> None:
     text = problem(reviewed(output))
     assert text.endswith(output[-100:]) and len(text.encode()) <= 16_384
@@ -258,8 +318,8 @@ def test_a_lane_is_done_before_it_is_pushed() -> None:
 
 
 def test_a_target_that_has_moved_is_merged_in_first() -> None:
-    decision = decide_one(approved(), branch=Branch("TIP", contains_target=False))
-    assert decision.writes == (MergeCommits("TIP", ("TARGET",)),)
+    decision = decide_one(approved(), branch=Branch("TIP", "EARLIER"))
+    assert decision.writes == (AddNote("L", "ticket:1", ANY), MergeTarget("TIP", "TARGET"))
 
 
 @pytest.mark.parametrize(
@@ -268,8 +328,8 @@ def test_a_target_that_has_moved_is_merged_in_first() -> None:
         ({"changed_at": "1"}, ["b"]),
         ({"changed_at": "3"}, ["a"]),
         ({"changed_at": "3", "state": "done"}, ["b"]),
-        ({"changed_at": "1", "jobs": (Job("J", "M:check:0:TIP", "claimed"),)}, []),
-        ({"changed_at": "1", "jobs": (Job("J", "M:check:0:TIP", "exhausted"),)}, ["a"]),
+        ({"changed_at": "1", "jobs": (make_job("M:check:0:TIP", "claimed"),)}, []),
+        ({"changed_at": "1", "jobs": (make_job("M:check:0:TIP", "exhausted"),)}, ["a"]),
     ],
     ids=["approved earlier", "approved later", "done", "being checked", "stuck"],
 )
@@ -277,3 +337,19 @@ def test_only_the_first_lane_in_line_lands(fields: dict[str, Any], landing: list
     first = TaskState((approved(changed_at="2"),), BRANCH)
     decided = decide_all({A: first, B: TaskState((approved("M", **fields),), BRANCH)})
     assert [name for name, decision in decided.items() if decision.writes] == landing
+
+
+@pytest.mark.parametrize(
+    ("tickets", "status", "lands"),
+    [((2, 1), "claimed", False), ((2, 1), "failed", True), ((1, 2), "claimed", True)],
+    ids=["resolving", "stuck", "was stuck"],
+)
+def test_a_task_keeps_its_place_while_it_resolves_a_conflict(
+    tickets: tuple[int, int], status: str, lands: bool
+) -> None:
+    job = make_job("L:code:1:TIP", status)
+    resolving = TaskState((lane(*ANSWERED, f"ticket:{tickets[0]}", "conflict:1", jobs=(job,)),), BRANCH)
+    merged = TaskState((lane(f"ticket:{tickets[1]}", lane_id="N", merge_state="merged"),))
+    decision = decide_all({A: resolving, B: TaskState((approved("M"),), BRANCH), Task("c", "Do c."): merged})["b"]
+    assert bool(decision.writes) == lands
+    assert lands or decision.detail.endswith("behind a")

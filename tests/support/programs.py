@@ -27,6 +27,7 @@ ALL = INTEGRATION | {
     "faketime": "faketime",
     "valgrind": "valgrind",
     "git-lfs": "git-lfs",
+    "ssh-keygen": "openssh-client",
     "pg_config": "postgresql",
 }
 

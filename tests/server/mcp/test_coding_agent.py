@@ -52,11 +52,13 @@ async def do_code_job(agent: Client, shell: Shell) -> None:
     assert parse(result)["state"] == "completed"
 
 
-async def review(reviewer: Client, verdict: str) -> None:
+async def review(reviewer: Client, shell: Shell, verdict: str) -> None:
     job = await claim(reviewer, "review")
     assert "job_finish" in job["payload"]
+    (branch,) = re.findall(r"^Branch: (.+)", job["payload"], re.MULTILINE)
+    commit = shell.run(f"git rev-parse {branch}")
     result = await reviewer.call_tool(
-        "job_finish", {"job_id": job["job_id"], "outcome": "completed", "result": verdict}
+        "job_finish", {"job_id": job["job_id"], "outcome": "completed", "result": verdict, "result_ref": commit}
     )
     assert parse(result)["state"] == "completed"
 
@@ -76,9 +78,9 @@ async def test_agent_reads_a_rejection_and_does_the_rework(queue: Queue, tmp_pat
             connect(all_tools, issue_token(queue, "reviewer")) as reviewer,
         ):
             await do_code_job(agent, shell)
-            await review(reviewer, REJECTION)
+            await review(reviewer, shell, REJECTION)
             await do_code_job(agent, shell)
-            await review(reviewer, "Both lines are there.\nAPPROVED")
+            await review(reviewer, shell, "Both lines are there.\nAPPROVED")
         assert conductor.process.wait() == 0
         assert shell.run("git show words:words.txt") == "hello\ngoodbye"
         assert shell.run("git rev-list --count main..words") == "1"

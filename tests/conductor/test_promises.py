@@ -1,0 +1,199 @@
+"""What lands, what a successful run means, and what is paid for, while people and agents rewrite history."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from shampoo_queue.conductor import conductor as loop
+from shampoo_queue.conductor.decisions import Land, Review, Write
+from shampoo_queue.contract.errors import ConfigurationError
+from tests.conductor.helpers import Scene, git
+from tests.support.programs import require
+from tests.support.queue import Queue
+
+pytestmark = pytest.mark.integration
+
+
+@pytest.fixture
+def scene(queue: Queue, tmp_path: Path) -> Scene:
+    return Scene(queue.principal("lead", "shop", conductor=True), queue.principal("box", "shop"), tmp_path)
+
+
+def is_approval(write: Write) -> bool:
+    return isinstance(write, Review) and write.decision == "approve"
+
+
+def reset_target(scene: Scene, revision: str = "plan~") -> None:
+    git(scene.repo, "update-ref", "refs/heads/plan", revision)
+
+
+def start_with_a_mistake(scene: Scene) -> None:
+    """Approve the task `a`, on a target whose last commit is about to be removed."""
+    git(scene.repo, "branch", "plan", "main")
+    scene.push("plan", "mistake.txt", "secret")
+    scene.set_plan("a")
+    scene.conduct(stop_after=is_approval)
+
+
+def test_a_commit_that_was_removed_from_the_target_does_not_come_back(scene: Scene) -> None:
+    start_with_a_mistake(scene)
+    reset_target(scene)
+    checked = []
+
+    def check() -> bool:
+        checked.append(sorted(path.name for path in scene.work.glob("*.txt")))
+        return True
+
+    scene.check = check
+    assert scene.finish() == {"a": "merged"}
+    assert [scene.files()] == checked == [["a.txt"]]
+
+
+def test_a_reset_just_before_the_push_is_not_undone(scene: Scene) -> None:
+    start_with_a_mistake(scene)
+    with scene.open() as conductor:
+        decided = conductor.decide()
+        reset_target(scene)
+        assert not conductor.apply(decided)
+
+    assert scene.finish() == {"a": "merged"}
+    assert scene.files() == ["a.txt"]
+
+
+@pytest.mark.parametrize("rewrite", [["reset", "--soft", "main"], ["checkout", "-q", "--detach", "main"]])
+def test_what_an_agent_removes_by_rewriting_its_commits_stays_removed(scene: Scene, rewrite: list[str]) -> None:
+    def code(_task: str, payload: str) -> None:
+        if "Remove debug.txt" in payload:
+            git(scene.work, *rewrite)
+            (scene.work / "debug.txt").unlink(missing_ok=True)
+        else:
+            scene.write("debug.txt", "debug")
+        scene.write("a.txt", "a")
+
+    scene.code = code
+    scene.review = lambda _task: "Remove debug.txt." if (scene.work / "debug.txt").exists() else "APPROVED"
+    scene.set_plan("a", settings="rounds = 2")
+
+    assert scene.finish() == {"a": "merged"}
+    assert scene.files() == ["a.txt"]
+
+
+def test_a_review_shows_only_the_task_after_its_agent_has_rebased(scene: Scene) -> None:
+    def code(task: str, _payload: str) -> None:
+        scene.push("plan", "other.txt", "other")  # which also checks it out
+        scene.write(f"{task}.txt", task)
+
+    def review(_task: str) -> str:
+        (commits,) = re.findall(r"git diff (\w+) (\w+)", scene.payloads[-1])
+        assert git(scene.work, "diff", "--name-only", *commits) == "a.txt"
+        reset_target(scene)
+        return "APPROVED"
+
+    scene.code = code
+    scene.review = review
+    scene.set_plan("a")
+
+    assert scene.finish() == {"a": "merged"}
+    assert scene.files() == ["a.txt"]
+
+
+@pytest.mark.parametrize("is_recorded", [True, False])
+def test_a_task_whose_commit_was_removed_is_stuck_and_does_not_land_again(scene: Scene, is_recorded: bool) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=lambda write: isinstance(write, Land) and not is_recorded)
+    landed = git(scene.repo, "rev-parse", "plan")
+    reset_target(scene)
+
+    assert scene.finish() == {"a": "stuck"}
+    assert scene.files() == []
+    reset_target(scene, landed)
+    assert scene.finish() == {"a": "merged"}
+
+
+def test_a_missing_target_is_created_again_only_by_a_restart(scene: Scene) -> None:
+    scene.set_plan("a")
+    scene.finish()
+    git(scene.repo, "branch", "-D", "plan")
+    with pytest.raises(ConfigurationError, match=r"'plan' is missing, but a was merged .* --restart"):
+        scene.finish()
+    assert not git(scene.repo, "branch", "--list", "plan")
+
+    with scene.open(restart=True):
+        pass
+    assert scene.finish() == {"a": "merged"}
+    assert scene.files() == ["a.txt"]
+
+
+def test_a_restart_keeps_the_target_and_drops_the_unfinished_work(scene: Scene) -> None:
+    scene.set_plan("a", "b a", settings='review = "manual"')
+    scene.finish()
+    scene.push("plan", "mine.txt", "mine")
+    old_lanes = scene.lanes()
+    scene.client.enqueue(kind="code", lane_id=old_lanes[0].lane_id)
+    with scene.open(restart=True) as conductor:
+        assert conductor.quorum_id != old_lanes[0].quorum_id
+    assert [lane.state for lane in scene.lanes()] == ["cancelled"] * 2
+    assert not scene.worker.job_claim()
+
+    scene.code = lambda _task, _payload: scene.write("new.txt", "new")
+    scene.set_plan("a")
+    assert scene.finish() == {"a": "merged"}
+    assert scene.files() == ["mine.txt", "new.txt"]
+
+
+def test_commits_that_the_target_lacks_are_reported(scene: Scene, caplog: pytest.LogCaptureFixture) -> None:
+    git(scene.repo, "branch", "plan", "main")
+    scene.push("main", "new.txt", "new")
+    scene.set_plan("a")
+    with scene.open():
+        assert caplog.messages[0].startswith("plan lacks 1 of the commits on main.")
+
+
+def test_a_checked_out_target_is_waited_for(scene: Scene) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=is_approval)
+    git(scene.work, "checkout", "-q", "plan")
+    with scene.open() as conductor:
+        for _ in range(2 * loop.MAX_FAILURES):
+            conductor.apply(conductor.decide())
+        decision = conductor.decide()["a"]
+        assert (decision.step, decision.remedy) == ("merge", "switch to another branch in the repository")
+        assert "checked out branch: refs/heads/plan" in decision.detail
+
+        git(scene.work, "checkout", "-q", "--detach")
+        assert conductor.run(lambda _decided: None)["a"].step == "merged"
+
+
+@pytest.mark.parametrize(("attributes", "code_jobs"), [("", 13), ("CHANGES merge=union", 7)])
+def test_seven_tasks_that_change_the_same_line_all_land(scene: Scene, attributes: str, code_jobs: int) -> None:
+    def code(task: str, _payload: str) -> None:
+        lines = {f"- {task}", *(scene.work / "docs/CHANGES").read_text().splitlines()}
+        scene.write("docs/CHANGES", "\n".join(sorted(line for line in lines if line.startswith("- "))))
+
+    (scene.work / "docs").mkdir()
+    scene.push("main", "docs/.gitattributes", attributes)
+    scene.push("main", "docs/CHANGES", "- 0")
+    scene.code = code
+    scene.set_plan(*"abcdefg", settings="rounds = 1\ncheck = false")
+
+    assert set(scene.finish().values()) == {"merged"}
+    assert sorted(git(scene.repo, "show", "plan:docs/CHANGES").splitlines()) == [f"- {name}" for name in "0abcdefg"]
+    assert sum(kind == "code" for _, kind in scene.runs) == code_jobs
+
+
+@pytest.mark.slow
+def test_a_commit_has_the_identity_and_signature_of_the_repository(scene: Scene) -> None:
+    key = scene.folder / "key"
+    subprocess.run([require("ssh-keygen"), "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+    settings = {"user.email": "ada@work.example", "user.signingKey": key, "gpg.format": "ssh", "commit.gpgSign": "true"}
+    for name, value in settings.items():
+        git(scene.repo, "config", name, str(value))
+    scene.set_plan("a")
+    scene.finish()
+
+    commit = git(scene.repo, "cat-file", "commit", "plan")
+    assert "<ada@work.example>" in commit and "gpgsig" in commit
