@@ -14,7 +14,7 @@ from pathlib import Path
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render
-from shampoo_queue.cli.conduct import STEP_STYLES
+from shampoo_queue.cli.plan_progress import STEP_STYLES
 from shampoo_queue.git import Git, without_location
 from shampoo_queue.worker.supervisor import Child
 

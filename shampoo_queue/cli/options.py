@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import resource
 import sys
@@ -47,6 +48,14 @@ def connect(factory: type[Shampoo] = _DeferringShampoo, profile: str | None = No
         environment = replace(environment, profile=profile)
     queue = factory(url, environment)
     return click.get_current_context().with_resource(queue)
+
+
+def export_connection() -> None:
+    """Put the connection options in the environment, so that jobs use this queue, also in child processes."""
+    invocation = current()
+    values = {"PRINCIPAL": invocation.principal, "PROFILE": invocation.profile, "DURABILITY": invocation.durability}
+    values |= {"URL": invocation.url, "URL_FILE": "" if invocation.url else invocation.url_file}
+    os.environ.update({f"SHAMPOO_{name}": value for name, value in values.items() if value is not None})
 
 
 def inspect() -> Shampoo:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import os
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -13,13 +12,14 @@ import click
 from shampoo_queue.app import App
 from shampoo_queue.app.loading import load_worker
 from shampoo_queue.cli.base import Command, ExitStatus, current
-from shampoo_queue.cli.options import duration, raise_open_file_limit, require_extra
+from shampoo_queue.cli.options import duration, export_connection, raise_open_file_limit, require_extra
 from shampoo_queue.cli.output import exit_now
 from shampoo_queue.cli.runner import EPILOG, Runner, worker_options
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.checkouts import Checkouts
-from shampoo_queue.worker.commands import build_worker
+from shampoo_queue.worker.commands import Settings, build_worker
+from shampoo_queue.worker.shell import check_command
 from shampoo_queue.worker.telemetry import log
 
 # At the default, the collector keeps scanning the requests in flight, which takes a tenth of the CPU time. A much
@@ -89,10 +89,10 @@ def work(
         if command is None:
             worker = _configure(load_worker(target or "")).only(kinds)
         else:
-            worker = build_worker(command, kinds, concurrency=concurrency or 1, checkouts=checkouts, **limits)
+            worker = _build_exec_worker(command, kinds, checkouts, concurrency=concurrency or 1, **limits)
         return worker, partial(worker.run, concurrency=concurrency, on_stuck=_exit_stuck)
 
-    _export_options()
+    export_connection()
     return Runner(target or "", live_view=command is None, **options).run(load)
 
 
@@ -108,12 +108,10 @@ def _configure_checkouts(
     return None
 
 
-def _export_options() -> None:
-    """Put the connection options in the environment, so that jobs enqueue to this queue, also in child processes."""
-    invocation = current()
-    values = {"PRINCIPAL": invocation.principal, "PROFILE": invocation.profile, "DURABILITY": invocation.durability}
-    values |= {"URL": invocation.url, "URL_FILE": "" if invocation.url else invocation.url_file}
-    os.environ.update({f"SHAMPOO_{name}": value for name, value in values.items() if value is not None})
+def _build_exec_worker(command: str, kinds: tuple[str, ...], checkouts: Checkouts | None, **options: Any) -> Worker:
+    check_command(command)
+    settings = Settings(command, options.pop("time_limit", None), options.pop("idle_limit", None))
+    return build_worker(dict.fromkeys(kinds, settings), checkouts, **options)
 
 
 def _configure(target: App | Worker) -> Worker:

@@ -18,6 +18,7 @@ from shampoo_queue import clock
 from shampoo_queue.client import Client
 from shampoo_queue.conductor import decisions as writes
 from shampoo_queue.conductor import texts
+from shampoo_queue.conductor.agents import Commands
 from shampoo_queue.conductor.decisions import Decision, Write
 from shampoo_queue.conductor.plan import Plan, Task
 from shampoo_queue.conductor.reader import RESTORE_TARGET, Reader, log
@@ -54,8 +55,9 @@ Decisions = dict[str, Decision]
 class Conductor:
     """Takes a plan's tasks to the target. It keeps no state, so another one can continue after any write."""
 
-    def __init__(self, client: Client, repository: Repository, plan: Plan, quorum_id: str) -> None:
+    def __init__(self, client: Client, repository: Repository, plan: Plan, quorum_id: str, directory: Path) -> None:
         self.plan = plan
+        self.directory = directory
         self.quorum_id = quorum_id
         self._client = client
         self._repository = repository
@@ -232,10 +234,12 @@ def open_conductor(
     project: str,
     quorum_id: str | None = None,
     restart: bool = False,
+    commands: Commands | None = None,
 ) -> Iterator[Conductor]:
     """Lock a plan's directory, and yield a conductor for the given quorum, the saved one or a new one.
 
     Call its `start` next. With ``restart``, the lanes of the saved quorum are cancelled and a new one is opened.
+    With ``commands``, its plan has the kinds of `OwnWorkers`.
 
     Raises:
         ConfigurationError: The plan does not suit its repository or its lanes, or another conductor is running it.
@@ -262,7 +266,9 @@ def open_conductor(
             quorum_id = client.quorum_open(project=project).quorum_id
         if quorum_id != known:
             print(quorum_id, file=saved, flush=True)  # appended, so that a crash cannot lose the previous one
-        conductor = Conductor(client, repository, plan, quorum_id)
+        if commands:
+            plan = plan.with_commands(commands, quorum_id)
+        conductor = Conductor(client, repository, plan, quorum_id, directory)
         conductor.check()
         yield conductor
 

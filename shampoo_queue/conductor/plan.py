@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import re
 import tomllib
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from typing import Any
 
 from shampoo_queue import git
+from shampoo_queue.conductor.agents import Commands
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.contract.text import NO_CONTROLS
+from shampoo_queue.contract.text import NO_CONTROLS, SHORT_ID_LENGTH
 
 MAX_TASKS = 50
 DEFAULT_ROUNDS = 5
 MAX_ROUNDS = 10
+MAX_NAME_IN_KIND = 40
 STEPS = ("code", "check", "review")
 PLAN_KEYS = ("repo", "base", "target", "rounds", *STEPS, "tasks")
 TASK_KEYS = ("prompt", "after", *STEPS)
@@ -38,7 +40,10 @@ class Task:
 
 @dataclass(frozen=True)
 class Plan:
-    """A valid plan. `repo` is a URL or an absolute path, and each task comes after those that it depends on."""
+    """A valid plan. `repo` is a URL or an absolute path, and each task comes after those that it depends on.
+
+    It has `commands` if the conductor runs its own workers.
+    """
 
     name: str
     repo: str
@@ -46,6 +51,7 @@ class Plan:
     target: str
     rounds: int
     tasks: tuple[Task, ...]
+    commands: Commands | None = None
 
     @property
     def branch_prefix(self) -> str:
@@ -55,6 +61,19 @@ class Plan:
     def branch(self, task: Task) -> str:
         """Return the name of a task's branch."""
         return self.branch_prefix + task.name
+
+    def with_commands(self, commands: Commands, quorum_id: str) -> Plan:
+        """Return the plan with kinds that no other plan or worker uses, such as `code.search.1a2b3c4d`.
+
+        A step without a command is skipped or manual, as is one that the plan's file turns off.
+        """
+        suffix = f"{self.name[:MAX_NAME_IN_KIND]}.{quorum_id[:SHORT_ID_LENGTH]}"
+        tasks = []
+        for task in self.tasks:
+            check = f"check.{suffix}" if task.check and commands.check else None
+            review = f"review.{suffix}" if task.review and commands.review else None
+            tasks.append(replace(task, code=f"code.{suffix}", check=check, review=review))
+        return replace(self, tasks=tuple(tasks), commands=commands)
 
 
 def load_plan(path: Path) -> Plan:

@@ -165,6 +165,8 @@ class Reader:
         return output or job.reason or ""
 
     def _warn_if_unclaimed(self, job: JobInfo, now: datetime) -> None:
+        if self._plan.commands:  # the conductor's own workers are running, but they are busy
+            return
         since = max(job.changed_at, job.due_at or job.changed_at)
         is_late = job.status == "queued" and (now - since).total_seconds() >= UNCLAIMED_WARNING_SECONDS
         if is_late and job.job_id not in self._warned:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from shampoo_queue.conductor.agents import Commands
 from shampoo_queue.conductor.plan import Plan, Task
 from shampoo_queue.conductor.state import Branch, Lane
 from shampoo_queue.contract import limit
@@ -14,10 +15,20 @@ DECORATION = " \t*_`#.!\"'"  # of Markdown, and at the end of a sentence
 BOOKKEEPING_NOTES = ("task", "submit", "diff", "ticket", "status")  # no agent reads these
 DIFF_CUT = "\n\n[The rest is left out. To see it, run the command in the first line.]"
 
+DO_TASK = "Do the task, and fix any problem or conflict in the notes that has no answer yet."
+DRAFT = "If there are uncommitted changes, they are from an interrupted attempt at this task, so continue from them."
+SUMMARIZE = "End with a short summary of what you did."
+REVIEW = (
+    "Review commit {tip}, without changing anything. Its changes are: git diff {base} {tip}\n"
+    f"If they do the task and can be merged, end your output with a line that says only {APPROVED}. "
+    "Otherwise say what must change."
+)
+
+# For a job that any worker, or an agent without one, may claim.
 INSTRUCTIONS = {
     "code": (
-        "Do the task in a checkout of the branch, and fix any problem or conflict in the notes that has no answer yet. "
-        "Commit your work, and do not move any branch of the repository. End with a short summary of what you did.\n"
+        f"{DO_TASK} Work in a checkout of the branch. {DRAFT} "
+        f"Commit your work, and do not move any branch of the repository. {SUMMARIZE}\n"
         "If no worker made the checkout for you, push your commit to refs/shampoo/{lane_id}/<commit>, and complete "
         "the job with the commit's full ID as its result_ref."
     ),
@@ -26,9 +37,7 @@ INSTRUCTIONS = {
         "If you claimed this job yourself, complete it with the ID of the commit that you checked as its result_ref."
     ),
     "review": (
-        "Review commit {tip}, without committing anything. Its changes are: git diff {base} {tip}\n"
-        f"If they do the task and can be merged, end your output with a line that says only {APPROVED}. "
-        "Otherwise say what must change.\n"
+        f"{REVIEW}\n"
         "If you claimed this job yourself, give that output as the result of job_finish, with the outcome completed "
         "and the ID of the commit that you reviewed as its result_ref."
     ),
@@ -37,12 +46,30 @@ INSTRUCTIONS = {
 
 def build_payload(plan: Plan, task: Task, lane: Lane, step: str, branch: Branch) -> str:
     """Return a job's payload: where the code is, the task, the latest notes and the step's instruction."""
-    parts = [f"Repo: {plan.repo}\nBranch: {plan.branch(task)}", f"# Task: {task.name}", task.prompt]
+    if plan.commands:
+        # The repository is not named, because an agent might go there and edit the user's own files.
+        location = "The current directory is a checkout for this task. Work only there."
+        instruction = _instruct_own_worker(plan.commands, task, step, branch)
+    else:
+        location = f"Repo: {plan.repo}\nBranch: {plan.branch(task)}"
+        instruction = INSTRUCTIONS[step].format(lane_id=lane.lane_id, tip=branch.tip, base=branch.base)
+    parts = [location, f"# Task: {task.name}", task.prompt]
     notes = _format_latest_notes(lane)
     if notes:
         parts += ["# Notes, oldest first", *notes]
-    parts += ["# Instruction", INSTRUCTIONS[step].format(lane_id=lane.lane_id, tip=branch.tip, base=branch.base)]
+    parts += ["# Instruction", instruction]
     return "\n\n".join(parts) + "\n"
+
+
+def _instruct_own_worker(commands: Commands, task: Task, step: str, branch: Branch) -> str:
+    if step == "review":
+        return REVIEW.format(tip=branch.tip, base=branch.base)
+    if step == "check":
+        return "Run the project's checks."
+    lines = [DO_TASK, DRAFT, "Do not commit: all the files that Git does not ignore are committed for you."]
+    if task.check:
+        lines.append(f"This command must pass afterwards: {commands.check}")
+    return "\n".join([*lines, SUMMARIZE])
 
 
 def _format_latest_notes(lane: Lane) -> list[str]:

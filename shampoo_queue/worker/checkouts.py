@@ -153,11 +153,19 @@ class Clone:
         drafts.mark(self.directory, self._job.job_id, self._start)
         patch.unlink(missing_ok=True)
 
-    def publish(self) -> str:
-        """Return the ID of HEAD, after pushing it to a ref of its own if it has moved. Raises `Release`."""
+    def publish(self, *, commit: bool = False) -> str:
+        """Return the ID of HEAD, after pushing it to a ref of its own if it has moved. Raises `Release`.
+
+        With ``commit``, any uncommitted changes are committed first.
+        """
         try:
             self._remove_metadata()
             self._initialize()
+            if commit:
+                self._git.run("add", "--all")
+                self._git.run(
+                    "commit", "--quiet", "--allow-empty", "--no-gpg-sign", f"--message=Job {self._job.job_id}"
+                )
             head = self._git.run("rev-parse", "--verify", "HEAD^{commit}")
             if head != self._start:
                 self._push(head)

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from functools import cache
@@ -23,6 +24,7 @@ from shampoo_queue.client.environment import read_token, read_url
 from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
 from shampoo_queue.contract.results import LaneRecord
+from shampoo_queue.contract.text import strip_colors
 from shampoo_queue.worker.checkouts import Checkouts
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Fail, Job, Release, Result
@@ -37,6 +39,7 @@ RESUMED_LABEL = "code"  # any other job, such as a check, must see exactly the c
 NOT_RUNNABLE_STATUSES = (126, 127)
 DEFER_SECONDS = 10.0
 TEMPFAIL_SECONDS = 300.0
+USAGE_LIMIT_LINES = 5  # how far from the end of its output a program may report its usage limit
 MAX_LIMIT_SECONDS = 10_000_000
 # The handler applies the time limit, so that the command can clean up. The pool's own limit catches a stuck handler.
 BACKSTOP_SECONDS = 3600.0
@@ -45,55 +48,71 @@ TRUNCATED_RESULT_CHARS = 100_000  # fits in a result even if JSON escapes every 
 
 @dataclass(frozen=True)
 class Settings:
-    """The command and its limits, in seconds."""
+    """The command of one kind.
+
+    Attributes:
+        time_limit: Seconds after which it is stopped.
+        idle_limit: Seconds without output after which it is stopped.
+        commits: Whether the worker commits what the command has changed in its checkout.
+        usage_limit: A regular expression for the line with which it reports that its model's usage limit is reached.
+        is_in_checkout: Whether its program may be one of the checkout's files, so that it cannot be looked up earlier.
+    """
 
     command: str
-    time_limit: float | None
-    idle_limit: float | None
-    checkouts: dict[str, Any] | None  # the fields of `Checkouts`
+    time_limit: float | None = None
+    idle_limit: float | None = None
+    commits: bool = False
+    usage_limit: str = ""
+    is_in_checkout: bool = False
 
 
-def build_worker(
-    command: str,
-    kinds: Sequence[str],
-    *,
-    time_limit: float | None = None,
-    idle_limit: float | None = None,
-    checkouts: Checkouts | None = None,
-    **options: Any,
-) -> Worker:
-    """Return a worker that runs a command. ``options`` are those of `Worker.handles`."""
-    check_command(command)
-    for name, seconds in (("--time-limit", time_limit), ("--idle-limit", idle_limit)):
-        if seconds is not None and not 0 < seconds <= MAX_LIMIT_SECONDS:
-            raise ConfigurationError(f"{name} must be a positive number of seconds, up to {MAX_LIMIT_SECONDS:,}")
-    if time_limit is not None:
-        options["time_limit"] = time_limit + BACKSTOP_SECONDS
-    settings = Settings(command, time_limit, idle_limit, None)
-    if checkouts:
-        settings = Settings(resolve_program(command), time_limit, idle_limit, asdict(checkouts))
-    os.environ[SETTINGS_VARIABLE] = json.dumps(asdict(settings))
+def build_worker(commands: Mapping[str, Settings], checkouts: Checkouts | None, **options: Any) -> Worker:
+    """Return a worker that runs a command for each kind. ``options`` are those of `Worker.handles`."""
     worker = Worker(concurrency=options["concurrency"], claim_ahead=False)
-    for kind in dict.fromkeys(kinds):
-        worker.handles(kind, runs_in="process", **options)(handle)
+    encoded = {}
+    for kind, settings in commands.items():
+        for name, seconds in (("--time-limit", settings.time_limit), ("--idle-limit", settings.idle_limit)):
+            if seconds is not None and not 0 < seconds <= MAX_LIMIT_SECONDS:
+                raise ConfigurationError(f"{name} must be a positive number of seconds, up to {MAX_LIMIT_SECONDS:,}")
+        encoded[kind] = asdict(settings)
+        if checkouts and not settings.is_in_checkout:
+            encoded[kind]["command"] = resolve_program(settings.command)
+        backstop = settings.time_limit and settings.time_limit + BACKSTOP_SECONDS
+        worker.handles(kind, runs_in="process", time_limit=backstop, **options)(handle)
+    os.environ[SETTINGS_VARIABLE] = json.dumps({"commands": encoded, "checkouts": checkouts and asdict(checkouts)})
     return worker
 
 
 def handle(job: Job) -> Result:
     """Run the command for one job."""
-    settings = Settings(**json.loads(os.environ[SETTINGS_VARIABLE]))
+    shared = json.loads(os.environ[SETTINGS_VARIABLE])
+    settings = Settings(**shared["commands"][job.kind])
     try:
         info = _connect(job.profile).job(job.job_id)
-        environment = _build_environment(job, info.lane)
-        if not settings.checkouts:
+        environment = build_environment(job, info.lane)
+        if not shared["checkouts"]:
             return _run(settings, job, environment)
-        checkouts = Checkouts(**settings.checkouts)
+        checkouts = Checkouts(**shared["checkouts"])
         with checkouts.open(job, info.lane, environment, resume=info.label == RESUMED_LABEL) as clone:
             result = _run(settings, job, clone.environment, clone.directory)
-            return Result(result.json_text, result_ref=clone.publish())
+            return Result(result.json_text, result_ref=clone.publish(commit=settings.commits))
     except (ShampooError, OSError) as error:
         cause = AttemptError("NotStarted", str(error))
         raise Defer(f"not started: {error}", delay_seconds=DEFER_SECONDS, error=cause) from None
+
+
+def _defer_at_usage_limit(run: Run, pattern: str) -> None:
+    """Raise `Defer` if the command has said that its usage limit is reached.
+
+    Some programs exit with 0 even then. That counts only if they print nothing else, as a summary may quote the words.
+    """
+    lines = strip_colors(run.output.decode_tail()).strip().splitlines()
+    if run.status == 0 and len(lines) > 1:
+        return
+    for line in lines[-USAGE_LIMIT_LINES:]:
+        if re.search(pattern, line):
+            cause = AttemptError("UsageLimit", line.strip())
+            raise Defer(cause.message, delay_seconds=TEMPFAIL_SECONDS, error=cause)
 
 
 def _raise_unless_succeeded(run: Run, job: Job) -> None:
@@ -119,7 +138,7 @@ def _connect(profile: str) -> Client:
     return Shampoo.connect(profile=profile).client()
 
 
-def _build_environment(job: Job, lane: LaneRecord | None) -> dict[str, str]:
+def build_environment(job: Job, lane: LaneRecord | None) -> dict[str, str]:
     """Return the worker's environment without its settings and credentials, plus the fields of the job and lane."""
     secrets = _find_secrets()
     environment = {
@@ -158,8 +177,10 @@ def _run(settings: Settings, job: Job, environment: dict[str, str], directory: P
     arguments = [SHELL, "-c", settings.command]
     with subprocess.Popen(arguments, cwd=directory, env=environment, stdin=pipe, stdout=pipe, stderr=pipe) as process:
         run = supervise(process, job, settings.time_limit, settings.idle_limit)
-    if run.status in NOT_RUNNABLE_STATUSES and not run.exceeded:
+    if run.status in NOT_RUNNABLE_STATUSES and not (run.exceeded or settings.is_in_checkout):
         check_command(settings.command)
+    if settings.usage_limit:
+        _defer_at_usage_limit(run, settings.usage_limit)
     _raise_unless_succeeded(run, job)
     return _encode_result(run.output.stdout)
 

@@ -24,11 +24,11 @@ _PROGRAM = re.compile(
 _PLAIN_WORD = re.compile(r"[\w./~+-]+")
 
 
-def check_command(command: str) -> None:
-    """Raise `ConfigurationError` for a command that would fail every job."""
+def check_command(command: str, option: str = "--exec") -> None:
+    """Raise `ConfigurationError` for a command that would fail every job. The message names ``option``."""
     syntax = subprocess.run([SHELL, "-nc", command], capture_output=True, errors="replace", check=False)
     if syntax.returncode or not command.strip():
-        raise ConfigurationError(f"--exec needs a valid shell command: {syntax.stderr.strip() or 'it is empty'}")
+        raise ConfigurationError(f"{option} needs a valid shell command: {syntax.stderr.strip() or 'it is empty'}")
     match = _PROGRAM.match(command)
     if not match or "PATH=" in match["prefix"] or not _PLAIN_WORD.fullmatch(match["program"]):
         return
@@ -38,7 +38,7 @@ def check_command(command: str) -> None:
     else:
         probe = f"command -v {program}"
     if subprocess.call([SHELL, "-c", probe], stdout=subprocess.DEVNULL):
-        raise ConfigurationError(f"--exec: {program} was not found or is not executable")
+        raise ConfigurationError(f"{option}: {program} was not found or is not executable")
 
 
 def resolve_program(command: str) -> str:

@@ -1,0 +1,136 @@
+"""What `shampoo conduct` shows while it runs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from rich.live import Live
+from rich.table import Table
+from rich.text import Text
+
+from shampoo_queue import clock
+from shampoo_queue.cli import render, streams
+from shampoo_queue.cli.output import is_interactive
+from shampoo_queue.client import Client
+from shampoo_queue.conductor.conductor import Decisions
+from shampoo_queue.conductor.decisions import Decision
+from shampoo_queue.conductor.plan import Plan
+from shampoo_queue.contract.errors import JobNotFound
+from shampoo_queue.contract.text import strip_colors
+
+STEP_STYLES = {"merged": "green", "problem": "yellow", "stuck": "red", "waiting": "dim", "start": "dim"}
+LASTING_STEPS = ("problem", "merged", "stuck")
+
+
+def show(text: str, style: str = "") -> None:
+    """Print a line on the terminal."""
+    render.show(render.line(text, style))
+
+
+class StepPrinter:
+    """Prints a line whenever a task's step changes: as text on a terminal, and otherwise as JSON."""
+
+    def __init__(self, plan: Plan) -> None:
+        self._name_width = max(len(task.name) for task in plan.tasks)
+        self._printed: dict[str, dict[str, object]] = {}
+
+    def report(self, decided: Decisions) -> None:
+        """Print the decisions that differ from the last ones."""
+        for name, decision in decided.items():
+            line: dict[str, object] = {
+                "task": name,
+                "step": decision.step,
+                "round": decision.round,
+                "detail": decision.detail,
+                "job_id": decision.job_id,
+                "remedy": decision.remedy,
+            }
+            if decision.is_passing or line == self._printed.get(name):
+                continue
+            self._printed[name] = line
+            if is_interactive():
+                self._print(name, decision)
+            else:
+                streams.write_json(line)
+
+    def _print(self, name: str, decision: Decision) -> None:
+        detail = decision.detail
+        if decision.job_id:
+            detail = f"round {decision.round}, {detail} (job {decision.job_id})"
+        show(f"{name:<{self._name_width}}  {decision.step:<7}  {detail}", STEP_STYLES.get(decision.step, ""))
+        if decision.remedy:  # the other tasks may run for hours before the summary is printed
+            show(f"{'':<{self._name_width}}  to continue: {decision.remedy}")
+
+
+class LiveRows:
+    """Keeps one row per task at the bottom of a terminal. What a person may need later is printed above them."""
+
+    def __init__(self, plan: Plan, client: Client) -> None:
+        self._client = client
+        self._printer = StepPrinter(plan)
+        self._steps: dict[str, tuple[Decision, float]] = {}  # by task: its decision, and when that step began
+        self._tails: dict[str, tuple[str | None, str]] = {}  # by running job: its log's cursor and last line
+        self._live: Live | None = None
+
+    @contextmanager
+    def showing(self) -> Iterator[None]:
+        """Let other output erase the rows until their next update, and erase them at the end."""
+        streams.before_write.append(self._erase)
+        try:
+            yield
+        finally:
+            streams.before_write.remove(self._erase)
+            self._erase()
+
+    def _erase(self) -> None:
+        if self._live:
+            self._live.stop()
+        self._live = None  # if it were started again, it would erase as many lines as it had before
+
+    def report(self, decided: Decisions) -> None:
+        """Draw the rows again."""
+        self._printer.report({name: each for name, each in decided.items() if _is_lasting(each)})
+        for name, decision in decided.items():
+            previous, began_at = self._steps.get(name, (decision, clock.now()))
+            if (previous.step, previous.job_id) != (decision.step, decision.job_id):
+                began_at = clock.now()
+            self._steps[name] = decision, began_at
+        running = [each.job_id for each in decided.values() if each.job_id and each.detail == "running"]
+        self._tails = {job_id: self._read_tail(job_id) for job_id in running}
+        if self._live is None:
+            console = render.make_console()
+            self._live = Live(
+                console=console, auto_refresh=False, transient=True, redirect_stdout=False, redirect_stderr=False
+            )
+            self._live.start()
+        self._live.update(self._draw(), refresh=True)
+
+    def _read_tail(self, job_id: str) -> tuple[str | None, str]:
+        cursor, line = self._tails.get(job_id, (None, ""))
+        with suppress(JobNotFound):
+            log = self._client.job_log(job_id=job_id, cursor=cursor)
+            cursor = log.cursor
+            line = "".join(strip_colors(log.text).strip().splitlines()[-1:]) or line
+        return cursor, line
+
+    def _draw(self) -> Table:
+        table = Table(box=None, pad_edge=False, expand=True)
+        for title in ("task", "step", "round", "time"):
+            table.add_column(title, no_wrap=True)
+        table.add_column("latest", no_wrap=True, ratio=1)
+        # A terminal may be too low for all tasks, so the merged ones go last.
+        for name, (decision, began_at) in sorted(self._steps.items(), key=lambda row: row[1][0].step == "merged"):
+            _, output = self._tails.get(decision.job_id or "", (None, ""))
+            elapsed = "" if decision.step in ("merged", "stuck") else render.format_duration(clock.now() - began_at)
+            latest = Text(streams.escape(streams.redact(output or decision.detail)))
+            table.add_row(
+                name, decision.step, str(decision.round), elapsed, latest, style=STEP_STYLES.get(decision.step)
+            )
+        return table
+
+
+def _is_lasting(decision: Decision) -> bool:
+    """A job's error and the time of its next attempt would not fit into its row."""
+    is_job_delayed = bool(decision.job_id) and decision.detail not in ("running", "queued")
+    return decision.step in LASTING_STEPS or bool(decision.remedy) or is_job_delayed

@@ -1,0 +1,36 @@
+"""The commands that do a plan's steps when the conductor runs its own workers, and presets for two coding agents."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Commands:
+    """A shell command for each step. Each runs in a checkout, with its prompt on stdin.
+
+    Attributes:
+        review: None waits for a person.
+        check: None skips the check.
+        usage_limit: A regular expression for the line with which `code` or `review` reports its usage limit.
+    """
+
+    code: str
+    review: str | None = None
+    check: str | None = None
+    usage_limit: str = ""
+
+
+# These allow edits and commands, but leave each program's permission system and sandbox on.
+PRESETS = {
+    "claude": Commands(
+        code="claude -p --permission-mode acceptEdits --allowedTools Bash",
+        review="claude -p --permission-mode dontAsk --disallowedTools Edit,Write",
+        usage_limit=r"^(You.ve (hit|reached) your|You.re out of|API Error: .*(429|[Rr]ate limit))",
+    ),
+    "codex": Commands(
+        code="codex exec --sandbox workspace-write -",
+        review="codex exec --sandbox read-only -",
+        usage_limit=r"^(\S*ERROR: )?(You.ve hit your usage limit|Quota exceeded|exceeded retry limit.*429)",
+    ),
+}

@@ -1,0 +1,103 @@
+"""The workers that `shampoo conduct --agent` runs beside its conductor: those of `shampoo work --exec --checkout`."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+from shampoo_queue.client import Shampoo
+from shampoo_queue.conductor.plan import Plan
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.contract.results import LaneRecord
+from shampoo_queue.processes import list_descendants, send_signal
+from shampoo_queue.worker import Job
+from shampoo_queue.worker.checkouts import Checkouts
+from shampoo_queue.worker.commands import Settings, build_environment, build_worker
+from shampoo_queue.worker.job import Decision
+from shampoo_queue.worker.shell import SHELL
+
+LEASE_SECONDS = 30  # how long the next run waits for the jobs of one that was killed
+
+
+class OwnWorkers:
+    """Runs the commands of a plan that has them, in checkouts under the plan's directory."""
+
+    def __init__(self, plan: Plan, directory: Path, project: str, *, concurrency: int, time_limit: float) -> None:
+        assert plan.commands
+        self._plan = plan
+        self._project = project
+        self._time_limit = time_limit
+        self._checkouts = Checkouts.configure(str(directory / "checkouts"), [plan.repo])
+        code = Settings(plan.commands.code, time_limit, commits=True, usage_limit=plan.commands.usage_limit)
+        review = Settings(plan.commands.review or "", time_limit, usage_limit=plan.commands.usage_limit)
+        self._check = Settings(plan.commands.check or "", time_limit, is_in_checkout=True)
+        self._check_kind = next((task.check for task in plan.tasks if task.check), None)
+        commands = {task.code: code for task in plan.tasks}
+        commands |= {task.review: review for task in plan.tasks if task.review}
+        commands |= {task.check: self._check for task in plan.tasks if task.check}
+        self._worker = build_worker(commands, self._checkouts, concurrency=concurrency, lease_seconds=LEASE_SECONDS)
+
+    @property
+    def has_check(self) -> bool:
+        """Whether any task is checked."""
+        return self._check_kind is not None
+
+    def check_base(self) -> bool:
+        """Run the check where the tasks would start, with its output on stderr. Return whether it passes.
+
+        Raises:
+            ConfigurationError: The checkout has failed.
+        """
+        job = Job(job_id="base", kind=self._check_kind or "", project=self._project)
+        location = {"repo": self._plan.repo, "branch": self._plan.target, "base_ref": self._plan.base}
+        lane = LaneRecord.model_construct(None, **dict.fromkeys(LaneRecord.model_fields, "") | location)
+        try:
+            with self._checkouts.open(job, lane, build_environment(job, lane)) as clone:
+                return self._run_check(clone.directory, clone.environment)
+        except Decision as failure:
+            raise ConfigurationError(f"repo: {failure.error.message if failure.error else failure}") from None
+
+    def _run_check(self, directory: Path, environment: dict[str, str]) -> bool:
+        command = [SHELL, "-c", self._check.command]
+        with subprocess.Popen(
+            command, cwd=directory, env=environment, stdin=subprocess.DEVNULL, stdout=sys.__stderr__
+        ) as process:
+            try:
+                return process.wait(self._time_limit) == 0
+            except subprocess.TimeoutExpired:
+                raise ConfigurationError(
+                    f"the check took more than the --time-limit of {self._time_limit:g} s"
+                ) from None
+            finally:
+                if process.returncode is None:
+                    descendants = list_descendants(process.pid)
+                    process.kill()
+                    send_signal(descendants, signal.SIGKILL)
+
+    @contextmanager
+    def running(self, queue: Shampoo) -> Iterator[Callable[[], None]]:
+        """Run the workers, and yield a function that raises their error if they have stopped.
+
+        At the end their commands are killed at once. Those jobs keep their attempts, and code jobs their files.
+        """
+        with ThreadPoolExecutor(1, "shampoo-own-workers") as pool:
+            run = pool.submit(self._worker.run, queue, projects=[self._project], signals=False)
+
+            def raise_if_failed() -> None:
+                if run.done():
+                    run.result()
+
+            try:
+                yield raise_if_failed
+            finally:
+                self._worker.stop(now=True)
+
+    def delete_checkouts(self) -> None:
+        """Free their disk space. Call it only after the workers have stopped."""
+        shutil.rmtree(self._checkouts.folder, ignore_errors=True)
