@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from shampoo_queue.contract import limit
+from shampoo_queue.contract.text import strip_colors
 from shampoo_queue.masking import mask_credentials
 from shampoo_queue.operations import lanes
 from shampoo_queue.operations.calls.caller import Caller
@@ -100,7 +101,7 @@ def _decode_card(entry: dict[str, str], reply: list[Any]) -> Card:
     running = None
     if job:
         job_id, kind, output = map(decode_text, job)
-        running = RunningJob(job_id, kind, _take_last_lines(mask_credentials(output)))
+        running = RunningJob(job_id, kind, _take_last_lines(mask_credentials(strip_colors(output))))
     return Card(lane, dependency, note_count, note, running)
 
 

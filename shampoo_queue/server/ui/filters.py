@@ -12,6 +12,7 @@ from markupsafe import Markup, escape
 
 from shampoo_queue.contract.events import label_event
 from shampoo_queue.contract.results import format_time
+from shampoo_queue.contract.text import strip_colors
 from shampoo_queue.operations.queries.triage import describe_action
 
 # Characters that Python considers printable but that render as nothing: fillers and variation selectors.
@@ -54,6 +55,11 @@ def format_untrusted(value: object, max_length: int = 160, placeholder: str = ""
 def format_untrusted_block(text: str) -> Markup:
     """Render untrusted text with its line breaks."""
     return escape(_reveal_invisible(text.replace("\r\n", "\n")))
+
+
+def format_output(text: str) -> Markup:
+    """Render a program's output: like `format_untrusted_block`, but without its color codes."""
+    return format_untrusted_block(strip_colors(text))
 
 
 def _reveal_invisible(text: str) -> str:
@@ -157,6 +163,7 @@ def build_lane_url(lane_id: str) -> str:
 FILTERS: dict[str, Callable[..., object]] = {
     "untrusted": format_untrusted,
     "untrusted_block": format_untrusted_block,
+    "output": format_output,
     "inline_code": format_inline_code,
     "duration": format_duration,
     "milliseconds": format_milliseconds,

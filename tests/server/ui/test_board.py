@@ -59,7 +59,7 @@ def test_card_shows_the_last_note_and_the_running_attempts_output(
     boss.append_log(claim, 0, "x" * 9_000 + "\none\ntw")
     boss.append_log(claim, 1, "o\n\x1b[31mthree\npassword=hunter2\n")
     (card,) = read_cards(ada)
-    assert "Running code two ‹U+001B›[31mthree password=***" in card
+    assert "Running code two three password=***" in card
     assert "2 notes boss: Fetch https://***@example.org/ éé" in card
     assert "hunter2" not in card and len(card) < 300
     boss.release(claim)

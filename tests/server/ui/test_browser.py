@@ -286,12 +286,12 @@ def test_log_and_notes_are_followed_without_losing_the_readers_place(
     with start_driver(server, tmp_path, "follow", token=token, **paths) as driver:
         assert driver.stdout and driver.stderr
         assert driver.stdout.readline() == '"ready"\n', driver.stderr.read()
-        ada.append_log(claim, 1, "\x1b[2Jnew output\n")
+        ada.append_log(claim, 1, "\x1b[2J\x07new output\n")
         ada.lane_note(lane_id=lane_id, text="new note")
         ada.lane_review(lane_id=lane_id, decision="submit")
         out, err = driver.communicate(timeout=TIMEOUT_SECONDS)
     assert driver.returncode == 0, err
-    result = {"last": "‹U+001B›[2Jnew output", "atEnd": True, "notes": ["old note", "new note"], "draft": "half a word"}
+    result = {"last": "‹U+0007›new output", "atEnd": True, "notes": ["old note", "new note"], "draft": "half a word"}
     assert json.loads(out) == {"result": result, "errors": []}
 
 
