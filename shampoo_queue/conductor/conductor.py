@@ -30,6 +30,7 @@ from shampoo_queue.git import GitError
 
 POLL_SECONDS = 1.0
 MAX_FAILURES = 5  # of the same writes in a row, after which the task is stuck
+MAX_NOTES_FOR_STATUS = limit("notes") * 3 // 4  # leaves room for the notes that the rules need
 # Most of these mean that somebody else has changed something since it was read, and go away with the next read.
 REJECTIONS = (
     GitError,
@@ -114,6 +115,7 @@ class Conductor:
             try:
                 decided = self.decide(poll=poll)
                 report(decided)
+                self.note_statuses(decided)
                 has_moved = self.apply(decided)
                 outage = ""
             except (GitError, Unavailable) as error:
@@ -138,6 +140,22 @@ class Conductor:
             if decided[name].writes:
                 decided[name] = replace(decided[name], detail=f"waiting, because {message}", remedy=remedy)
         return decided
+
+    def note_statuses(self, decided: Decisions) -> None:
+        """Tell the dashboard what each task is doing, in a note on its lane whenever that changes."""
+        for task in self.plan.tasks:
+            decision = decided[task.name]
+            lanes = self._reader.lanes_of(task)
+            if not lanes or (decision.writes and not decision.remedy):
+                continue
+            lane = lanes[-1]
+            text = texts.format_status(decision)
+            is_known = [note.text for note in lane.list_notes("status")[-1:]] == [text]
+            if is_known or (len(lane.notes) >= MAX_NOTES_FOR_STATUS and decision.step not in ("stuck", "merged")):
+                continue
+            self._reader.invalidate(task)
+            with suppress(*REJECTIONS):
+                self._client.lane_note(lane_id=lane.lane_id, key=f"status:{len(lane.notes) + 1}", text=text)
 
     def apply(self, decided: Decisions) -> bool:
         """Make the writes of each task, up to one that is rejected. Return whether any task has moved."""

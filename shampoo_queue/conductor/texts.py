@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from shampoo_queue.conductor.agents import Commands
+from shampoo_queue.conductor.decisions import Decision
 from shampoo_queue.conductor.plan import Plan, Task
 from shampoo_queue.conductor.state import Branch, Lane
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.results import Note
+from shampoo_queue.operations.plans import Status
 
 OUTPUT_BYTES = 8_192
 NOTES_BYTES = 65_536
@@ -109,6 +111,13 @@ def format_diff(base: str, tip: str, diff: str) -> str:
 def read_diff_tip(note: Note) -> str:
     """Return the commit that the note of `format_diff` shows."""
     return note.text.partition("\n")[0].rpartition(" ")[2]
+
+
+def format_status(decision: Decision) -> str:
+    """Return the note for the dashboard. That reads a job's own status itself, so a retry needs no new note."""
+    detail = "" if decision.job_id and decision.step != "stuck" else decision.detail
+    status = Status(decision.step, str(decision.round), detail, decision.remedy or "", decision.job_id or "")
+    return keep_start(status.encode())
 
 
 def quote(note: Note) -> str:

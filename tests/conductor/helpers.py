@@ -64,6 +64,7 @@ class Scene:
         with self.open() as conductor:
             for _ in range(MAX_ROUNDS):
                 decided = conductor.decide()
+                conductor.note_statuses(decided)
                 for task in conductor.plan.tasks:
                     writes = decided[task.name].writes
                     last = next((index for index, write in enumerate(writes) if stop_after(write)), None)

@@ -11,13 +11,13 @@ from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_TRANSITIONS, JobInfo
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgument, NotFound, QuotaExceeded
-from shampoo_queue.operations import lanes
+from shampoo_queue.operations import lanes, plans
 from shampoo_queue.operations.admin.registry import RegistryOperations, Token
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.triage import ACTION_STATUSES, CANCEL_REASON, Selection
 from shampoo_queue.server.auth import RequestContext, Role
 from shampoo_queue.server.service import ToolService
-from shampoo_queue.server.ui.filters import build_job_url, build_lane_url
+from shampoo_queue.server.ui.filters import build_job_url, build_lane_url, build_plan_url
 from shampoo_queue.server.ui.login import Form
 from shampoo_queue.server.ui.rendering import Page
 
@@ -92,14 +92,27 @@ async def update_lane(service: ToolService, page: Page, form: Form, lane_id: str
     """Change a lane's execution, review or merge state, or add a note. A review's ``text`` becomes a note too."""
     if action not in _LANE_ACTIONS:
         raise NotFound
+    return await _change_lane(service, page, form, lane_id, action, build_lane_url(lane_id))
+
+
+async def review_task(service: ToolService, page: Page, form: Form, name: str) -> Response:
+    """Decide on the change that a plan's page has shown, unless the task has submitted another since."""
+    lane_id = form.get("lane_id", "")
+    diff = await page.user.run(plans.find_last_note, lane_id, "diff")
+    if not diff or str(diff["number"]) != form.get("diff"):
+        return page.redirect_with_flash(build_plan_url(name), "outdated")
+    return await _change_lane(service, page, form, lane_id, "review", build_plan_url(name))
+
+
+async def _change_lane(service: ToolService, page: Page, form: Form, lane_id: str, action: str, path: str) -> Response:
     text = form.get("text", "").replace("\r\n", "\n").rstrip()  # browsers send every line break as CRLF
     if action == "review" and text:
         review = page.user.run(lanes.review_with_comment, lane_id, form.get("decision", ""), text)
-        return await _apply(page, review, build_lane_url(lane_id), "comment")
+        return await _apply(page, review, path, "comment")
     form = {**form, "text": text}
     tool, fields = _LANE_ACTIONS[action]
     arguments = {"lane_id": lane_id} | {field: form.get(field, "") for field in fields}
-    return await _apply(page, service.call(page.user, tool, arguments, interface="ui"), build_lane_url(lane_id), action)
+    return await _apply(page, service.call(page.user, tool, arguments, interface="ui"), path, action)
 
 
 async def revoke_token(page: Page, _form: Form, token_id: str) -> Response:

@@ -13,6 +13,7 @@ from markupsafe import Markup, escape
 from shampoo_queue.contract.events import label_event
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.text import strip_colors
+from shampoo_queue.operations.plans import parse_branch
 from shampoo_queue.operations.queries.triage import describe_action
 
 # Characters that Python considers printable but that render as nothing: fillers and variation selectors.
@@ -22,6 +23,7 @@ _INVISIBLE = frozenset(
 )
 _UNUSUAL_RUN = re.compile(r"[^ -~\t\n]+")  # logs and notes are long, and nearly all plain ASCII
 _MAX_COMBINING_MARKS = 3  # per letter; more would overlap the neighboring lines
+_DIFF_STYLES = {"diff --git ": "file", "+": "added", "-": "removed", "@@": "hunk"}
 _EVENT_TONES = {
     "job.created": "queued",
     "job.claimed": "claimed",
@@ -60,6 +62,15 @@ def format_untrusted_block(text: str) -> Markup:
 def format_output(text: str) -> Markup:
     """Render a program's output: like `format_untrusted_block`, but without its color codes."""
     return format_untrusted_block(strip_colors(text))
+
+
+def format_diff(text: str) -> Markup:
+    """Render a patch, with a class for each line that is added or removed, or begins a file or a hunk."""
+    lines = []
+    for line in text.split("\n"):
+        style = next((style for start, style in _DIFF_STYLES.items() if line.startswith(start)), "same")
+        lines.append(Markup('<span class="{}">{}\n</span>').format(style, format_untrusted_block(line)))
+    return Markup("").join(lines)
 
 
 def _reveal_invisible(text: str) -> str:
@@ -160,10 +171,17 @@ def build_lane_url(lane_id: str) -> str:
     return f"/ui/lanes/{quote(lane_id, safe='')}"
 
 
+def build_plan_url(name: str) -> str:
+    """Return the path of a plan's page."""
+    return f"/ui/plans/{quote(name, safe='')}"
+
+
 FILTERS: dict[str, Callable[..., object]] = {
     "untrusted": format_untrusted,
     "untrusted_block": format_untrusted_block,
     "output": format_output,
+    "diff": format_diff,
+    "plan_and_task": parse_branch,
     "inline_code": format_inline_code,
     "duration": format_duration,
     "milliseconds": format_milliseconds,

@@ -19,7 +19,7 @@ from starlette.staticfiles import StaticFiles
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS
-from shampoo_queue.server.ui.filters import FILTERS, build_job_url, build_lane_url
+from shampoo_queue.server.ui.filters import FILTERS, build_job_url, build_lane_url, build_plan_url
 
 HEADERS = DEFAULT_HEADERS | {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
@@ -81,6 +81,8 @@ class Page:
             return None
         if code in ERRORS_BY_CODE:
             return {"text": f"Rejected: {ERRORS_BY_CODE[code].base_message}.", "tone": "failed"}
+        if code == "outdated":
+            return {"text": "Nothing was decided, because the task has submitted a newer change.", "tone": "failed"}
         if code in _FLASH_MESSAGES:
             return {"text": _FLASH_MESSAGES[code], "tone": "completed"}
         return None
@@ -103,6 +105,7 @@ def _load_templates(root_path: str) -> Environment:
     templates.filters.update(FILTERS)
     templates.filters["job_url"] = lambda job_id: root_path + build_job_url(job_id)
     templates.filters["lane_url"] = lambda lane_id: root_path + build_lane_url(lane_id)
+    templates.filters["plan_url"] = lambda name: root_path + build_plan_url(name)
     templates.globals["root"] = root_path
     templates.globals["macros"] = templates.get_template("_macros.html").module
     return templates

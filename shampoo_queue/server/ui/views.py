@@ -14,7 +14,7 @@ from starlette.responses import Response
 from shampoo_queue.contract import LANE_STATES, LogEntry, limit
 from shampoo_queue.contract.errors import Denied, NotFound
 from shampoo_queue.contract.text import encode_id
-from shampoo_queue.operations import board, schedules
+from shampoo_queue.operations import board, plans, schedules
 from shampoo_queue.operations.admin.registry import Principal, RegistryOperations, Token
 from shampoo_queue.operations.jobs import logs
 from shampoo_queue.operations.jobs.workers import list_workers
@@ -254,6 +254,33 @@ async def show_lane(page: Page, lane_id: str) -> Response:
         events=await page.user.run(history.lane_history, lane_id, cursor=before),
         before=before,
         choices=actions.list_lane_choices(page.user, await page.user.verify(), lane),
+    )
+
+
+async def show_plans(page: Page) -> Response:
+    """List the runs of plans."""
+    runs = await page.user.run(plans.list_runs)
+    return page.render("plans.html", now=_format_now(), runs=runs, max_searched=plans.MAX_SEARCHED)
+
+
+async def show_plan(page: Page, name: str) -> Response:
+    """Show a plan's tasks, and the changes that wait for a review. Without `quorum_id`, show its newest run."""
+    quorum_id = page.get("quorum_id")
+    if not quorum_id:
+        runs = await page.user.run(plans.list_runs)
+        quorum_id = next((run.quorum_id for run in runs if run.name == name), None)
+    tasks = await page.user.run(plans.read_tasks, name, quorum_id) if quorum_id else []
+    if not tasks:
+        raise NotFound(f"there is no plan of that name among the newest {plans.MAX_SEARCHED:,} lanes")
+    can_review = await actions.can_operate(page.user)
+    return page.render(
+        "plan.html",
+        now=_format_now(),
+        plan=name,
+        quorum_id=quorum_id,
+        tasks=tasks,
+        can_review=can_review,
+        can_add_note=await actions.can_add_note(page.user, tasks[0].lane),
     )
 
 

@@ -280,6 +280,20 @@ const commands = {
     return { clicks, counts, traceback, result, problems };
   },
 
+  /** Find a plan by its name, read the lines that a task adds, and approve it. */
+  async approve(browser, options) {
+    const { context, page } = await open(browser, options);
+    await signIn(page, options.token);
+    const click = (selector) => Promise.all([page.waitForEvent("load"), page.click(selector)]);
+    await click('nav a:text-is("Plans")');
+    await click(`main a:text-is("${options.plan}")`);
+    const added = (await page.locator(".diff .added").allTextContents()).map((line) => line.trim());
+    await click('.review:has(.diff) button:text-is("Approve")');
+    const message = await page.textContent(".flash");
+    await context.close();
+    return { added, message };
+  },
+
   /** Take screenshots. */
   async shots(browser, options) {
     const { context, page } = await open(browser, options, { colorScheme: options.colorScheme, viewport: options.viewport });

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from shampoo_queue import Client
 from shampoo_queue.contract import AttemptError, JobClaimResult
+from shampoo_queue.operations.plans import Status
 from tests.support.queue import Queue
 
 KINDS = ("delivery", "review", "embed", "summarise", "nightly-report")
@@ -18,6 +19,18 @@ PLAN = (
     ("ui", "schema", "Add a page for saved searches."),
     ("docs", "ui", "Document both."),
 )
+DIFF = """git diff 41d07be 9c2e5f1
+
+ routes.py | 3 ++-
+ 1 file changed, 2 insertions(+), 1 deletion(-)
+
+diff --git a/routes.py b/routes.py
+@@ -4,3 +4,4 @@ ROUTES = [
+     ("/", show_home),
+-    ("/search", search),
++    ("/search", search_and_offer_to_save),
++    ("/saved", list_saved_searches),
+ ]"""
 STEP_SECONDS = 20
 STEPS = 180
 PAYLOAD = '{\n  "uri": "https://example.org/items/%d",\n  "note": "payloads are opaque strings"\n}'
@@ -101,7 +114,16 @@ class SampleData:
         conductor.lane_merge(lane_id=lanes["schema"], outcome="merged", result_commit="41d07be")
         conductor.lane_review(lane_id=lanes["api"], decision="request-changes")
         conductor.lane_note(lane_id=lanes["api"], text="DELETE /searches/1 does not check who owns the search.")
-        conductor.job_create(kind="code", lane_id=lanes["api"], payload="Address the latest note.")
+        job_id = conductor.job_create(kind="code", lane_id=lanes["api"], payload="Address the latest note.").job_id
+        conductor.lane_note(lane_id=lanes["ui"], text=DIFF, key="diff:0")
+        statuses = {
+            "schema": Status("merged", "1", "as 41d07be"),
+            "api": Status("code", "2", job_id=job_id),
+            "ui": Status("review", "1", "waiting for a person to review lanes/search/ui"),
+            "docs": Status("waiting", "1", "for api, ui"),
+        }
+        for task, status in statuses.items():
+            conductor.lane_note(lane_id=lanes[task], text=status.encode(), key="status:9")
         claim = self.workers[2].job_claim(kind="code", lease_seconds=900)
         lines = [f"tests/test_searches.py::test_{number} passed\n" for number in range(40)]
         self.workers[2].append_log(claim, 0, "".join(lines) + "40 passed in 2.1 s\nEditing api/searches.py\n")

@@ -17,6 +17,7 @@ import pytest
 
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.operations.queries.triage import group_failures
+from tests.conductor.helpers import Scene
 from tests.server.ui.helpers import BIDI, MARKUP, SignIn
 from tests.server.ui.sample_data import SampleData, build_error
 from tests.support.http_server import RunningServer
@@ -150,6 +151,8 @@ def test_pages_are_accessible_and_responsive(queue: Queue, drive: Drive) -> None
         "/ui",
         "/ui/jobs",
         "/ui/lanes",
+        "/ui/plans",
+        "/ui/plans/search",
         "/ui/workers",
         "/ui/history",
         "/ui/principals",
@@ -295,6 +298,20 @@ def test_log_and_notes_are_followed_without_losing_the_readers_place(
     assert json.loads(out) == {"result": result, "errors": []}
 
 
+@pytest.mark.integration
+def test_task_is_approved_from_its_diff(queue: Queue, drive: Drive, tmp_path: Path) -> None:
+    scene = Scene(queue.principal("ada", "shop", conductor=True), queue.principal("box", "shop"), tmp_path)
+    scene.set_plan("a", settings='review = "manual"')
+    assert scene.finish() == {"a": "review"}
+    token = queue.shampoo.registry.issue_token("ada", scope="ops:write").token
+
+    assert drive("approve", token=token, plan="plan") == {
+        "added": ["+++ b/a.txt", "+a"],
+        "message": "Review state updated.",
+    }
+    assert scene.finish() == {"a": "merged"}
+
+
 @pytest.mark.slow
 def test_catalogue_search_with_and_without_javascript(drive: Drive) -> None:
     assert drive("search") == [[2, "2 tools"]] * 2
@@ -312,6 +329,7 @@ def test_take_documentation_screenshots(queue: Queue, drive: Drive, tmp_path: Pa
     pages = {name: f"/ui/{name}" for name in ("jobs", "history", "principals")}
     pages |= {
         "overview": "/ui",
+        "plan": "/ui/plans/search",
         "catalogue": "/tools?q=lease_seconds",
         "job": f"/ui/jobs/{job}",
         "lane": f"/ui/lanes/{lane}",

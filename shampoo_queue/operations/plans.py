@@ -1,0 +1,148 @@
+"""The dashboard's view of the plans of `shampoo conduct`.
+
+The queue has no record of a plan. Its lanes have branches such as `lanes/search/api`, and the conductor notes each
+task's status and the change that it submits. So the server needs neither Git nor the conductor's rules.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from shampoo_queue.contract import JobInfo, limit
+from shampoo_queue.contract.errors import JobNotFound
+from shampoo_queue.operations import lanes
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.queries import records
+from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.commands import Operation
+
+MAX_SEARCHED = 10 * limit("list_max")
+"""Plans have no index, so they are looked for among this many of the newest lanes."""
+
+_BRANCH = re.compile(r"lanes/(?P<plan>[\w.-]+)/(?P<task>[\w.-]+)", re.ASCII)
+_NOTES_PER_CALL = 6  # so many always fit into one page of notes
+
+Lane = dict[str, str]
+
+
+class Status(NamedTuple):
+    """What a task is doing, as the conductor notes it with the key `status:<n>`. Each value is one line."""
+
+    step: str = ""
+    round: str = ""
+    detail: str = ""
+    remedy: str = ""
+    job_id: str = ""
+
+    def encode(self) -> str:
+        """Return lines such as `step: review`."""
+        return "\n".join(f"{name}: {value}" for name, value in self._asdict().items() if value)
+
+    @classmethod
+    def decode(cls, text: str) -> Status:
+        """Reverse `encode`, and ignore any other line."""
+        values = dict(line.partition(": ")[::2] for line in text.split("\n"))
+        return cls(*(values.get(name, "") for name in cls._fields))
+
+
+class PlanRun(NamedTuple):
+    """A plan in one quorum, and the newest lane of each of its tasks. `--restart` begins another run."""
+
+    name: str
+    quorum_id: str
+    project: str
+    lanes: list[Lane]
+
+
+@dataclass(frozen=True, slots=True)
+class TaskRow:
+    """A task of a plan.
+
+    Attributes:
+        lane: Its newest lane.
+        replaced: Its earlier lanes, oldest first.
+        job: The job that its status names.
+        diff: The note with its change, if that waits for a review.
+    """
+
+    name: str
+    lane: Lane
+    replaced: list[Lane]
+    status: Status
+    job: JobInfo | None
+    diff: dict[str, Any] | None
+
+
+def parse_branch(branch: str) -> tuple[str, str] | None:
+    """Return the names of the plan and the task that a branch belongs to, if any."""
+    match = _BRANCH.fullmatch(branch)
+    return (match["plan"], match["task"]) if match else None
+
+
+def list_runs(caller: Caller) -> Operation[list[PlanRun]]:
+    """Return the runs of the plans that the caller may see, newest first."""
+    runs: dict[tuple[str, str], dict[str, Lane]] = {}
+    for lane in (yield from _list_lanes(caller)):
+        names = parse_branch(lane["branch"])
+        if names:
+            plan, task = names
+            runs.setdefault((plan, lane["quorum_id"]), {}).setdefault(task, lane)
+    found = []
+    for (plan, quorum_id), by_task in runs.items():
+        newest = list(by_task.values())
+        found.append(PlanRun(plan, quorum_id, newest[0]["project"], newest))
+    return found
+
+
+def read_tasks(caller: Caller, name: str, quorum_id: str) -> Operation[list[TaskRow]]:
+    """Return the tasks of a run, in the order in which they got their first lanes."""
+    by_task: dict[str, list[Lane]] = {}
+    for lane in reversed((yield from _list_lanes(caller, quorum_id=quorum_id))):
+        plan, task = parse_branch(lane["branch"]) or ("", "")
+        if plan == name:
+            by_task.setdefault(task, []).append(lane)
+    rows = []
+    for task, (*replaced, lane) in by_task.items():
+        note = yield from find_last_note(caller, lane["lane_id"], "status")
+        status = Status.decode(note["text"]) if note else Status()
+        diff = None
+        if lane["review_state"] == "pending":
+            diff = yield from find_last_note(caller, lane["lane_id"], "diff")
+        job = yield from _find_job(caller, status.job_id)
+        rows.append(TaskRow(task, lane, replaced, status, job, diff))
+    return rows
+
+
+def find_last_note(caller: Caller, lane_id: str, name: str) -> Operation[dict[str, Any] | None]:
+    """Return a lane's newest note with a key such as `diff:2`. It reads backwards, because that is usually recent."""
+    lane = yield from records.get_lane(caller, lane_id, notes_after=limit("notes"))
+    for end in range(lane["note_count"], 0, -_NOTES_PER_CALL):
+        page = yield from records.get_lane(caller, lane_id, notes_after=max(0, end - _NOTES_PER_CALL))
+        notes: list[dict[str, Any]] = [note for note in page["notes"] if note["key"].startswith(f"{name}:")]
+        if notes:
+            return notes[-1]
+    return None
+
+
+def _find_job(caller: Caller, job_id: str) -> Operation[JobInfo | None]:
+    if not job_id:
+        return None
+    try:
+        return (yield from records.get_job(caller, job_id))
+    except JobNotFound:  # retention has deleted it
+        return None
+
+
+def _list_lanes(caller: Caller, **filters: str) -> Operation[list[Lane]]:
+    arguments = lanes.LIST.encode(lanes.LIST.validate({**filters, "limit": limit("list_max")}))
+    found: list[Lane] = []
+    cursor = ""
+    while len(found) < MAX_SEARCHED:
+        _now, rows = yield from caller.run_script("lane_list", *arguments, cursor)
+        found += [records.decode_listed_lane(row) for *row, _cursor in rows]
+        if len(rows) < limit("list_max"):
+            break
+        cursor = decode_text(rows[-1][-1])
+    return found

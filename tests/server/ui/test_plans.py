@@ -1,0 +1,92 @@
+"""The page of a plan. `test_browser.py` approves a task that a real conductor has submitted."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from shampoo_queue import AttemptError, Client
+from shampoo_queue.operations.plans import Status
+from tests.server.ui.helpers import MARKUP, Browser, ParsedPage, SignIn, check_page
+from tests.support.queue import Queue
+
+PAGE = "/ui/plans/search"
+
+
+@pytest.fixture
+def boss(queue: Queue) -> Client:
+    return queue.principal("boss", "p", conductor=True)
+
+
+@pytest.fixture
+def quorum(queue: Queue) -> str:
+    return queue.shampoo.registry.quorum_open("p")
+
+
+def add_task(boss: Client, quorum: str, task: str, status: Status | None = None) -> str:
+    lane_id = boss.lane_create(quorum_id=quorum, branch=f"lanes/search/{task}").lane_id
+    if status:
+        boss.lane_note(lane_id=lane_id, key="status:1", text=status.encode())
+    return lane_id
+
+
+def read_rows(browser: Browser, path: str = PAGE) -> list[str]:
+    response = browser.get(path)
+    check_page(response)
+    rows = re.findall(r"<tr>.*?</tr>", response.text, re.DOTALL)[1:]
+    return [" ".join(ParsedPage(row).text.split()) for row in rows]
+
+
+def test_each_task_has_one_row_that_says_what_it_waits_for(boss: Client, quorum: str, sign_in: SignIn) -> None:
+    old = add_task(boss, quorum, "api")
+    stuck = add_task(boss, quorum, "ui", Status("stuck", "5", "no rounds left", "raise rounds"))
+    for _ in range(20):
+        boss.lane_note(lane_id=stuck, text="x" * 16_000)
+    job_id = boss.enqueue(kind="code", project="p").job_id
+    boss.release(boss.job_claim(), delay_seconds=60, error=AttemptError("CommandFailed", "no network"))
+    add_task(boss, quorum, "api", Status("code", "2", job_id=job_id))
+    boss.lane_create(quorum_id=quorum, branch="lanes/other/docs")
+
+    api, ui = read_rows(sign_in("ada", "p"))
+
+    assert re.match(rf"api code 2 Job {job_id[:8]} is retrying due in .* no network .* replaces {old[:8]}", api)
+    assert re.match("ui stuck 5 no rounds left ?To continue: raise rounds", ui)
+
+
+def test_name_finds_the_newest_run(queue: Queue, boss: Client, quorum: str, sign_in: SignIn) -> None:
+    add_task(boss, quorum, "first")
+    add_task(boss, queue.shampoo.registry.quorum_open("p"), "second")
+    ada = sign_in("ada", "p")
+    assert read_rows(ada)[0].startswith("second open")
+    assert read_rows(ada, f"{PAGE}?quorum_id={quorum}")[0].startswith("first open")
+    assert len(read_rows(ada, "/ui/plans")) == 2
+    assert ada.get("/ui/plans/other").status_code == 404
+
+
+def test_board_marks_a_stuck_task_and_links_to_its_plan(boss: Client, quorum: str, sign_in: SignIn) -> None:
+    add_task(boss, quorum, "api", Status("stuck", "1", "its branch is missing"))
+    page = sign_in("ada", "p").get("/ui/lanes").text
+    assert ">stuck</span>" in page and f'href="{PAGE}?quorum_id={quorum}"' in page
+
+
+def test_approval_of_a_change_that_has_been_replaced_is_refused(boss: Client, quorum: str, sign_in: SignIn) -> None:
+    lane_id = add_task(boss, quorum, "api")
+    first, second = (boss.lane_note(lane_id=lane_id, key=f"diff:{n}", text=f"+{MARKUP}").number for n in range(2))
+    boss.lane_review(lane_id=lane_id, decision="submit")
+    ada = sign_in("ada", "p")
+    assert MARKUP in check_page(ada.get(PAGE)).text
+
+    assert "newer change" in ada.submit(PAGE, lane_id=lane_id, diff=str(first), decision="approve")
+    assert boss.lane(lane_id).review_state == "pending"
+    assert ada.submit(PAGE, lane_id=lane_id, diff=str(second), decision="approve") == "Review state updated."
+
+
+def test_statuses_and_changes_stay_within_the_viewers_grants(boss: Client, quorum: str, sign_in: SignIn) -> None:
+    lane_id = add_task(boss, quorum, "api", Status("stuck", "1", "hush"))
+    boss.lane_note(lane_id=lane_id, key="diff:0", text="hush")
+    boss.lane_review(lane_id=lane_id, decision="submit")
+    page = sign_in("eve", "other").get(PAGE)  # a conductor, so it sees the lane itself
+    assert page.status_code == 200 and "hush" not in page.text
+    assert sign_in("bob", "p", conductor=False).get(f"{PAGE}?quorum_id={quorum}").status_code == 404
+    assert "Approve" not in sign_in("ann", "p", scope="ops:read").get(PAGE).text
