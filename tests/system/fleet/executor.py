@@ -75,8 +75,13 @@ def main() -> None:
     random = Random(f"{os.environ['FLEET_SEED']} {task} {kind} {record(kind, task)}")
     if random.random() < HANG_RATE:
         record("hang", task)
-        Path("unfinished.txt").touch()
+        Path("unfinished.txt").write_text(f"{task} {kind}")
         time.sleep(3600)
+    unfinished = Path("unfinished.txt")
+    if unfinished.exists():  # only a code job may find what its own earlier attempt has left
+        if (kind, unfinished.read_text()) != ("code", f"{task} code"):
+            record("leftover", task)
+        unfinished.unlink()
     time.sleep(random.uniform(0, 0.5))  # so that a kill often finds a running job
     if kind == "code":
         code(task, random)

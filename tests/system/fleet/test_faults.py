@@ -101,6 +101,7 @@ def test_twenty_tasks_land_as_twenty_checked_commits(shell: Shell, queue: Queue)
     counts = conduct_with_kills(shell, random) + count_events(shell)
     print(f"seed {SEED}, {time.monotonic() - started_at:.0f} s: {dict(sorted(counts.items()))}")
     assert {"conflict", "failed check", "hang", "killed executor", "killed conductor"} <= counts.keys()
+    assert "leftover" not in counts
 
     commits = shell.run("git rev-list --reverse main..features").split()
     landed: list[str] = []

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.integration
 
 PAGE = "docs/how-to/agents.md"
 PLAN = find_blocks(PAGE, "toml")[0]
-AGENT, COMMANDS, HOOK, SERVER, REMOTE_WORKER, REMOTE_CONDUCTOR = find_blocks(PAGE, "sh")[:6]
+AGENT, COMMANDS, HOOK, SERVER, REMOTE_WORKER, REMOTE_CONDUCTOR = find_blocks(PAGE, "sh")[3:9]
 WORK, CONDUCT, MERGE = COMMANDS.replace("--idle-limit 600", f"--idle-limit {IDLE_SECONDS}").splitlines()
 
 

@@ -1,0 +1,128 @@
+"""`shampoo conduct` with its own workers, as in the README, and scripted programs in place of the agents."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import signal
+
+import pytest
+
+from shampoo_queue.conductor.agents import PRESETS
+from shampoo_queue.contract.text import strip_colors
+from tests.project.docs.pages import find_blocks
+from tests.support.servers import wait_until
+from tests.system.fleet.helpers import Shell, Terminal, write_program
+
+pytestmark = pytest.mark.integration
+
+(COMMAND,) = (block.strip() for block in find_blocks("README.md", "sh") if "shampoo conduct" in block)
+ONE_TASK = 'repo = "."\n[tasks]\na = { prompt = "Do a." }'
+CLAUDE = """#!/bin/sh
+case "$*" in
+  *acceptEdits*) cat > "$(basename "$SHAMPOO_LANE_BRANCH").txt"; echo Done. ;;
+  *) echo '**APPROVED**' ;;
+esac
+"""
+LIMIT_MESSAGES = [
+    ("claude", "You've hit your limit · resets 3pm (Europe/Berlin)", 1),
+    ("claude", "You're out of extra usage · resets 9am", 1),
+    ("claude", "API Error: Rate limit reached", 0),
+    ("codex", "ERROR: You\u2019ve hit your usage limit. Try again at 4:05 PM.", 1),
+    ("codex", "ERROR: Quota exceeded. Check your plan and billing details.", 1),
+]
+
+
+@pytest.fixture(autouse=True)
+def _create_repository(shell: Shell) -> None:
+    write_program(shell.bin / "claude", CLAUDE)
+    write_program(shell.bin / "pytest", "#!/bin/sh\nif [ -e broken ]; then echo '1 test failed'; exit 1; fi\n")
+    (shell.repo / "search.toml").write_text(ONE_TASK)
+    shell.run("git init -q; git commit -q --allow-empty -m Start")
+
+
+def wait_for_step(terminal: Terminal, step: str, detail: str) -> str:
+    def find() -> list[str]:
+        return [line["detail"] for line in terminal.steps[1:] if line["step"] == step and detail in line["detail"]]
+
+    wait_until(lambda: bool(find()), f"the {step} step says {detail!r}", 90)
+    return find()[0]
+
+
+def test_readme_merges_each_task_as_one_commit(shell: Shell) -> None:
+    (shell.repo / "search.toml").write_text(find_blocks("README.md", "toml")[0])
+    terminal = shell.start(COMMAND)
+    assert terminal.process.wait() == 0
+
+    assert shell.run("git rev-list --count main..search") == "2"
+    prompt = shell.run("git show search~:schema.txt")
+    assert "Add a table for saved searches." in prompt and "must pass afterwards: pytest" in prompt
+    assert str(shell.repo) not in prompt and "result_ref" not in prompt
+    assert PRESETS["claude"].code in terminal.output and "no sandbox" in terminal.output
+    assert not list(shell.folder.glob("data/shampoo_queue/plans/*/checkouts"))
+
+
+def test_failing_base_stops_the_plan_before_any_agent_runs(shell: Shell) -> None:
+    shell.run("touch broken; git add broken; git commit -qm Break")
+    write_program(shell.bin / "repair", "#!/bin/sh\nrm broken\n")
+    stopped = shell.start(COMMAND)
+    assert stopped.process.wait() == 1
+    assert "1 test failed" in stopped.output and "--allow-failing-base" in stopped.output
+    assert shell.run("git branch --format='%(refname:short)'") == "main"
+
+    assert shell.start(f"{COMMAND} --code repair --allow-failing-base").process.wait() == 0
+    assert shell.run("git ls-tree search") == ""
+
+
+def test_interrupted_agent_continues_from_its_files(shell: Shell) -> None:
+    started = shell.folder / "started"
+    script = f"if [ -e half ]; then mv half whole; else touch half {started}; sleep 600; fi"
+    command = f"shampoo conduct search.toml --code {shlex.quote(script)}"
+    interrupted = shell.start(command)
+    wait_until(started.exists, "the agent has started", 90)
+    interrupted.process.send_signal(signal.SIGTERM)
+    assert interrupted.process.wait() == 130
+    assert "unfinished files are kept" in interrupted.output and "repeat the command" in interrupted.output
+    assert "tasks land without one" in interrupted.output
+
+    wait_for_step(shell.start(command), "review", "waiting for a person")
+    assert shell.run("git ls-tree --name-only lanes/search/a") == "whole"
+
+
+@pytest.mark.parametrize(
+    ("agent", "message", "status"),
+    [LIMIT_MESSAGES[0], *(pytest.param(*case, marks=pytest.mark.slow) for case in LIMIT_MESSAGES[1:])],
+)
+def test_usage_limit_defers_the_job(shell: Shell, agent: str, message: str, status: int) -> None:
+    write_program(shell.bin / agent, f"#!/bin/sh\necho {shlex.quote(message)} >&2; exit {status}\n")
+    terminal = shell.start(f"shampoo conduct search.toml --agent {agent}")
+    detail = wait_for_step(terminal, "code", "deferred")
+    assert re.fullmatch(r"deferred until \d\d:\d\d:\d\d: " + re.escape(message), detail)
+
+
+def test_terminal_has_a_row_with_the_last_line_of_output(shell: Shell) -> None:
+    script = shlex.quote(r"printf 'Reading\n\033[32mEditing a.py\033[0m\n'; sleep 600")
+    record = "import pty, sys; pty.spawn(sys.argv[1:])"
+    terminal = shell.start(
+        f"python -uc '{record}' shampoo conduct search.toml --code {script} </dev/null", TERM="xterm"
+    )
+    row = re.compile(r"^a +code +1 +[\d.]+ s +Editing a\.py *", re.MULTILINE)
+    wait_until(lambda: bool(row.search(strip_colors(terminal.output))), "the row shows the output", 90)
+
+
+def test_summary_that_quotes_a_usage_limit_is_a_result(shell: Shell) -> None:
+    script = f"touch a; echo 'Added this message:'; echo {shlex.quote(LIMIT_MESSAGES[0][1])}"
+    assert shell.start(f"{COMMAND} --code {shlex.quote(script)}").process.wait() == 0
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("--check pytest", "--check needs --agent or --code"),
+        ("--code no-such-agent", "--code: no-such-agent was not found"),
+    ],
+)
+def test_invalid_options_start_nothing(shell: Shell, options: str, message: str) -> None:
+    terminal = shell.start(f"shampoo conduct search.toml {options}")
+    assert terminal.process.wait() == 2 and message in terminal.output
+    assert not (shell.folder / "data").exists()
