@@ -283,8 +283,8 @@ EXTENSIONS: tuple[Tool, ...] = (
         result=results.JobStateResult,
         boundaries="The same as for job_complete or, if the outcome is released, job_release.",
         lifecycle="completed and failed are final; repeating one returns idempotent:true and keeps the first result. "
-        "A released job is claimable after delay_seconds, if it has attempts left. If it has none and an error is "
-        "given, it fails, and the state says so.",
+        "A released job is claimable after delay_seconds, if it has attempts left. If an error is given and no "
+        "retry could start, the job fails, and the state says so.",
         errors=(*_LEASE_ERRORS, "quota_exceeded"),
         events=("job.completed", "job.failed", "job.released"),
         example={"job_id": _UUID, "outcome": "completed", "result": {"commit": "abc123"}},

@@ -26,7 +26,7 @@ class TaskOptions(TypedDict, total=False):
         retry_on: The only exceptions that are retried.
         no_retry_on: Exceptions that fail the task at once.
         time_limit: Seconds after which an attempt counts as having raised `TimeoutError`.
-        ttl_seconds: The task fails if it has not started this long after it is due.
+        ttl_seconds: No attempt starts later than this after the task is due. It fails instead.
         cron: Workers also run the task, without arguments, on this schedule.
         timezone: That of ``cron``. Defaults to the setting ``TIME_ZONE``.
     """

@@ -17,7 +17,7 @@ from math import inf
 from typing import Any
 
 from shampoo_queue.client import Client, Shampoo
-from shampoo_queue.contract import JobClaimResult, JobInfo, limit
+from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobInfo, limit
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.contract.results import Progress
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
@@ -232,7 +232,9 @@ class InlineWorker:
         if result.cause:
             log_failure(claim, result, logging.ERROR if outcome.outcome == "failed" else logging.WARNING)
         lease_handle.flush_log()
-        self._client.finish_many([outcome])
+        (reply,) = self._client.finish_many([outcome])
+        if isinstance(reply, JobCompleteResult):  # the server fails a job whose retry would start too late
+            outcome = outcome._replace(outcome=reply.state)
         report = JobResult(
             outcome.outcome, lease_handle.elapsed_seconds(), outcome.result_ref, outcome.reason, outcome.error
         )

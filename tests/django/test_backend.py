@@ -99,6 +99,12 @@ def test_task_that_raises_fails_at_once(site: Site) -> None:
         assert result.started_at <= result.finished_at
 
 
+def test_task_whose_retry_would_be_too_late_finishes_at_once(site: Site, received: list[tuple[Any, ...]]) -> None:
+    site.configure(max_attempts=3, backoff=[600], ttl_seconds=60)
+    assert site.run(site.tasks.succeed_on, 2).status == "FAILED"
+    assert [event[0] for event in received] == ["enqueued", "started", "finished"]
+
+
 def test_retries_and_context(site: Site, received: list[tuple[Any, ...]]) -> None:
     site.configure(retries=2, backoff=[0])
     succeeded = site.tasks.succeed_on.enqueue(3)

@@ -79,7 +79,7 @@ def test_no_attempt_starts_after_the_deadline(
     retrying, crashed, deferred = (enqueue(client, **options) for _ in range(3))
     exhausted = enqueue(client, max_attempts=1, **options)
     claims = client.claim_many(4, lease_seconds=5)
-    client.release(claims[0], delay_seconds=60, error=AttemptError("ConnectionError", "refused"))
+    client.release(claims[0], delay_seconds=9, error=AttemptError("ConnectionError", "refused"))
     client.defer(claims[2], delay_seconds=60)
     clock.advance(seconds_before)
     queue.shampoo.ops.expire()
@@ -92,6 +92,16 @@ def test_no_attempt_starts_after_the_deadline(
     assert outcomes == [NOT_RETRIED, NOT_RETRIED, FAILED, ("exhausted", None)]
     assert client.job(retrying).last_error == "ConnectionError: refused"
     assert [finding.key for finding in admin.doctor(queue.shampoo)] == ["test-clock"]
+
+
+@pytest.mark.parametrize(("delay_seconds", "state"), [(9.999, "queued"), (10, "failed")])
+def test_error_fails_the_job_at_once_if_its_retry_would_be_too_late(
+    client: Client, delay_seconds: float, state: str
+) -> None:
+    job_id = enqueue(client)
+    error = AttemptError("ConnectionError", "refused")
+    assert client.release(client.job_claim(), delay_seconds=delay_seconds, error=error).state == state
+    assert client.job(job_id).last_error == "ConnectionError: refused"
 
 
 def test_claim_checks_the_deadline_of_a_retry_that_no_step_has_reached(client: Client, clock: Clock) -> None:

@@ -138,6 +138,12 @@ def test_job_fails_on_the_last_of_its_own_attempts(harness: Harness, action: str
     assert (stats.failed, stats.released) == (1, 0)
 
 
+def test_job_fails_at_once_if_its_retry_would_be_too_late(harness: Harness) -> None:
+    harness.conductor.enqueue(kind="k", project="p", payload='["raise", "empty"]', ttl_seconds=600)
+    stats = harness.burst(make_worker(backoff=[3600]))
+    assert (stats.failed, stats.released) == (1, 0)
+
+
 @pytest.mark.parametrize("attempts, state", [(1, "failed"), (2, "completed")])
 def test_attempts_used_by_crashed_workers_count(harness: Harness, attempts: int, state: str) -> None:
     clock = harness.queue.stop_clock()

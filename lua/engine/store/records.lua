@@ -141,6 +141,11 @@ function Records.deadline(job)
   return job.start_by and Records.has_attempts_left(job) and tonumber(job.start_by)
 end
 
+-- Whether the job's `ttl_seconds` have ended by a time.
+function Records.is_too_late(job, at)
+  return job.start_by and (tonumber(job.start_by) or math.huge) <= at
+end
+
 function Records.is_overdue(ctx, job)
   return (Records.deadline(job) or math.huge) <= ctx.now and Records.is_waiting(ctx, job)
 end

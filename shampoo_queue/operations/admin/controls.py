@@ -172,8 +172,8 @@ class Controls(ProfileOperations):
     def expire(self) -> Operation[int]:
         """Process all due delays and expired leases now, and return how many there were.
 
-        Claims do this themselves, so it never needs to be scheduled. It also fails the jobs that have not
-        started within their `ttl_seconds`, which are not counted.
+        Claims do this themselves, so it never needs to be scheduled. It also fails the waiting jobs whose
+        `ttl_seconds` have ended, which are not counted.
         """
         total = 0
         more = True

@@ -144,10 +144,13 @@ class FinishAndClaimRequest(ScriptRequest):
 
 
 class WorkerRequest(FinishAndClaimRequest):
-    """A worker's call. It needs only the errors of its outcomes, so no results are built."""
+    """A worker's call. An outcome that was recorded as it was sent has None instead of a result, which is cheaper."""
 
-    def build_results(self, statuses: list[str], _meta: Meta) -> list[Any]:
-        return [None] * len(statuses)
+    def build_results(self, statuses: list[str], meta: Meta) -> list[Any]:
+        if "failed" not in statuses:
+            return [None] * len(statuses)
+        results = super().build_results(statuses, meta)
+        return [result if status == "failed" else None for result, status in zip(results, statuses, strict=True)]
 
 
 class ScriptBatch(Batch[ScriptRequest]):

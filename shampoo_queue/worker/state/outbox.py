@@ -11,7 +11,7 @@ import logging
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 
-from shampoo_queue.contract import AttemptError, limit
+from shampoo_queue.contract import AttemptError, JobCompleteResult, limit
 from shampoo_queue.contract.errors import (
     InvalidArgument,
     JobAlreadyTerminal,
@@ -164,13 +164,17 @@ class Outbox:
         self._emit(Log(logging.WARNING, f"cannot store the error of job {lease.claim.job_id}: {problem}"))
         self._pending.append((lease, outcome._replace(reason=reason, error=AttemptError("RequestRejected", reason))))
 
-    def settle(self, batch: Sequence[Pending], replies: Sequence[ToolError | None]) -> None:
-        """Act on the reply to each outcome."""
+    def settle(self, batch: Sequence[Pending], replies: Sequence[JobCompleteResult | ToolError | None]) -> None:
+        """Act on the reply to each outcome. A result means that the server has failed a job instead of releasing it."""
         done = []
-        for (lease, outcome), reply in zip(batch, replies, strict=True):
+        for (lease, sent), reply in zip(batch, replies, strict=True):
+            outcome = sent
             if isinstance(reply, MAYBE_CANCELLED) and outcome.outcome != "stopped":
                 self.confirm_stop(lease)
-            if reply is not None and not self._was_recorded(lease, outcome, reply):
+            if isinstance(reply, JobCompleteResult):
+                outcome = sent._replace(outcome="failed")
+                self._emit(Log(logging.ERROR, f"job {reply.job_id} has failed, because no retry could start in time"))
+            if isinstance(reply, ToolError) and not self._was_recorded(lease, outcome, reply):
                 self._reject(lease, reply)
             elif lease.accepted:
                 lease.accepted = False

@@ -186,6 +186,8 @@ class Jobs(Turns):
         if "error" in fields and not job.has_attempts_left():
             self.coverage["error on the last attempt"] += 1
             return self._record_outcome(job, "failed", fields)
+        if "error" in fields and 0 < job.start_by <= self.now + fields.get("delay", 0):
+            return self._record_outcome(job, "failed", fields | {"reason": "not retried within its ttl_seconds"})
         self._enqueue(job, fields)
         job.was_released = True
         self._store_error(job, fields)
