@@ -36,6 +36,8 @@ T = TypeVar("T")  # what a direct call returns
 R = TypeVar("R")  # the job's result, which differs from T for an async function
 Calls = Iterable[tuple[Any, ...] | Mapping[str, Any]]
 
+TESTING_RETENTION_SECONDS = 3_650 * 86_400
+
 
 class LazyConnection:
     """A blocking and an asyncio client for one queue."""
@@ -89,6 +91,8 @@ class LazyConnection:
         try:
             self.open(AsyncShampoo, environment)
             queue, _ = self.open(Shampoo, environment)
+            for setting in ("keep_jobs_seconds", "keep_failed_seconds"):  # a drain may skip weeks of retries
+                queue.ops.change_setting(setting, TESTING_RETENTION_SECONDS)
             with closing(worker.inline(queue)) as self.inline:
                 yield self.inline
         finally:

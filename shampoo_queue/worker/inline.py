@@ -146,7 +146,7 @@ class InlineWorker:
 
     def _claim_each(self, max_skipped_ms: float, until: str | None) -> Iterator[JobClaimResult]:
         """Yield each job that becomes claimable. The caller runs it."""
-        skips = 0
+        skips = skips_at_last_claim = 0
         while skips <= MAX_SKIPS:
             with self._changed:
                 if self._has_ended(until):
@@ -161,6 +161,9 @@ class InlineWorker:
                 else:
                     return
             if claim:
+                if claim.total_attempts > 1:  # retries come to an end, so their delays do not count
+                    skips = skips_at_last_claim
+                skips_at_last_claim = skips
                 yield claim
         raise RuntimeError(f"jobs are still pending after {MAX_SKIPS} delays: limit the time with drain(seconds)")
 
@@ -171,7 +174,8 @@ class InlineWorker:
 
     def _skip_ahead(self, max_skipped_ms: float) -> bool:
         """Advance the queue's clock to its next timer, and return whether another claim is worth trying."""
-        next_due = float(self._command("HGET", build_key(self._queue.profile, "profile"), "next_due") or inf)
+        timers = self._command("HMGET", build_key(self._queue.profile, "profile"), "next_due", "next_deadline")
+        next_due = min(float(timer or inf) for timer in timers)
         needed_ms = next_due - time.time() * 1000
         if self._running:  # their leases must outlast the skip
             for claim in self._running.values():

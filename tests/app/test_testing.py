@@ -216,3 +216,26 @@ def test_schedules_fire_when_the_time_is_given(app: App, inline: InlineWorker) -
     app.job(kind="k", cron="0 * * * *")(lambda: None)
     assert inline.drain() == []
     assert [job.status for job in inline.drain(3 * 3600)] == ["completed"] * 3
+
+
+def test_weeks_of_retries_neither_stop_a_drain_nor_delete_its_jobs(
+    app: App, inline: InlineWorker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shampoo_queue.worker.inline.MAX_SKIPS", 10)
+
+    @app.job(max_attempts=60)
+    def divide(number: int) -> float:
+        return 1 / number
+
+    divide.enqueue_many([(1,), (0,)])
+    assert [(job.status, job.attempts) for job in inline.drain()] == [("completed", 1), ("failed", 60)]
+
+
+def test_drain_skips_to_a_deadline(app: App, inline: InlineWorker) -> None:
+    @app.job
+    def run() -> None: ...
+
+    parent = run.options(delay_seconds=3600).enqueue()
+    overdue = run.options(after=[parent], ttl_seconds=60).enqueue()
+    cleanup = run.options(after_any=[overdue]).enqueue()
+    assert [job.job_id for job in inline.drain(70)] == [cleanup.job_id]
