@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from typing import Any, NamedTuple, NotRequired, cast, get_type_hints
@@ -204,6 +204,8 @@ class Codec:
 
     def _encode_unannotated(self, value: object) -> Result | Unstored:
         """Store what JSON can hold, such as a list for a tuple. The work is done, and often nobody reads the result."""
+        if isinstance(value, Iterator):  # converting it would use it up, and might never end
+            return Unstored(f"{type(value).__name__} is an iterator: return a list instead")
         try:
             text = self._formats.result.dump(value)
         except Exception as error:

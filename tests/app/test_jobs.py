@@ -123,7 +123,9 @@ def test_unannotated_result_is_stored_as_json_can_hold_it(app: App, value: objec
 
 
 @pytest.mark.parametrize(
-    ("value", "problem"), [([object()], "cannot be converted"), ("x" * 2**20, "limit")], ids=[0, 1]
+    ("value", "problem"),
+    [([object()], "cannot be converted"), ("x" * 2**20, "limit"), (iter([1]), "iterator")],
+    ids=[0, 1, 2],
 )
 def test_job_completes_although_its_unannotated_result_cannot_be_stored(app: App, value: object, problem: str) -> None:
     handle = app.job(kind="loose")(lambda: value).enqueue()
