@@ -38,7 +38,7 @@ return Script.scoped(Index.buffered(function(ctx, job_id, fence, event)
   if event and event ~= '0' and event ~= job.last_event then
     return nil, 'JOB_CHANGED'
   end
-  if Unique.applies(job) and Unique.holder(ctx, job.project, job.kind, job.unique_key) then
+  if Unique.holds_key(job) and Unique.holder(ctx, job.project, job.kind, job.unique_key) then
     return nil, 'UNIQUE_KEY_IN_USE'
   end
   if job.state == 'failed' then -- an exhausted job is unfinished, so it already counts

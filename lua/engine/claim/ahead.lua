@@ -79,8 +79,8 @@ function Ahead.room(ctx, spec, n)
 end
 
 -- Whether a job with these fields may wait. Only a job that has been claimed has a fence.
-function Ahead.admits_job(fence, last_attempt, start_by)
-  return not fence and not start_by and last_attempt > 1
+function Ahead.admits_job(fence, attempt_limit, start_by)
+  return not fence and not start_by and attempt_limit > 1
 end
 
 -- Ends the claim at a job that may not wait, by using up the call's budget of work.

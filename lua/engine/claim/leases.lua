@@ -136,14 +136,14 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   local state, prev, attempts, ready_at, created_at =
     unpack(checked(try_call('HMGET', key, 'state', 'last_event', 'attempts', 'ready_at', 'created_at')))
   local fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at -- the first six imply `attempts`
-  local last_attempt = Limits.attempts
+  local attempt_limit = Limits.attempts
   if attempts then
     fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at = unpack(
       call('HMGET', key, 'fence', 'max_attempts', 'refunded', 'trace', 'expiries', 'start_by', 'watchers', 'changed_at')
     )
-    last_attempt = Records.last_attempt(max_attempts, refunded)
+    attempt_limit = Records.attempt_limit(max_attempts, refunded)
   end
-  if batch.is_ahead and not Ahead.admits_job(fence, last_attempt, start_by) then
+  if batch.is_ahead and not Ahead.admits_job(fence, attempt_limit, start_by) then
     return STAYS
   end
   local payload = checked(try_call('GET', ctx.prefix .. 'payload:' .. job_id))
@@ -156,7 +156,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   end
   local valid = (state == 'queued' or expired) and prev and type(payload) == 'string'
   if valid and attempts then
-    valid = is_count(attempts) and is_count(fence) and NUMBER[attempts] < last_attempt
+    valid = is_count(attempts) and is_count(fence) and NUMBER[attempts] < attempt_limit
   end
   if not valid then
     call('ZREM', Queues.key(ctx, 'expired', queue), job_id)
@@ -199,7 +199,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   local options = has_options and encode_options(max_attempts, refunded, expiries, trace, group, group_limit) or ''
   add_to_batch(batch, queue, job_id, fence, attempts, batch.lease_until_text, options, payload)
   Metrics.add(queue, 'wait', ctx.now - (tonumber(ready_at or changed_at or created_at) or ctx.now))
-  if NUMBER[attempts] < last_attempt then
+  if NUMBER[attempts] < attempt_limit then
     return 'leases'
   end
   if watchers then

@@ -174,7 +174,7 @@ end
 
 local function add_unfinished(ctx, job, add, queue)
   add_as_reader(ctx, job, add)
-  if Unique.applies(job) and not (Records.is_exhausted(ctx, job) or Records.is_overdue(ctx, job)) then
+  if Unique.holds_key(job) and not (Records.is_exhausted(ctx, job) or Records.is_overdue(ctx, job)) then
     -- A newer job keeps a key that it took while this one was in quarantine.
     local holder = Unique.holder(ctx, job.project, job.kind, job.unique_key) or job.id
     add(HASH, Queues.key(ctx, 'unique', queue), job.unique_key, holder)

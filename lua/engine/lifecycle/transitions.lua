@@ -307,7 +307,7 @@ function Transitions.requeue(ctx, job)
   return_to_queue(ctx, job, 'job.requeued', '0', options)
   call('HDEL', job.key, 'expiries', 'refunded')
   local queue = Queues.get(ctx, job.project, job.kind)
-  if Unique.applies(job) then
+  if Unique.holds_key(job) then
     Unique.take(ctx, queue, job.id, job.unique_key)
   end
   if job.state ~= 'failed' then

@@ -103,7 +103,7 @@ end
 -- crash, but may report 19 errors before its last run.
 --
 -- Returns the value of `attempts` at which either counter is used up.
-function Records.last_attempt(max_attempts, refunded)
+function Records.attempt_limit(max_attempts, refunded)
   if not max_attempts then
     return Limits.attempts
   end
@@ -111,7 +111,7 @@ function Records.last_attempt(max_attempts, refunded)
 end
 
 function Records.has_attempts_left(job)
-  return to_count(job.attempts) < Records.last_attempt(job.max_attempts, job.refunded)
+  return to_count(job.attempts) < Records.attempt_limit(job.max_attempts, job.refunded)
 end
 
 -- Whether an error that is reported now adds to `refunded`. After its lease it does not: the job may be exhausted.

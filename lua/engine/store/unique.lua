@@ -13,7 +13,7 @@ local function index_key(ctx, project, kind)
 end
 
 -- Whether a job holds a key for as long as it has not ended. Only a job that has been claimed has a fence.
-function Unique.applies(job)
+function Unique.holds_key(job)
   return job.unique_key and not (job.unique_until == 'started' and job.fence)
 end
 
@@ -26,7 +26,7 @@ function Unique.holder(ctx, project, kind, unique_key)
     and job.project == project
     and job.kind == kind
     and job.unique_key == unique_key
-    and Unique.applies(job)
+    and Unique.holds_key(job)
     and not (Records.is_finished(job) or Records.is_exhausted(ctx, job) or Records.is_overdue(ctx, job))
     and job_id
 end
