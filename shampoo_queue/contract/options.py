@@ -74,7 +74,9 @@ _TABLE = (
         default=1,
         requires="group",
     ),
-    JobOption("unique_key", Name(limit("unique_key")), "no second unfinished job of this kind gets the same key"),
+    JobOption(
+        "unique_key", Name(limit("unique_key")), "while a job of this kind holds the key, no second one is created"
+    ),
     JobOption(
         "unique_until",
         Choice(("finished", "started")),
@@ -119,7 +121,7 @@ class JobOptions(TypedDict, total=False):
         ttl_seconds: No attempt starts later than this after the job is due, not even a retry: the job fails instead.
             From 0.001 to a year. Time spent waiting for other jobs counts. A running attempt is not interrupted.
         max_attempts: How often the job can run, from 1 to 100. Defaults to 5. At most five runs may end without an
-            error to report, as in a crash: the job is then exhausted.
+            error to report, as when its worker is killed: the job is then exhausted.
         group: A concurrency group within the project, up to 300 characters. It can span kinds.
         group_limit: The job is claimed only while its group has fewer live leases than this. Defaults to 1.
         unique_key: Up to 512 characters. While an unfinished job of the same project and kind has this key, that job

@@ -255,7 +255,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         arguments=arguments.JobEnqueueArguments,
         result=results.JobEnqueueResult,
         boundaries="The same as for job_create. The jobs in after must belong to the same project.",
-        lifecycle="The job starts as queued. If an unfinished job of the same project and kind has the unique_key, "
+        lifecycle="The job starts as queued. If an unfinished job of the same project and kind holds the unique_key, "
         "that job is returned with duplicate:true instead.",
         errors=("lane_not_found", "project_mismatch", "job_not_found", "quota_exceeded"),
         events=("job.created", "job.failed"),

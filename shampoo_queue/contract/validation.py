@@ -18,7 +18,7 @@ from shampoo_queue.contract.tools import BY_NAME, TOOLS, Tool
 
 _UNSAFE_CHARACTER = re.compile(r"[^ -~]|[\"'`\\]")
 
-MORE_ATTEMPTS_HINT = "that is the limit for every job; to try for longer, raise Defer, which does not use an attempt"
+MORE_ATTEMPTS_HINT = "to try for longer, raise Defer, which does not use an attempt"
 
 # Our wording for pydantic's error types.
 _RULES = {
