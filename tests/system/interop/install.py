@@ -24,6 +24,7 @@ ENVIRONMENTS = {
     "schemathesis": ("schemathesis.txt",),
     "openapi": ("openapi.txt",),
     "deploy": ("deploy.txt",),
+    "agents": ("agents/package.json", "agents/package-lock.json"),
     "wagtail": ("wagtail.txt",),
 }
 
@@ -44,7 +45,8 @@ def install(name: str) -> None:
     folder = FOLDER / name
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
-    (_install_node if name == "node" else _install_python)(name, folder)
+    is_npm = ENVIRONMENTS[name][0].endswith("package.json")
+    (_install_node if is_npm else _install_python)(name, folder)
     (folder / "installed").write_text(hash_locks(name))
 
 
