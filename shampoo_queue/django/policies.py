@@ -55,14 +55,18 @@ def task_options(**options: Unpack[TaskOptions]) -> Callable[[T], T]:
     ``tasks`` modules: ``task_options(max_attempts=3)(their_task)``. A second call adds to the first.
 
     Raises:
-        ConfigurationError: An option is unknown or invalid, or the decorator is below ``@task``.
+        ConfigurationError: An option is unknown or invalid, the task already has another ``cron``, or the decorator
+            is below ``@task``.
     """
 
     def record(task: Any) -> Any:
         if not any(isinstance(task, api.Task) for api in list_apis()):
             raise ConfigurationError("task_options takes a task: put it above @task")
         path = task.module_path
-        merged = get_task_options(path) | {name: value for name, value in options.items() if value is not None}
+        earlier = get_task_options(path)
+        merged = earlier | {name: value for name, value in options.items() if value is not None}
+        if "cron" in earlier and earlier["cron"] != merged["cron"]:
+            raise ConfigurationError(f"task {path} already has a cron: for another schedule, add a task that calls it")
         try:
             check_task_options(merged)
             if "cron" in merged:

@@ -108,6 +108,13 @@ def test_invalid_option_names_the_task(site: Site, options: Any, message: str) -
         task_options(**options)(site.tasks.fail)
 
 
+def test_second_schedule_does_not_replace_the_first(site: Site) -> None:
+    task_options(cron="0 1 * * *")(site.tasks.declared_elsewhere)
+    task_options(max_attempts=2)(site.tasks.declared_elsewhere)
+    with pytest.raises(ConfigurationError, match="already has a cron"):
+        task_options(cron="30 2 * * 0")(site.tasks.declared_elsewhere)
+
+
 def test_decorator_below_task_is_explained() -> None:
     with pytest.raises(ConfigurationError, match="above @task"):
         task_options(max_attempts=2)(print)
