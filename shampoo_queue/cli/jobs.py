@@ -176,9 +176,8 @@ def failures(status: JobStatus | None, kind: str | None, project: str | None, ev
     """Group retrying, exhausted and failed jobs by kind and error.
 
     Errors that differ only in IDs or numbers are one cause, unless their jobs have different labels, as Django's
-    tasks do. Read a traceback with 'shampoo job show JOB_ID'. Start
-    a group's retrying jobs with 'shampoo job run-now --cause CAUSE', and the others with 'shampoo job retry --cause
-    CAUSE'.
+    tasks do. Read a traceback with 'shampoo job show JOB_ID'. Start a group's retrying jobs with 'shampoo job run-now
+    --cause CAUSE', and the others with 'shampoo job retry --cause CAUSE'.
     """
     queue = inspect()
     with progress() as report:
@@ -202,11 +201,11 @@ def _failures_view(causes: Sequence[Mapping[str, Any]]) -> Iterator[RenderableTy
     """Yield a table in which errors wrap, so that causes and job IDs stay whole."""
     rows = []
     for cause in causes:
-        text = cause["last_error"] or "-"
-        if cause["label"]:
-            text = f"{cause['label']}: {text}"
-        error = render.cell(text)
+        error = render.cell(cause["last_error"] or "-")
         error.truncate(ERROR_PREVIEW_LENGTH, overflow="ellipsis")
+        if cause["label"]:
+            error = render.cell(f"{cause['label']}: ") + error
+            error.overflow = "fold"  # a task's path is one long word, and its end says the most
         if cause["cancelled"]:
             error.append(" (cancelled)", "dim")
         for status in ("retrying", "exhausted"):
