@@ -38,8 +38,14 @@ def check_events_match_calls(entity: Entity) -> Iterator[str]:
         call = calls.get(event.version)
         if call is None:
             yield f"{event.name} by {event.actor} has no call"
-        elif event.name.partition(".")[2] != EVENT_OF_ACTION[call.action] or event.actor != call.client:
+        elif event.name.partition(".")[2] not in _find_possible_events(call) or event.actor != call.client:
             yield f"{event.name} by {event.actor} does not match its call, {call.action} by {call.client}"
+
+
+def _find_possible_events(call: Call) -> tuple[str, ...]:
+    if call.action == "release" and call.options.error:
+        return "released", "failed"  # the model checks that only the last attempt fails the job
+    return (EVENT_OF_ACTION[call.action],)
 
 
 class Phase(NamedTuple):

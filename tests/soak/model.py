@@ -169,6 +169,8 @@ def _use_claim(job: Job, call: Call, now: int) -> tuple[Any, Job]:
         return "lease_expired", job
     if not authorized:
         return "job_not_claimed", job
+    if call.action == "release" and call.options.error and job.attempts >= job.max_attempts:
+        return _finish(job, "failed", now)
     if call.action == "release":
         return _enqueue(job, call, now, job.attempts)
     if not _is_live(job, call, now) and not overrides:

@@ -137,6 +137,12 @@ def run_lane(queue: Shampoo) -> str:
     return lane_id
 
 
+def release_last_attempt_with_error(queue: Shampoo) -> None:
+    client = queue.client("c1")
+    client.enqueue(kind="k", project="p", max_attempts=1)
+    client.release(client.job_claim(), error=AttemptError("ValueError", "bad"))
+
+
 def leave_unfinished_jobs(queue: Shampoo) -> None:
     """Leave 2 exhausted and 30 queued jobs for the cleanup."""
     client = queue.client("c1")
@@ -162,6 +168,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Recording:
     with RecordingQueue.open(url, "recording", directory / "calls.journal") as queue:
         register_principals(queue)
         job_id, lane_id = run_job(queue), run_lane(queue)
+        release_last_attempt_with_error(queue)
         leave_unfinished_jobs(queue)
         assert finish_remaining_jobs(url, "recording", directory) == []
         delete_completed_jobs(queue, job_id)
@@ -171,7 +178,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Recording:
 def test_real_recording_passes(original: Recording) -> None:
     result = original.check()
     assert result.violations == []
-    assert (result.counts["jobs"], result.counts["lanes"], result.counts["rejections"]) == (33, 1, 3)
+    assert (result.counts["jobs"], result.counts["lanes"], result.counts["rejections"]) == (34, 1, 3)
     assert result.counts["deleted_jobs"] == 31
     assert result.counts["empty_claims"] >= 2  # a single claim and a batch
 
