@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from shampoo_queue.conductor.agents import Commands
 from shampoo_queue.conductor.decisions import Decision
 from shampoo_queue.conductor.plan import Plan, Task
@@ -13,7 +15,9 @@ from shampoo_queue.operations.plans import Status
 OUTPUT_BYTES = 8_192
 NOTES_BYTES = 65_536
 APPROVED = "APPROVED"
-DECORATION = " \t*_`#.!\"'"  # of Markdown, and at the end of a sentence
+DECORATION = "[\\s*_`#\"'\N{WHITE HEAVY CHECK MARK}]*"  # Markdown, but not the `>` of a quotation
+APPROVAL = re.compile(f"{DECORATION}(Verdict{DECORATION}:{DECORATION})?{APPROVED}{DECORATION}[.!]?{DECORATION}")
+MAX_APPROVAL_CHARS = 100
 BOOKKEEPING_NOTES = ("task", "submit", "diff", "ticket", "status")  # no agent reads these
 DIFF_CUT = "\n\n[The rest is left out. To see it, run the command in the first line.]"
 
@@ -95,9 +99,9 @@ def _format_title(note: Note) -> str:
 
 
 def is_approval(output: str) -> bool:
-    """Return whether a review ends with a line such as `APPROVED` or `**APPROVED**`."""
-    lines = [line.rstrip(DECORATION).lstrip(DECORATION.replace("!", "")) for line in output.splitlines()]
-    return [line for line in lines if line][-1:] == [APPROVED]
+    """Return whether the last line of a review that has words is `APPROVED`, `**Verdict: APPROVED**` or the like."""
+    lines = [line for line in output.splitlines() if re.search(r"[^\W_]", line)]
+    return any(APPROVAL.fullmatch(line) for line in lines[-1:] if len(line) <= MAX_APPROVAL_CHARS)
 
 
 def format_diff(base: str, tip: str, diff: str) -> str:

@@ -285,14 +285,25 @@ def reviewed(output: str) -> Decision:
 
 
 @pytest.mark.parametrize(
-    "output", ["APPROVED", "Good.\r\nAPPROVED\r\n\n", "**APPROVED**", "## APPROVED.", "```\nAPPROVED\n```"]
+    "output",
+    [
+        "APPROVED",
+        "Good.\r\nAPPROVED\r\n\n",
+        "**APPROVED**",
+        "## APPROVED.",
+        "```\nAPPROVED\n```",
+        "**Verdict:** APPROVED",
+        "\N{WHITE HEAVY CHECK MARK} **APPROVED**\n\n---",
+    ],
 )
 def test_a_review_approves_with_its_last_line(output: str) -> None:
     assert reviewed(output).writes == (Review("L", "approve"),)
 
 
 @pytest.mark.parametrize(
-    "output", ["NOT APPROVED", "APPROVED?", "~~APPROVED~~", "APPROVED\nif you fix it", "x" * 20_000 + "end"], ids=len
+    "output",
+    ["NOT APPROVED", "APPROVED?", "~~APPROVED~~", "> APPROVED", "APPROVED\nif you fix it", "x" * 20_000 + "end"],
+    ids=len,
 )
 def test_any_other_review_is_a_problem_that_fits_in_a_note(output: str) -> None:
     text = problem(reviewed(output))
