@@ -64,7 +64,7 @@ class Conductor:
         self._repository = repository
         self._reader = Reader(client, repository, plan, quorum_id)
         self._failures = Counter[str]()
-        self._obstacles: dict[str, tuple[str, str]] = {}  # by task: Git's message and the remedy
+        self._obstacles: dict[str, tuple[str, str]] = {}  # by task: the message and the remedy
 
     def check(self) -> None:
         """Check the plan against its lanes and its repository, and change nothing. Raises `ConfigurationError`."""
@@ -173,7 +173,8 @@ class Conductor:
                 if obstacle:
                     self._obstacles[task.name] = obstacle
                 elif isinstance(error, errors.QuotaExceeded) and _has_active_job(decided):
-                    del self._failures[task.name]  # the end of that job makes room
+                    del self._failures[task.name]
+                    self._obstacles[task.name] = str(error), "wait for a job of the plan to end, or raise the quota"
                 else:
                     self._count_failure(task, error)
             else:

@@ -14,7 +14,7 @@ from shampoo_queue.conductor.repository import Repository
 from shampoo_queue.conductor.state import Branch, Job, Lane, Snapshot, TaskState
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, JobNotFound
-from shampoo_queue.contract.results import JobInfo, LaneEntry
+from shampoo_queue.contract.results import JobExplainResult, JobInfo, LaneEntry
 from shampoo_queue.contract.text import strip_colors
 
 UNCLAIMED_WARNING_SECONDS = 60
@@ -35,7 +35,7 @@ class Reader:
         self._lanes: dict[str, Lane] = {}
         self._branches: dict[str, str] = {}  # by lane ID, oldest lane first
         self._outdated: set[str] = set()
-        self._warned: set[str] = set()
+        self._warned: set[tuple[str, str]] = set()  # job IDs and reasons
         self._is_first_read = True
         self.errors: dict[str, str] = {}  # see `TaskState.error`
 
@@ -165,12 +165,16 @@ class Reader:
         return output or job.reason or ""
 
     def _warn_if_unclaimed(self, job: JobInfo, now: datetime) -> None:
-        if self._plan.commands:  # the conductor's own workers are running, but they are busy
-            return
         since = max(job.changed_at, job.due_at or job.changed_at)
-        is_late = job.status == "queued" and (now - since).total_seconds() >= UNCLAIMED_WARNING_SECONDS
-        if is_late and job.job_id not in self._warned:
-            self._warned.add(job.job_id)
+        if job.status != "queued" or (now - since).total_seconds() < UNCLAIMED_WARNING_SECONDS:
+            return
+        explanation = JobExplainResult.model_validate(self._client.call("job_explain", {"job_id": job.job_id}))
+        if (job.job_id, explanation.reason) in self._warned or explanation.reason in ("leased", "terminal"):
+            return
+        self._warned.add((job.job_id, explanation.reason))
+        if not explanation.claimable:
+            log.warning("job %s has waited a minute. %s", job.job_id, explanation.message)
+        elif not self._plan.commands:  # the conductor's own workers are running, but they are busy
             log.warning("job %s has waited a minute for a worker of the kind %r", job.job_id, job.kind)
 
     def _read_task(self, task: Task, target: str) -> TaskState:

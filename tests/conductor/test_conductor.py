@@ -247,6 +247,7 @@ def test_a_full_quota_is_waited_out_while_a_job_of_the_plan_holds_it(scene: Scen
         for _ in range(3 * loop.MAX_FAILURES):
             conductor.apply(conductor.decide())
         assert [decision.step for decision in conductor.decide().values()] == ["code", "code"]
+        assert "limit of unfinished jobs" in conductor.decide()["b"].detail
 
         scene.client.cancel(scene.worker.job_claim().job_id)
         scene.client.job_create(kind="other", project="shop")
@@ -294,6 +295,17 @@ def test_a_job_that_no_worker_claims_is_reported_once(
         conductor.decide()
         conductor.decide()
     assert caplog.messages == [f"job {job_id} has waited a minute for a worker of the kind 'code'"]
+
+
+def test_a_job_that_a_pause_holds_back_is_reported(
+    scene: Scene, queue: Queue, clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=lambda write: isinstance(write, Enqueue))
+    queue.shampoo.ops.pause("project", "shop")
+    clock.advance(60)
+    with scene.open():
+        assert "project is paused" in caplog.text
 
 
 def test_a_restart_picks_up_new_tasks_and_rejects_a_changed_prompt(scene: Scene) -> None:
