@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 import tomllib
 from dataclasses import dataclass, replace
@@ -68,9 +69,11 @@ class Plan:
         A step without a command is skipped or manual, as is one that the plan's file turns off.
         """
         suffix = f"{self.name[:MAX_NAME_IN_KIND]}.{quorum_id[:SHORT_ID_LENGTH]}"
+        # A task that has passed one check is checked again if the command changes.
+        check_digest = hashlib.sha256(repr(commands.check).encode()).hexdigest()[:SHORT_ID_LENGTH]
         tasks = []
         for task in self.tasks:
-            check = f"check.{suffix}" if task.check and commands.check else None
+            check = f"check.{suffix}.{check_digest}" if task.check and commands.check else None
             review = f"review.{suffix}" if task.review and commands.review else None
             tasks.append(replace(task, code=f"code.{suffix}", check=check, review=review))
         return replace(self, tasks=tuple(tasks), commands=commands)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.conductor.plan import Plan
+from shampoo_queue.conductor.reader import log
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.processes import list_descendants, send_signal
@@ -59,7 +60,12 @@ class OwnWorkers:
         lane = LaneRecord.model_construct(None, **dict.fromkeys(LaneRecord.model_fields, "") | location)
         try:
             with self._checkouts.open(job, lane, build_environment(job, lane)) as clone:
-                return self._run_check(clone.directory, clone.environment)
+                if not self._run_check(clone.directory, clone.environment):
+                    return False
+                edits = clone.describe_edits()
+                if edits:
+                    log.warning("%s", edits)
+                return not edits
         except Decision as failure:
             raise ConfigurationError(f"repo: {failure.error.message if failure.error else failure}") from None
 

@@ -40,6 +40,7 @@ KEPT_IN_GIT_DIRECTORY = ("HEAD", "index", "objects", "refs", "packed-refs", "log
 BRANCHES_REFSPEC = "+refs/heads/*:refs/remotes/origin/*"
 SHA256_ID_CHARS = 64
 SUBMODULE_MODE = "160000"
+MAX_LISTED_FILES = 10
 
 
 @dataclass(frozen=True)
@@ -174,6 +175,14 @@ class Clone:
         except (GitError, OSError) as error:
             raise _use_attempt(self._job, "PushFailed", "could not push the command's commits", error) from None
         return head
+
+    def describe_edits(self) -> str:
+        """Return why a check that has changed tracked files does not count, or "" if it has not. Raises `GitError`."""
+        paths = self._git.run("diff", "--name-only", "--ignore-submodules", "HEAD", "--").splitlines()
+        if not paths:
+            return ""
+        names = ", ".join(paths[:MAX_LISTED_FILES])
+        return f"the check has changed files that Git tracks: {names}. It must pass without that, so commit its changes"
 
     def _remove_metadata(self) -> None:
         """Remove configuration, hooks, unfinished merges and rebases, stale locks, and links to other repositories."""

@@ -25,7 +25,7 @@ from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
 from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.contract.text import strip_colors
-from shampoo_queue.worker.checkouts import Checkouts
+from shampoo_queue.worker.checkouts import Checkouts, Clone
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Fail, Job, Release, Result
 from shampoo_queue.worker.pools.processes import describe_exit
@@ -36,6 +36,7 @@ from shampoo_queue.worker.worker import Worker
 SETTINGS_VARIABLE = "_SHAMPOO_EXEC"  # passes the `Settings` to the handler processes
 PRIVATE_PREFIXES = ("SHAMPOO_", "_SHAMPOO_", "REDISCLI_AUTH", "CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")
 RESUMED_LABEL = "code"  # any other job, such as a check, must see exactly the commit that it reports
+CHECK_LABEL = "check"
 NOT_RUNNABLE_STATUSES = (126, 127)
 DEFER_SECONDS = 10.0
 TEMPFAIL_SECONDS = 300.0
@@ -95,10 +96,21 @@ def handle(job: Job) -> Result:
         checkouts = Checkouts(**shared["checkouts"])
         with checkouts.open(job, info.lane, environment, resume=info.label == RESUMED_LABEL) as clone:
             result = _run(settings, job, clone.environment, clone.directory)
-            return Result(result.json_text, result_ref=clone.publish(commit=settings.commits))
+            commit = clone.publish(commit=settings.commits)
+            if info.label == CHECK_LABEL:
+                _fail_if_edited(clone, job)
+            return Result(result.json_text, result_ref=commit)
     except (ShampooError, OSError) as error:
         cause = AttemptError("NotStarted", str(error))
         raise Defer(f"not started: {error}", delay_seconds=DEFER_SECONDS, error=cause) from None
+
+
+def _fail_if_edited(clone: Clone, job: Job) -> None:
+    """A check that runs a formatter first, for example, has passed on other files than those of the commit."""
+    reason = clone.describe_edits()
+    if reason:
+        job.log(f"{reason}\n")
+        raise Fail(reason, error=AttemptError("CheckEditedFiles", reason))
 
 
 def _defer_at_usage_limit(run: Run, pattern: str) -> None:

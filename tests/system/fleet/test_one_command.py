@@ -126,3 +126,24 @@ def test_invalid_options_start_nothing(shell: Shell, options: str, message: str)
     terminal = shell.start(f"shampoo conduct search.toml {options}")
     assert terminal.process.wait() == 2 and message in terminal.output
     assert not (shell.folder / "data").exists()
+
+
+def test_check_that_passes_only_by_editing_files_has_failed(shell: Shell) -> None:
+    shell.run("echo good > style; git add style; git commit -qm Style")
+    (shell.repo / "search.toml").write_text(f"rounds = 1\n{ONE_TASK}")
+    terminal = shell.start(f"{COMMAND} --code 'echo bad > style' --check 'echo good > style'")
+    assert terminal.process.wait() == 1 and "The check failed" in terminal.output
+
+    terminal = shell.start(f"{COMMAND} --restart --check 'echo other > style'")
+    assert terminal.process.wait() == 1 and "files that Git tracks: style" in terminal.output
+
+
+def test_changed_check_runs_for_a_task_that_passed_the_old_one(shell: Shell) -> None:
+    (shell.repo / "search.toml").write_text(f"rounds = 1\n{ONE_TASK}")
+    command = "shampoo conduct search.toml --code 'touch a' --check"
+    first = shell.start(f"{command} true")
+    wait_for_step(first, "review", "waiting for a person")
+    first.process.send_signal(signal.SIGTERM)
+    first.process.wait()
+
+    wait_for_step(shell.start(f"{command} false"), "stuck", "The check failed")
