@@ -206,4 +206,5 @@ class Reader:
             markers=repository.find_markers(base, tip),
             is_empty=repository.read_tree(base) == repository.read_tree(tip),
             matches_submission=not lane.submitted or repository.is_clean_merge(tip, lane.submitted, target),
+            has_recorded_base=repository.has_recorded_base(tip),
         )

@@ -29,6 +29,7 @@ SIDES = ("shampoo-branch", "shampoo-incoming")  # the labels of conflict markers
 MARKER_PATTERN = f"^(<+|>+) ({'|'.join(SIDES)}|[0-9a-f]{{40}})"  # version 1.0 labelled them with commit IDs
 IDENTITY_PATTERN = r"^(user|author|committer|gpg)\.|^commit\.gpgsign$"
 SUBJECT_LENGTH = 72
+MAX_LISTED_COMMITS = 20
 CACHE_SIZE = 5_000
 
 
@@ -159,8 +160,17 @@ class Repository:
             return self._find_merge_base(tip, target) or target
         return self._advance_base(base, commit, tip, target)
 
+    def has_recorded_base(self, tip: str) -> bool:
+        """Return whether the tip names its base. Otherwise the base is a guess, which a reset of the target changes."""
+        commit, trailers = self._find_own_commit(tip)
+        return commit == tip and self.contains(tip, trailers.get(BASE_TRAILER, ""))
+
     def _advance_base(self, base: str, before: str, after: str, target: str) -> str:
-        """Return the base after the commits from ``before`` to ``after``, whose author may have merged the target."""
+        """Return the base after somebody's commits from ``before`` to ``after``.
+
+        For example, the base was A, and then an agent merged the target at B. B's changes are not the task's, so B is
+        the new base.
+        """
         if before == after:
             return base
         shared = self._find_merge_base(after, target)
@@ -190,13 +200,20 @@ class Repository:
         if not self.can_merge(tip, submitted):
             return False
         base = self.find_base(tip, target)
-        merge = self._merge(self.find_base(submitted, target), submitted, base, attributes_of=base)
+        merge = self._move_base(submitted, self.find_base(submitted, target), base)
         return not merge.conflicts and merge.tree == self.read_tree(tip)
 
     def _find_merge_base(self, first: str, second: str) -> str:
         return self._git.call("merge-base", first, second).stdout.strip()
 
     # Merging
+
+    def _move_base(self, tip: str, old: str, new: str) -> Merge:
+        """Apply the change between two bases to the tip's tree."""
+        if self.contains(new, old):
+            return self._merge(old, tip, new, attributes_of=new)
+        # `merge=union` keeps the lines of both sides, and so would keep those of a commit that was removed.
+        return self._merge(old, tip, new, attributes_of="")
 
     def _merge(self, ancestor: str, ours: str, theirs: str, *, attributes_of: str) -> Merge:
         """Apply the change from ``ancestor`` to ``theirs`` to the tree of ``ours``."""
@@ -220,11 +237,11 @@ class Repository:
         return self._git.run("commit-tree", self.read_tree(commit), *parents, "-m", commit)
 
     def _check_out_attributes(self, commit: str) -> None:
-        """Git reads settings such as `merge=union` only from the working tree."""
+        """Git reads settings such as `merge=union` only from the working tree. Without a commit, there are none."""
         if commit == self._attributes_of:
             return
         self._git.run("clean", "--quiet", "--force", "-d", "-x")
-        paths = self._git.run("ls-tree", "-r", "-z", "--name-only", commit).split("\0")
+        paths = self._git.run("ls-tree", "-r", "-z", "--name-only", commit).split("\0") if commit else []
         wanted = "\0".join(path for path in paths if path.rpartition("/")[2] == ".gitattributes")
         if wanted:
             options = (f"--source={commit}", "--overlay", "--pathspec-from-file=-", "--pathspec-file-nul")
@@ -239,7 +256,8 @@ class Repository:
 
     def start_branch(self, branch: str, tip: str | None, target: str) -> None:
         """Give a branch the target's files. If it exists, as after `--restart`, its commits remain in its history."""
-        self._commit(branch, tip, target, Merge(self.read_tree(target)), f"Start {branch}", {BASE_TRAILER: target})
+        commit = self._commit(tip, target, Merge(self.read_tree(target)), f"Start {branch}", {BASE_TRAILER: target})
+        self._push(branch, tip, commit)
 
     def merge_result(self, branch: str, tip: str, job_id: str, start: str, result: str, target: str) -> None:
         """Apply what a code job has changed, from its ``start`` to its ``result``, unless that was done before."""
@@ -251,24 +269,36 @@ class Repository:
             ancestor = start
         base = self._advance_base(self.find_base(tip, target), tip, result, target)
         merge = self._merge(ancestor, tip, result, attributes_of=target)
-        self._commit(branch, tip, result, merge, f"Merge job {job_id}", {BASE_TRAILER: base, JOB_TRAILER: job_id})
+        commit = self._commit(tip, result, merge, f"Merge job {job_id}", {BASE_TRAILER: base, JOB_TRAILER: job_id})
+        self._push(branch, tip, commit)
 
     def merge_target(self, branch: str, tip: str, target: str) -> None:
         """Make the target the branch's base, whether it has moved forward or back."""
-        merge = self._merge(self.find_base(tip, target), tip, target, attributes_of=target)
-        self._commit(branch, tip, target, merge, f"Merge {self._plan.target}", {BASE_TRAILER: target})
+        base = self.find_base(tip, target)
+        merge = self._move_base(tip, base, target)
+        subject = f"Merge {self._plan.target}"
+        parent = tip
+        if not self.contains(target, base):
+            subject += f"\n\n{self._describe_removal(base, target)}"
+            # An agent's `git rebase` would replay the removed commits and skip the merge. It replays this commit too.
+            parent = self._git.run("commit-tree", merge.tree, "-p", tip, "-m", "Take out what has left the target")
+        self._push(branch, tip, self._commit(parent, target, merge, subject, {BASE_TRAILER: target}))
 
-    def _commit(
-        self, branch: str, tip: str | None, other: str, merge: Merge, subject: str, trailers: dict[str, str]
-    ) -> None:
-        """Commit a merge on top of the tip, even one with conflicts, and push it."""
+    def _describe_removal(self, base: str, target: str) -> str:
+        options = (f"--max-count={MAX_LISTED_COMMITS}", "--oneline")
+        commits = self._git.run("rev-list", *options, base, f"^{target}", "--")
+        rule = f"Leave out what they added, unless {self._plan.target} still has it"
+        return f"These commits were removed from {self._plan.target}. {rule}:\n{commits}"
+
+    def _commit(self, tip: str | None, other: str, merge: Merge, subject: str, trailers: dict[str, str]) -> str:
+        """Commit a merge on top of the tip, even one with conflicts, and return its ID."""
         lines = [f"{CONFLICT_TRAILER}: {name}" for name in merge.conflicts]
         lines += [f"{key}: {value}" for key, value in trailers.items()]
         message = "\n\n".join(filter(None, [subject, merge.messages, "\n".join(lines)]))
         parents = ["-p", other]
         if tip not in (None, other):
             parents = ["-p", str(tip), *parents]
-        self._push(branch, tip, self._git.run("commit-tree", merge.tree, *parents, stdin=message + "\n"))
+        return self._git.run("commit-tree", merge.tree, *parents, stdin=message + "\n")
 
     def land(self, task: Task, lane_id: str, tip: str, parent: str) -> None:
         """Push the tip's tree to the target as one commit, signed if `commit.gpgSign` is set."""

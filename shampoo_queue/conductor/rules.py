@@ -189,7 +189,10 @@ def report_conflict(context: Context) -> Decision | None:
     if lane.find_jobs("code") and not lane.find_note(f"answer:{lane.revision}"):  # rule 5 has made one of two writes
         return None
     summary = "A merge has conflicts."
-    advice = f"Commit {branch.tip} has the conflicts and their markers. Resolve them, keeping the work of both sides."
+    advice = (
+        f"Commit {branch.tip} has the conflicts and their markers. "
+        f"Resolve them, keeping the task's work and what {context.plan.target} has now."
+    )
     text = texts.keep_start(f"{summary}\n\n{advice}\n\n{branch.conflict}")
     return Decision("problem", summary, (AddNote(lane.lane_id, f"conflict:{lane.revision + 1}", text),))
 
@@ -245,10 +248,12 @@ def run_check(context: Context) -> Decision | None:
     lane = context.lane
     branch = context.branch
     if branch.is_empty:
-        advice = f"The branch has the same files as {context.plan.target}. Only committed changes count."
-        return _problem(lane, "The task has changed nothing.", advice)
+        return _report_empty(context)
     if branch.markers:
         return _problem(lane, "Conflict markers remain.", "\n".join(["Resolve them in:", *branch.markers]))
+    if not branch.has_recorded_base:  # from now on, a commit that is removed from the target also leaves the branch
+        merge = MergeTarget(branch.tip, context.snapshot.target)
+        return Decision("check", f"merging {context.plan.target} into its branch", (merge,))
     if context.task.check is None:
         return None
     job = _find_job_on_tip(context, "check", context.task.check)

@@ -116,6 +116,7 @@ class Branch:
         markers: The files that still have the conflict markers of such a merge.
         is_empty: Whether the tip has the same files as the base.
         matches_submission: Whether its tree is the submitted change, cleanly applied to the base.
+        has_recorded_base: False if the tip is somebody else's commit, which does not name the base.
     """
 
     tip: str
@@ -124,6 +125,7 @@ class Branch:
     markers: tuple[str, ...] = ()
     is_empty: bool = False
     matches_submission: bool = True
+    has_recorded_base: bool = True
 
 
 @dataclass(frozen=True)
