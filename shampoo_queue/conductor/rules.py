@@ -38,6 +38,7 @@ BAD_ENDINGS = {"failed": "failed", "exhausted": "has no attempts left", "damaged
 STATUS_WORDS = {"claimed": "running", "delayed": "deferred until", "retrying": "retrying at"}
 CHECKOUT_ERRORS = ("CheckoutRefused", "CheckoutFailed", "PushFailed")  # these say nothing about the commit
 LIMIT_ERRORS = ("TimeLimitExceeded", "IdleLimitExceeded")
+CHANGED_NOTHING = "The task has changed nothing."
 START_OVER = "rename the task in the plan to start it again, or remove it"
 
 
@@ -223,8 +224,9 @@ def run_code(context: Context) -> Decision | None:
 def _start_code(context: Context) -> Decision:
     """An agent is about to run anyway, so it gets the newest target. Afterwards, a conflict would cost another job."""
     branch = context.branch
-    is_untouched = not (branch.conflict or branch.markers or context.lane.find_jobs("code"))
-    if is_untouched and branch.base != context.snapshot.target:
+    has_conflict = branch.conflict or branch.markers  # a second merge would nest the markers
+    has_earlier_job = context.lane.find_jobs("code")  # of another kind; it may still be working on this tip
+    if branch.base != context.snapshot.target and not (has_conflict or has_earlier_job):
         merge = MergeTarget(branch.tip, context.snapshot.target)
         return Decision("code", f"merging {context.plan.target} into its branch", (merge,))
     return _enqueue(context, "code", context.task.code)
@@ -266,6 +268,21 @@ def run_check(context: Context) -> Decision | None:
     if job.error_type in LIMIT_ERRORS:
         return _problem(lane, f"The check was stopped: {job.last_error}.", texts.keep_end(job.output))
     return _problem(lane, "The check failed.", texts.keep_end(job.output))
+
+
+def _report_empty(context: Context) -> Decision:
+    """The target may have the work already, as after `--restart`. More rounds would then be paid for in vain."""
+    lane = context.lane
+    target = context.plan.target
+    is_repeat = any(note.text.startswith(CHANGED_NOTHING) for note in lane.problems[-1:])
+    has_advice = lane.list_comments(after=f"answer:{lane.revision}")
+    if (is_repeat or lane.review_state == "approved") and not has_advice:
+        remedy = (
+            f"remove the task from the plan if {target} has its work. "
+            f"Otherwise say what is missing: shampoo call lane_note --lane-id {lane.lane_id} --text TEXT"
+        )
+        return _stuck(f"its branch has the same files as {target}", remedy)
+    return _problem(lane, CHANGED_NOTHING, f"The branch has the same files as {target}. Only committed changes count.")
 
 
 def submit(context: Context) -> Decision | None:
@@ -388,9 +405,7 @@ def _finish_replacement(old: Lane, new: Lane) -> Decision:
 
 
 def _report_rejection(lane: Lane) -> Decision:
-    submission = lane.find_note(f"submit:{lane.revision}")
-    assert submission
-    comments = [texts.quote(note) for note in lane.notes if note.number > submission.number and not note.key]
+    comments = [texts.quote(note) for note in lane.list_comments(after=f"submit:{lane.revision}")]
     if not comments:
         remedy = f"shampoo call lane_note --lane-id {lane.lane_id} --text TEXT"
         return Decision("review", "rejected; waiting for a note that says what to change", remedy=remedy)
@@ -398,8 +413,13 @@ def _report_rejection(lane: Lane) -> Decision:
 
 
 def _find_jobs(lane: Lane, step: str, kind: str) -> list[Job]:
-    """Return a step's jobs. If its kind has changed, the earlier one may have no worker, so only what ran counts."""
-    return [job for job in lane.find_jobs(step) if job.kind == kind or job.status in ("claimed", "completed")]
+    """Return the jobs of a step that count, given that its kind may have changed between two runs."""
+    jobs = lane.find_jobs(step)
+    jobs = [job for job in jobs if not job.cancelled or job is jobs[-1]]  # the conductor has replaced the others
+    if step == "check":  # another kind is another check
+        return [job for job in jobs if job.kind == kind]
+    # The earlier kind may have no worker, but what an agent has begun is kept.
+    return [job for job in jobs if job.kind == kind or job.status in ("claimed", "completed")]
 
 
 def _find_job_on_tip(context: Context, step: str, kind: str) -> Job | None:

@@ -22,7 +22,8 @@ class Job:
         last_error: A summary of why it failed or is back in the queue.
         error_type: The type of its last error, if it has failed.
         due_at: When it is due, if it is deferred or retrying.
-        is_old: Whether it had completed before this conductor started.
+        is_old: Whether it had completed before this conductor started. A person may have repaired the workers since,
+            so such a job does not count towards `rules.MAX_RUNS_PER_TIP`.
     """
 
     job_id: str
@@ -91,6 +92,12 @@ class Lane:
     def list_notes(self, name: str) -> list[Note]:
         """Return the notes with keys such as `problem:1` and `problem:2`."""
         return [note for note in self.notes if note.key.startswith(f"{name}:")]
+
+    def list_comments(self, after: str) -> list[Note]:
+        """Return the notes without a key, which people write, that follow the note with the key ``after``."""
+        start = self.find_note(after)
+        assert start
+        return [note for note in self.notes if note.number > start.number and not note.key]
 
     def find_note(self, key: str) -> Note | None:
         """Return the note that has this key."""

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue.conductor import conductor as loop
-from shampoo_queue.conductor.decisions import Land, Review, Write
+from shampoo_queue.conductor.decisions import Enqueue, Land, Review, Write
 from shampoo_queue.contract.errors import ConfigurationError
 from tests.conductor.helpers import Scene, git
 from tests.support.programs import require
@@ -197,3 +197,101 @@ def test_a_commit_has_the_identity_and_signature_of_the_repository(scene: Scene)
 
     commit = git(scene.repo, "cat-file", "commit", "plan")
     assert "<ada@work.example>" in commit and "gpgsig" in commit
+
+
+@pytest.mark.parametrize("attributes", ["", "CHANGES merge=union"])
+def test_a_removed_line_next_to_the_tasks_own_does_not_come_back(scene: Scene, attributes: str) -> None:
+    def code(_task: str, payload: str) -> None:
+        is_told = "Leave out what they added" in payload
+        scene.write("CHANGES", "- 0\n- a" if is_told else "- 0\n- secret\n- a")
+
+    scene.push("main", ".gitattributes", attributes)
+    scene.push("main", "CHANGES", "- 0")
+    git(scene.repo, "branch", "plan", "main")
+    scene.push("plan", "CHANGES", "- 0\n- secret")
+    scene.code = code
+    scene.set_plan("a")
+    scene.conduct(stop_after=is_approval)
+    reset_target(scene)
+
+    assert scene.finish() == {"a": "merged"}
+    assert git(scene.repo, "show", "plan:CHANGES") == "- 0\n- a"
+
+
+@pytest.mark.parametrize("is_squashed", [False, True])
+def test_a_removed_commit_leaves_a_branch_that_a_person_has_updated(scene: Scene, is_squashed: bool) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=lambda write: isinstance(write, Enqueue) and write.step == "check")
+    scene.push("plan", "mistake.txt", "secret")
+    git(scene.work, "checkout", "-q", "--detach", "lanes/plan/a")
+    git(scene.work, "merge", "-q", "--no-edit", "plan")
+    if is_squashed:
+        git(scene.work, "reset", "--soft", "plan")
+        scene.commit()
+    git(scene.work, "branch", "--force", "lanes/plan/a")
+    scene.conduct(stop_after=is_approval)
+    reset_target(scene)
+
+    assert scene.finish() == {"a": "merged"}
+    assert scene.files() == ["a.txt"]
+
+
+def test_an_agents_rebase_does_not_replay_a_removed_commit(scene: Scene) -> None:
+    def review(_task: str) -> str:
+        if "Rebase it" in scene.payloads[-1]:
+            return "APPROVED"
+        reset_target(scene)
+        scene.push("plan", "other.txt", "other")
+        return "Rebase it."
+
+    def code(_task: str, payload: str) -> None:
+        if "Rebase it" in payload:
+            git(scene.work, "rebase", "-q", "plan")
+        scene.write("a.txt", payload)
+
+    git(scene.repo, "branch", "plan", "main")
+    scene.push("plan", "mistake.txt", "secret")
+    scene.code = code
+    scene.review = review
+    scene.set_plan("a")
+
+    assert scene.finish() == {"a": "merged"}
+    assert scene.files() == ["a.txt", "other.txt"]
+
+
+def test_a_check_of_another_kind_does_not_count(scene: Scene) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=is_approval)
+    scene.set_plan("a", settings='check = "strict"\nrounds = 1')
+    scene.check = lambda: False
+
+    assert scene.finish() == {"a": "stuck"}
+    assert scene.files() == []
+
+
+def test_a_task_goes_on_after_its_kind_was_changed_and_changed_back(scene: Scene) -> None:
+    for settings in ("", 'code = "other"'):
+        scene.set_plan("a", settings=settings)
+        scene.conduct(stop_after=lambda write: isinstance(write, Enqueue))
+    scene.set_plan("a")
+
+    assert scene.finish() == {"a": "merged"}
+
+
+def test_work_that_a_person_has_merged_is_not_done_again(scene: Scene) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=is_approval)
+    reset_target(scene, "lanes/plan/a")
+
+    assert scene.finish() == {"a": "stuck"}
+    assert scene.runs.count(("a", "code")) == 1
+
+
+def test_a_task_that_changes_nothing_twice_is_stuck_until_it_gets_a_note(scene: Scene) -> None:
+    scene.code = lambda _task, payload: scene.write("a.txt", "a") if "Create a.txt" in payload else None
+    scene.set_plan("a")
+    assert scene.finish() == {"a": "stuck"}
+    assert scene.runs == [("a", "code")] * 2
+
+    scene.client.lane_note(lane_id=scene.lanes()[0].lane_id, text="Create a.txt.")
+    assert scene.finish() == {"a": "merged"}
