@@ -59,6 +59,16 @@ function Registry.add_member(ctx, record, member)
   end
 end
 
+-- `conductor` is '1' or '0'.
+function Registry.add_principal(ctx, client_id, conductor, grants)
+  local event = { to = conductor == '1' and 'conductor' or 'live' }
+  local principal =
+    Registry.create(ctx, 'principal', client_id, 'added', event, 'state', 'live', 'conductor', conductor)
+  for _, project in ipairs(grants) do
+    Registry.add_member(ctx, principal, project)
+  end
+end
+
 function Registry.remove_member(ctx, record, member)
   if record.family == 'principal' then
     Registry.update(ctx, record, 'revoked', { project = member })

@@ -27,11 +27,6 @@ return Script.registry(function(ctx, client_id, conductor, ...)
     return nil, 'PRINCIPAL_EXISTS'
   end
 
-  local event = { to = conductor == '1' and 'conductor' or 'live' }
-  local principal =
-    Registry.create(ctx, 'principal', client_id, 'added', event, 'state', 'live', 'conductor', conductor)
-  for _, project in ipairs(grants) do
-    Registry.add_member(ctx, principal, project)
-  end
+  Registry.add_principal(ctx, client_id, conductor, grants)
   return 'written'
 end)

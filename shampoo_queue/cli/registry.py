@@ -15,7 +15,8 @@ from shampoo_queue.cli.base import Command, Group, current
 from shampoo_queue.cli.options import caller_options, connect, duration
 from shampoo_queue.cli.output import emit, emit_list
 from shampoo_queue.client import Registry, Shampoo
-from shampoo_queue.contract.errors import CallError, Unauthenticated
+from shampoo_queue.client.environment import DEFAULT_NAME
+from shampoo_queue.contract.errors import CallError, Unauthenticated, UnknownPrincipal
 from shampoo_queue.contract.tokens import SCOPES, TokenScope
 from shampoo_queue.operations.admin.registry import IssuedToken
 
@@ -51,6 +52,8 @@ def init(project: str | None, worker_only: bool, issue_token: bool) -> None:
 
     Applications and workers with the same environment then need no further configuration. It is safe to repeat, and
     only ever adds rights. With --issue-token, each run issues another token.
+
+    A profile without any principal does not need it: the first call sets up the principal 'default'.
     """
     current().project = project
     queue = connect()
@@ -156,7 +159,15 @@ def token_issue(principal: str, scope: TokenScope, expires: int | None) -> None:
     Prints the token to stdout and its details to stderr, or both as one object with --json.
     """
     queue = connect()
-    _print_token(queue, queue.registry.issue_token(principal, scope=scope, expires_seconds=expires))
+    issue = partial(queue.registry.issue_token, principal, scope=scope, expires_seconds=expires)
+    try:
+        issued = issue()
+    except UnknownPrincipal:
+        if principal != DEFAULT_NAME:
+            raise
+        queue.execute(queue.default_principal.set_up())
+        issued = issue()
+    _print_token(queue, issued)
 
 
 @token.command("rotate")

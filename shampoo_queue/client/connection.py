@@ -3,26 +3,21 @@
 from __future__ import annotations
 
 import getpass
-import shlex
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable
 from functools import cached_property
 from importlib.util import find_spec
-from itertools import zip_longest
 from types import EllipsisType
 from typing import Any, Generic, Self, TypeVar
 
 from shampoo_queue.client.binding import Async, Blocking, Method
 from shampoo_queue.client.clients import AsyncClient, AsyncOps, AsyncRegistry, Client, Ops, Registry
-from shampoo_queue.client.environment import DEFAULT_NAME, LOCAL_SCHEMES, REMOTE_SCHEMES, Environment, read_url
+from shampoo_queue.client.environment import DEFAULT_NAME, REMOTE_SCHEMES, Environment, read_url
+from shampoo_queue.client.setup import DefaultPrincipal
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import (
     ConfigurationError,
-    Denied,
     EngineError,
     InvalidArgument,
-    NotDurable,
-    Unauthenticated,
     Unavailable,
 )
 from shampoo_queue.contract.option_types import to_seconds
@@ -32,7 +27,6 @@ from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks, Hook
 from shampoo_queue.operations.calls.remote import IDENTIFY
 from shampoo_queue.operations.queries.history import events_after
-from shampoo_queue.operations.queries.records import list_grants
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Operation, RemoteCall, T
 from shampoo_queue.transport.async_io import AsyncTransport
@@ -74,7 +68,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         self.enqueue_hooks = EnqueueHooks()
         level = DurabilityLevel.parse(environment.durability, environment.durability_seconds)
         self._environment = environment
-        self._url_is_explicit = isinstance(target, str)
+        is_url_explicit = isinstance(target, str)
         if target is None:
             target = read_url()
         self.remote = _is_remote(target)
@@ -88,10 +82,16 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             self._transport = self.transport = self._transport_type(target, profile, retry_seconds, level)
             self.warnings = self.transport.warnings
             self.rollbacks = self.transport.rollbacks
+            self.default_principal = DefaultPrincipal(
+                self.transport,
+                RegistryOperations(self.operator, profile),
+                self.principal,
+                self.project,
+                is_named=environment.principal is not None,
+                shows_url=is_url_explicit,
+            )
         self.url = self._transport.url
         self.in_memory = not self.remote and self.transport.route.in_memory
-        self._has_local_principal = environment.principal is None and self.url.startswith(LOCAL_SCHEMES)
-        self._local_grants: set[str] = set()
         if isinstance(self, Blocking):
             run_blocking(self._start())
 
@@ -192,24 +192,24 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         Args:
             principal: The principal. The server checks it on every call, not here. Defaults to `principal`. If none
                 is configured, the first call on `embedded://` or `memory://` registers it, with access to all jobs.
+                On another server, it is registered as by `shampoo init` if the profile has no principal at all.
             holder: The name of this process in the history. Defaults to SHAMPOO_HOLDER, or else `host/pid`.
         """
         if holder is None:
             holder = self._environment.holder
         # The default is not None, so that an application's missing user ID cannot select the default principal.
-        if principal is not ...:
-            caller = Caller(principal, holder, remote=self.remote)
-            caller.project = self._environment.project
-            caller.enqueue_hooks = self.enqueue_hooks
-            return self._client_type(caller, self.execute)
-        caller = Caller(self.principal, holder, remote=self.remote)
-        caller.project = self.project
+        caller = Caller(self.principal if principal is ... else principal, holder, remote=self.remote)
+        caller.location = self.url if self.remote else f"profile {self.profile} on {self.url}"
         caller.enqueue_hooks = self.enqueue_hooks
+        if principal is not ...:
+            caller.project = self._environment.project
+            return self._client_type(caller, self.execute)
+        caller.project = self.project
         if not self.remote:
             # A forgotten URL must not give a token's holder the rights of the default principal.
             if self._environment.token and self._environment.principal is None and not self.in_memory:
                 raise ConfigurationError("a token needs the https:// URL of a `shampoo serve`: set SHAMPOO_URL to it")
-            caller.with_setup = self._with_setup
+            caller.with_setup = self.default_principal.wrap
         return self._client_type(caller, self.execute)
 
     def on_enqueue(self, hook: Hook) -> Hook:
@@ -231,54 +231,6 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
     def _execute_fully(self, operation: Operation[Any]) -> Any:
         """Run every step of an operation before reporting a durability timeout."""
         return self.execute(defer_not_durable(operation))
-
-    def _with_setup(self, operation: Operation[T], projects: Sequence[object] = ()) -> Operation[T]:
-        """Run an operation of the default client: set up a local queue first, and explain missing rights.
-
-        `projects` has the project of each entry that the operation creates, not yet validated.
-        """
-        if self._has_local_principal:
-            if not self._local_grants:
-                yield from self._grant_locally({self.project, "", "*"})
-            for name in projects:
-                if isinstance(name, str) and name not in self._local_grants:
-                    yield from self._grant_locally({name})
-        try:
-            result = yield from operation
-        except (Unauthenticated, Denied) as error:
-            self._suggest_init(error, projects[0] if projects else None)
-            raise
-        if isinstance(result, list):
-            for item, project in zip_longest(result, projects):
-                if isinstance(item, (Unauthenticated, Denied)):
-                    self._suggest_init(item, project)
-        return result
-
-    def _grant_locally(self, grants: set[str]) -> Operation[None]:
-        missing = grants
-        with suppress(NotDurable, InvalidArgument):  # the operation that follows reports these itself
-            with suppress(Unauthenticated):  # Reading first also works while the profile is paused or full.
-                missing = grants - set((yield from list_grants(Caller(self.principal))))
-            if missing:
-                ensure = RegistryOperations(self.operator, self.profile).ensure_principal
-                yield from defer_not_durable(ensure(self.principal, conductor=True, grants=sorted(missing)))
-        self._local_grants |= grants
-
-    def _suggest_init(self, error: Unauthenticated | Denied, project: object) -> None:
-        if not isinstance(project, str):
-            # Only the server knows the project of a job or lane, and an operation that creates has added its own hint.
-            if isinstance(error, Denied) or "shampoo init" in error.message:
-                return
-            project = self.project
-        command = ["shampoo", "init"]
-        if self._url_is_explicit:
-            command += ["--url", self.url]
-        for option, name in (("--profile", self.profile), ("--as", self.principal), ("--project", project)):
-            command += [option, name]
-        problem = "lacks the role or grant" if isinstance(error, Denied) else "is unknown or disabled"
-        hint = f"principal {safe_name(self.principal)} {problem}; to set it up, run: {shlex.join(command)}"
-        error.message = f"{error.base_message}: {hint}"
-        error.args = (error.message,)
 
 
 class Shampoo(Connection[Client, Registry, Ops], Blocking):

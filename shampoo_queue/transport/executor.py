@@ -24,6 +24,7 @@ from shampoo_queue.storage.codec import decode_hash, decode_int, decode_server
 from shampoo_queue.storage.commands import (
     BlockingPop,
     Command,
+    Operation,
     RedisRequest,
     RemoteCall,
     ScriptCall,
@@ -89,6 +90,11 @@ class RedisTransport(Transport):
         except (RedisError, OSError, EngineError, Unavailable) as failure:
             log.debug("%s is still unreachable: %s", self.url, failure)
         await self._finish_search()
+
+    def note_newest_event(self) -> Operation[None]:
+        """Let this client notice a later loss of the events so far, even if it connected before the first."""
+        known = self._detector.position
+        self._detector.advance(known, (yield Command(self._detector.read_newest, optional=True)))
 
     def create_pipeline(self, calls: list[Call]) -> Pipeline:
         """Return one attempt at these calls."""

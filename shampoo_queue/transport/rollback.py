@@ -115,7 +115,7 @@ class RollbackDetector:
         lost = known.sequence - current.sequence if current.sequence < known.sequence else None
         loss = Rollback(self._profile, known.sequence, current.sequence, lost, known.epoch, current.epoch, time.time())
         self.rollbacks.append(loss)
-        log.warning("rollback detected, a failover or restore lost acknowledged writes: %s", loss)
+        log.warning("rollback detected: acknowledged data is gone after a failover, restore or restart: %s", loss)
 
     def advance(self, known: Position, reply: Any) -> None:
         """Record the reply to `read_newest`. ``known`` is the position before that command was sent."""

@@ -97,7 +97,7 @@ class Scripting:
 
     def _encode(self, request: ScriptCall, command: tuple[str, str]) -> bytes:
         # Profiles share the script cache, so a new one may never see NOSCRIPT. But it always needs a principal.
-        if request.script == "principal_add" and command[0] == "EVALSHA":
+        if request.script in ("principal_add", "principal_add_first") and command[0] == "EVALSHA":
             self._request_cli(as_function=False)
         try:
             return pack_command((*command, *self._keys, *request.arguments))

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import shlex
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
-from shampoo_queue import App, AsyncShampoo, Shampoo
+from shampoo_queue import App, AsyncShampoo, Client, Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, Denied, Unauthenticated
 from tests.support.cli import Cli
 from tests.support.queue import Queue
@@ -47,12 +48,77 @@ def test_racing_connections_set_up_one_local_principal(queue: Queue) -> None:
     assert len(queue.shampoo.registry.principals()) == 1
 
 
-def test_shared_server_needs_the_init_command_that_the_error_names(queue: Queue) -> None:
-    cli, url = Cli(queue), f"unix://{queue.connection_options['path']}"
-    with Shampoo.connect(url, profile=queue.profile, project="my shop") as shampoo:
+def connect_as_to_a_shared_server(queue: Queue, **options: Any) -> Shampoo:
+    return Shampoo.connect(f"unix://{queue.connection_options['path']}", profile=queue.profile, **options)
+
+
+def describe_principals(queue: Queue) -> list[tuple[str, bool, tuple[str, ...]]]:
+    return [(each.name, each.conductor, each.grants) for each in queue.shampoo.registry.principals()]
+
+
+FIRST_CALLS: dict[str, Callable[[Client], object]] = {
+    "single": lambda client: client.enqueue(kind="k"),
+    "batch": lambda client: [created.job_id for created in cast(Any, client.create_many([{"kind": "k"}] * 1500))],
+    "claim": lambda client: client.job_claim(),
+    "query": lambda client: client.lane_list(),
+}
+
+
+@pytest.mark.parametrize("call", FIRST_CALLS)
+def test_first_call_sets_up_a_profile_without_principals(
+    queue: Queue, call: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with connect_as_to_a_shared_server(queue, project="shop") as shampoo:
+        shampoo.ops.status()
+        assert describe_principals(queue) == []
+        FIRST_CALLS[call](shampoo.client())
+
+    assert describe_principals(queue) == [("default", True, ("shop",))]
+    assert f"set up the new profile {queue.profile}" in caplog.text and "gone" not in caplog.text
+    assert queue.shampoo.ops.status().jobs["queued"] == {"single": 1, "batch": 1500}.get(call, 0)
+
+
+def test_racing_first_calls_all_succeed(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
+    def create(_number: int) -> str:
+        with connect_as_to_a_shared_server(queue) as shampoo:
+            return shampoo.client().enqueue(kind="k").job_id
+
+    with ThreadPoolExecutor(8) as executor:
+        assert len(set(executor.map(create, range(8)))) == 8
+    assert caplog.text.count("set up the new profile") == 1
+
+
+def test_named_principal_is_never_set_up(queue: Queue) -> None:
+    with connect_as_to_a_shared_server(queue, principal="default") as shampoo:
+        for client in (shampoo.client(), shampoo.client("default")):
+            with pytest.raises(Unauthenticated):
+                client.enqueue(kind="k")
+    assert describe_principals(queue) == []
+
+
+def test_first_call_cannot_grant_itself_every_project(queue: Queue) -> None:
+    with connect_as_to_a_shared_server(queue) as shampoo:
+        shampoo.client().create_many([{"kind": "k", "project": project} for project in ("*", "shop", "x" * 999)])
+    assert describe_principals(queue) == [("default", True, ("default", "shop"))]
+
+
+def test_token_for_the_default_principal_sets_it_up(queue: Queue) -> None:
+    cli = Cli(queue)
+    url = f"unix://{queue.connection_options['path']}"
+    assert cli.run("token", "issue", "other", "--url", url).status == 1
+    assert describe_principals(queue) == []
+    assert cli.run("token", "issue", "default", "--url", url).status == 0
+    assert describe_principals(queue) == [("default", True, ("default",))]
+
+
+def test_profile_with_a_principal_needs_the_init_command_that_the_error_names(queue: Queue) -> None:
+    cli = Cli(queue)
+    queue.shampoo.registry.add_principal("web")
+    queue.shampoo.registry.disable_principal("web")
+    with connect_as_to_a_shared_server(queue, project="my shop") as shampoo:
         client = shampoo.client()
         assert "shampoo init" in str(client.create_many([{"kind": "k"}])[0])
-        assert not shampoo.registry.principals()
+        assert len(shampoo.registry.principals()) == 1
         cli.done("init", "--project", "my shop", "--worker-only")
         with pytest.raises(Denied) as caught:
             client.enqueue(kind="k")

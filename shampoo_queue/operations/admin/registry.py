@@ -96,6 +96,11 @@ class RegistryOperations(ProfileOperations):
         projects = _check_names("grant", grants, limit("grants"), empty=True)
         return self._change("principal_add", check_name("principal", principal), role, *projects)
 
+    def add_first_principal(self, principal: str, grants: list[str]) -> Operation[bool]:
+        """Register a conductor if the profile has no principal at all, and return whether it had none."""
+        projects = _check_names("grant", grants, limit("grants"), empty=True)
+        return self._change("principal_add_first", check_name("principal", principal), *projects)
+
     def ensure_principal(self, principal: str, *, conductor: bool, grants: list[str]) -> Operation[bool]:
         """Register a principal, or add the role and grants that it lacks. Return whether anything changed.
 

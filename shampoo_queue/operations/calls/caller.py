@@ -47,6 +47,7 @@ class Caller:
         self, client_id: Any, holder: str | None = None, ids: RequestIds | None = None, remote: bool = False
     ) -> None:
         self.remote = remote
+        self.location = ""  # the profile and the server without its password, for messages
         self.project: str | None = None  # the project for a new job that has neither a project nor a lane
         # Wraps an operation, given the projects that it creates in. The default client uses it to get grants on a local
         # queue and to explain missing rights.

@@ -1,0 +1,214 @@
+"""The principal of a connection's default client: when it is registered, and what to say when it lacks a right.
+
+If the user names no principal, it is `default`. On `embedded://` and `memory://` it gets each grant that it needs. On
+another server it is registered only if the profile has no principal at all, as on a new Redis or one that has lost its
+data. Nothing is checked in advance there: the first call is rejected, and is sent again after the set-up.
+"""
+
+from __future__ import annotations
+
+import logging
+import shlex
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import zip_longest
+from typing import Any
+
+from shampoo_queue.client.environment import LOCAL_SCHEMES
+from shampoo_queue.contract import limit, safe_name
+from shampoo_queue.contract.errors import (
+    Denied,
+    InvalidArgument,
+    NotDurable,
+    ShampooError,
+    Unauthenticated,
+    Unavailable,
+)
+from shampoo_queue.operations.admin.registry import RegistryOperations
+from shampoo_queue.operations.calls.arguments import check_name
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.queries.records import list_grants
+from shampoo_queue.storage.commands import Operation, ScriptCall, Step, Stream, T
+from shampoo_queue.transport.durability import defer_not_durable
+from shampoo_queue.transport.executor import RedisTransport
+
+log = logging.getLogger("shampoo_queue")
+
+
+@dataclass
+class DefaultPrincipal:
+    """Wraps the operations of a default client that has direct access to Redis.
+
+    Attributes:
+        project: The connection's default project.
+        is_named: Whether the user has chosen the principal. Such a one is never registered here.
+        shows_url: Whether a suggested command needs `--url`, because the URL is not from the environment.
+    """
+
+    transport: RedisTransport
+    registry: RegistryOperations
+    name: str
+    project: str
+    is_named: bool
+    shows_url: bool
+    _projects: set[str] = field(default_factory=set)  # those that the connection has created in
+    _local_grants: set[str] = field(default_factory=set)
+    _was_accepted: bool = False
+
+    @property
+    def _is_local(self) -> bool:
+        return not self.is_named and self.transport.url.startswith(LOCAL_SCHEMES)
+
+    def wrap(self, operation: Operation[T], projects: Sequence[object] = ()) -> Operation[T]:
+        """Run an operation. `projects` has the project of each entry that it creates, not yet validated."""
+        if not self.is_named:
+            yield from self._note_projects(projects)
+            operation = _drive(operation, self._send)
+        try:
+            result = yield from operation
+        except (Unauthenticated, Denied) as error:
+            self._suggest_init(error, projects[0] if projects else None)
+            raise
+        if isinstance(result, list):
+            for item, project in zip_longest(result, projects):
+                if isinstance(item, (Unauthenticated, Denied)):
+                    self._suggest_init(item, project)
+        return result
+
+    def set_up(self) -> Operation[None]:
+        """Register the principal if the rule at the top allows that. Raises `Unavailable` during an outage."""
+        if self.is_named:
+            return
+        grants = sorted(self._projects | {self.project})
+        if self._is_local:
+            self._local_grants.clear()
+            yield from self._grant_locally({*grants, "", "*"})
+            return
+        try:
+            is_new = yield from self.registry.add_first_principal(self.name, grants)
+        except NotDurable:  # the call that follows reports this itself
+            is_new = True
+        except InvalidArgument:  # as it does an invalid project
+            return
+        except Unavailable as error:
+            if error.retryable:
+                raise
+            return  # an ACL forbids it, so the call's error will name `shampoo init`
+        yield from self.transport.note_newest_event()
+        if is_new:
+            self._log_set_up(grants)
+
+    def _log_set_up(self, grants: list[str]) -> None:
+        where = f"profile {self.transport.profile} on {self.transport.url}"
+        if self._was_accepted:
+            log.warning("%s is empty again: its data is gone, with all its jobs. Does Redis keep it on disk?", where)
+        projects = ", ".join(map(safe_name, grants))
+        log.warning("set up the new %s: principal %s can create and run the jobs of %s", where, self.name, projects)
+
+    def _note_projects(self, projects: Sequence[object]) -> Operation[None]:
+        for name in projects:
+            if isinstance(name, str) and name not in self._projects and self._can_grant(name):
+                self._projects.add(name)
+        if not self._is_local:
+            return
+        if not self._local_grants:
+            yield from self._grant_locally({self.project, "", "*"})
+        for name in projects:
+            if isinstance(name, str) and name not in self._local_grants:
+                yield from self._grant_locally({name})
+
+    def _can_grant(self, project: str) -> bool:
+        try:
+            check_name("project", project, empty=True)
+        except InvalidArgument:
+            return False
+        return project != "*" and len(self._projects) + len((self.project, "", "*")) < limit("grants")
+
+    def _grant_locally(self, grants: set[str]) -> Operation[None]:
+        missing = grants
+        with suppress(NotDurable, InvalidArgument):  # the operation that follows reports these itself
+            with suppress(Unauthenticated):  # Reading first also works while the profile is paused or full.
+                missing = grants - set((yield from list_grants(Caller(self.name))))
+            if missing:
+                ensure = self.registry.ensure_principal(self.name, conductor=True, grants=sorted(missing))
+                yield from defer_not_durable(ensure)
+        self._local_grants |= grants
+
+    def _send(self, step: Step) -> Operation[Any]:
+        """Send a step. A rejected call has changed nothing, so it can be sent again after the set-up."""
+        if isinstance(step, (list, Stream)):
+            return (yield from self._send_pipeline(step))
+        try:
+            reply = yield step
+        except Unauthenticated:
+            yield from self.set_up()
+            reply = yield step
+        if isinstance(step, ScriptCall):
+            self._was_accepted = True
+        return reply
+
+    def _send_pipeline(self, step: list[Any] | Stream) -> Operation[list[Any]]:
+        requests: list[Any] = []
+        if isinstance(step, Stream):
+            replies = yield Stream(_copy_to(requests, step.calls))
+        else:
+            requests = step
+            replies = yield step
+        rejected = [index for index, reply in enumerate(replies) if isinstance(reply, Unauthenticated)]
+        if rejected:
+            try:
+                yield from self.set_up()
+            except ShampooError as error:
+                second_replies = [error] * len(rejected)
+            else:
+                second_replies = yield [requests[index] for index in rejected]
+            for index, reply in zip(rejected, second_replies, strict=True):
+                replies[index] = reply
+        if any(isinstance(reply, list) for reply in replies):
+            self._was_accepted = True
+        return list(replies)
+
+    def format_init(self, project: str) -> str:
+        """Return the command that gives the principal every right in a project."""
+        command = ["shampoo", "init"]
+        if self.shows_url:
+            command += ["--url", self.transport.url]
+        for option, name in (("--profile", self.transport.profile), ("--as", self.name), ("--project", project)):
+            command += [option, name]
+        return shlex.join(command)
+
+    def _suggest_init(self, error: Unauthenticated | Denied, project: object) -> None:
+        if not isinstance(project, str):
+            # Only the server knows the project of a job or lane, and an operation that creates has added its own hint.
+            if isinstance(error, Denied) or "shampoo init" in error.message:
+                return
+            project = self.project
+        problem = "lacks the role or grant" if isinstance(error, Denied) else "is unknown or disabled"
+        hint = f"principal {safe_name(self.name)} {problem}; to set it up, run: {self.format_init(project)}"
+        error.message = f"{error.base_message}: {hint}"
+        error.args = (error.message,)
+
+
+def _drive(operation: Operation[T], send: Callable[[Step], Operation[Any]]) -> Operation[T]:
+    """Run an operation, with ``send`` in place of each of its steps."""
+    resume: Callable[[Any], Step] = operation.send
+    value = None
+    while True:
+        try:
+            step = resume(value)
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+        try:
+            value = yield from send(step)
+            resume = operation.send
+        except BaseException as error:  # also a cancellation, after which the operation may clean up
+            value = error
+            resume = operation.throw
+
+
+def _copy_to(copies: list[ScriptCall], calls: Iterator[ScriptCall]) -> Iterator[ScriptCall]:
+    for call in calls:
+        copies.append(call)
+        yield call
