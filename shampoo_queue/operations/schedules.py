@@ -70,11 +70,19 @@ class Schedule(TypedDict):
 
 
 class FireResult(TypedDict):
-    """The jobs that a pass created, the seconds until the next pass, and a message for each schedule that failed."""
+    """The result of one pass.
+
+    Attributes:
+        job_ids: The jobs that it created.
+        wait_seconds: The time until the next pass.
+        problems: A message for each schedule that failed.
+        denied: The project and name of each declared schedule that the caller may not store.
+    """
 
     job_ids: list[str]
     wait_seconds: float
     problems: list[str]
+    denied: list[tuple[str, str]]
 
 
 def next_tick(cron: str, timezone: str, after_ms: int) -> int:
@@ -232,7 +240,7 @@ def fire_schedules(
         name = check_name("name", arguments.get("name", definition["kind"]), max_length=MAX_CODE_NAME)
         own[definition["project"], CODE_PREFIX + name] = definition
         yield Sleep(0)  # Finding a rare tick takes milliseconds, so let a server handle other requests in between.
-    result = FireResult(job_ids=[], wait_seconds=POLL_SECONDS, problems=[])
+    result = FireResult(job_ids=[], wait_seconds=POLL_SECONDS, problems=[], denied=[])
     now_ms, records = yield from _read(scope, POLL_SECONDS)
     writes = {}
     for key, definition in own.items():
@@ -299,6 +307,7 @@ def _run_each(operations: Mapping[tuple[str, str], Operation[Any]], result: Fire
             problem = f"schedule {name!r} in project {project!r}: {error.message}"
             if error.code == "denied":
                 problem += "; it needs a conductor with a grant for the project"
+                result["denied"].append((project, name.removeprefix(CODE_PREFIX)))
             result["problems"].append(problem)
 
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import random
+import shlex
 import subprocess
 import sys
 import time
 
 import pytest
 
+from shampoo_queue.contract.errors import Denied
 from shampoo_queue.worker import Job, Worker
 from tests.support.cli import Cli
 from tests.support.http_server import RunningServer
@@ -95,3 +97,17 @@ def test_five_workers_under_random_kills_create_each_tick_once(queue: Queue, clo
     events = queue.shampoo.history(limit=1000)
     ticks = [(event["holder"], event["at"]) for event in events if event["event"] == "job.created"]
     assert len(ticks) == len(set(ticks)) == 80
+
+
+def test_worker_that_may_not_store_its_schedule_does_not_start(queue: Queue) -> None:
+    queue.create(queue.principal("c", "shop", conductor=True), project="shop")
+    queue.principal("w", "shop")
+    worker = Worker()
+    worker.handles("k")(lambda _job: None)
+    worker.schedule("k", "* * * * *", name="nightly", project="shop")
+    with pytest.raises(Denied, match="'nightly'") as refusal:
+        worker.run(queue.shampoo, "w", burst=True)
+    assert "job.claimed" not in queue.events()
+
+    Cli(queue).done(*shlex.split(str(refusal.value).partition("run: shampoo ")[2]))
+    assert worker.run(queue.shampoo, "w", burst=True).completed == 1
