@@ -29,7 +29,7 @@ from shampoo_queue.operations.reports.unserved import UnservedKind
 
 BAR_WIDTH = 16
 SPARKLINE_MINUTES = 45
-OVERVIEW_LINES = 22  # the height of `top` without the rows of its three variable tables
+OVERVIEW_LINES = 23  # the height of `top` without the rows of its three variable tables
 
 
 @click.command(cls=Command, several_profiles=True)
@@ -40,10 +40,11 @@ def status() -> int:
     under "unavailable" and on stderr, and the exit status is 3.
     """
     queues = select_profiles()
+    url = queues[0].url
     futures = call_each(_read_status, queues)
     if len(queues) == 1:
         snapshot = futures[0].result()
-        emit(_as_json(snapshot), _overview(snapshot, MAX_ROWS))
+        emit(_as_json(snapshot, url), _overview(snapshot, url, MAX_ROWS))
         return ExitStatus.OK
     snapshots = []
     problems = {}
@@ -54,8 +55,9 @@ def status() -> int:
             # A failure to connect has the address and the cause in a note.
             problems[queue.profile] = getattr(error, "__notes__", [str(error)])[0]
     unavailable = [{"profile": profile, "error": problem} for profile, problem in problems.items()]
-    view = (Group(*_overview(snapshot, MAX_ROWS), "") for snapshot in snapshots)
-    emit({"profiles": list(map(_as_json, snapshots)), "unavailable": unavailable}, view, failed=bool(problems))
+    view = (Group(*_overview(snapshot, url, MAX_ROWS), "") for snapshot in snapshots)
+    profiles = [_as_json(snapshot, url) for snapshot in snapshots]
+    emit({"profiles": profiles, "unavailable": unavailable}, view, failed=bool(problems))
     for profile, problem in problems.items():
         streams.log(f"unavailable: profile {profile}: {problem}")
     return ExitStatus.UNAVAILABLE if problems else ExitStatus.OK
@@ -84,7 +86,8 @@ def top(every: float, count: int | None) -> None:
     queue = inspect()
     if not is_interactive():
         for snapshot, listing in islice(_poll(queue, every, streams.log), count):
-            streams.write_json({**_as_json(snapshot), "workers": listing.workers, "more_workers": listing.more})
+            workers = {"workers": listing.workers, "more_workers": listing.more}
+            streams.write_json(_as_json(snapshot, queue.url) | workers)
         return
     console = render.make_console()
     # With --count, stay off the alternate screen so that the last frame remains visible.
@@ -94,7 +97,8 @@ def top(every: float, count: int | None) -> None:
         samples = _poll(queue, every, lambda message: live.update(Text(message, "bold red"), refresh=True))
         for snapshot, listing in islice(samples, count):
             max_rows = max(2, min(MAX_ROWS, (console.height - OVERVIEW_LINES) // 3))
-            live.update(Group(*_overview(snapshot, max_rows), "", _workers_table(listing, max_rows)), refresh=True)
+            overview = _overview(snapshot, queue.url, max_rows)
+            live.update(Group(*overview, "", _workers_table(listing, max_rows)), refresh=True)
 
 
 def _poll(queue: Shampoo, interval_seconds: float, report: Callable[[str], None]) -> Iterator[tuple[Status, Workers]]:
@@ -105,8 +109,8 @@ def _poll(queue: Shampoo, interval_seconds: float, report: Callable[[str], None]
             return
 
 
-def _as_json(snapshot: Status) -> dict[str, Any]:
-    result = asdict(snapshot)
+def _as_json(snapshot: Status, url: str) -> dict[str, Any]:
+    result = {"url": url, **asdict(snapshot)}
     result["throughput"]["minutes"] = list(filter(_has_activity, result["throughput"]["minutes"]))
     result["retention"]["warnings"] = list(_retention_warnings(snapshot.retention))
     return result
@@ -143,8 +147,8 @@ def _format_excess(setting: str, excess: int) -> str:
     return f"{excess:,}"
 
 
-def _overview(snapshot: Status, max_rows: int) -> Iterator[RenderableType]:
-    yield from _server_lines(snapshot)
+def _overview(snapshot: Status, url: str, max_rows: int) -> Iterator[RenderableType]:
+    yield from _server_lines(snapshot, url)
     yield from _control_lines(snapshot.controls)
     yield from _unserved_lines(snapshot.unserved, max_rows)
     for warning in _retention_warnings(snapshot.retention):
@@ -158,9 +162,10 @@ def _overview(snapshot: Status, max_rows: int) -> Iterator[RenderableType]:
         yield Group("", _projects_table(snapshot, max_rows))
 
 
-def _server_lines(snapshot: Status) -> Iterator[Text]:
+def _server_lines(snapshot: Status, url: str) -> Iterator[Text]:
     versions = f"schema {snapshot.schema or '?'}, scripts {snapshot.scripts}"
     yield Text.assemble((snapshot.profile, "bold"), f"  {snapshot.now[11:19]} UTC  {versions}")
+    yield Text(streams.escape(url))
     engine = snapshot.engine
     if engine["name"] is None:  # INFO is not available
         return
@@ -258,17 +263,22 @@ def _sparkline(counts: Sequence[float], color: str) -> Text:
 
 
 def _kinds_table(snapshot: Status, max_rows: int) -> Table:
-    kinds: Sequence[Mapping[str, Any]] = snapshot.kinds
+    # A kind whose jobs all fail has few unfinished ones, but must not fall off the end of the table.
+    kinds: Sequence[Mapping[str, Any]] = sorted(
+        snapshot.kinds, key=lambda kind: count_unfinished(kind) + kind["failed"], reverse=True
+    )
     largest = max(map(count_unfinished, kinds)) or 1
     bar_width = min(BAR_WIDTH, render.terminal_width() // 10)
-    # These two are usually zero, and a narrow terminal needs the space.
-    statuses = [name for name in UNFINISHED_STATUSES if name not in ("retrying", "blocked") or snapshot.jobs[name]]
+    # The others are usually zero, and a narrow terminal needs the space.
+    usual = ("queued", "delayed", "claimed")
+    statuses = [name for name in (*UNFINISHED_STATUSES, "failed") if name in usual or snapshot.jobs[name]]
     rows = []
     for kind in kinds:
         bar = Text(overflow="crop")
         counts = {}
         for name in statuses:
-            bar.append(render.bar(kind[name] / largest, bar_width, STATE_COLORS[name]))
+            if name != "failed":  # the bar shows the backlog
+                bar.append(render.bar(kind[name] / largest, bar_width, STATE_COLORS[name]))
             counts[name] = Text(f"{kind[name]:,}", STATE_COLORS[name]) if kind[name] else Text("-", "dim")
         limits = ", ".join(str(limit) for limit in (kind["limit"], kind["rate"]) if limit)
         rows.append({"kind": kind["kind"], "": bar, **counts, "limit": "paused" if kind["paused"] else limits})

@@ -79,7 +79,7 @@ def test_long_names_shrink_before_numbers(cli: Cli, columns: int) -> None:
     cli.queue.shampoo.client("w", holder="h" * 60).job_claim()
     text = plain(on_terminal(cli, "status", columns=columns) + on_terminal(cli, "who", columns=columns))
     assert max(map(len, text.splitlines())) <= columns
-    assert re.search(r"^k.* 11 +- +1 ", text, re.MULTILINE)
+    assert re.search(r"^k.* 11 +- +1\b", text, re.MULTILINE)
     assert re.search(r"^w .* 1 +0 +\S+ s ago ", text, re.MULTILINE)
 
 
@@ -112,3 +112,13 @@ def test_oldest_job_may_be_of_a_paused_kind(cli: Cli) -> None:
 
 def test_history_has_only_the_documented_fields(cli: Cli) -> None:
     assert cli.done("status")["history"].keys() == {"events", "bytes", "newest"}
+
+
+def test_status_names_the_server_and_counts_each_kinds_failed_jobs(cli: Cli) -> None:
+    client = cli.queue.principal("boss", "", conductor=True)
+    client.create_many([{"kind": "broken"}] * 3)
+    for claim in client.claim_many(3):
+        client.fail(claim)
+
+    assert cli.done("status")["url"] == cli.queue.shampoo.url
+    assert re.search(r"^kind .* failed .*\n(.*\n)?broken .* 3 *$", plain(on_terminal(cli, "status")), re.MULTILINE)

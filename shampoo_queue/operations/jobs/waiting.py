@@ -142,7 +142,8 @@ def wait(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operat
         if job.ended:
             return job
         if time.monotonic() >= deadline:
-            raise TimeoutError(f"job {safe_name(job_id)} has not ended after {timeout} seconds; {_describe(job)}")
+            name = f"job {safe_name(job_id)} in {caller.location or 'the queue'}"
+            raise TimeoutError(f"{name} has not ended after {timeout} seconds; {_describe(job)}")
 
 
 @remote("job.watch.v1", "job_get")
