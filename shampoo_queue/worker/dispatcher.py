@@ -38,7 +38,7 @@ from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.state.shared import SharedSlots
 from shampoo_queue.worker.state.shutdown import Phase
 from shampoo_queue.worker.state.slots import Slots
-from shampoo_queue.worker.telemetry import Stats, describe_lease, lifecycle_log, log
+from shampoo_queue.worker.telemetry import Stats, describe_lease, log, log_stop
 
 JOIN_SECONDS = 1.0
 
@@ -61,6 +61,7 @@ class Dispatcher:
         self._wakeups: SimpleQueue[None] = SimpleQueue()
         self._wakeup_pending = False
         self._stop_requested = False
+        self._grace_seconds = options.grace_seconds
         self._slots = Slots(handlers, options.concurrency, options.projects)
         shared = SharedSlots(self._slots)
         labels = [""]
@@ -213,8 +214,8 @@ class Dispatcher:
 
     def _begin_shutdown(self, force: bool, at: float) -> None:
         if any(machine.shutdown.phase is Phase.WORKING for machine in self._machines):
-            running = len(self._slots.running)
-            self._reporter.later(lifecycle_log.info, "stopping: waiting for %d running jobs", running)
+            grace_seconds = 0 if force else self._grace_seconds
+            self._reporter.later(log_stop, len(self._slots.running), grace_seconds)
             systemd.notify("STOPPING=1")
         for profile in self._profiles.values():
             profile.scheduler.stop()

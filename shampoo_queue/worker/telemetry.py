@@ -101,6 +101,19 @@ def log_start(
         _warn_about_grants(client, projects or ())
 
 
+def log_stop(running: int, grace_seconds: float) -> None:
+    """Log what a worker that was asked to stop still waits for."""
+    if not (running and grace_seconds):
+        lifecycle_log.info("stopping")
+        return
+    lifecycle_log.info(
+        "stopping: waiting up to %g s for %d running jobs; "
+        "a second Ctrl-C or signal stops them now, and returns them to the queue",
+        grace_seconds,
+        running,
+    )
+
+
 def _warn_about_grants(client: Client, projects: Collection[str]) -> None:
     grants = client.grants()
     principal = quote(client.principal)
