@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Any, Protocol, TypedDict, Unpack, overload
+from typing import TYPE_CHECKING, Any, Protocol, TypedDict, Unpack, overload
 from uuid import UUID
 
 from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPolicy
@@ -17,6 +17,7 @@ from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.contract.habits import advise_on_option, explain_missing
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import encode_job_options, is_number
 from shampoo_queue.operations.calls.enqueue_hooks import Hook
@@ -162,7 +163,7 @@ class App:
         known = JobSettings.__optional_keys__
         unknown = settings.keys() - known
         if unknown:
-            raise InvalidArgument(f"unknown option {min(unknown)!r}: choose from {', '.join(sorted(known))}")
+            raise InvalidArgument(f"unknown option {min(unknown)!r}: {advise_on_option(min(unknown), known)}")
         kind = settings.pop("kind", None)
         cron = settings.pop("cron", None)
         timezone = settings.pop("timezone", None)
@@ -239,6 +240,9 @@ class App:
         """Disconnect until the next use. This also happens at exit."""
         self.connection.close()
 
+    if not TYPE_CHECKING:  # which would accept any attribute
+        __getattr__ = explain_missing({"task": "use @app.job", "actor": "use @app.job"})
+
 
 def _locate(function: object) -> str:
     """Name a decorated function for an error message, such as ``sync_prices (pricing.py:4)``."""
@@ -261,7 +265,7 @@ def _parse_defaults(defaults: object) -> dict[str, Any]:
     known = JobDefaults.__optional_keys__
     for name in defaults:
         if name not in known:
-            raise ConfigurationError(f"defaults cannot have {safe_name(name)}: choose from {', '.join(sorted(known))}")
+            raise ConfigurationError(f"defaults cannot have {safe_name(name)}: {advise_on_option(name, known)}")
     execution, options = _split_settings(defaults)
     try:
         check_handler_options(execution)

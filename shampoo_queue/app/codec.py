@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from typing import Any, NamedTuple, NotRequired, cast, get_type_hints
@@ -17,11 +17,14 @@ from shampoo_queue.app import records
 from shampoo_queue.app.comparison import ChangedValue, Predicate, build_exact_test, check_same
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.contract.habits import OPTION_HINTS
+from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.operations.jobs.outcomes import check_result
 from shampoo_queue.worker import Fail, Result
 from shampoo_queue.worker.results import Unstored
 
 _UNKNOWN_NAME_ERRORS = ("extra_forbidden", "unexpected_keyword_argument")
+_NOT_AN_OBJECT_ERRORS = ("json_invalid", "dict_type")
 
 
 class UnknownArgument(Exception):
@@ -133,7 +136,7 @@ class Codec:
         try:
             arguments = self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
-            raise InvalidArgument(f"{self._name}(): {error}") from None
+            raise InvalidArgument(f"{self._name}(): {error}{self._advise_on_keywords(kwargs)}") from None
 
         def check(received: dict[str, Any]) -> None:
             for name, value in arguments.items():
@@ -146,6 +149,17 @@ class Codec:
         except Exception as error:  # validators and serializers are the application's code
             problem = _describe(error, self._find_culprits(arguments), redact=False)
             raise InvalidArgument(f"{self._name}(): {problem}") from None
+
+    def _advise_on_keywords(self, names: Iterable[str]) -> str:
+        """RQ takes a job's options among its function's arguments."""
+        for name in names:
+            if name in self._signature.parameters:
+                continue
+            if name in JOB_OPTIONS:
+                return f"; for the job's option, write .options({name}=...).enqueue(...)"
+            if name in OPTION_HINTS:
+                return f"; if you mean the job's option, {OPTION_HINTS[name]}"
+        return ""
 
     def _find_culprits(self, arguments: Mapping[str, Any]) -> str:
         """Name the argument that has no JSON, which pydantic's error does not, or else all that could have failed."""
@@ -168,6 +182,10 @@ class Codec:
             arguments: dict[str, Any] = self._formats.arguments.decode(text)
         except ValidationError as error:
             for item in error.errors():
+                if item["type"] in _NOT_AN_OBJECT_ERRORS and not item["loc"]:
+                    example = ", ".join(f'"{name}": ...' for name in self._signature.parameters)
+                    rule = f"it must be a JSON object of its arguments, such as {{{example}}}"
+                    raise Fail(f"invalid payload for {self._name}: {rule}") from None
                 if item["type"] in _UNKNOWN_NAME_ERRORS and item["loc"]:
                     name = safe_name(str(item["loc"][0]))
                     unknown = f"the argument {name}" if len(item["loc"]) == 1 else f"a field in the argument {name}"

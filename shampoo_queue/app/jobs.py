@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager
 from copy import copy
 from dataclasses import dataclass, field
 from functools import update_wrapper
-from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 from uuid import UUID
 
 from shampoo_queue.app.codec import Codec, UnknownArgument
@@ -20,6 +20,7 @@ from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
 from shampoo_queue.client.environment import Environment, job_profile
 from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, ToolError
+from shampoo_queue.contract.habits import explain_missing
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import encode_job_options
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
@@ -37,6 +38,18 @@ R = TypeVar("R")  # the job's result, which differs from T for an async function
 Calls = Iterable[tuple[Any, ...] | Mapping[str, Any]]
 
 TESTING_RETENTION_SECONDS = 3_650 * 86_400
+_FUNCTION_HINTS = {
+    "delay": "use .enqueue(...), with the function's arguments",
+    "send": "use .enqueue(...), with the function's arguments",
+    "apply_async": "use .enqueue(...), or with options .options(delay_seconds=60).enqueue(...)",
+}
+_HANDLE_HINTS = {
+    "get": "use .result(timeout=...)",
+    "id": "use .job_id",
+    "status": "use .info().status",
+    "ready": "use .info().ended",
+    "revoke": "use .cancel()",
+}
 
 
 class LazyConnection:
@@ -165,6 +178,9 @@ class JobHandle(Generic[R]):
         """Like `cancel`, for asyncio."""
         return await asyncio.to_thread(self.cancel, reason)
 
+    if not TYPE_CHECKING:  # which would accept any attribute
+        __getattr__ = explain_missing(_HANDLE_HINTS)
+
 
 class JobFunction(Generic[P, T, R]):
     """A function decorated with `App.job`. Calling it just runs the function.
@@ -266,6 +282,9 @@ class JobFunction(Generic[P, T, R]):
                 item.result = handles
                 raise item
         return handles
+
+    if not TYPE_CHECKING:  # which would accept any attribute
+        __getattr__ = explain_missing(_FUNCTION_HINTS)
 
 
 def _build_handler(

@@ -7,8 +7,10 @@ import sys
 import traceback
 from importlib import import_module
 from pathlib import Path
+from types import ModuleType
 
 from shampoo_queue.app.app import App
+from shampoo_queue.app.jobs import JobFunction
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker import Worker
@@ -25,16 +27,34 @@ def load_worker(target: str) -> App | Worker:
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
     try:
-        value: object = import_module(module)
+        imported = import_module(module)
     except (Exception, SystemExit) as error:
         raise ConfigurationError(f"module {safe_name(module)} cannot be imported: {_describe(error)}") from None
     require_native_threads()
-    attribute = attribute or _default_attribute(value)
+    attribute = attribute or _default_attribute(imported)
+    value: object = imported
     for name in attribute.split("."):
         value = getattr(value, name, None)
     if not isinstance(value, App | Worker):
-        raise ConfigurationError(f"there is no App or Worker {safe_name(attribute)} in module {safe_name(module)}")
+        problem = f"there is no App or Worker {safe_name(attribute)} in module {safe_name(module)}"
+        raise ConfigurationError(f"{problem}{_describe_other(value)}. {_suggest_target(imported)}")
     return value
+
+
+def _describe_other(value: object) -> str:
+    if value is None:
+        return ""
+    description = f": it is a {type(value).__name__} object"
+    if callable(value) and not isinstance(value, JobFunction | type):  # as WSGI and ASGI applications are
+        description += ", and a worker does not run a web application"
+    return description
+
+
+def _suggest_target(module: ModuleType) -> str:
+    for name, value in vars(module).items():
+        if isinstance(value, App | Worker):
+            return f"Try: shampoo work {module.__name__}:{name}"
+    return "Name the shampoo_queue.App that has your jobs, as in: shampoo work tasks:app"
 
 
 def _default_attribute(module: object) -> str:

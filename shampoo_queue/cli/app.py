@@ -75,6 +75,18 @@ SECTIONS = {
     ],
 }
 COMMANDS = {entry.name: entry for entries in SECTIONS.values() for entry in entries}
+# Our spelling of the commands that people try first. These are no aliases.
+HABITS = {
+    "worker": "work MODULE:APP",
+    "jobs": "job list",
+    "dashboard": "serve",
+    "ui": "serve",
+    "retry": "job retry JOB",
+    "cancel": "job cancel JOB",
+    "logs": "job log JOB",
+    "log": "job log JOB",
+    "enqueue": "call job_enqueue --kind KIND",
+}
 
 
 class RootGroup(Group):
@@ -89,6 +101,13 @@ class RootGroup(Group):
         module = _load_module(f"shampoo_queue.cli.{COMMANDS[cmd_name].module}")
         command: click.Command = getattr(module, cmd_name)
         return command
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if args[0] in HABITS and not ctx.resilient_parsing:
+            ctx.fail(f"No such command '{args[0]}'. Use 'shampoo {HABITS[args[0]]}'.")
+        return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, COMMANDS))

@@ -11,6 +11,7 @@ from pydantic import BaseModel, ValidationError
 
 from shampoo_queue.contract.arguments import Arguments, JobOptionArguments
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.habits import advise_on_option
 from shampoo_queue.contract.limits import LIMITS, limit
 from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.contract.results import JobClaimResult, JobCompleteResult
@@ -127,7 +128,7 @@ def validate_job_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """
     for name in options:
         if name not in JOB_OPTIONS:
-            raise InvalidArgument(f"unknown option {safe_name(name)}: choose from {', '.join(sorted(JOB_OPTIONS))}")
+            raise InvalidArgument(f"unknown option {safe_name(name)}: {advise_on_option(name, JOB_OPTIONS)}")
     try:
         given = JobOptionArguments.model_validate(options).provided()
     except ValidationError as error:

@@ -9,6 +9,7 @@ from typing import Any
 from shampoo_queue.client.connection import check_retry_seconds
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.contract.habits import advise_on_option
 from shampoo_queue.django.policies import HANDLER_OPTIONS, JOB_OPTIONS, check_task_options, get_task_options, pick
 from shampoo_queue.operations.calls.arguments import is_integer
 from shampoo_queue.worker.handlers import PROCESS_OPTIONS, check_handler_options
@@ -63,7 +64,7 @@ class Options:
             raise ConfigurationError("cron would run every task: give it to one with @task_options(cron=...)")
         for name in options:
             if name not in ALL_OPTIONS:
-                raise ConfigurationError(f"unknown option {safe_name(name)}: choose from {', '.join(ALL_OPTIONS)}")
+                raise ConfigurationError(f"unknown option {safe_name(name)}: {advise_on_option(name, ALL_OPTIONS)}")
         given = {name: value for name, value in options.items() if value is not None}
         connection = pick(given, CONNECTION_OPTIONS)
         for name, value in connection.items():

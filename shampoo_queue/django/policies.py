@@ -8,6 +8,7 @@ from typing import Any, TypedDict, TypeVar, Unpack
 
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.contract.habits import advise_on_option
 from shampoo_queue.contract.option_types import Duration
 from shampoo_queue.django.compat import Task, list_apis
 from shampoo_queue.operations import schedules
@@ -101,7 +102,7 @@ def check_task_options(options: Mapping[str, Any]) -> None:
     known = TaskOptions.__optional_keys__
     for name in options:
         if name not in known:
-            raise ConfigurationError(f"unknown option {safe_name(name)}: choose from {', '.join(sorted(known))}")
+            raise ConfigurationError(f"unknown option {safe_name(name)}: {advise_on_option(name, known)}")
     try:
         encode_job_options(pick(options, JOB_OPTIONS))
         check_handler_options(pick(options, HANDLER_OPTIONS))

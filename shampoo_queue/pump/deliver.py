@@ -32,6 +32,7 @@ CONNECT_SECONDS = 10.0  # DNS, TCP and TLS together
 BODY_SECONDS = 2.0
 MAX_HEADER_BYTES = 65_536
 RECORDED_BYTES = 1024
+ALLOW_ADVICE = "to allow it, start the pump with --allow-network CIDR"
 RETRYABLE_STATUSES = frozenset({408, 425, 429, *range(500, 600)})
 MAX_RETRY_AFTER_SECONDS = 3600.0
 
@@ -178,7 +179,7 @@ class Sender:
 
     def _classify_error(self, error: Exception, exchange: Exchange) -> DeliveryResult:
         if isinstance(error, BlockedAddress):
-            return DeliveryResult("failed", f"blocked: {error}")
+            return DeliveryResult("failed", f"blocked: {error}; {ALLOW_ADVICE}")
         if exchange.lease_expired:
             reason = "lease: expired before the delivery was sent"
         elif exchange.received_bytes > MAX_RESPONSE_BYTES:

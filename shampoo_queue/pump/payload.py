@@ -82,7 +82,7 @@ def parse(payload: str) -> Delivery:
     try:
         fields = load_object(payload, parse_int=len)  # No field is a number, and converting a huge one is slow.
     except InvalidJson as error:
-        raise BadPayload(str(error)) from None
+        raise BadPayload(f'{error}; it must be a JSON object such as {{"uri": "https://example.com/hook"}}') from None
     uri = fields.get("uri")
     if uri is None:
         raise BadPayload("uri is missing")

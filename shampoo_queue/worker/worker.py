@@ -14,6 +14,7 @@ from typing import Any, TypeVar, Unpack, cast
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import JobOptions, limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
+from shampoo_queue.contract.habits import advise_on_option
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations import schedules
 from shampoo_queue.operations.calls.arguments import check_name
@@ -36,6 +37,10 @@ JobHook = TypeVar("JobHook", bound=Callable[[Job], Any])
 ResultHook = TypeVar("ResultHook", bound=Callable[[Job, JobResult], Any])
 
 CLOSE_SECONDS = 2.0
+IMPORT_ADVICE = (
+    "It knows a function with @app.job or @worker.handles(kind) only if that function's module is imported: "
+    "import the job modules at the end of the module that defines the app"
+)
 SIGNAL_SECONDS = 0.5
 
 
@@ -88,6 +93,10 @@ class Worker:
         Raises:
             ConfigurationError: An argument is invalid, or the kind already has a handler.
         """
+
+        for name in options.keys() - HandlerOptions.__optional_keys__:
+            advice = advise_on_option(name, HandlerOptions.__optional_keys__)
+            raise ConfigurationError(f"handler for {safe_name(kind)}: unknown option {safe_name(name)}: {advice}")
 
         def register(function: HandlerFunction) -> HandlerFunction:
             handler = Handler(kind, function, **cast(dict[str, Any], options))
@@ -188,7 +197,8 @@ class Worker:
             return self
         unknown = set(kinds) - self._handlers.keys()
         if unknown:
-            raise ConfigurationError(f"unknown kind {safe_name(min(unknown))}: choose from {', '.join(self._handlers)}")
+            known = ", ".join(self._handlers) or "none"
+            raise ConfigurationError(f"unknown kind {safe_name(min(unknown))}: choose from {known}. {IMPORT_ADVICE}")
         worker = copy(self)
         worker._handlers = {kind: self._handlers[kind] for kind in kinds}  # noqa: SLF001
         return worker
@@ -349,7 +359,7 @@ class Worker:
         if len(self._handlers) > limit("claim_kinds"):
             raise ConfigurationError(f"a worker runs at most {limit('claim_kinds'):,} kinds: select some with --kind")
         if not self._handlers:
-            raise ConfigurationError("this worker has no handlers: decorate a function with @worker.handles(kind)")
+            raise ConfigurationError(f"this worker has no handlers. {IMPORT_ADVICE}")
         if any(handler.runs_in == "process" for handler in self._handlers.values()):
             for hook in (*self._hooks.middleware, *self._hooks.on_startup, *self._hooks.on_shutdown):
                 if not is_importable(hook):

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from standardwebhooks import Webhook
 
+from shampoo_queue.pump.deliver import ALLOW_ADVICE
 from tests.pump.helpers import Producer
 from tests.pump.sink import Sink
 from tests.support.cli import PROGRAM, Cli
@@ -93,7 +94,7 @@ def test_defaults_block_loopback_and_warn_about_missing_secrets(
     result = Cli(queue).run("pump", "--as", "w", "--burst")
     assert result.status == 0
     assert caplog.text.count("deliveries are unsigned") == 1
-    assert producer.client.job(job_id).reason == "blocked: the address is not public (loopback)"
+    assert producer.client.job(job_id).reason == f"blocked: the address is not public (loopback); {ALLOW_ADVICE}"
     assert not sink.connections
 
 

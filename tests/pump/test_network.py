@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.pump.deliver import DeliveryResult, Sender
+from shampoo_queue.pump.deliver import ALLOW_ADVICE, DeliveryResult, Sender
 from shampoo_queue.pump.network import Address, ResolutionError, SystemResolver, blocked_reason, parse_networks
 from tests.pump.helpers import LOOPBACK, in_event_loop, send, send_with
 from tests.pump.sink import Sink
@@ -157,7 +157,7 @@ def test_loopback_is_never_dialed_in_any_notation(host: str, sink: Sink) -> None
 
 def test_blocked_address_fails_with_the_rule_but_not_the_address() -> None:
     result = send("http://localhost/", allowed=())
-    assert result == DeliveryResult("failed", "blocked: the address is not public (loopback)")
+    assert result == DeliveryResult("failed", f"blocked: the address is not public (loopback); {ALLOW_ADVICE}")
 
 
 def test_host_header_keeps_the_original_notation(sink: Sink) -> None:
@@ -204,7 +204,7 @@ def test_only_permitted_addresses_of_a_host_are_dialed(sink: Sink) -> None:
             forbidden.accept()
     none = FakeResolver(["10.0.0.1", "169.254.169.254", "::1"])
     assert send("http://none.example/", resolve=none).text == (
-        "blocked: the address is not public (link-local, loopback, private)"
+        f"blocked: the address is not public (link-local, loopback, private); {ALLOW_ADVICE}"
     )
 
 

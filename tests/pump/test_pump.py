@@ -14,6 +14,7 @@ from standardwebhooks import Webhook
 
 from shampoo_queue.clock import now
 from shampoo_queue.pump import Sender, Signer
+from shampoo_queue.pump.deliver import ALLOW_ADVICE
 from shampoo_queue.pump.network import Address
 from shampoo_queue.transport import scripts
 from tests.pump.helpers import LOOPBACK, Producer, resolve_to_loopback, run_pump
@@ -52,7 +53,7 @@ def test_each_attempt_sends_one_request_with_its_fence(
     "payload, reason",
     [
         ("", "payload: not a JSON document"),
-        ('{"uri": "http://169.254.169.254/"}', "blocked: the address is not public (link-local)"),
+        ('{"uri": "http://169.254.169.254/"}', f"blocked: the address is not public (link-local); {ALLOW_ADVICE}"),
     ],
 )
 def test_undeliverable_job_fails_without_retries(queue: Queue, producer: Producer, payload: str, reason: str) -> None:

@@ -24,6 +24,7 @@ encode_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(
 
 _UUID_VARIANT = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 _CONTROL_CHARACTER = re.compile(f"[{CONTROLS}]")
+_ALWAYS_FITS = limit("payload") // 4  # characters, of up to four bytes each
 
 
 def new_id() -> str:
@@ -69,9 +70,26 @@ def pack_options(options: Mapping[str, Any] | None) -> str:
 
 
 def encode_payload(payload: Any) -> Any:
-    """Encode a dict or list as JSON. Other values are left to the validation of `job_create`."""
+    """Encode a dict or list as JSON, and return text or None as it is.
+
+    This rejects what `job_create` would, but can add a remedy, because that tool's messages are fixed.
+    """
     if isinstance(payload, (dict, list)):
-        return encode_value("payload", payload)
+        try:
+            payload = encode_value("payload", payload)
+        except InvalidArgument as error:
+            raise InvalidArgument(f"{error.detail}; pass plain data, or for an object its ID") from None
+    if payload is None:
+        return None
+    if not isinstance(payload, str):
+        raise InvalidArgument(
+            f"payload must be a string, or a dict or list to send as JSON, not {type(payload).__name__}"
+        )
+    if len(payload) > _ALWAYS_FITS and len(payload.encode(errors="replace")) > limit("payload"):
+        raise InvalidArgument(
+            f"payload is larger than {limit('payload'):,} UTF-8 bytes: "
+            "store the data elsewhere, such as in a file or database, and pass its name or ID"
+        )
     return payload
 
 

@@ -1,0 +1,94 @@
+"""What people bring from other queues gets an error that names our spelling."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from shampoo_queue import App, ShampooError
+from shampoo_queue.app.loading import load_worker
+from shampoo_queue.contract.errors import ConfigurationError, JobFailed
+from tests.support.cli import Cli
+from tests.support.queue import Queue
+
+
+def send(to: str) -> None: ...
+
+
+@pytest.fixture
+def app(queue: Queue) -> Iterator[App]:
+    with closing(App(queue.engine.url, profile=queue.profile)) as app:
+        app.job(send)
+        yield app
+
+
+MISTAKES: dict[str, tuple[Callable[[Any, Any], object], str]] = {
+    "delay": (lambda _app, job: job.delay("ada"), ".enqueue("),
+    "apply_async": (lambda _app, job: job.apply_async(["ada"]), ".options("),
+    "task": (lambda app, _job: app.task, "@app.job"),
+    "get": (lambda _app, job: job.enqueue("ada").get(), ".result("),
+    "max_retries": (lambda app, _job: app.job(max_retries=3)(send), "max_attempts=4"),
+    "retries": (lambda _app, job: job.options(retries=3), "max_attempts=4"),
+    "timeout": (lambda app, _job: app.worker.handles("k", timeout=3)(send), "use time_limit"),
+    "default": (lambda _app, _job: App(defaults={"timeout": 3}), "use time_limit"),  # type: ignore[arg-type]
+    "queue": (lambda app, _job: app.client.enqueue(kind="k", queue="high"), "--kind"),
+    "option as argument": (lambda _app, job: job.enqueue("ada", priority=1), ".options(priority=...)"),
+    "object": (lambda app, _job: app.client.enqueue(kind="k", payload={"a": app}), "its ID"),
+    "bytes": (lambda app, _job: app.client.enqueue(kind="k", payload=b"a"), "or a dict or list"),
+    "large": (lambda _app, job: job.enqueue("x" * 2_000_000), "store the data elsewhere"),
+}
+
+
+@pytest.mark.parametrize("name", MISTAKES)
+def test_error_names_our_spelling(app: App, name: str) -> None:
+    make_mistake, remedy = MISTAKES[name]
+    with pytest.raises((AttributeError, ShampooError), match=re.escape(remedy)):
+        make_mistake(app, app.jobs["send"])
+
+
+def test_a_habit_is_no_alias(app: App) -> None:
+    assert not hasattr(app.jobs["send"], "delay")
+    with pytest.raises(AttributeError, match="'App' object has no attribute 'other'"):
+        _ = app.other  # type: ignore[attr-defined]
+
+
+def test_payload_that_is_not_json_fails_with_an_example(app: App) -> None:
+    job_id = app.client.enqueue(kind="send", payload="ada").job_id
+    app.run(burst=True, signals=False)
+    with pytest.raises(JobFailed, match=re.escape('must be a JSON object of its arguments, such as {"to": ...}')):
+        app.handle(job_id).result()
+
+
+def test_timeout_names_the_server(app: App, queue: Queue) -> None:
+    with pytest.raises(TimeoutError, match=re.escape(f"in profile {queue.profile} on {app.queue.url}")):
+        app.jobs["send"].enqueue("ada").result(timeout=0)
+
+
+@pytest.mark.parametrize(
+    ("command", "ours"),
+    [("worker", "work"), ("jobs", "job list"), ("dashboard", "serve"), ("retry", "job retry"), ("logs", "job log")],
+)
+def test_unknown_command_names_ours(queue: Queue, command: str, ours: str) -> None:
+    result = Cli(queue).run(command, "argument", "--flag")
+    assert result.status == 2 and f"'shampoo {ours}" in result.err
+
+
+def test_web_application_is_not_taken_for_an_app(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    source = "from shampoo_queue import App\njobs = App()\nclass Flask:\n def __call__(self): ...\napp = Flask()\n"
+    (tmp_path / "habit_site.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(ConfigurationError, match=r"a Flask object.*web application.*shampoo work habit_site:jobs"):
+        load_worker("habit_site:app")
+
+
+def test_app_without_jobs_is_told_to_import_them(queue: Queue) -> None:
+    with (
+        closing(App(queue.engine.url, profile=queue.profile)) as app,
+        pytest.raises(ConfigurationError, match="import"),
+    ):
+        app.run(burst=True)
