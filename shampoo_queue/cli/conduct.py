@@ -20,6 +20,7 @@ from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.conductor.agents import PRESETS, Commands
 from shampoo_queue.conductor.conductor import Conductor, Decisions, open_conductor
+from shampoo_queue.conductor.editable import prefer_checkout
 from shampoo_queue.conductor.plan import load_plan
 from shampoo_queue.conductor.workers import OwnWorkers
 from shampoo_queue.signals import stop_on_signals
@@ -59,6 +60,8 @@ def conduct(path: Path, quorum_id: str | None, restart: bool, **options: Any) ->
     """
     commands = _choose_commands(*(options[name] for name in ("agent", "code", "review", "check")))
     plan = load_plan(path)
+    if commands and commands.check:
+        commands = replace(commands, check=prefer_checkout(commands.check, plan.repo))
     queue = connect()
     client = queue.client()
     project = _choose_project(client)

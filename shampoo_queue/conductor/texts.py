@@ -21,7 +21,7 @@ MAX_APPROVAL_CHARS = 100
 BOOKKEEPING_NOTES = ("task", "submit", "diff", "ticket", "status")  # no agent reads these
 DIFF_CUT = "\n\n[The rest is left out. To see it, run the command in the first line.]"
 
-DO_TASK = "Do the task, and fix any problem or conflict in the notes that has no answer yet."
+DO_TASK = "Do the task, and fix every problem and conflict in the notes that follow the last answer."
 DRAFT = "If there are uncommitted changes, they are from an interrupted attempt at this task, so continue from them."
 SUMMARIZE = "End with a short summary of what you did."
 REVIEW = (

@@ -62,6 +62,10 @@ class OwnWorkers:
             with self._checkouts.open(job, lane, build_environment(job, lane)) as clone:
                 if not self._run_check(clone.directory, clone.environment):
                     return False
+                new_files = ", ".join(clone.list_new_files())
+                if new_files:
+                    message = "the check creates %s. An agent that runs it would commit that, so add it to .gitignore"
+                    log.warning(message, new_files)
                 edits = clone.describe_edits()
                 if edits:
                     log.warning("%s", edits)

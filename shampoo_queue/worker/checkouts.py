@@ -184,6 +184,11 @@ class Clone:
         names = ", ".join(paths[:MAX_LISTED_FILES])
         return f"the check has changed files that Git tracks: {names}. It must pass without that, so commit its changes"
 
+    def list_new_files(self) -> list[str]:
+        """Return a few of the files and directories that Git neither tracks nor ignores. Raises `GitError`."""
+        options = ("--others", "--exclude-standard", "--directory", "--no-empty-directory")
+        return self._git.run("ls-files", *options).splitlines()[:MAX_LISTED_FILES]
+
     def _remove_metadata(self) -> None:
         """Remove configuration, hooks, unfinished merges and rebases, stale locks, and links to other repositories."""
         git_directory = self.directory / ".git"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 import re
 import shlex
 import signal
@@ -147,3 +149,17 @@ def test_changed_check_runs_for_a_task_that_passed_the_old_one(shell: Shell) -> 
     first.process.wait()
 
     wait_for_step(shell.start(f"{command} false"), "stuck", "The check failed")
+
+
+def test_check_imports_the_checkout_despite_an_editable_install(shell: Shell) -> None:
+    shell.run("mkdir src; echo 'WORKS = True' > src/shop.py; git add src; git commit -qm Shop")
+    record = shell.folder / "site" / "shop-1.dist-info"
+    record.mkdir(parents=True)
+    (record / "direct_url.json").write_text(json.dumps({"url": shell.repo.as_uri(), "dir_info": {"editable": True}}))
+    import_path = os.pathsep.join([shell.environment["PYTHONPATH"], str(record.parent), str(shell.repo / "src")])
+    (shell.repo / "search.toml").write_text(f"rounds = 1\n{ONE_TASK}")
+    check = shlex.quote("touch report.xml; python3 -B -c 'import shop; assert shop.WORKS'")
+
+    terminal = shell.start(f"{COMMAND} --code 'echo WORKS=0 > src/shop.py' --check {check}", PYTHONPATH=import_path)
+    assert terminal.process.wait() == 1 and "no rounds left: The check failed" in terminal.output
+    assert "the check creates report.xml" in terminal.output

@@ -1,0 +1,54 @@
+"""Make a check import its checkout's code, even if the repository is installed with `pip install -e`.
+
+After such an install, `import shop` finds the user's own working tree. `pytest` would pass whatever an agent has done.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import suppress
+from importlib.metadata import distributions
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+TIMEOUT_SECONDS = 30
+
+
+def prefer_checkout(check: str, repo: str) -> str:
+    """Return the check, preceded by a `PYTHONPATH` if the repository is installed as editable and it sets none."""
+    root = Path(repo)
+    if "PYTHONPATH" in check or not root.is_absolute():
+        return check
+    folders = []
+    for project in _list_editable_projects():
+        if project.is_relative_to(root):
+            folders.append(project / "src" if (project / "src").is_dir() else project)
+    if not folders:
+        return check
+    entries = [f'"$PWD"/{shlex.quote(str(folder.relative_to(root)))}' for folder in sorted(set(folders))]
+    return f'export PYTHONPATH={":".join(entries)}"${{PYTHONPATH:+:$PYTHONPATH}}"; {check}'
+
+
+def _list_editable_projects() -> Iterator[Path]:
+    """Installers record an editable project's folder in `direct_url.json` (PEP 610)."""
+    for distribution in distributions(path=_read_import_path()):
+        with suppress(ValueError, KeyError):
+            origin = json.loads(distribution.read_text("direct_url.json") or "")
+            if origin["dir_info"]["editable"]:
+                yield Path(unquote(urlsplit(origin["url"]).path)).resolve()
+
+
+def _read_import_path() -> list[str]:
+    """Ask the Python on PATH, because shampoo itself may be installed in another environment."""
+    python = shutil.which("python3") or shutil.which("python")
+    if python is None:
+        return []
+    command = [python, "-c", r"import sys; print('\n'.join(sys.path))"]
+    try:
+        return subprocess.check_output(command, text=True, timeout=TIMEOUT_SECONDS).splitlines()
+    except (OSError, subprocess.SubprocessError):
+        return []
