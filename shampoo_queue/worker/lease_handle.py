@@ -93,7 +93,7 @@ class WorkerLeaseHandle(LeaseHandle):
         except (Unavailable, Internal):
             raise
         except ToolError as error:
-            self._lose(error.message)
+            self._lose(lease.explain_rejection(error, now()))
         else:
             lease.extend(sent_at)
         if lease.stop_reason:

@@ -74,6 +74,26 @@ def test_cancelled_job_is_interrupted_at_the_next_renewal(
     assert harness.job(job_id).reason == "not needed"
 
 
+@pytest.mark.parametrize("noticed_by", ["renewal", "outcome"])
+def test_lease_that_an_operator_ended_is_not_logged_as_expired(
+    harness: Harness, gate: Gate, worker_clock: WorkerClock, caplog: pytest.LogCaptureFixture, noticed_by: str
+) -> None:
+    job_id = harness.create("wait", gate.path)
+    successor = harness.queue.principal("successor", "*", conductor=True)
+    worker = make_worker()
+    with harness.run(worker, burst=True) as run:
+        gate.await_arrival()
+        harness.queue.shampoo.ops.pause("principal", harness.job(job_id).owner or "")
+        successor.job_release(job_id=job_id)
+        assert successor.job_claim()
+        if noticed_by == "renewal":
+            worker_clock.advance(100)
+        else:
+            gate.open()
+        assert run.join().lost == 1
+    assert "ended early" in caplog.text and "lease expired" not in caplog.text
+
+
 @pytest.fixture
 def stalled_renewals(gate: Gate, monkeypatch: pytest.MonkeyPatch) -> Gate:
     """A second gate, at which background renewals wait before they are sent."""

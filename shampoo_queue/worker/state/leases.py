@@ -12,6 +12,7 @@ from math import inf
 from typing import Any, NamedTuple
 
 from shampoo_queue.contract import JobClaimResult, Progress, limit
+from shampoo_queue.contract.errors import CallError, JobNotClaimed, LeaseExpired
 from shampoo_queue.jitter import uniform
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Middleware
@@ -24,6 +25,7 @@ CHECK_SECONDS = 2.0  # bounds how long a cancelled job goes unnoticed
 SUSPECT_EXPIRIES = limit("expiries")
 
 EXPIRED = "the lease expired before it could be renewed"
+ENDED_EARLY = "its lease was ended early: an operator or a conductor has released, cancelled or retried the job"
 
 
 class Lease:
@@ -106,6 +108,12 @@ class Lease:
         """Restart the lease from when the renewal was *sent*: the server's lease cannot start earlier."""
         self.expires_at = max(self.expires_at, sent_at + self.handler.usable_lease_seconds)
         self.renew_at = sent_at + self.handler.lease_seconds / 3
+
+    def explain_rejection(self, error: CallError, now: float) -> str:
+        """Return why the job is lost. The server says "lease expired" for any old fence, also after a release."""
+        if isinstance(error, LeaseExpired | JobNotClaimed) and now < self.expires_at:
+            return ENDED_EARLY
+        return error.message
 
     def retry_renewal(self, now: float) -> None:
         """Schedule another renewal after one that met an outage."""

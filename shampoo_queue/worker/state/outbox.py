@@ -153,7 +153,7 @@ class Outbox:
             elif lease.rejections == 2 and outcome.outcome != "stopped":
                 self._replace_rejected(lease, outcome, error)
             else:
-                self._reject(lease, error)
+                self._reject(lease, error, error.message)
 
     def _replace_rejected(self, lease: Lease, outcome: JobOutcome, error: RequestRejected) -> None:
         problem = error.detail
@@ -164,7 +164,9 @@ class Outbox:
         self._emit(Log(logging.WARNING, f"cannot store the error of job {lease.claim.job_id}: {problem}"))
         self._pending.append((lease, outcome._replace(reason=reason, error=AttemptError("RequestRejected", reason))))
 
-    def settle(self, batch: Sequence[Pending], replies: Sequence[JobCompleteResult | ToolError | None]) -> None:
+    def settle(
+        self, batch: Sequence[Pending], replies: Sequence[JobCompleteResult | ToolError | None], now: float
+    ) -> None:
         """Act on the reply to each outcome. A result means that the server has failed a job instead of releasing it."""
         done = []
         for (lease, sent), reply in zip(batch, replies, strict=True):
@@ -175,7 +177,7 @@ class Outbox:
                 outcome = sent._replace(outcome="failed")
                 self._emit(Log(logging.ERROR, f"job {reply.job_id} has failed, because no retry could start in time"))
             if isinstance(reply, ToolError) and not self._was_recorded(lease, outcome, reply):
-                self._reject(lease, reply)
+                self._reject(lease, reply, lease.explain_rejection(reply, now))
             elif lease.accepted:
                 lease.accepted = False
                 self.counts[outcome.outcome] += 1
@@ -192,11 +194,11 @@ class Outbox:
         returned = lease.outcome_unknown and outcome.outcome in ("released", "deferred")
         return returned and isinstance(error, JobNotClaimed | LeaseExpired)
 
-    def _reject(self, lease: Lease, error: ToolError) -> None:
+    def _reject(self, lease: Lease, error: ToolError, reason: str) -> None:
         if isinstance(error, QuotaExceeded):
             self.add(lease, HandlerResult.failure("fail", "QuotaExceeded", error.message))
             return
-        self.report_lost(lease, error.message)
+        self.report_lost(lease, reason)
         if not isinstance(error, OUTCOME_ERRORS):
             self._emit(Log(logging.ERROR, f"the result of job {lease.claim.job_id} was rejected: {error.message}"))
 
