@@ -1,6 +1,6 @@
 -- Sets the end of a live lease to a time from now. Writes no event.
 -- Flags:     allow-oom
--- Arguments: job ID, fence or '', lease in ms or '' (the default lease, unless more than that is left); optionally
+-- Arguments: job ID, fence or '', lease in ms or '' (the lease's present length); optionally
 --            progress, as for job_progress, where an empty fraction keeps the attempt's last one
 -- Reply:     effect, lease_until
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
@@ -23,12 +23,19 @@ local function store_progress(job, progress)
   redis.call('HSET', job.key, 'progress', job.fence .. ' ' .. progress)
 end
 
-return Script.tool(Index.buffered(function(ctx, job_id, fence, lease_ms, progress)
-  local may_shorten = lease_ms ~= ''
-  if not may_shorten then
-    lease_ms = Limits.lease_default * 1000
+-- The field `renewal` has the fence and the length of the latest renewal. Until the first, a lease has run since its
+-- claim, which is the job's latest change.
+local function read_lease_length(job)
+  local renewal, claimed_at = unpack(redis.call('HMGET', job.key, 'renewal', 'changed_at'))
+  local fence, length = (renewal or ''):match('^(%d+) (%d+)$')
+  if fence ~= job.fence then
+    length = job.lease_until - (tonumber(claimed_at) or 0)
   end
-  if not Options.in_range(tonumber(lease_ms), 1, Limits.lease_max * 1000) then
+  return int(math.max(1, math.min(tonumber(length), Limits.lease_max * 1000)))
+end
+
+return Script.tool(Index.buffered(function(ctx, job_id, fence, lease_ms, progress)
+  if lease_ms ~= '' and not Options.in_range(tonumber(lease_ms), 1, Limits.lease_max * 1000) then
     return nil, 'INVALID_ARGUMENT lease'
   end
   if progress and #progress > Limits.progress then
@@ -47,13 +54,13 @@ return Script.tool(Index.buffered(function(ctx, job_id, fence, lease_ms, progres
   end
 
   local queue = Queues.get(ctx, job.project, job.kind)
-  local lease_until = ctx.now + lease_ms
-  if not may_shorten then
-    lease_until = math.max(lease_until, tonumber(job.lease_until))
+  if lease_ms == '' then
+    lease_ms = read_lease_length(job)
   end
+  local lease_until = ctx.now + lease_ms
   local text = int(lease_until)
   redis.call('ZADD', Queues.key(ctx, Index.for_lease(job), queue), text, job_id)
-  redis.call('HSET', job.key, 'lease_until', text)
+  redis.call('HSET', job.key, 'lease_until', text, 'renewal', job.fence .. ' ' .. lease_ms)
   if lease_until < tonumber(job.lease_until) then
     Index.set_timer(ctx, queue, lease_until, text)
   end

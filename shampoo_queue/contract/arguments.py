@@ -150,7 +150,7 @@ class ClaimArguments(JobArguments):
 
 class JobRenewArguments(ClaimArguments):
     lease_seconds: LeaseSeconds | None = Field(
-        None, description="seconds from now until expiry; default: 300 or what is left, if more"
+        None, description="seconds from now until expiry; default: the lease's present length"
     )
     progress: float | None = Field(None, ge=0, le=1, description="the fraction of the work that is done")
     message: Text | None = Field(None, description="the current step; without progress, the last fraction is kept")

@@ -268,8 +268,8 @@ EXTENSIONS: tuple[Tool, ...] = (
         arguments=arguments.JobRenewArguments,
         result=results.JobRenewResult,
         boundaries=_LEASE_OWNER,
-        lifecycle="The lease expires lease_seconds from now, which can also shorten it. Without lease_seconds, it is "
-        "never shortened. No event is recorded.",
+        lifecycle="The lease expires lease_seconds from now, which can also shorten it. Without lease_seconds, it "
+        "keeps the length of the claim or the latest renewal. No event is recorded.",
         errors=_LEASE_ERRORS,
         example={"job_id": _UUID, "lease_seconds": 300},
         returns={"lease_until": _TIMESTAMP},

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 import jsonschema  # type: ignore[import-untyped]
@@ -72,15 +72,20 @@ def test_results_match_the_schemas(queue: Queue, clock: Clock) -> None:
     assert renewed == {"job_id": claimed["job_id"], "lease_until": format_timestamp(clock.now + 60_000)}
 
 
-def test_job_renew_shortens_a_lease_only_on_request(queue: Queue, clock: Clock) -> None:
+def test_job_renew_keeps_the_length_of_the_lease(queue: Queue, clock: Clock) -> None:
     job = {"job_id": queue.principal("boss", "a", conductor=True).job_create(kind="k", project="a").job_id}
     agent = queue.principal("agent", "a")
-    claim = agent.job_claim(lease_seconds=3_600)
-    clock.advance(1_000)
-    assert agent.call("job_renew", job | {"progress": 0.1})["lease_until"] == claim.lease_until
-    shortened = agent.call("job_renew", job | {"lease_seconds": 10})["lease_until"]
-    extended = agent.call("job_renew", job)["lease_until"]
-    assert datetime.fromisoformat(extended) - datetime.fromisoformat(shortened) == timedelta(seconds=290)
+
+    def renew_later(**arguments: int) -> float:
+        clock.advance(5)
+        lease_until = agent.call("job_renew", job | arguments)["lease_until"]
+        return round(datetime.fromisoformat(lease_until).timestamp() - clock.now / 1000)
+
+    first = agent.job_claim(lease_seconds=3_600)
+    assert [renew_later(), renew_later(), renew_later(lease_seconds=10), renew_later()] == [3_600, 3_600, 10, 10]
+    agent.release(first)
+    agent.job_claim(lease_seconds=30)
+    assert renew_later() == 30
 
 
 def test_message_alone_keeps_the_fraction_of_the_same_attempt(queue: Queue) -> None:
@@ -117,7 +122,7 @@ def test_job_renew_checks_a_given_fence(queue: Queue, clock: Clock) -> None:
         with pytest.raises(InvalidArgument):
             call(queue, "a", "job_renew", request, fence=wrong)
     result = call(queue, "a", "job_renew", request, fence=claim.fence, request_id="r")
-    assert result["lease_until"] == format_timestamp(clock.now + 300_000) and result.meta.request_id == "r"
+    assert result["lease_until"] == format_timestamp(clock.now + 10_000) and result.meta.request_id == "r"
     with pytest.raises(LeaseExpired):
         call(queue, "a", "job_renew", request, fence=1)
 

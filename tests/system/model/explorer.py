@@ -68,8 +68,11 @@ class Explorer:
         harness.compare_state()
         contents, before = harness.queue.contents(), self._observe()
         for step in list(self._steps(harness)):
-            may_update_indexes = step() in ({"claimed": False}, []) or step == harness.expire
-            if self._observe() == before and not may_update_indexes:
+            result = step()
+            may_update_indexes = result in ({"claimed": False}, []) or step == harness.expire
+            # A renewal stores the lease's length even if its end stays the same.
+            is_renewal = isinstance(result, dict) and result.keys() == {"job_id", "lease_until"}
+            if self._observe() == before and not may_update_indexes and not is_renewal:
                 harness.assert_equal(harness.queue.contents(), contents)  # rejections and no-ops write nothing
                 del harness.trace[len(checkpoint.trace) :]
                 continue
