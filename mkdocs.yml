@@ -97,6 +97,7 @@ nav:
       - how-to/schedules.md
       - how-to/testing.md
       - how-to/http-and-mcp.md
+      - how-to/other-languages.md
   - Operate:
       - how-to/deploy.md
       - how-to/upgrade.md

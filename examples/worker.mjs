@@ -1,0 +1,128 @@
+// A worker for Node 18 or later, without dependencies. docs/how-to/other-languages.md explains each numbered rule.
+//
+//   SHAMPOO_URL=http://127.0.0.1:8080 SHAMPOO_TOKEN=shp_... node worker.mjs
+import { randomUUID } from "node:crypto";
+import { hostname } from "node:os";
+import { setTimeout as sleep } from "node:timers/promises";
+
+const KIND = "greet";
+const LEASE_SECONDS = Number(process.env.LEASE_SECONDS ?? 30);
+const GRACE_SECONDS = Number(process.env.GRACE_SECONDS ?? 20);
+const POLL_SECONDS = 5;
+const REQUEST_SECONDS = POLL_SECONDS + 10;
+const RETRY_DELAYS_SECONDS = [5, 30, 180, 900];
+
+/** Your code. It returns the job's result, and should stop when `signal` is aborted. */
+async function handle(payload, signal) {
+  const { name, seconds = 0 } = JSON.parse(payload);
+  if (!name) throw new TypeError("the payload has no name");
+  await sleep(seconds * 1000, undefined, { signal });
+  return { greeting: `Hello, ${name}` };
+}
+
+/** The queue has said no, so sending the call again would not help. */
+class Rejected extends Error {}
+
+/** Call a tool, and resend it until it has an answer or `signal` is aborted (rule 4). */
+async function call(tool, body, { headers = {}, signal } = {}) {
+  const request = {
+    method: "POST",
+    body: JSON.stringify(body),
+    headers: {
+      Authorization: `Bearer ${process.env.SHAMPOO_TOKEN}`,
+      "Content-Type": "application/json",
+      "Idempotency-Key": randomUUID(),
+      "Shampoo-Holder": `${hostname()}/${process.pid}`,
+      ...headers,
+    },
+  };
+  const url = new URL(`${process.env.SHAMPOO_URL}/v1/tools/${tool}`);
+  while (true) {
+    try {
+      const response = await fetch(url, { ...request, signal: AbortSignal.timeout(REQUEST_SECONDS * 1000) });
+      if (response.ok) return { result: await response.json(), headers: response.headers };
+      const text = await response.text();
+      if (response.status < 500 && response.status !== 429) throw new Rejected(`${tool} was rejected: ${text}`);
+      console.error(`${tool} got status ${response.status}; resending`);
+    } catch (error) {
+      if (error instanceof Rejected) throw error;
+      console.error(`${tool} got no response; resending`);
+    }
+    await sleep(500 + 1000 * Math.random(), undefined, { signal });
+  }
+}
+
+/** Wait for a job, and return it with its fence, or null (rules 1 and 2). */
+async function claim(signal) {
+  const options = { headers: { Prefer: `wait=${POLL_SECONDS}` }, signal };
+  const { result, headers } = await call("job_claim", { kind: KIND, lease_seconds: LEASE_SECONDS }, options);
+  if (!result.claimed) return null;
+  const id = { job_id: result.job_id, fence: Number(headers.get("Shampoo-Fence")) };
+  return { id, payload: result.payload, attempt: Number(headers.get("Shampoo-Attempt")) };
+}
+
+/** Renew the lease until `attempt` is aborted. If the job is cancelled or lost, abort it (rules 3 and 6). */
+async function keepLease(job, attempt) {
+  const thirdMs = (LEASE_SECONDS * 1000) / 3;
+  let deadline;
+  try {
+    while (true) {
+      await sleep(thirdMs, undefined, { signal: attempt.signal });
+      deadline = setTimeout(() => attempt.abort(new Error("the lease could not be renewed")), thirdMs);
+      await call("job_renew", job.id, { signal: attempt.signal });
+      clearTimeout(deadline);
+    }
+  } catch (error) {
+    clearTimeout(deadline);
+    attempt.abort(error);
+  }
+}
+
+/** Run the handler, and return the tool and the arguments that report its outcome (rules 5 and 7). */
+async function runHandler(job, signal) {
+  try {
+    return ["job_finish", { outcome: "completed", result: await handle(job.payload, signal) }];
+  } catch (error) {
+    if (signal.aborted) return ["job_defer", { reason: signal.reason.message }];
+    const delay = RETRY_DELAYS_SECONDS[job.attempt - 1] ?? RETRY_DELAYS_SECONDS.at(-1);
+    const details = { type: error.name, message: error.message, detail: error.stack };
+    return ["job_finish", { outcome: "released", error: details, delay_seconds: delay }];
+  }
+}
+
+async function run(job, graceOver) {
+  const attempt = new AbortController();
+  const interrupt = () => attempt.abort(new Error("the worker is stopping"));
+  graceOver.addEventListener("abort", interrupt);
+  if (graceOver.aborted) interrupt();
+  keepLease(job, attempt);
+  console.error(`job ${job.id.job_id} started`);
+  const [tool, outcome] = await runHandler(job, attempt.signal);
+  try {
+    await call(tool, { ...job.id, ...outcome }, { signal: AbortSignal.timeout(LEASE_SECONDS * 1000) });
+    console.error(`job ${job.id.job_id} ${outcome.outcome ?? "deferred"}`);
+  } catch (error) {
+    console.error(`job ${job.id.job_id} lost: ${error.message}`); // it was cancelled, or another worker has it
+  }
+  attempt.abort();
+  graceOver.removeEventListener("abort", interrupt);
+}
+
+const stopping = new AbortController();
+const graceOver = new AbortController();
+for (const name of ["SIGINT", "SIGTERM"]) {
+  process.once(name, () => {
+    console.error(`stopping: waiting up to ${GRACE_SECONDS} s for the running job`);
+    stopping.abort();
+    setTimeout(() => graceOver.abort(), GRACE_SECONDS * 1000).unref();
+  });
+}
+
+while (!stopping.signal.aborted) {
+  try {
+    const job = await claim(stopping.signal);
+    if (job) await run(job, graceOver.signal);
+  } catch (error) {
+    if (error.name !== "AbortError") throw error; // such as an invalid token
+  }
+}

@@ -1,0 +1,123 @@
+"""examples/worker.mjs against a real server, while its processes are killed, frozen and stopped."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from scripts.generate import ROOT
+from shampoo_queue import Client
+from tests.support.http_server import RunningServer
+from tests.support.queue import Queue
+from tests.support.servers import HOST, wait_until
+from tests.system.interop import clients
+
+pytestmark = pytest.mark.integration
+
+TIMEOUT = 60
+
+
+class NodeWorker:
+    def __init__(self, port: int, token: str, log: Path, lease_seconds: int) -> None:
+        settings = {"SHAMPOO_URL": f"http://{HOST}:{port}", "SHAMPOO_TOKEN": token}
+        settings |= {"LEASE_SECONDS": str(lease_seconds), "GRACE_SECONDS": "0.1"}
+        self._log = log
+        with log.open("w") as file:
+            self.process = subprocess.Popen([clients.node(), ROOT / "examples/worker.mjs"], env=settings, stderr=file)
+
+    def await_line(self, text: str) -> None:
+        wait_until(lambda: text in self._log.read_text(), f"the worker logs {text!r}", TIMEOUT)
+
+
+Start = Callable[..., NodeWorker]
+
+
+@pytest.fixture
+def client(queue: Queue) -> Client:
+    return queue.principal("app", "", conductor=True)
+
+
+@pytest.fixture
+def start(queue: Queue, tmp_path: Path) -> Iterator[Start]:
+    """A function that starts a worker. All share one token, so only the fence tells them apart."""
+    queue.principal("node", "")
+    token = queue.shampoo.registry.issue_token("node").token
+
+    def start_worker(lease_seconds: int = 3) -> NodeWorker:
+        worker = NodeWorker(server.port, token, tmp_path / f"{uuid.uuid4()}.log", lease_seconds)
+        stack.callback(worker.process.wait)
+        stack.callback(worker.process.kill)
+        return worker
+
+    with RunningServer(queue.engine.url) as server, ExitStack() as stack:
+        yield start_worker
+
+
+def greet(client: Client, seconds: float) -> str:
+    return client.enqueue(kind="greet", payload={"name": "Ada", "seconds": seconds}).job_id
+
+
+def test_every_job_ends_once_while_workers_are_killed_and_frozen(queue: Queue, client: Client, start: Start) -> None:
+    job_ids = []
+    victims = []
+    for fault in (signal.SIGSTOP, signal.SIGKILL):
+        victims.append(start())
+        job_ids.append(greet(client, seconds=4))  # longer than the lease
+        victims[-1].await_line("started")
+        victims[-1].process.send_signal(fault)
+    successors = [start(), start()]
+    wait_until(lambda: client.job(job_ids[0]).attempts > 1, "the frozen worker's job is claimed again", TIMEOUT)
+    victims[0].process.send_signal(signal.SIGCONT)
+    victims[0].await_line(f"job {job_ids[0]} lost")
+    job_ids += [greet(client, seconds=0) for _ in range(20)]
+
+    for job_id in job_ids:
+        assert client.result(job_id, timeout=TIMEOUT) == {"greeting": "Hello, Ada"}
+        assert queue.events(job_id).count("job.completed") == 1
+    assert [worker.process.poll() for worker in successors] == [None, None]
+
+
+def test_outcome_is_resent_after_an_outage(queue: Queue, client: Client, start: Start) -> None:
+    job_id = greet(client, seconds=1)
+    worker = start(lease_seconds=60)
+    worker.await_line("started")
+    queue.shampoo.ops.pause_profile()
+    worker.await_line("job_finish got status 503")
+    queue.shampoo.ops.resume_profile()
+
+    job = client.wait(job_id, timeout=TIMEOUT)
+    assert (job.status, job.attempts) == ("completed", 1)
+
+
+def test_error_is_retried_later_and_fails_the_last_attempt(queue: Queue, client: Client, start: Start) -> None:
+    job_id = client.enqueue(kind="greet", payload={}, max_attempts=2).job_id
+    start(lease_seconds=60).await_line("released")
+    assert client.job(job_id).errors[0].type == "TypeError"
+    (release,) = (event for event in queue.shampoo.history() if event["event"] == "job.released")
+    assert release["delay_ms"] == 5_000
+
+    assert client.wait(job_id, timeout=TIMEOUT).status == "failed"
+
+
+def test_cancellation_stops_the_handler(client: Client, start: Start) -> None:
+    cancelled = greet(client, seconds=600)
+    start().await_line("started")
+    client.cancel(cancelled)
+
+    assert client.wait(greet(client, seconds=0), timeout=TIMEOUT).status == "completed"
+
+
+def test_shutdown_returns_the_job_with_its_attempt(client: Client, start: Start) -> None:
+    job_id = greet(client, seconds=600)
+    worker = start(lease_seconds=60)
+    worker.await_line("started")
+    worker.process.terminate()
+
+    assert worker.process.wait(TIMEOUT) == 0
+    assert (client.job(job_id).status, client.job(job_id).attempts) == ("queued", 0)
