@@ -29,7 +29,7 @@ from shampoo_queue.operations.reports.unserved import UnservedKind
 
 BAR_WIDTH = 16
 SPARKLINE_MINUTES = 45
-OVERVIEW_LINES = 23  # the height of `top` without the rows of its three variable tables
+OVERVIEW_LINES = 24  # the height of `top` without the rows of its three variable tables
 
 
 @click.command(cls=Command, several_profiles=True)
@@ -250,7 +250,7 @@ def _throughput_table(throughput: Mapping[str, Any]) -> Table:
     periods = {"last full minute": throughput["minute"], "last hour": throughput["hour"]}
     recent = throughput["minutes"][-min(SPARKLINE_MINUTES, render.terminal_width() // 3) :]
     rows = []
-    for name, color in (("created", "cyan"), ("completed", "green"), ("failed", "red")):
+    for name, color in (("created", "cyan"), ("completed", "green"), ("retried", "yellow"), ("failed", "red")):
         totals = {period: f"{total[name]:,}" for period, total in periods.items()}
         rows.append({"jobs": name, **totals, "trend": _sparkline([minute[name] for minute in recent], color)})
     return render.table(rows, numeric=periods, flexible={"trend"})

@@ -19,7 +19,7 @@ from shampoo_queue.operations.queries.records import (
     list_lanes,
 )
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
-from shampoo_queue.operations.reports.rates import read_rates
+from shampoo_queue.operations.reports.rates import read_kind_rates, read_rates
 from shampoo_queue.operations.reports.stats import count_jobs
 from shampoo_queue.storage.commands import Operation
 from tests.operations.helpers import MISSING_ID, PROJECT_A, WILDCARD, all_jobs
@@ -35,6 +35,7 @@ QUERIES: dict[str, Callable[..., Operation[Any]]] = {
     "list_claims": list_claims,
     "count_jobs": count_jobs,
     "read_rates": read_rates,
+    "read_kind_rates": read_kind_rates,
     "list_events": list_events,
     "get_job": partial(get_job, job_id=MISSING_ID),
     "explain_job": partial(explain_job, job_id=MISSING_ID),

@@ -8,7 +8,7 @@ import pytest
 from shampoo_queue import JobOutcome
 from shampoo_queue.operations.admin.retention import Retention
 from shampoo_queue.operations.calls.caller import Caller
-from shampoo_queue.operations.reports.rates import Window, read_rates
+from shampoo_queue.operations.reports.rates import Window, read_kind_rates, read_rates
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step
 from tests.support.queue import Clock, Queue
@@ -16,6 +16,7 @@ from tests.support.sample_jobs import add_principals
 
 HOUR = 3_600
 IDLE = {"created": 0, "claimed": 0, "completed": 0, "failed": 0, "runs": 0, "wait_ms": None, "run_ms": None}
+IDLE |= {"cancelled": 0, "retried": 0}
 
 
 def start_hour(clock: Clock) -> int:
@@ -58,15 +59,56 @@ def test_rates_match_known_activity(queue: Queue, clock: Clock, settle: Callable
         {"created": 4, "claimed": 1, "wait_ms": 59_999},
         {"completed": 1, "runs": 1, "claimed": 1, "wait_ms": 60_001, "run_ms": 2},
         {},
-        {"failed": 2, "runs": 1, "run_ms": 121_000},
+        {"failed": 2, "cancelled": 1, "runs": 1, "run_ms": 121_000},
     ]
     hour = {"created": 4, "claimed": 2, "completed": 1, "failed": 2, "runs": 2, "wait_ms": 60_000, "run_ms": 60_501}
+    hour |= {"cancelled": 1, "retried": 0}
     for caller in (WILDCARD, PROJECT_A):
         minutes = queue.shampoo.execute(read_rates(caller))
         assert list(map(dict, minutes[-4:])) == [
             {"at": format_timestamp(started_ms + n * 60_000), **IDLE, **row} for n, row in enumerate(expected)
         ]
         assert dict(queue.shampoo.execute(read_rates(caller, "day"))[-1]) == {"at": minutes[-4]["at"], **hour}
+        for window in ("hour", "day"):
+            buckets = queue.shampoo.execute(read_kind_rates(caller, window))["k"]
+            assert dict(buckets[-1]) == {"at": minutes[-4]["at"], **hour}
+
+
+def test_releases_and_expired_leases_count_as_retried(queue: Queue, clock: Clock, settle: Callable[[], None]) -> None:
+    clients = add_principals(queue)
+    start_hour(clock)
+    queue.create(clients["boss"], project="a")
+    clients["a"].defer(clients["a"].job_claim())
+    clients["a"].release(clients["a"].job_claim())
+    clients["a"].job_claim(lease_seconds=1)
+    clock.advance(1)
+    clients["a"].job_claim()
+    settle()
+    assert queue.shampoo.execute(read_rates(WILDCARD))[-1]["retried"] == 2
+
+
+def test_kind_rates_are_bounded_and_complete_for_a_thousand_kinds_in_several_projects(
+    unaudited: Queue,
+) -> None:
+    clock = unaudited.stop_clock()
+    start_hour(clock)
+    boss = unaudited.principal("boss", "a", "b", "c", conductor=True)
+    unaudited.principal("star", "*")
+    unaudited.principal("tenant", "c")
+    for _ in range(2):
+        boss.create_many([{"kind": f"k{n}", "project": project} for project in "abc" for n in range(1_000)])
+        clock.advance(300)
+
+    by_kind = unaudited.shampoo.execute(read_kind_rates(Caller("star")))
+    assert len(by_kind) == 1_000
+    assert {tuple(bucket["created"] for bucket in buckets[-3:]) for buckets in by_kind.values()} == {(3, 3, 0)}
+    seen_by_tenant = unaudited.shampoo.execute(read_kind_rates(Caller("tenant"), "hour", "k0"))["k0"]
+    assert max(bucket["created"] for bucket in seen_by_tenant) <= 1
+
+    boss.create_many([{"kind": f"other{n}", "project": "a"} for n in range(300)])
+    keys = unaudited.command("KEYS", unaudited.key("rates", "kinds", "*", "*"))
+    assert max(unaudited.command("HLEN", key) for key in keys) == 2_000
+    assert all(unaudited.command("TTL", key) > 0 for key in keys)
 
 
 def test_buckets_leave_their_window_and_their_slots_are_reused(

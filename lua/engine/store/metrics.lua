@@ -1,4 +1,5 @@
--- Counts what happens to jobs: by kind for Prometheus, and by project and minute for throughput.lua.
+-- Counts what happens to jobs: by kind for Prometheus, and by project and minute for throughput.lua and
+-- kind_rates.lua.
 --
 -- A call costs one increment, in the small hash `metrics_recent`. When that is full, it is emptied into the totals and
 -- the rates, so a reader must add it to those. Its fields are `<minute> <series> <bucket> <queue's name>`.
@@ -13,6 +14,7 @@
 --
 -- A corrupt hash must not interrupt a state change, hence pcall.
 local Codec = require('lib.codec')
+local KindRates = require('engine.store.kind_rates')
 local Memo = require('lib.memo')
 local Throughput = require('engine.store.throughput')
 
@@ -171,6 +173,7 @@ local function empty_recent(ctx)
     try_call('HINCRBY', ctx.prefix .. 'metrics', field, format('%d', amount))
   end
   Throughput.add(ctx, entries)
+  KindRates.add(ctx, entries)
   keep_latest_claims(ctx, entries)
 end
 

@@ -27,9 +27,11 @@ local COUNTERS = {
   'claimed_ms',
   'completed_ms',
   'failed_ms',
+  'retried',
 }
 local TIMED_COUNTER = { wait = 'claimed', completed = 'completed', failed = 'failed' } -- by series
 local UNTIMED_COUNTER = { created = 'created', completed = 'completed_untimed', cancelled = 'cancelled' }
+local IS_RETRIED = { released = true, expired = true } -- the series of attempts that end without an outcome
 local ALL = 'all:'
 local Throughput = {}
 
@@ -51,6 +53,9 @@ local function add_to(counters, counter, amount)
 end
 
 local function add_entry(counters, entry)
+  if IS_RETRIED[entry.series] and entry.count > 0 then
+    add_to(counters, 'retried', entry.count)
+  end
   local counter = (entry.bucket == '-' and UNTIMED_COUNTER or TIMED_COUNTER)[entry.series]
   if not counter then
     return
@@ -81,6 +86,18 @@ local function decode_row(row)
   return index, counters
 end
 
+-- Returns a row with these counters added. A row for another index counts as empty, as does ''.
+function Throughput.add_to_row(row, index, counters)
+  local stored_index, sums = decode_row(row)
+  if stored_index ~= index then
+    sums = {}
+  end
+  for counter, amount in pairs(counters) do
+    add_to(sums, counter, amount)
+  end
+  return encode_row(index, sums)
+end
+
 -- Returns the counters of an open hash by minute. It has two minutes only while the older one is being closed.
 local function read_open(key)
   local fields = call('HGETALL', key)
@@ -101,14 +118,7 @@ end
 local function add_to_ring(key, period, minute, counters)
   local index = index_in(period, minute)
   local slot = int(index % period.slots)
-  local stored_index, sums = decode_row(call('HGET', key, slot) or '')
-  if stored_index ~= index then
-    sums = {}
-  end
-  for counter, amount in pairs(counters) do
-    add_to(sums, counter, amount)
-  end
-  call('HSET', key, slot, encode_row(index, sums))
+  call('HSET', key, slot, Throughput.add_to_row(call('HGET', key, slot) or '', index, counters))
   call('PEXPIRE', key, int(period.ms * period.slots))
 end
 
@@ -193,5 +203,8 @@ function Throughput.read(ctx, projects, period_name, recent)
   add_rows(by_minute)
   return rows
 end
+
+Throughput.add_entry = add_entry
+Throughput.get_table = get_table
 
 return Throughput

@@ -1,6 +1,7 @@
 """Throughput and latency. The scripts count them as jobs change state, so they cover every executor.
 
-`read_rates` reads the buckets of ``throughput.lua``, and `read_totals` the totals of ``metrics.lua``.
+`read_rates` reads the buckets of ``throughput.lua``, `read_kind_rates` those of ``kind_rates.lua``, and `read_totals`
+the totals of ``metrics.lua``.
 """
 
 from __future__ import annotations
@@ -9,6 +10,8 @@ import math
 from collections import Counter, defaultdict
 from typing import Literal, TypedDict
 
+from shampoo_queue.contract import limit
+from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.queries.records import Scope, run_query
 from shampoo_queue.storage.codec import decode_int, decode_text, format_timestamp
@@ -17,7 +20,7 @@ from shampoo_queue.storage.commands import Operation
 Window = Literal["hour", "day"]
 
 OUTCOMES = ("completed", "failed", "released", "expired", "deferred", "cancelled")
-JOB_COUNTERS = ("created", "claimed", "completed", "failed")  # fields of a `Bucket`
+JOB_COUNTERS = ("created", "claimed", "completed", "failed", "retried")  # fields of a `Bucket`
 BUCKETS_MS = (5, 25, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 60_000, 300_000, 900_000, 3_600_000)
 
 MAX_NAMED_KINDS = 100
@@ -25,14 +28,17 @@ MAX_NAMED_KINDS = 100
 
 # For each window: the period of its buckets, their length in milliseconds, and their number.
 _WINDOWS = {"hour": ("minute", 60_000, 60), "day": ("hour", 3_600_000, 24)}
+_KIND_WINDOWS = {"hour": (300_000, 12), "day": (3_600_000, 24)}
 _ROW_COUNTERS = (
     *("created", "claimed", "completed", "failed", "cancelled", "completed_untimed"),
-    *("claimed_ms", "completed_ms", "failed_ms"),
+    *("claimed_ms", "completed_ms", "failed_ms", "retried"),
 )
 
 
 class Bucket(TypedDict):
-    """Activity in the minute or hour that starts at ``at``. ``failed`` includes cancelled jobs.
+    """Activity in the period that starts at ``at``. ``failed`` includes the ``cancelled`` jobs.
+
+    ``retried`` counts the failed attempts that did not fail their job: it was released, or its lease expired.
 
     ``wait_ms`` is the mean time from claimable to claimed. ``run_ms`` is the mean time from claim to completion or
     failure, over the ``runs`` jobs that their owners finished.
@@ -43,6 +49,8 @@ class Bucket(TypedDict):
     claimed: int
     completed: int
     failed: int
+    cancelled: int
+    retried: int
     runs: int
     wait_ms: float | None
     run_ms: float | None
@@ -59,12 +67,36 @@ def read_rates(scope: Scope, window: Window = "hour") -> Operation[list[Bucket]]
     while True:
         now, skip, rows = yield from run_query(scope, "queue_rates", period, str(skip))
         for row in rows:
-            index, _, values = decode_text(row).partition(" ")
-            counters = zip(_ROW_COUNTERS, map(decode_int, values.split()), strict=False)
-            sums[decode_int(index)].update(dict(counters))
+            _add_row(sums, row)
         if not skip:
             break
-    current = int(now) // period_ms
+    return _build_buckets(sums, int(now), period_ms, length)
+
+
+def read_kind_rates(scope: Scope, window: Window = "hour", kind: str = "") -> Operation[dict[str, list[Bucket]]]:
+    """Like `read_rates`, for each kind that was active, or else for one. The last hour has buckets of five minutes."""
+    sums: dict[str, dict[int, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
+    if kind:
+        sums[check_name("kind", kind, max_length=limit("kind"))] = defaultdict(Counter)
+    cursor = ""
+    while True:
+        now, next_index, rows = yield from run_query(scope, "kind_rates", window, kind, cursor)
+        for name, row in zip(rows[::2], rows[1::2], strict=True):
+            _add_row(sums[decode_text(name)], row)
+        if not next_index:
+            break
+        cursor = str(next_index)
+    return {name: _build_buckets(by_index, int(now), *_KIND_WINDOWS[window]) for name, by_index in sums.items()}
+
+
+def _add_row(sums: dict[int, Counter[str]], row: bytes) -> None:
+    index, _, values = decode_text(row).partition(" ")
+    counters = zip(_ROW_COUNTERS, map(decode_int, values.split()), strict=False)
+    sums[decode_int(index)].update(dict(counters))
+
+
+def _build_buckets(sums: dict[int, Counter[str]], now_ms: int, period_ms: int, length: int) -> list[Bucket]:
+    current = now_ms // period_ms
     return [_build_bucket(index * period_ms, sums[index]) for index in range(current - length + 1, current + 1)]
 
 
@@ -76,6 +108,8 @@ def _build_bucket(start_ms: int, sums: Counter[str]) -> Bucket:
         claimed=sums["claimed"],
         completed=sums["completed"] + sums["completed_untimed"],
         failed=sums["failed"] + sums["cancelled"],
+        cancelled=sums["cancelled"],
+        retried=sums["retried"],
         runs=runs,
         wait_ms=sums["claimed_ms"] / sums["claimed"] if sums["claimed"] else None,
         run_ms=(sums["completed_ms"] + sums["failed_ms"]) / runs if runs else None,

@@ -1,0 +1,87 @@
+-- Job counts and durations by kind, for the dashboard. metrics.lua supplies them, and the rows are throughput.lua's.
+--
+-- The last hour has 12 buckets and the last day 24. Each is a hash that expires when it leaves its window:
+--
+--   rates:kinds:<window>:<index>    a queue's name to its row
+--
+-- A row is for one project and kind, so that callers see only their projects. A bucket takes MAX_QUEUES of these.
+-- Further projects share a row `*:<kind>`, which only the wildcard grant covers, and a bucket takes MAX_ROWS in all.
+-- So there are never more than 36 x MAX_ROWS rows, however many kinds and projects there are.
+local Codec = require('lib.codec')
+local Throughput = require('engine.store.throughput')
+
+local call = redis.call
+local int = Codec.int
+local MINUTE_MS = 60000
+local MAX_QUEUES = 1000
+local MAX_ROWS = 2000
+local KindRates = { WINDOWS = { hour = { minutes = 5, buckets = 12 }, day = { minutes = 60, buckets = 24 } } }
+
+local function key_of(ctx, window_name, index)
+  return ctx.prefix .. 'rates:kinds:' .. window_name .. ':' .. int(index)
+end
+
+function KindRates.current_index(ctx, window_name)
+  return math.floor(ctx.now / MINUTE_MS / KindRates.WINDOWS[window_name].minutes)
+end
+
+-- Returns the counters of some entries of metrics.lua, by bucket index and queue name.
+function KindRates.sum_entries(window_name, entries)
+  local minutes = KindRates.WINDOWS[window_name].minutes
+  local by_index = {}
+  for _, entry in ipairs(entries) do
+    local by_queue = Throughput.get_table(by_index, math.floor(entry.minute / minutes))
+    Throughput.add_entry(Throughput.get_table(by_queue, entry.queue_name), entry)
+  end
+  return by_index
+end
+
+-- Returns the field that counts a queue, and its row so far. Returns nil if the bucket is full.
+local function find_row(key, queue_name)
+  local row = call('HGET', key, queue_name)
+  if row then
+    return queue_name, row
+  end
+  local size = call('HLEN', key)
+  if size < MAX_QUEUES then
+    return queue_name, ''
+  end
+  local _, kind = Codec.split(queue_name)
+  local shared_name = '*:' .. kind
+  row = call('HGET', key, shared_name)
+  if row or size < MAX_ROWS then
+    return shared_name, row or ''
+  end
+end
+
+local function add_to_bucket(ctx, window_name, index, by_queue)
+  local window = KindRates.WINDOWS[window_name]
+  local ttl_ms = (index + window.buckets) * window.minutes * MINUTE_MS - ctx.now
+  if ttl_ms <= 0 then
+    return
+  end
+  local key = key_of(ctx, window_name, index)
+  for queue_name, counters in pairs(by_queue) do
+    local field, row = find_row(key, queue_name)
+    if field then
+      call('HSET', key, field, Throughput.add_to_row(row, index, counters))
+    end
+  end
+  call('PEXPIRE', key, int(ttl_ms))
+end
+
+-- Stores entries of metrics.lua. One corrupt bucket must not affect the others, hence pcall.
+function KindRates.add(ctx, entries)
+  for window_name in pairs(KindRates.WINDOWS) do
+    for index, by_queue in pairs(KindRates.sum_entries(window_name, entries)) do
+      pcall(add_to_bucket, ctx, window_name, index, by_queue)
+    end
+  end
+end
+
+-- Returns a bucket's queue names and rows, alternating.
+function KindRates.read(ctx, window_name, index)
+  return call('HGETALL', key_of(ctx, window_name, index))
+end
+
+return KindRates
