@@ -9,14 +9,15 @@ import hashlib
 import math
 import re
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 
 from shampoo_queue import clock
-from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
 from shampoo_queue.contract.results import JobInfo
 from shampoo_queue.contract.states import JobStatus
-from shampoo_queue.operations.queries.records import STATUSES, Scope, list_jobs
+from shampoo_queue.operations.queries.records import STATUSES, Scope, list_jobs, preview_job
 from shampoo_queue.storage.commands import Operation
 
 Report = Callable[[str, int, int], None]  # progress: a label, a count, and the total or 0
@@ -31,6 +32,7 @@ CANCEL_REASON = "cancelled by an operator"
 MAX_GROUPED = 5_000
 _GROUP_SECONDS = 5  # pages are slow to merge from thousands of projects and kinds
 _SAMPLE_SIZE = 20
+_MAX_TRACED_GROUPS = 100
 _VARIABLE_TEXT = re.compile(
     r"""
     (?P<keep> \b (?:
@@ -55,6 +57,7 @@ class FailureGroup:
         cause: Identifies the kind, the label and the error.
         count: The number of jobs. Those that are neither ``retrying`` nor ``exhausted`` have the status ``failed``.
         jobs: The latest 20 in brief, newest first.
+        began_at: The earliest such failure that is still known.
     """
 
     cause: str
@@ -62,6 +65,7 @@ class FailureGroup:
     retrying: int = 0
     exhausted: int = 0
     jobs: list[JobInfo] = field(default_factory=list)
+    began_at: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,9 +106,13 @@ def identify_cause(job: JobInfo) -> str:
 
     It ignores the IDs and numbers in the error, other than status and exit codes.
     """
-    pattern = _VARIABLE_TEXT.sub(lambda match: match["keep"] or "#", job.last_error or "")
+    pattern = _generalize(job.last_error or "")
     origin = f"{job.kind}\t{job.label}" if job.label else job.kind
     return hashlib.sha256(f"{origin}\n{job.cancelled}\n{pattern}".encode()).hexdigest()[:12]
+
+
+def _generalize(error: str) -> str:
+    return _VARIABLE_TEXT.sub(lambda match: match["keep"] or "#", error)
 
 
 def group_failures(
@@ -122,6 +130,7 @@ def group_failures(
     statuses = [status] if status else FAILURE_STATUSES
     groups: dict[str, FailureGroup] = {}
     seen: set[str] = set()  # a retrying job can fail again during the scan
+    oldest: dict[str, JobInfo] = {}  # by cause
     partial = False
     for listed in statuses:
         cursor = None
@@ -150,8 +159,25 @@ def group_failures(
                 group.retrying += listed == "retrying"
                 group.exhausted += listed == "exhausted"
                 group.jobs = sorted([*group.jobs, job], key=lambda each: -each.last_event)[:_SAMPLE_SIZE]
+                group.began_at = min(group.began_at or job.changed_at, job.changed_at)
+                oldest[cause] = min(oldest.get(cause, job), job, key=lambda each: each.created_at)
         partial = partial or bool(cursor)
-    return Failures(sorted(groups.values(), key=lambda group: (group.jobs[0].cancelled, -group.count)), partial)
+    ordered = sorted(groups.values(), key=lambda group: (group.jobs[0].cancelled, -group.count))
+    for group in ordered[:_MAX_TRACED_GROUPS]:
+        yield from _trace_beginning(scope, group, oldest[group.cause])
+    return Failures(ordered, partial)
+
+
+def _trace_beginning(scope: Scope, group: FailureGroup, oldest: JobInfo) -> Operation[None]:
+    """A listed job has only its latest failure. The oldest job may have had the same error in earlier attempts."""
+    if oldest.attempts < 2 or oldest.cancelled:
+        return
+    with suppress(JobNotFound):
+        errors = (yield from preview_job(scope, oldest.job_id)).job.errors
+        for error in reversed(errors):
+            if (error.type, _generalize(error.message)) != (errors[-1].type, _generalize(errors[-1].message)):
+                break
+            group.began_at = min(group.began_at or error.at, error.at)
 
 
 @dataclass(frozen=True, slots=True)
