@@ -166,6 +166,8 @@ def token_issue(principal: str, scope: TokenScope, expires: int | None) -> None:
         if principal != DEFAULT_NAME:
             raise
         queue.execute(queue.default_principal.set_up())
+        if DEFAULT_NAME not in (each.name for each in queue.registry.principals()):
+            raise UnknownPrincipal("name one from 'shampoo principal list', or first run 'shampoo init'") from None
         issued = issue()
     _print_token(queue, issued)
 

@@ -6,7 +6,11 @@ import asyncio
 import gc
 import logging
 import os
+import shlex
+import socket
 import sys
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -16,12 +20,15 @@ from shampoo_queue.cli.base import Command, current
 from shampoo_queue.cli.logs import log_options, log_to_stderr
 from shampoo_queue.cli.options import caller_options, connect, raise_open_file_limit, require_extra
 from shampoo_queue.cli.output import exit_now
-from shampoo_queue.client.environment import LOCAL_SCHEMES, REMOTE_SCHEMES, read_token
+from shampoo_queue.client.environment import DEFAULT_NAME, LOCAL_SCHEMES, REMOTE_SCHEMES, read_token
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.server.logs import log
+from shampoo_queue.server.sign_in_link import SignInLink
+from shampoo_queue.transport.urls import is_loopback
 
 if TYPE_CHECKING:  # the server's dependencies are optional and slow to import
     from shampoo_queue.server.auth import Verifier
+    from shampoo_queue.server.service import ServerConfig
 
 _EXIT_STATUSES = """\b
 Exit status:
@@ -77,7 +84,7 @@ def serve(limit_concurrency: int, grace_seconds: float, log_level: str | None, l
     """Serve the HTTP API, MCP, metrics and dashboard.
 
     Callers authenticate with a token from 'shampoo token issue', which determines their principal and profile. Several
-    servers can share one Redis.
+    servers can share one Redis. On the embedded server, a terminal also gets a link that signs in to the dashboard.
 
     The URL is printed to stderr, and with --json also to stdout. On SIGTERM or Ctrl-C, the server rejects new requests
     and gives open ones --grace-seconds to finish. A second signal exits immediately.
@@ -106,9 +113,11 @@ def serve(limit_concurrency: int, grace_seconds: float, log_level: str | None, l
     logging.getLogger("uvicorn.error").setLevel(logging.ERROR)  # its warnings are only about malformed requests
     log_to_stderr(log_level or "info", log_format)
     with bind(config) as listener:
+        if log_format == "text" and _is_private(config, listener):
+            config = replace(config, sign_in_link=SignInLink())
         service = ToolService(current().resolve_url(), config)
-        url = format_url(config, listener)
-        server = Server(service, on_ready=lambda: _announce(url, log_format), on_abort=exit_now)
+        announce = partial(_announce, format_url(config, listener), config.sign_in_link, log_format)
+        server = Server(service, on_ready=announce, on_abort=exit_now)
         gc.freeze()  # keeps full collections short by excluding everything imported so far
         server.run([listener])
 
@@ -124,11 +133,34 @@ def _create_verifier(issuer: str | None, audience: str | None, keys: str | None,
     return JwtVerifier(issuer, audience, keys, **options)
 
 
-def _announce(url: str, log_format: str) -> None:
+def _is_private(config: ServerConfig, listener: socket.socket) -> bool:
+    """Return whether one person runs the queue and the server on their own machine, and reads this output."""
+    has_proxy_option = config.behind_proxy or config.root_path or config.hosts or config.origins
+    if has_proxy_option or config.environment.principal is not None or not is_loopback(listener.getsockname()[0]):
+        return False
+    return current().resolve_url().startswith("embedded://") and sys.stderr is not None and sys.stderr.isatty()
+
+
+def _format_token_command() -> str:
+    invocation = current()
+    command = ["shampoo", "token", "issue", invocation.environment.principal or DEFAULT_NAME, "--scope", "ops:write"]
+    for option, value in (("url", invocation.url), ("url-file", invocation.url_file), ("profile", invocation.profile)):
+        if value is not None:
+            command += [f"--{option}", streams.redact(value)]
+    return shlex.join(command)
+
+
+def _announce(url: str, link: SignInLink | None, log_format: str) -> None:
+    advice = f"dashboard: {url}/ui/ and sign in with the token from: {_format_token_command()}"
     if log_format == "json":
         log.info("serving %s", url)
-    else:
+        log.info("%s", advice)
+    elif link:
         streams.log(f"serving {url}")
+        # Not through `log`, which would mask the code.
+        streams.write_stderr(f"dashboard: {url}/ui/sign-in?code={link.code} (signs in once, within ten minutes)\n")
+    else:
+        streams.log(f"serving {url}", advice)
     if current().json:
         streams.write_json({"url": url, "pid": os.getpid()})
 

@@ -31,6 +31,7 @@ from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.budgets import SMALL_BODY_BYTES, Capacity, RateLimiter
 from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.server.metrics import Interface, Metrics
+from shampoo_queue.server.sign_in_link import SignInLink
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.trace import background, span
@@ -64,6 +65,7 @@ class ServerConfig:
     extensions: bool = False
     open_metrics: bool = False
     verifier: Verifier | None = None
+    sign_in_link: SignInLink | None = None
     failed_per_minute: int = 60
     calls_per_second: float | None = None
     anonymous_per_second: float = 50  # for all callers without a valid credential together

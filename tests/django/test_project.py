@@ -80,10 +80,10 @@ def test_guide() -> None:
     job_id = run("manage.py", "shell", "--command", ENQUEUE + ON_COMMIT).split()[-1]
     (command,) = find_commands(PAGE, "python")
     run(*command, "--burst")
-    issue, _, schedule = find_commands(PAGE, "shampoo")
+    (schedule,) = find_commands(PAGE, "shampoo")
     with Shampoo.connect() as queue, RunningServer(queue.url) as server:
         assert sorted(str(queue.ops.job(job.job_id).result) for job in queue.ops.jobs().entries) == ["5", "9"]
-        token = run("-m", "shampoo_queue.cli", *issue).strip()
+        token = queue.registry.issue_token("default", scope="ops:read").token
         with closing(Browser(server.url)) as browser:
             browser.post("/ui/sign-in", token=token)
             page = browser.get(f"/ui/jobs/{job_id}").text

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
+import pty
+import re
+import shlex
 import signal
 import socket
 import ssl
@@ -72,7 +76,45 @@ def test_second_signal_aborts_the_drain(queue: Queue, worker: str) -> None:
         process.send_signal(signal.SIGHUP)
         signal_until_exit(process, signal.SIGINT)
         _, log = process.communicate(timeout=TIMEOUT_SECONDS)
-    assert (process.returncode, log) == (130, f"serving {url}\n")
+    assert (process.returncode, log.splitlines()[0], log.splitlines()[2:]) == (130, f"serving {url}", [])
+
+
+def read_dashboard_line(queue: Queue, *options: str, on_terminal: bool) -> str:
+    reader, writer = pty.openpty() if on_terminal else os.pipe()
+    command = [*PROGRAM, "serve", "--url", queue.engine.url, "--profile", queue.profile, "--port", "0", *options]
+    with open(reader) as output, subprocess.Popen(command, stderr=writer) as process:
+        os.close(writer)
+        try:
+            return next(line.strip() for line in output if line.startswith("dashboard: "))
+        finally:
+            process.kill()
+
+
+def test_terminal_gets_a_sign_in_link_to_the_embedded_queue(queue: Queue) -> None:
+    assert re.search(r"/ui/sign-in\?code=[\w-]{43} ", read_dashboard_line(queue, on_terminal=True))
+    assert queue.shampoo.registry.principals() == []
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "no terminal",
+        *(
+            pytest.param(options, marks=pytest.mark.integration)
+            for options in ("--behind-proxy", "--root-path /q", "--allow-host q.example", "--url SOCKET")
+        ),
+    ],
+)
+def test_any_other_server_prints_the_command_for_a_token(queue: Queue, options: str) -> None:
+    if options == "no terminal":
+        line = read_dashboard_line(queue, on_terminal=False)
+    else:
+        arguments = options.replace("SOCKET", f"unix://{queue.connection_options['path']}").split()
+        line = read_dashboard_line(queue, *arguments, on_terminal=True)
+    assert "code=" not in line
+
+    assert Cli(queue).run(*shlex.split(line.partition(": shampoo ")[2])).status == 0
+    assert [(token.principal, token.scope) for token in queue.shampoo.registry.tokens()] == [("default", "ops:write")]
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from starlette.routing import BaseRoute, Route
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.ui import actions, views
 from shampoo_queue.server.ui.catalogue import show_catalogue
-from shampoo_queue.server.ui.login import SIGN_IN_PATH, Login
+from shampoo_queue.server.ui.login import HOME_PATH, SIGN_IN_PATH, Login
 from shampoo_queue.server.ui.rendering import redirect, serve_static
 
 
@@ -19,9 +19,12 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
     view = login.protect_view
     action = login.protect_action
     return [
-        Route("/", lambda request: redirect(request, "/ui")),
+        Route("/", lambda request: redirect(request, HOME_PATH)),
         Route("/tools", login.limit_public(show_catalogue, cost=10)),
+        # Every link stays under `/ui/`, because a proxy may forward nothing else.
+        Route(HOME_PATH, view(views.show_overview)),
         Route("/ui", view(views.show_overview)),
+        Route("/ui/tools", login.limit_public(show_catalogue, cost=10)),
         Route("/ui/failures", view(views.show_failures)),
         Route("/ui/kinds", view(views.show_kinds)),
         Route("/ui/schedules", view(views.show_schedules)),

@@ -7,14 +7,17 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import re
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
-from urllib.parse import parse_qsl, urlsplit
+from typing import Any
+from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
 import orjson
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
+from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract.errors import BadRequest, CallError, Denied, Unauthenticated
 from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.server.auth import RequestContext
@@ -25,12 +28,14 @@ from shampoo_queue.server.ui.rendering import HEADERS, Page, redirect, render
 from shampoo_queue.storage import keys
 from shampoo_queue.transport.urls import is_loopback
 
+HOME_PATH = "/ui/"
 SIGN_IN_PATH = "/ui/sign-in"
 _SESSION_SECONDS = 12 * 60 * 60
 MAX_SESSIONS = 50  # per principal
 _MAX_FORM_BYTES = 4 * 1024
 _MAX_SESSION_FORM_BYTES = 1024 * 1024  # a bulk action lists its jobs
 _MAX_FORM_FIELDS = 20
+_NEXT_ADDRESS = re.compile(r"/ui/[!-~]{0,1000}")
 
 Endpoint = Callable[[Request], Awaitable[Response]]
 Form = Mapping[str, str]
@@ -46,14 +51,23 @@ class Login:
         self._backend = service.backend
 
     async def sign_in(self, request: Request) -> Response:
-        """Show the sign-in form, or exchange a submitted token for a session."""
+        """Show the sign-in form, or exchange a token or the code of a `SignInLink` for a session."""
+        next_path = _check_next(request.query_params.get("next", ""))
+        values: dict[str, Any] = {"next": next_path, "code": "", "tries_next": False}
         try:  # the form is shown with every error, so anonymous requests cannot keep an operator from signing in
             if request.method != "POST":
                 await self._service.admit_public(request, self._identify)
-                return render(request, "sign_in.html")
+                values["code"] = request.query_params.get("code", "")
+                # A link from another site arrives without the cookie. The page's own request will have it.
+                is_from_elsewhere = request.headers.get("sec-fetch-site") == "cross-site"
+                values["tries_next"] = is_from_elsewhere and not values["code"]
+                return render(request, "sign_in.html", **values)
             form = await _read_form(request, None)
             _require_private_connection(request)
-            user = await self._auth.identify(form.get("token", "").strip(" \t\r\n"), request.state.address)
+            token = form.get("token", "").strip(" \t\r\n")
+            if "code" in form:
+                token = await self._redeem(request, form["code"])
+            user = await self._auth.identify(token, request.state.address)
             await self._admit(request, user)
             await user.verify()
             if user.token is None or not user.has_scope("ops:read"):
@@ -64,11 +78,22 @@ class Login:
             await self._backend.send_command("SET", _build_key(cookie), record, "EX", _SESSION_SECONDS)
             await self._end_oldest_session(user, _build_key(cookie))
         except CallError as error:
-            return render(request, "sign_in.html", error)
+            return render(request, "sign_in.html", error, **values)
         await self._end_session(request)
-        response = redirect(request, "/ui")
+        response = redirect(request, next_path)
         _set_cookie(request, response, cookie, _SESSION_SECONDS)
         return response
+
+    async def _redeem(self, request: Request, code: str) -> str:
+        """Return a new token for the principal `default`, which lasts as long as a session. Raises `Denied`."""
+        link = self._service.config.sign_in_link
+        await self._service.admit_public(request, self._identify)
+        if link is None or request.state.maybe_remote or not link.redeem(code):
+            raise Denied("this link has been used or has expired; restart shampoo serve for a new one, or use a token")
+        queue = self._backend.get_queue(self._service.config.environment.profile)
+        await queue.execute(queue.default_principal.set_up())
+        issued = await queue.registry.issue_token(DEFAULT_NAME, scope="ops:write", expires_seconds=_SESSION_SECONDS)
+        return issued.token
 
     async def sign_out(self, page: Page) -> Response:
         """End the session."""
@@ -200,10 +225,26 @@ def _require_private_connection(request: Request) -> None:
         )
 
 
+def _check_next(address: str) -> str:
+    """Return where to go after signing in: an untrusted address within the dashboard, or else the overview."""
+    path = unquote(address.partition("?")[0].partition("#")[0])
+    has_way_out = ".." in path or "\\" in path  # browsers read a backslash as a slash
+    if has_way_out or not _NEXT_ADDRESS.fullmatch(address) or path.startswith(("/ui/sign-in", "/ui/sign-out")):
+        return HOME_PATH
+    return address
+
+
 def _redirect_to_sign_in(request: Request) -> Response:
     if "part" in request.query_params:  # live.js reloads the page on a 401
         return Response(status_code=401, headers=HEADERS)
-    response = redirect(request, SIGN_IN_PATH)
+    address = SIGN_IN_PATH
+    if request.method == "GET":
+        wanted = quote(request.scope["path"])
+        if request.scope["query_string"]:
+            wanted += "?" + request.scope["query_string"].decode("latin-1")
+        if _check_next(wanted) != HOME_PATH:
+            address += "?" + urlencode({"next": wanted})
+    response = redirect(request, address)
     if _get_cookie(request):  # a link from another site arrives without the cookie, and must not clear it
         _set_cookie(request, response, "", 0)
     return response

@@ -33,7 +33,7 @@ class Browser:
         return response
 
     def post(self, path: str, headers: Mapping[str, str] | None = None, /, **form: str) -> httpx2.Response:
-        if not self.csrf and path != "/ui/sign-in":
+        if not self.csrf and not path.startswith("/ui/sign-in"):
             self.get("/ui")
         return self.client.post(path, data={"csrf": self.csrf, **form}, headers=headers)
 

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
+from contextlib import closing
+from urllib.parse import urlencode
 
 import pytest
 
+from shampoo_queue import clock
+from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract.tokens import TokenScope
+from shampoo_queue.server.sign_in_link import SignInLink
 from tests.server.ui.helpers import Browser, SignIn
 from tests.support.http_server import RunningServer
 from tests.support.queue import Engine, Queue
@@ -20,7 +26,7 @@ def issue_token(queue: Queue, scope: TokenScope) -> str:
 @pytest.mark.parametrize("path", ["/ui", "/ui/jobs", "/ui/jobs/x", "/ui/lanes", "/ui/history", "/ui/principals"])
 def test_anonymous_user_is_redirected_to_sign_in(anonymous: Browser, path: str) -> None:
     response = anonymous.get(path)
-    assert (response.status_code, response.headers["location"]) == (303, "/ui/sign-in")
+    assert (response.status_code, response.headers["location"].partition("?")[0]) == (303, "/ui/sign-in")
     assert "set-cookie" not in response.headers, "a link from another site must not end a session"
     assert anonymous.get(f"{path}?part=live").status_code == 401
     assert anonymous.get("/ui/sign-in").status_code == 200
@@ -30,7 +36,7 @@ def test_anonymous_user_is_redirected_to_sign_in(anonymous: Browser, path: str) 
 def test_ops_token_signs_in_and_out(queue: Queue, anonymous: Browser, scope: TokenScope) -> None:
     token = issue_token(queue, scope)
     response = anonymous.post("/ui/sign-in", token=f"  {token}\n")
-    assert (response.status_code, response.headers["location"]) == (303, "/ui")
+    assert (response.status_code, response.headers["location"]) == (303, "/ui/")
     cookie = response.headers["set-cookie"].lower()
     assert cookie.startswith("shampoo=")
     for expected in ("httponly", "samesite=strict", "path=/", "max-age=43200"):
@@ -196,3 +202,83 @@ def test_invalid_cookie_is_ignored(anonymous: Browser, cookie: str) -> None:
     headers = [(b"cookie", b"shampoo=" + cookie.encode())]
     response = anonymous.client.get("/ui", headers=headers)
     assert response.status_code == 303
+
+
+@pytest.mark.parametrize("address", ["/ui/jobs/x", "/ui/failures?kind=a%26b&cause=1", "/ui/plans/a%20b"])
+def test_link_survives_signing_in_after_a_wrong_token(queue: Queue, anonymous: Browser, address: str) -> None:
+    form = anonymous.get(address).headers["location"]
+    assert f'action="{form}"' in anonymous.post(form, token="wrong").text
+    assert anonymous.post(form, token=issue_token(queue, "ops:read")).headers["location"] == address
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        "https://evil.example/ui/",
+        "//evil.example/ui/",
+        "/\\evil.example",
+        "/metrics",
+        "/ui/../metrics",
+        "/ui/%2e%2E//evil.example",
+        "/ui/.\t./metrics",
+        "/ui/\\..\\metrics",
+        "/ui/\r\nSet-Cookie: a=b",
+        "/ui/sign-in?code=x",
+        "/uix",
+    ],
+)
+def test_next_never_leads_off_the_dashboard(queue: Queue, anonymous: Browser, address: str) -> None:
+    form = f"/ui/sign-in?{urlencode({'next': address})}"
+    assert 'content="0; url=/ui/"' in anonymous.get(form, sec_fetch_site="cross-site").text
+    assert anonymous.post(form, token=issue_token(queue, "ops:read")).headers["location"] == "/ui/"
+
+
+@pytest.fixture
+def link() -> SignInLink:
+    return SignInLink()
+
+
+@pytest.fixture
+def invited(queue: Queue, link: SignInLink) -> Iterator[Browser]:
+    """An anonymous browser, on a server that has printed `link`."""
+    server = RunningServer(queue.engine.url, sign_in_link=link, environment=Environment(profile=queue.profile))
+    with server, closing(Browser(server.url)) as browser:
+        yield browser
+
+
+def test_sign_in_link_works_once_and_only_by_post(
+    queue: Queue, invited: Browser, link: SignInLink, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG, "shampoo_queue")
+    assert "set-cookie" not in invited.get(f"/ui/sign-in?code={link.code}").headers
+    assert queue.shampoo.registry.principals() == []
+
+    assert invited.post("/ui/sign-in", code=link.code).status_code == 303
+    assert invited.get("/ui/").status_code == 200
+    (token,) = queue.shampoo.registry.tokens()
+    assert (token.principal, token.scope, bool(token.expires_at)) == ("default", "ops:write", True)
+    invited.client.cookies.clear()
+    assert invited.post("/ui/sign-in", code=link.code).status_code == 403
+    assert "/ui/sign-in" in caplog.text and link.code not in caplog.text
+
+
+def test_rejected_request_neither_uses_the_link_nor_sets_up_a_principal(
+    queue: Queue, invited: Browser, link: SignInLink
+) -> None:
+    for code in ("", "é", link.code[:-1]):
+        assert invited.post("/ui/sign-in", code=code).status_code == 403
+    for headers in ({"Sec-Fetch-Site": "cross-site"}, {"X-Forwarded-For": "192.0.2.7"}, {"Host": "evil.example"}):
+        assert invited.post("/ui/sign-in", headers, code=link.code).status_code in (400, 403)
+    assert invited.post("/ui/sign-in", token="wrong").status_code == 401
+    assert queue.shampoo.registry.principals() == []
+    assert invited.post("/ui/sign-in", code=link.code).status_code == 303
+
+
+def test_sign_in_link_expires(link: SignInLink, monkeypatch: pytest.MonkeyPatch) -> None:
+    later = clock.now() + 600
+    monkeypatch.setattr(clock, "now", lambda: later)
+    assert not link.redeem(link.code)
+
+
+def test_no_code_works_on_a_server_without_a_link(anonymous: Browser) -> None:
+    assert anonymous.post("/ui/sign-in", code="").status_code == 403

@@ -58,7 +58,7 @@ def test_services_and_commands(binary: str, restrictions: tuple[str, ...], tmp_p
     scraper, viewer = (queue.shampoo.registry.issue_token("c", scope=scope).token for scope in ("metrics", "ops:read"))
     assert "shampoo_up 1" in services.http.get("/metrics", headers={"authorization": f"Bearer {scraper}"}).text
     overview = services.http.post("/ui/sign-in", data={"token": viewer}, follow_redirects=True)
-    assert (overview.status_code, overview.url.path) == (200, "/ui")
+    assert (overview.status_code, overview.url.path) == (200, "/ui/")
     assert [log.count("cannot check the eviction policy") for log in services.stop()] == [1, 1, 1]
     for command in ("status", "doctor --repair", "doctor --history-only", "prune"):
         result = Cli(queue).run(*command.split(), tty=True)
