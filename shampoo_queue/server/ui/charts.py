@@ -1,4 +1,4 @@
-"""Compute SVG geometry for the overview's charts from the buckets of `read_rates`, oldest first."""
+"""Compute SVG geometry for charts from the buckets of `read_rates` or `read_kind_rates`, oldest first."""
 
 from __future__ import annotations
 
@@ -13,9 +13,12 @@ from shampoo_queue.operations.reports.rates import JOB_COUNTERS
 # In viewBox units.
 WIDTH = 600
 HEIGHT = 120
+OUTCOMES = ("completed", "retried", "failed")  # from the bottom up
 _TABLE_ROWS = 12
 _WEIGHTS = {"wait_ms": "claimed", "run_ms": "runs"}  # the number of jobs behind each mean
+_UNITS_MS = (1, 60_000, 3_600_000)  # so that an axis ends at 20 minutes, not at 1,000 seconds
 _AXIS_STEPS = (10, 12, 15, 20, 25, 30, 40, 50, 60, 80, 100)
+_PERIODS = {("hour", 60): "minute", ("hour", 12): "5 minutes", ("day", 24): "hour"}  # by window and number of buckets
 
 Buckets = Sequence[Mapping[str, Any]]
 
@@ -26,27 +29,30 @@ class Summary:
     def __init__(self, buckets: Buckets) -> None:
         self.totals = {name: sum(bucket[name] for bucket in buckets) for name in JOB_COUNTERS}
         self.means = {field: _average(buckets, field) for field in _WEIGHTS}
+        failed_attempts = self.totals["failed"] + self.totals["retried"] - sum(each["cancelled"] for each in buckets)
+        attempts = failed_attempts + self.totals["completed"]
+        self.failure_rate = failed_attempts / attempts if attempts else None
 
 
 class ThroughputChart(Summary):
-    """A polyline for ``created`` jobs, and SVG paths for bars of ``failed`` jobs stacked on ``completed`` ones."""
+    """A polyline for ``created`` jobs, and SVG paths for the stacked ``bars`` of `OUTCOMES`."""
 
     def __init__(self, buckets: Buckets) -> None:
         super().__init__(buckets)
         self.empty = not any(self.totals.values())
         created = [bucket["created"] for bucket in buckets]
-        finished = [bucket["completed"] + bucket["failed"] for bucket in buckets]
+        finished = [sum(bucket[name] for name in OUTCOMES) for bucket in buckets]
         self.axis_max = _choose_axis_max(created + finished)
         self.created = "".join(_plot_lines(buckets, "created", self.axis_max))
-        self.completed = ""
-        self.failed = ""
+        self.bars = dict.fromkeys(OUTCOMES, "")
         for index, bucket in enumerate(buckets):
             left = index * WIDTH // len(buckets) + 1
             right = (index + 1) * WIDTH // len(buckets) - 1
-            completed = bucket["completed"] / self.axis_max * HEIGHT
-            failed = bucket["failed"] / self.axis_max * HEIGHT
-            self.completed += f"M{left} {HEIGHT}H{right}v-{completed:.1f}H{left}z"
-            self.failed += f"M{left} {HEIGHT - completed:.1f}H{right}v-{failed:.1f}H{left}z"
+            bottom: float = HEIGHT
+            for name in OUTCOMES:
+                height = bucket[name] / self.axis_max * HEIGHT
+                self.bars[name] += f"M{left} {bottom:.1f}H{right}v-{height:.1f}H{left}z"
+                bottom -= height
 
 
 class DurationChart:
@@ -55,10 +61,23 @@ class DurationChart:
     def __init__(self, buckets: Buckets, field: str) -> None:
         values = [bucket[field] for bucket in buckets if bucket[field] is not None]
         self.empty = not values
-        self.axis_max_ms = _choose_axis_max(values)
+        unit_ms = max(unit for unit in _UNITS_MS if unit <= max([1, *values]))
+        self.axis_max_ms = unit_ms * _choose_axis_max([value / unit_ms for value in values])
         self.last_ms = values[-1] if values else None
         self.mean_ms = _average(buckets, field)
         self.lines = list(_plot_lines(buckets, field, self.axis_max_ms))
+
+
+class Activity:
+    """All that `_charts.html` shows for a window."""
+
+    def __init__(self, buckets: Buckets, window: str) -> None:
+        self.window = window
+        self.period = _PERIODS[window, len(buckets)]
+        self.throughput = ThroughputChart(buckets)
+        self.wait_times = DurationChart(buckets, "wait_ms")
+        self.run_times = DurationChart(buckets, "run_ms")
+        self.rows = tabulate(buckets)
 
 
 def tabulate(buckets: Buckets) -> dict[str, Summary]:

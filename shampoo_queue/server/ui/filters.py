@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import unicodedata
 from collections.abc import Callable
@@ -23,6 +24,9 @@ _INVISIBLE = frozenset(
 )
 _UNUSUAL_RUN = re.compile(r"[^ -~\t\n]+")  # logs and notes are long, and nearly all plain ASCII
 _MAX_COMBINING_MARKS = 3  # per letter; more would overlap the neighboring lines
+# A string, an empty object or array, a punctuation mark, or another value.
+_JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[{}\[\],:]|[^\s{}\[\],:]+')
+_MAX_INDENT = 20
 _DIFF_STYLES = {"diff --git ": "file", "+": "added", "-": "removed", "@@": "hunk"}
 _EVENT_TONES = {
     "job.created": "queued",
@@ -34,8 +38,8 @@ _EVENT_TONES = {
     "job.deferred": "queued",
     "job.requeued": "delayed",
     "lane.created": "open",
-    "token.issued": "live",
-    "token.revoked": "revoked",
+    "piece.issued": "live",
+    "piece.revoked": "revoked",
     "principal.disabled": "failed",
 }
 
@@ -57,6 +61,27 @@ def format_untrusted(value: object, max_length: int = 160, placeholder: str = ""
 def format_untrusted_block(text: str) -> Markup:
     """Render untrusted text with its line breaks."""
     return escape(_reveal_invisible(text.replace("\r\n", "\n")))
+
+
+def indent_json(text: str) -> str:
+    """Indent a JSON object or array, and leave other text alone. Parsing and dumping it would change its numbers."""
+    try:
+        if not isinstance(json.loads(text), dict | list):
+            return text
+    except (ValueError, RecursionError):
+        return text
+    depth = 0
+    parts = []
+    for piece in _JSON_TOKEN.findall(text):
+        depth += (piece in ("{", "[")) - (piece in ("}", "]"))
+        new_line = "\n" + "  " * min(depth, _MAX_INDENT)
+        if piece in ("{", "[", ","):
+            parts.append(piece + new_line)
+        elif piece in ("}", "]"):
+            parts.append(new_line + piece)
+        else:
+            parts.append(": " if piece == ":" else piece)
+    return "".join(parts)
 
 
 def format_output(text: str) -> Markup:
@@ -129,6 +154,15 @@ def format_count(number: float) -> str:
     return f"{number:,.0f}"
 
 
+def format_percent(fraction: float | None) -> str:
+    """Format a fraction, or a dash for None. One that is above zero never looks like zero."""
+    if fraction is None:
+        return "–"
+    if 0 < fraction < 0.01:
+        return "<1%"
+    return f"{fraction:.0%}"
+
+
 def format_iso(moment: datetime | str) -> str:
     """Return a time as ISO 8601 text. A job has datetimes, and other records have text."""
     return format_time(moment) if isinstance(moment, datetime) else moment
@@ -171,6 +205,11 @@ def build_lane_url(lane_id: str) -> str:
     return f"/ui/lanes/{quote(lane_id, safe='')}"
 
 
+def build_kind_url(kind: str) -> str:
+    """Return the address of a kind's page. In a path, a proxy or browser could alter a kind such as `a/../b`."""
+    return f"/ui/kinds?kind={quote(kind, safe='')}"
+
+
 def build_plan_url(name: str) -> str:
     """Return the path of a plan's page."""
     return f"/ui/plans/{quote(name, safe='')}"
@@ -179,6 +218,7 @@ def build_plan_url(name: str) -> str:
 FILTERS: dict[str, Callable[..., object]] = {
     "untrusted": format_untrusted,
     "untrusted_block": format_untrusted_block,
+    "indent_json": indent_json,
     "output": format_output,
     "diff": format_diff,
     "plan_and_task": parse_branch,
@@ -186,6 +226,7 @@ FILTERS: dict[str, Callable[..., object]] = {
     "duration": format_duration,
     "milliseconds": format_milliseconds,
     "number": format_count,
+    "percent": format_percent,
     "iso": format_iso,
     "datetime": format_datetime,
     "remaining": format_remaining,

@@ -19,7 +19,7 @@ from starlette.staticfiles import StaticFiles
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS
-from shampoo_queue.server.ui.filters import FILTERS, build_job_url, build_lane_url, build_plan_url
+from shampoo_queue.server.ui.filters import FILTERS, build_job_url, build_kind_url, build_lane_url, build_plan_url
 
 HEADERS = DEFAULT_HEADERS | {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
@@ -105,9 +105,11 @@ def _load_templates(root_path: str) -> Environment:
     templates.filters.update(FILTERS)
     templates.filters["job_url"] = lambda job_id: root_path + build_job_url(job_id)
     templates.filters["lane_url"] = lambda lane_id: root_path + build_lane_url(lane_id)
+    templates.filters["kind_url"] = lambda kind: root_path + build_kind_url(kind)
     templates.filters["plan_url"] = lambda name: root_path + build_plan_url(name)
     templates.globals["root"] = root_path
     templates.globals["macros"] = templates.get_template("_macros.html").module
+    templates.globals["charts"] = templates.get_template("_charts.html").module
     return templates
 
 

@@ -41,7 +41,7 @@ async def show_overview(page: Page) -> Response:
     """Show job counts, throughput, active leases, the backlog and Redis health."""
     counts = await page.user.run(stats.count_jobs)
     claims = await page.user.execute(records.list_claims(page.user.caller, limit=_OVERVIEW_ROWS))
-    window: rates.Window = "day" if page.get("window") == "day" else "hour"
+    window = _read_window(page)
     buckets = await page.user.run(rates.read_rates, window=window)
     backlog = sorted((row for row in counts.kinds if row["oldest_since"]), key=lambda row: str(row["oldest_since"]))
     started_at = time.perf_counter()
@@ -58,14 +58,19 @@ async def show_overview(page: Page) -> Response:
         backlog=backlog[:_OVERVIEW_ROWS],
         claims=claims,
         snippets=await page.user.run(records.read_snippets, claims.claims),
-        window=window,
-        throughput=charts.ThroughputChart(buckets),
-        wait_times=charts.DurationChart(buckets, "wait_ms"),
-        run_times=charts.DurationChart(buckets, "run_ms"),
-        rows=charts.tabulate(buckets),
+        failing=sorted(filter(_count_failures, counts.kinds), key=_count_failures, reverse=True),
+        activity=charts.Activity(buckets, window),
         redis=redis_info,
         round_trip_ms=round_trip_ms,
     )
+
+
+def _read_window(page: Page) -> rates.Window:
+    return "day" if page.get("window") == "day" else "hour"
+
+
+def _count_failures(counts: Mapping[str, Any]) -> int:
+    return sum(counts[status] for status in triage.FAILURE_STATUSES)
 
 
 async def show_failures(page: Page) -> Response:
@@ -101,7 +106,7 @@ async def confirm_bulk(page: Page, action: str) -> Response:
 
 
 async def show_kinds(page: Page) -> Response:
-    """Show each kind's counts, limits and pause."""
+    """Show each kind's counts, activity, limits and pause or, with ``kind``, the page of one kind."""
     counts = await page.user.run(stats.count_jobs)
     role = await page.user.verify()
     kinds: dict[str, dict[str, Any]] = {row["kind"]: dict(row) for row in counts.kinds}
@@ -112,8 +117,33 @@ async def show_kinds(page: Page) -> Response:
         rate_limits = controls["rate_limits"]
         for kind in (*paused, *limits, *rate_limits):
             kinds.setdefault(kind, {"paused": kind in paused, "limit": limits.get(kind), "rate": rate_limits.get(kind)})
-    can_pause = role.all_projects and await actions.can_operate(page.user)
-    return page.render("kinds.html", kinds=kinds, partial=counts.partial, can_pause=can_pause)
+    values = {"now": counts.now, "partial": counts.partial}
+    values["can_pause"] = role.all_projects and await actions.can_operate(page.user)
+    chosen = page.get("kind")
+    if chosen:
+        return await _show_kind(page, chosen, kinds.get(chosen, {}), values)
+    summaries = {kind: charts.Summary(each) for kind, each in (await page.user.run(rates.read_kind_rates)).items()}
+    for kind, summary in summaries.items():
+        if any(summary.totals.values()):  # retention may have deleted all its jobs
+            kinds.setdefault(kind, {})
+    return page.render("kinds.html", kinds=kinds, summaries=summaries, no_activity=charts.Summary([]), **values)
+
+
+async def _show_kind(page: Page, kind: str, row: Mapping[str, Any], values: Mapping[str, Any]) -> Response:
+    window = _read_window(page)
+    buckets = (await page.user.run(rates.read_kind_rates, window, kind))[kind]
+    failures = triage.Failures([], partial=False)
+    if not page.is_refresh:  # too costly to repeat every two seconds
+        failures = await page.user.run(triage.group_failures, kind=kind)
+    return page.render(
+        "kind.html",
+        kind=kind,
+        row=row,
+        unserved=[each for each in await page.user.run(unserved.list_unserved) if each["kind"] == kind],
+        activity=charts.Activity(buckets, window),
+        failures=failures,
+        **values,
+    )
 
 
 async def show_schedules(page: Page) -> Response:
@@ -150,10 +180,27 @@ async def show_jobs(page: Page) -> Response:
         snippets=await page.user.run(records.read_snippets, listing.entries),
         searched=listing.searched,
         id_matches=id_matches,
+        **await _search_kinds_and_errors(page, filters),
         statuses=records.STATUSES,
         bulk_actions=bulk_actions,
         **paging,
     )
+
+
+async def _search_kinds_and_errors(page: Page, filters: Mapping[str, str]) -> dict[str, Any]:
+    """These are listed apart from the jobs, because `search` also selects what a bulk action cancels."""
+    text = filters.get("search", "").lower()
+    if not text or page.get("cursor"):
+        return {"matching_kinds": [], "matching_causes": []}
+    counts = await page.user.run(stats.count_jobs)
+    failures = await page.user.run(triage.group_failures, **page.read_filters("kind", "project"))
+    causes = [
+        group
+        for group in failures.groups
+        if any(text in f"{job.label or ''} {job.last_error or ''}".lower() for job in group.jobs)
+    ]
+    kinds = sorted(row["kind"] for row in counts.kinds if text in row["kind"].lower())
+    return {"matching_kinds": kinds[:_PAGE_SIZE], "matching_causes": causes}
 
 
 async def _locate(user: RequestContext, text: str) -> str:
@@ -320,8 +367,8 @@ async def show_principals(page: Page) -> Response:
 
 async def show_not_found(page: Page, rest: str) -> Response:
     """Show the 404 page. A path with a trailing slash redirects instead."""
-    if not rest or rest.endswith("/"):
-        return redirect(page.request, f"/ui/{rest}".rstrip("/"))
+    if rest.endswith("/"):
+        return redirect(page.request, f"/ui/{rest.rstrip('/')}")
     await page.user.verify()
     raise NotFound("there is no such page")
 

@@ -47,9 +47,17 @@ function findLayoutProblems() {
   const problems = [];
   const beyond = document.documentElement.scrollWidth - innerWidth;
   if (beyond > 0) problems.push(`${beyond} px beyond the window`);
-  for (const link of document.querySelectorAll(".sections a")) {
-    const { left, right } = link.getBoundingClientRect();
-    if (left < 0 || right > innerWidth) problems.push(`${link.textContent} is out of reach`);
+  const rows = new Set([...document.querySelectorAll(".sections a")].map((link) => link.offsetTop));
+  if (rows.size > 1) problems.push(`the navigation takes ${rows.size} rows`);
+  const widths = new Set([...document.querySelectorAll(".tile")].map((tile) => Math.round(tile.clientWidth / 2)));
+  if (Math.max(...widths) - Math.min(...widths) > 1) problems.push("the tiles differ in width");
+  for (const name of innerWidth >= 1280 ? document.querySelectorAll("bdi.untrusted:not(.snippet *)") : []) {
+    for (const word of name.textContent.matchAll(/\w{2,40}/g)) {
+      const range = new Range();
+      range.setStart(name.firstChild, word.index);
+      range.setEnd(name.firstChild, word.index + word[0].length);
+      if (range.getClientRects().length > 1) problems.push(`${word[0]} breaks in the middle`);
+    }
   }
   for (const box of document.querySelectorAll(".panel, .card, .tile, .axis-card")) {
     const over = box.scrollWidth - box.clientWidth;
@@ -66,7 +74,7 @@ async function signIn(page, token) {
   await page.goto("ui/sign-in"); // relative, because the base may have a prefix
   await page.fill("#token", token);
   await page.click("main button");
-  await page.waitForURL("**/ui");
+  await page.waitForURL("**/ui/");
 }
 
 const commands = {
@@ -78,7 +86,7 @@ const commands = {
     await inTabs(context, 2, options.paths, async (page, path) => {
       await page.goto(path);
       await page.evaluate(() => document.querySelectorAll("main details").forEach((element) => (element.open = true)));
-      for (const width of [390, 600, 960, 1200, 1440]) {
+      for (const width of [390, 600, 960, 1200, 1280, 1440]) {
         await page.setViewportSize({ width, height: 900 });
         for (const problem of await page.evaluate(findLayoutProblems)) problems.push(`${path} ${width}: ${problem}`);
       }
@@ -111,7 +119,7 @@ const commands = {
       messages.push(await page.textContent("p.flash[role=status]"));
     }
     await page.click("text=Sign out");
-    await page.waitForURL("**/ui/sign-in");
+    await page.waitForURL("**/ui/sign-in**");
     await page.goto("/ui");
     messages.push(new URL(page.url()).pathname);
     await context.close();
@@ -170,7 +178,7 @@ const commands = {
     await page.waitForResponse((response) => response.url().includes("part=live"));
     steps.push(await page.inputValue(options.field));
     await context.clearCookies();
-    await page.waitForURL("**/ui/sign-in");
+    await page.waitForURL("**/ui/sign-in**");
     steps.push("signed out");
     await context.close();
     return steps;
@@ -230,7 +238,7 @@ const commands = {
     }
     const [{ name, path, secure }] = await context.cookies();
     await page.click("text=Sign out");
-    await page.waitForURL("**/ui/sign-in");
+    await page.waitForURL("**/ui/sign-in**");
     steps.push({ name, path, secure }, (await context.cookies()).length);
     await context.close();
     return steps;
@@ -294,13 +302,48 @@ const commands = {
     return { added, message };
   },
 
+  /** Follow a link from another site, first without a session and then with one. Return where each leads. */
+  async linked(browser, options) {
+    const { context, page } = await open(browser, options);
+    const link = options.base + options.path;
+    await context.route("http://mail.example/", (route) => route.fulfill({ contentType: "text/html", body: `<a href="${link}">Alert</a>` }));
+    const titles = [];
+    for (const hasSession of [false, true]) {
+      await page.goto("http://mail.example/");
+      await page.click("a");
+      if (!hasSession) {
+        await page.waitForSelector("head:not(:has(meta[http-equiv])) + body #token");
+        await page.fill("#token", options.token);
+        await page.click("main button");
+      }
+      await page.waitForURL(link);
+      titles.push(await page.textContent("h1"));
+    }
+    await context.close();
+    return titles;
+  },
+
+  /** Open a sign-in link, and click through links and buttons by their text. Return the text of each page. */
+  async walk(browser, options) {
+    const { context, page } = await open(browser, options);
+    await page.goto(options.link);
+    await page.waitForURL("**/ui/");
+    const texts = [await page.innerText("main")];
+    for (const text of options.clicks) {
+      await Promise.all([page.waitForEvent("load"), page.locator("main a, main button").filter({ hasText: text }).first().click()]);
+      texts.push(await page.innerText("main"));
+    }
+    await context.close();
+    return texts;
+  },
+
   /** Take screenshots. */
   async shots(browser, options) {
     const { context, page } = await open(browser, options, { colorScheme: options.colorScheme, viewport: options.viewport });
     await signIn(page, options.token);
     for (const [file, path] of Object.entries(options.pictures)) {
       await page.goto(path);
-      await page.screenshot({ path: file });
+      await page.screenshot({ path: file, fullPage: options.fullPage });
     }
     await context.close();
     return [];

@@ -90,6 +90,7 @@ class SampleData:
             self._finish(step)
             self._claim(step)
         self._exhaust()
+        self._time_out()
         clock.advance(2 * STEP_SECONDS)
         self.workers[3].job_claim(kind="embed", lease_seconds=900)
         self._run_plan()
@@ -189,6 +190,13 @@ class SampleData:
                 claim = worker.job_claim(lease_seconds=self.rng.choice((600, 900, 1_800)))
                 if claim:
                     self.running.append(RunningJob(worker, claim, step + self.rng.randint(1, 16)))
+
+    def _time_out(self) -> None:
+        """Leave the jobs of one kind retrying."""
+        error = AttemptError("TimeoutError", "the bank did not answer within 30 s", duration_ms=30_000)
+        self.conductor.create_many([{"kind": "charge-card", "project": "shared-ops", "payload": PAYLOAD % 7}] * 6)
+        for claim in self.workers[0].claim_many(6, kind="charge-card"):
+            self.workers[0].release(claim, delay_seconds=900, error=error)
 
     def _exhaust(self) -> None:
         """Use up all attempts of one job."""

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlencode
 
 import pytest
 
@@ -82,8 +83,10 @@ def list_entity_ids(queue: Queue, event: str) -> list[str]:
 
 
 def list_on_call_pages(queue: Queue) -> dict[str, str]:
-    cause = queue.shampoo.execute(group_failures(queue.shampoo.operator)).groups[0].cause
+    group = queue.shampoo.execute(group_failures(queue.shampoo.operator, status="failed")).groups[0]
+    cause = group.cause
     pages = {name: f"/ui/{name}" for name in ("failures", "kinds", "schedules")}
+    pages["kind"] = f"/ui/kinds?{urlencode({'kind': group.jobs[0].kind})}"
     return pages | {"cause": f"/ui/failures?cause={cause}", "bulk": f"/ui/bulk/retry?cause={cause}"}
 
 
@@ -179,7 +182,7 @@ def test_every_action_works(queue: Queue, sign_in: SignIn, drive: Drive, script:
     lane = f"/ui/lanes/{boss.lane_create(quorum_id=registry.quorum_open('p')).lane_id}"
     registry.issue_token("worker")
     actions: list[dict[str, Any]] = [
-        {"path": released, "click": "Release"},
+        {"path": released, "open": "Release", "click": "Release job"},
         {"path": failed, "open": "Mark as failed", "fill": {"#result_ref": MARKUP}, "click": "Mark as failed"},
         {"path": failed, "click": "Retry"},
         {"path": failed, "open": "Cancel", "click": "Cancel job"},
@@ -310,6 +313,13 @@ def test_task_is_approved_from_its_diff(queue: Queue, drive: Drive, tmp_path: Pa
         "message": "Review state updated.",
     }
     assert scene.finish() == {"a": "merged"}
+
+
+@pytest.mark.integration
+def test_link_from_another_site_leads_to_its_page(queue: Queue, drive: Drive) -> None:
+    queue.principal("ada", "*")
+    token = queue.shampoo.registry.issue_token("ada", scope="ops:read").token
+    assert drive("linked", token=token, path="/ui/kinds?kind=email") == ["email", "email"]
 
 
 @pytest.mark.slow

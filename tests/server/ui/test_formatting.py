@@ -16,6 +16,8 @@ def minute(**overrides: Any) -> dict[str, Any]:
         "claimed": 0.0,
         "completed": 0.0,
         "failed": 0.0,
+        "cancelled": 0.0,
+        "retried": 0.0,
         "runs": 1,
         "wait_ms": None,
         "run_ms": None,
@@ -24,12 +26,13 @@ def minute(**overrides: Any) -> dict[str, Any]:
 
 
 def test_bars_are_stacked_on_the_baseline() -> None:
-    chart = charts.ThroughputChart([minute(completed=3.0, failed=1.0), minute(), minute(created=13.0)])
-    assert chart.completed.startswith("M1 120H199v-24.0H1z")
-    assert chart.failed.startswith("M1 96.0H199v-8.0H1z")
+    chart = charts.ThroughputChart([minute(completed=3.0, retried=2.0, failed=1.0), minute(), minute(created=13.0)])
+    assert chart.bars["completed"].startswith("M1 120.0H199v-24.0H1z")
+    assert chart.bars["retried"].startswith("M1 96.0H199v-16.0H1z")
+    assert chart.bars["failed"].startswith("M1 80.0H199v-8.0H1z")
     assert chart.axis_max == 15
     assert chart.created.count(",") == 3
-    assert chart.totals == {"created": 13.0, "claimed": 0, "completed": 3.0, "failed": 1.0}
+    assert chart.totals == {"created": 13.0, "claimed": 0, "completed": 3.0, "retried": 2.0, "failed": 1.0}
 
 
 def test_minutes_without_data_are_gaps() -> None:
@@ -42,7 +45,7 @@ def test_minutes_without_data_are_gaps() -> None:
 
 
 def test_no_minutes_plot_nothing() -> None:
-    assert charts.ThroughputChart([]).completed == ""
+    assert charts.ThroughputChart([]).bars["completed"] == ""
     assert charts.DurationChart([], "wait_ms").lines == []
     assert charts.tabulate([]) == {}
 

@@ -157,7 +157,7 @@ def test_charts_cover_the_users_projects_for_an_hour_or_a_day(queue: Queue, cloc
     queue.create(boss, 4, project="q")
     for browser, in_hour, in_day in ((sign_in("ada", "*"), 7, 9), (sign_in("bob", "p"), 3, 5)):
         hour, day = browser.get("/ui").text, browser.get("/ui?window=day").text
-        assert f">{in_hour} jobs were created" in hour and 'href="/ui?window=day"' in hour
+        assert f">{in_hour} jobs were created" in hour and 'href="/ui/?window=day"' in hour
         assert f">{in_day} jobs were created" in day and "jobs per hour, last day" in day
 
 
@@ -204,7 +204,7 @@ def test_idle_hour_shows_placeholders(sign_in: SignIn) -> None:
 
 def test_root_and_trailing_slashes_redirect(sign_in: SignIn) -> None:
     ada = sign_in("ada", "*")
-    for path, page in (("/", "/ui"), ("/ui/", "/ui"), ("/ui/jobs/", "/ui/jobs"), ("/ui//", "/ui")):
+    for path, page in (("/", "/ui/"), ("/ui/jobs/", "/ui/jobs"), ("/ui//", "/ui/")):
         response = ada.get(path)
         assert (response.status_code, response.headers["location"]) == (303, page)
 
@@ -215,7 +215,14 @@ def test_unknown_path_shows_the_error_page(sign_in: SignIn, anonymous: Browser, 
     assert response.status_code == 404
     assert "there is no such page" in check_page(response).text
     assert "Sign out" in response.text
-    assert anonymous.get(path).headers["location"] == "/ui/sign-in"
+    assert anonymous.get(path).headers["location"].startswith("/ui/sign-in?next=")
+
+
+def test_links_stay_under_the_path_that_a_proxy_forwards(sign_in: SignIn) -> None:
+    ada = sign_in("ada", "*")
+    for path in ("/ui/", "/ui/tools"):
+        addresses = re.findall(r'(?:href|action|src)="(/[^"]*)"', ada.get(path).text)
+        assert addresses and all(address.startswith("/ui/") for address in addresses)
 
 
 def test_job_page_explains_claimability(queue: Queue, sign_in: SignIn) -> None:

@@ -94,6 +94,11 @@ document.querySelector("[data-no-script]").remove();
 if (panels.length) setTimeout(poll, POLL_MS);
 if (document.querySelector("[data-live], time[data-counts]")) setInterval(updateTimers, 1000);
 
+const currentSection = document.querySelector(".sections [aria-current]");
+if (currentSection) currentSection.parentElement.scrollLeft = currentSection.offsetLeft - innerWidth / 3;
+
+document.querySelector("form[data-submit]")?.submit(); // the form of a sign-in link
+
 // Remove the flash parameter, so that a reload does not repeat the message.
 const pageUrl = new URL(location.href);
 if (pageUrl.searchParams.has("flash")) {
