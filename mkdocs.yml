@@ -90,7 +90,7 @@ nav:
       - On call: how-to/on-call.md
       - From Celery or RQ: how-to/celery-and-rq.md
   - Build:
-      - Jobs and lanes by hand: tutorial.md
+      - Jobs and lanes by hand: tutorial-tools.md
       - how-to/connect.md
       - how-to/workers.md
       - how-to/job-options.md

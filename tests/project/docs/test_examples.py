@@ -51,7 +51,7 @@ def test_program_prints_the_documented_output(
 
 
 def test_tutorial(queue: Queue) -> None:
-    page, cli = "docs/tutorial.md", Cli(queue)
+    page, cli = "docs/tutorial-tools.md", Cli(queue)
     Path("hello.py").write_text(find_blocks(page, "python")[0])
     placeholders: dict[str, str] = {}
     for step in "".join(find_blocks(page, "console")).split("$ shampoo ")[1:]:
