@@ -83,6 +83,7 @@ validation:
 nav:
   - Overview: index.md
   - Get started:
+      - Tutorial: tutorial.md
       - Applications: how-to/app.md
       - Django: how-to/django.md
       - Agent fleets: how-to/agents.md
@@ -90,7 +91,7 @@ nav:
       - On call: how-to/on-call.md
       - From Celery or RQ: how-to/celery-and-rq.md
   - Build:
-      - Jobs and lanes by hand: tutorial-tools.md
+      - The nine tools by hand: tutorial-tools.md
       - how-to/connect.md
       - how-to/workers.md
       - how-to/job-options.md

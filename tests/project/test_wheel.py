@@ -1,34 +1,54 @@
-"""The README's opening example works from a wheel without extras, outside the checkout and with no settings."""
+"""The README's opening example and the tutorial work from a wheel, outside the checkout and with no settings."""
 
 from __future__ import annotations
 
+import json
+import os
+import pty
 import re
 import subprocess
 import sys
 import venv
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from scripts.generate import ROOT
-from tests.project.docs.pages import PAGES, find_blocks
+from tests.project.docs.pages import PAGES, find_blocks, find_commands
+from tests.server.ui.test_browser import TIMEOUT_SECONDS, start_driver
+from tests.support.programs import require
+from tests.support.servers import Server, wait_until
+
+# CI runs these in its wheel step. They download the dependencies.
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+TUTORIAL = "docs/tutorial.md"
 
 
-@pytest.mark.slow  # CI runs it in its wheel step
-@pytest.mark.timeout(600)  # it downloads the dependencies
-def test_readme_example_runs_from_a_wheel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture(autouse=True)
+def _leave_the_checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("PYTHONPATH", raising=False)
+
+
+def install(extras: str = "", *others: str) -> dict[str, str]:
+    """Install a wheel into a new virtual environment, and return the variables of a shell that uses it."""
     pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
     subprocess.run([*pip, "wheel", "--no-deps", ROOT], check=True)
     venv.create("venv", symlinks=True)
-    subprocess.run([*pip, "--python", "venv", "install", *tmp_path.glob("*.whl")], check=True)
+    (wheel,) = Path.cwd().glob("*.whl")
+    subprocess.run([*pip, "--python", "venv", "install", f"{wheel}{extras}", *others], check=True)
+    return {"PATH": str(Path("venv/bin").absolute()), "HOME": str(Path.cwd())}
 
+
+def test_readme_example_runs_without_extras() -> None:
+    environment = install()
     module, program, *_ = find_blocks("README.md", "python")
     command, *_ = re.findall(r"`(shampoo work .*?)`", PAGES["README.md"])
     Path("tasks.py").write_text(module)
     Path("main.py").write_text(program.replace("timeout=10", "timeout=90"))  # for a busy machine
-    environment = {"PATH": str(tmp_path / "venv" / "bin"), "HOME": str(tmp_path)}
     with subprocess.Popen(command.split(), env=environment) as worker:
         try:
             result = subprocess.run(["python", "main.py"], env=environment, capture_output=True, text=True, check=False)
@@ -36,3 +56,64 @@ def test_readme_example_runs_from_a_wheel(tmp_path: Path, monkeypatch: pytest.Mo
             worker.terminate()
     assert (result.returncode, result.stdout, result.stderr) == (0, "5\n", "")
     assert worker.returncode == 0
+
+
+@contextmanager
+def running(arguments: list[str], environment: dict[str, str], stderr: int | None = None) -> Iterator[None]:
+    with subprocess.Popen(["shampoo", *arguments], env=environment, stderr=stderr) as process:
+        try:
+            yield
+        finally:
+            process.terminate()
+
+
+def follow(step: str, environment: dict[str, str]) -> None:
+    """Run the command of a console block, and compare its output. `…` stands for any text."""
+    command, _, expected = step.removeprefix("$ ").partition("\n")
+    done = subprocess.run(command.split(), env=environment, capture_output=True, text=True, check=False)
+    pattern = ".*".join(re.escape(part.strip()) for part in expected.split("…"))
+    assert re.fullmatch(pattern, (done.stdout + done.stderr).strip(), re.DOTALL), done
+
+
+@contextmanager
+def printed_link(serve: list[str], environment: dict[str, str]) -> Iterator[str]:
+    """Run the server on a terminal, and yield its sign-in link."""
+    reader, writer = pty.openpty()
+    with open(reader) as terminal, running([*serve, "--port", "0", "--log-level", "warning"], environment, writer):
+        os.close(writer)
+        yield next(line.split()[1] for line in terminal if line.startswith("dashboard: "))
+
+
+def test_tutorial(tmp_path: Path) -> None:
+    environment = install("[all]", "pytest")
+    Path("shop").mkdir()
+    os.chdir("shop")
+    tasks, order, fix, test = find_blocks(TUTORIAL, "python")
+    order_tea, order_coffee, run_test, order_cake = find_blocks(TUTORIAL, "console")
+    work, serve = find_commands(TUTORIAL, "shampoo")
+    clicks = re.findall(r"\*\*(.+?)\*\*", PAGES[TUTORIAL])
+    for name, source in {"tasks.py": tasks, "order.py": order, "test_tasks.py": test}.items():
+        Path(name).write_text(source)
+
+    def list_results() -> list[str]:
+        listing = subprocess.check_output(["shampoo", "job", "list", "--status", "completed"], env=environment)
+        return [job["result"] for job in json.loads(listing)["jobs"]]
+
+    with running(work, environment), printed_link(serve, environment) as link:
+        follow(order_tea, environment)
+        follow(order_coffee, environment)
+        Path("tasks.py").write_text(re.sub("PRICES = .*\n", fix, tasks))
+        follow("$ python order.py coffee\n8", environment)  # the worker has restarted
+        with start_driver(link, tmp_path, "walk", link=link, clicks=clicks) as driver:
+            out, err = driver.communicate(timeout=TIMEOUT_SECONDS)
+        assert driver.returncode == 0, err
+        overview, _kind, cause, _confirmation, _outcome = json.loads(out)["result"]
+        assert "Kinds with failures" in overview and "return PRICES[item] * quantity" in cause
+        wait_until(lambda: list_results() == ["8", "8", "6"], "the retried job has completed", 60)
+    follow(run_test, environment)
+
+    with Server(require("redis-server"), tmp_path / "redis", "--appendonly", "yes") as redis:
+        environment["SHAMPOO_URL"] = redis.url
+        with running(work, environment):
+            wait_until(lambda: bool(redis.call("KEYS", "*:principals")), "the worker has set the queue up", 60)
+            follow(order_cake, environment)

@@ -80,7 +80,8 @@ def test_dashboard_in_chromium(queue: Queue, tmp_path: Path, name: str) -> None:
     with publish(queue, setup, tmp_path) as (server, url):
         if name == "tls":  # a public name that the server has never heard of
             url = url.replace("localhost", "queue.localhost")
-        with start_driver(server, tmp_path, "proxied", url=f"{url}/", token=token, interrupt=name == "plain") as driver:
+        options = {"url": f"{url}/", "token": token, "interrupt": name == "plain"}
+        with start_driver(server.url, tmp_path, "proxied", **options) as driver:
             out, err = driver.communicate(timeout=TIMEOUT_SECONDS)
     assert driver.returncode == 0, err
     cookie = {"name": setup.cookie, "path": setup.root_path or "/", "secure": setup.tls}

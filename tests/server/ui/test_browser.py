@@ -39,9 +39,9 @@ Drive = Callable[..., Any]
 
 
 @contextmanager
-def start_driver(server: RunningServer, home: Path, command: str, **options: Any) -> Iterator[subprocess.Popen[str]]:
+def start_driver(url: str, home: Path, command: str, /, **options: Any) -> Iterator[subprocess.Popen[str]]:
     """Start browser.cjs with an isolated home directory and send it a command."""
-    request = {"command": command, "chromium": require("chromium"), "base": server.url, **options}
+    request = {"command": command, "chromium": require("chromium"), "base": url, **options}
     environment = {"PATH": os.environ["PATH"], "HOME": str(home), "NODE_PATH": str(clients.package("."))}
     argv = [str(clients.node()), str(DRIVER)]
     pipe = subprocess.PIPE
@@ -61,7 +61,7 @@ def drive(server: RunningServer, tmp_path: Path) -> Drive:
     """A function that runs a browser command, asserts that the console stayed clean, and returns the result."""
 
     def run(command: str, **options: Any) -> Any:
-        with start_driver(server, tmp_path, command, **options) as driver:
+        with start_driver(server.url, tmp_path, command, **options) as driver:
             out, err = driver.communicate(timeout=TIMEOUT_SECONDS)
         assert driver.returncode == 0, err
         report = json.loads(out.splitlines()[-1])
@@ -265,7 +265,7 @@ def test_live_refresh_and_stale_warning(queue: Queue, server: RunningServer, tmp
     claim = worker.job_claim()
     token = queue.shampoo.registry.issue_token("ada", scope="ops:write").token
     options = {"summary": "Mark as failed", "field": "#result_ref", "appears": "text=attempt 2"}
-    with start_driver(server, tmp_path, "live", token=token, path=f"/ui/jobs/{claim.job_id}", **options) as driver:
+    with start_driver(server.url, tmp_path, "live", token=token, path=f"/ui/jobs/{claim.job_id}", **options) as driver:
         assert driver.stdout and driver.stderr
         ready = driver.stdout.readline()
         assert ready == '"ready"\n', driver.stderr.read()
@@ -289,7 +289,7 @@ def test_log_and_notes_are_followed_without_losing_the_readers_place(
     ada.append_log(claim, 0, "line\n" * 200)
     token = queue.shampoo.registry.issue_token("ada", scope="ops:write").token
     paths = {"job": f"/ui/jobs/{claim.job_id}", "lane": f"/ui/lanes/{lane_id}"}
-    with start_driver(server, tmp_path, "follow", token=token, **paths) as driver:
+    with start_driver(server.url, tmp_path, "follow", token=token, **paths) as driver:
         assert driver.stdout and driver.stderr
         assert driver.stdout.readline() == '"ready"\n', driver.stderr.read()
         ada.append_log(claim, 1, "\x1b[2J\x07new output\n")
