@@ -79,6 +79,12 @@ def test_five_attempts_without_an_error_exhaust_any_job(
     assert (claim.attempts, claim.total_attempts) == (1, 1)
 
 
+def test_job_release_on_the_last_attempt_does_not_fail_the_job(client: Client) -> None:
+    job_id = client.enqueue(kind="k", max_attempts=1).job_id
+    assert client.job_release(job_id=client.job_claim().job_id).state == "queued"
+    assert client.job(job_id).status == "exhausted"
+
+
 def test_error_after_the_lease_does_not_revive_an_exhausted_job(client: Client, clock: Clock) -> None:
     client.enqueue(kind="k", max_attempts=100)
     crash(client, clock, 4)
