@@ -85,8 +85,26 @@ async function runHandler(job, signal) {
   } catch (error) {
     if (signal.aborted) return ["job_defer", { reason: signal.reason.message }];
     const delay = RETRY_DELAYS_SECONDS[job.attempt - 1] ?? RETRY_DELAYS_SECONDS.at(-1);
-    const details = { type: error.name, message: error.message, detail: error.stack };
-    return ["job_finish", { outcome: "released", error: details, delay_seconds: delay }];
+    return ["job_finish", { outcome: "released", error: describe(error), delay_seconds: delay }];
+  }
+}
+
+/** JavaScript can throw any value. */
+function describe(error) {
+  if (error instanceof Error) return { type: error.name, message: error.message, detail: error.stack };
+  return { type: "Error", message: String(error) };
+}
+
+/** Report an outcome. If the queue cannot take the result, such as one over 1 MiB, fail the job (rule 5). */
+async function report(job, tool, outcome) {
+  const options = { signal: AbortSignal.timeout(LEASE_SECONDS * 1000) };
+  try {
+    await call(tool, { ...job.id, ...outcome }, options);
+    return outcome.outcome ?? "deferred";
+  } catch (error) {
+    if (outcome.outcome !== "completed" || options.signal.aborted) throw error;
+    await call("job_finish", { ...job.id, outcome: "failed", error: describe(error) }, options);
+    return "failed";
   }
 }
 
@@ -99,8 +117,7 @@ async function run(job, graceOver) {
   console.error(`job ${job.id.job_id} started`);
   const [tool, outcome] = await runHandler(job, attempt.signal);
   try {
-    await call(tool, { ...job.id, ...outcome }, { signal: AbortSignal.timeout(LEASE_SECONDS * 1000) });
-    console.error(`job ${job.id.job_id} ${outcome.outcome ?? "deferred"}`);
+    console.error(`job ${job.id.job_id} ${await report(job, tool, outcome)}`);
   } catch (error) {
     console.error(`job ${job.id.job_id} lost: ${error.message}`); // it was cancelled, or another worker has it
   }

@@ -13,6 +13,7 @@ import pytest
 
 from scripts.generate import ROOT
 from shampoo_queue import Client
+from shampoo_queue.contract import limit
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 from tests.support.servers import HOST, wait_until
@@ -103,6 +104,14 @@ def test_error_is_retried_later_and_fails_the_last_attempt(queue: Queue, client:
     assert release["delay_ms"] == 5_000
 
     assert client.wait(job_id, timeout=TIMEOUT).status == "failed"
+
+
+def test_result_that_is_too_large_fails_the_job(client: Client, start: Start) -> None:
+    job_id = client.enqueue(kind="greet", payload={"name": "x" * (limit("payload") - 11)}).job_id
+    start(lease_seconds=60)
+
+    job = client.wait(job_id, timeout=TIMEOUT)
+    assert job.status == "failed" and "result" in job.errors[0].message
 
 
 def test_cancellation_stops_the_handler(client: Client, start: Start) -> None:
