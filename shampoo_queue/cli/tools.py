@@ -17,6 +17,7 @@ from shampoo_queue.cli.output import emit, is_interactive
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownTool
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
 from shampoo_queue.contract.validation import describe_limits, non_null_schema
+from shampoo_queue.operations.tools import call_tool
 
 # The potentially large arguments, for which "-" means stdin, and the names of their limits.
 STDIN_LIMITS = {"payload": "payload", "result": "result", "result_ref": "result_ref", "text": "note"}
@@ -149,8 +150,10 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
         client = queue.client(environment.principal)
     if tool.name in JOB_CREATORS and arguments.get("project") is None and arguments.get("lane_id") is None:
         arguments["project"] = client.project
+    projects = [arguments.get("project")] if tool.name in JOB_CREATORS else []  # for the hint that names `init`
+    call = call_tool(client.caller, tool.name, arguments, request_id=invocation.request_id, fence=fence, holder=holder)
     try:
-        result = client.call(tool.name, arguments, request_id=invocation.request_id, fence=fence, holder=holder)
+        result = client.execute(call, projects)
     except Unavailable as error:
         if error.outcome_unknown and tool.writes:
             error.message += f"; the call may have succeeded: retry with --request-id '{error.request_id}'"

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 import shlex
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import zip_longest
@@ -35,6 +35,8 @@ from shampoo_queue.transport.executor import RedisTransport
 
 log = logging.getLogger("shampoo_queue")
 
+MAX_EXPECTED_PROJECTS = limit("grants") - 3  # leaves room for the connection's own project, "" and "*"
+
 
 @dataclass
 class DefaultPrincipal:
@@ -52,7 +54,7 @@ class DefaultPrincipal:
     project: str
     is_named: bool
     shows_url: bool
-    _projects: set[str] = field(default_factory=set)  # those that the connection has created in
+    _projects: set[str] = field(default_factory=set)  # those that the connection has created in, or works on
     _local_grants: set[str] = field(default_factory=set)
     _was_accepted: bool = False
 
@@ -77,7 +79,11 @@ class DefaultPrincipal:
         return result
 
     def set_up(self) -> Operation[None]:
-        """Register the principal if the rule at the top allows that. Raises `Unavailable` during an outage."""
+        """Register the principal if it is not named, and the queue is local or has no principals.
+
+        Raises:
+            Unavailable: Redis is unreachable, or takes no writes.
+        """
         if self.is_named:
             return
         grants = sorted(self._projects | {self.project})
@@ -85,11 +91,12 @@ class DefaultPrincipal:
             self._local_grants.clear()
             yield from self._grant_locally({*grants, "", "*"})
             return
+        had_data = self._was_accepted  # read now: another thread's call may be accepted right after the set-up
         try:
             is_new = yield from self.registry.add_first_principal(self.name, grants)
         except NotDurable:  # the call that follows reports this itself
             is_new = True
-        except InvalidArgument:  # as it does an invalid project
+        except InvalidArgument:  # the connection's project has an invalid name, so no grant would help
             return
         except Unavailable as error:
             if error.retryable:
@@ -97,19 +104,23 @@ class DefaultPrincipal:
             return  # an ACL forbids it, so the call's error will name `shampoo init`
         yield from self.transport.note_newest_event()
         if is_new:
-            self._log_set_up(grants)
+            self._log_set_up(grants, had_data)
 
-    def _log_set_up(self, grants: list[str]) -> None:
+    def _log_set_up(self, grants: list[str], had_data: bool) -> None:
         where = f"profile {self.transport.profile} on {self.transport.url}"
-        if self._was_accepted:
+        if had_data:
             log.warning("%s is empty again: its data is gone, with all its jobs. Does Redis keep it on disk?", where)
         projects = ", ".join(map(safe_name, grants))
         log.warning("set up the new %s: principal %s can create and run the jobs of %s", where, self.name, projects)
 
-    def _note_projects(self, projects: Sequence[object]) -> Operation[None]:
+    def expect(self, projects: Iterable[object]) -> None:
+        """Have a later set-up grant these projects too."""
         for name in projects:
             if isinstance(name, str) and name not in self._projects and self._can_grant(name):
                 self._projects.add(name)
+
+    def _note_projects(self, projects: Sequence[object]) -> Operation[None]:
+        self.expect(projects)
         if not self._is_local:
             return
         if not self._local_grants:
@@ -123,7 +134,7 @@ class DefaultPrincipal:
             check_name("project", project, empty=True)
         except InvalidArgument:
             return False
-        return project != "*" and len(self._projects) + len((self.project, "", "*")) < limit("grants")
+        return project != "*" and len(self._projects) < MAX_EXPECTED_PROJECTS
 
     def _grant_locally(self, grants: set[str]) -> Operation[None]:
         missing = grants
@@ -149,6 +160,10 @@ class DefaultPrincipal:
         return reply
 
     def _send_pipeline(self, step: list[Any] | Stream) -> Operation[list[Any]]:
+        if not (self._was_accepted or self._is_local):
+            # Set up first. If another process did so halfway through, the first jobs would be stored after the last.
+            with suppress(ShampooError):  # each call of the pipeline gets its own error
+                yield from _drive(list_grants(Caller(self.name)), self._send)
         requests: list[Any] = []
         if isinstance(step, Stream):
             replies = yield Stream(_copy_to(requests, step.calls))
@@ -169,12 +184,12 @@ class DefaultPrincipal:
             self._was_accepted = True
         return list(replies)
 
-    def format_init(self, project: str) -> str:
-        """Return the command that gives the principal every right in a project."""
+    def format_init(self, principal: str, project: str) -> str:
+        """Return the command that gives a principal every right in a project."""
         command = ["shampoo", "init"]
         if self.shows_url:
             command += ["--url", self.transport.url]
-        for option, name in (("--profile", self.transport.profile), ("--as", self.name), ("--project", project)):
+        for option, name in (("--profile", self.transport.profile), ("--as", principal), ("--project", project)):
             command += [option, name]
         return shlex.join(command)
 
@@ -185,7 +200,7 @@ class DefaultPrincipal:
                 return
             project = self.project
         problem = "lacks the role or grant" if isinstance(error, Denied) else "is unknown or disabled"
-        hint = f"principal {safe_name(self.name)} {problem}; to set it up, run: {self.format_init(project)}"
+        hint = f"principal {safe_name(self.name)} {problem}; to set it up, run: {self.format_init(self.name, project)}"
         error.message = f"{error.base_message}: {hint}"
         error.args = (error.message,)
 

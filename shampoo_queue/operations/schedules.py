@@ -304,11 +304,11 @@ def _run_each(operations: Mapping[tuple[str, str], Operation[Any]], result: Fire
         if isinstance(error, Unavailable) and not isinstance(error, NotDurable):
             raise error
         if isinstance(error, ToolError):
-            problem = f"schedule {name!r} in project {project!r}: {error.message}"
+            cause = error.message
             if error.code == "denied":
-                problem += "; it needs a conductor with a grant for the project"
+                cause = "it needs a conductor with a grant for the project"
                 result["denied"].append((project, name.removeprefix(CODE_PREFIX)))
-            result["problems"].append(problem)
+            result["problems"].append(f"schedule {name!r} in project {project!r}: {cause}")
 
 
 def _read(scope: Scope, within_seconds: float = 0) -> Operation[tuple[int, dict[tuple[str, str], Record]]]:

@@ -251,12 +251,12 @@ def test_replayed_claim_prints_its_fence_again(cli: Cli) -> None:
 
 
 def test_unknown_outcome_suggests_a_safe_retry(cli: Cli) -> None:
-    call = Client.call
+    execute = Client.execute
 
     def lose_reply(*args: Any, **kwargs: Any) -> None:
-        raise Unavailable(request_id=call(*args, **kwargs).meta.request_id, outcome_unknown=True)
+        raise Unavailable(request_id=execute(*args, **kwargs).meta.request_id, outcome_unknown=True)
 
-    with patch.object(Client, "call", lose_reply):
+    with patch.object(Client, "execute", lose_reply):
         lost = cli.run(*CREATE)
     assert lost.error == "3 unavailable"
     hint = re.search(r"retry with (--request-id) '(\S+)'\n$", lost.err)

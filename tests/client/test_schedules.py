@@ -46,7 +46,8 @@ def fire_raw(client: Client, version: str, tick: int, next_tick: int) -> Any:
 def test_tick_creates_one_job_as_the_owner(queue: Queue, clock: Clock, owner: Client, worker: Client) -> None:
     assert owner.add_schedule("s", **OLD, payload="é", max_attempts=2)
     clock.advance(59)
-    assert worker.execute(fire_schedules(worker.caller)) == {"job_ids": [], "wait_seconds": 1, "problems": []}
+    nothing_due = {"job_ids": [], "wait_seconds": 1, "problems": [], "denied": []}
+    assert worker.execute(fire_schedules(worker.caller)) == nothing_due
     clock.advance(1)
     assert [fire(worker), fire(worker)] == [1, 0]
     claim = worker.job_claim()

@@ -11,7 +11,7 @@ from typing import Any, cast
 
 import pytest
 
-from shampoo_queue import App, AsyncShampoo, Client, Shampoo
+from shampoo_queue import App, AsyncShampoo, Client, Shampoo, Worker
 from shampoo_queue.contract.errors import ConfigurationError, Denied, Unauthenticated
 from tests.support.cli import Cli
 from tests.support.queue import Queue
@@ -88,6 +88,14 @@ def test_racing_first_calls_all_succeed(queue: Queue, caplog: pytest.LogCaptureF
     assert caplog.text.count("set up the new profile") == 1
 
 
+def test_first_worker_is_granted_the_projects_that_it_serves(queue: Queue) -> None:
+    worker = Worker(projects=["shop"])
+    worker.handles("k")(print)
+    with connect_as_to_a_shared_server(queue) as shampoo:
+        worker.run(shampoo, burst=True)
+    assert describe_principals(queue) == [("default", True, ("default", "shop"))]
+
+
 def test_named_principal_is_never_set_up(queue: Queue) -> None:
     with connect_as_to_a_shared_server(queue, principal="default") as shampoo:
         for client in (shampoo.client(), shampoo.client("default")):
@@ -128,6 +136,12 @@ def test_profile_with_a_principal_needs_the_init_command_that_the_error_names(qu
         with pytest.raises(Denied, match=r"--project other$"):
             client.enqueue(kind="k", project="other")
         assert str(client.create_many([{"kind": "k"}, {"kind": "k", "project": "b"}])[1]).endswith("--project b")
+
+
+def test_command_line_names_init_for_a_second_project(queue: Queue) -> None:
+    create = ("call", "job_enqueue", "--url", f"unix://{queue.connection_options['path']}", "--kind", "k")
+    Cli(queue).done(*create, "--project", "shop")
+    assert "shampoo init" in Cli(queue).run(*create).err
 
 
 def test_disabled_principal_stays_disabled(queue: Queue) -> None:

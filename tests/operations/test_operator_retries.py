@@ -34,7 +34,7 @@ def assert_applied_once(queue: Queue, operation: Operation[Any], undo: Callable[
 
 def test_registry_changes(queue: Queue, clock: Clock) -> None:
     retried, registry = RegistryOperations(Operator("other"), queue.profile), queue.shampoo.registry
-    registry.add_principal("v")
+    first = assert_applied_once(queue, retried.add_first_principal("v", []), None)
     registry.add_task("old")
     quorum_id = registry.quorum_open(PROJECT, ["v"])
     changes: list[tuple[Operation[Any], Callable[[], object] | None]] = [
@@ -57,7 +57,7 @@ def test_registry_changes(queue: Queue, clock: Clock) -> None:
         (retried.close_task("old"), None),
     ]
     tested = {assert_applied_once(queue, change, undo).script for change, undo in changes}
-    assert tested == {
+    assert {first.script, *tested} == {
         name
         for name in scripts.library().scripts
         if name.startswith(("principal_", "quorum_", "task_", "grant_add", "grant_remove", "registry_set"))

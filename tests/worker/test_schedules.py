@@ -7,10 +7,12 @@ import shlex
 import subprocess
 import sys
 import time
+from typing import Any
 
 import pytest
 
-from shampoo_queue.contract.errors import Denied
+from shampoo_queue.contract.errors import Denied, Unavailable
+from shampoo_queue.operations import schedules
 from shampoo_queue.worker import Job, Worker
 from tests.support.cli import Cli
 from tests.support.http_server import RunningServer
@@ -111,3 +113,31 @@ def test_worker_that_may_not_store_its_schedule_does_not_start(queue: Queue) -> 
 
     Cli(queue).done(*shlex.split(str(refusal.value).partition("run: shampoo ")[2]))
     assert worker.run(queue.shampoo, "w", burst=True).completed == 1
+
+
+def test_busy_worker_stores_its_schedule_after_the_first_pass_met_an_outage(
+    queue: Queue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    owner = queue.principal("c", "default", conductor=True)
+    queue.create(owner, project="default")
+    monkeypatch.setattr(schedules, "POLL_SECONDS", 0.01)
+    outages = [Unavailable()]
+    fire_schedules = schedules.fire_schedules
+
+    def fail_once(*args: Any, **kwargs: Any) -> Any:
+        if outages:
+            raise outages.pop()
+        return fire_schedules(*args, **kwargs)
+
+    monkeypatch.setattr(schedules, "fire_schedules", fail_once)
+    worker = Worker(concurrency=1)
+    worker.schedule("k", "0 3 * * *")
+
+    @worker.handles("k")
+    def block(_job: Job) -> None:
+        try:
+            wait_until(lambda: bool(owner.schedules()), "the schedule is stored")
+        finally:
+            worker.stop()
+
+    assert worker.run(queue.shampoo, "c").completed == 1
