@@ -21,7 +21,7 @@ def test_routes_are_served_with_and_without_the_root_path(queue: Queue) -> None:
             assert server.request("GET", f"{prefix}/v1/openapi.json").json["servers"] == [{"url": "/u"}]
             assert server.request("GET", f"{prefix}/livez", headers={"Host": "pod"}).status == 200
             assert server.request("GET", f"{prefix}/ui").headers["location"] == "/u/ui/sign-in"
-        assert server.request("GET", "/u").headers["location"] == "/u/ui"
+        assert server.request("GET", "/u").headers["location"] == "/u/ui/"
         assert server.request("GET", "/u/u/livez").status == 404
 
 

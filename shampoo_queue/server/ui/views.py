@@ -7,7 +7,7 @@ import time
 from collections.abc import Mapping, Sequence
 from itertools import groupby
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
 from starlette.responses import Response
 
@@ -367,8 +367,8 @@ async def show_principals(page: Page) -> Response:
 
 async def show_not_found(page: Page, rest: str) -> Response:
     """Show the 404 page. A path with a trailing slash redirects instead."""
-    if rest.endswith("/"):
-        return redirect(page.request, f"/ui/{rest.rstrip('/')}")
+    if rest.endswith("/") and ".." not in rest:
+        return redirect(page.request, f"/ui/{quote(rest.rstrip('/'))}")
     await page.user.verify()
     raise NotFound("there is no such page")
 

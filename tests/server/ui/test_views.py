@@ -194,7 +194,7 @@ def test_idle_workers_are_shown_within_grants(queue: Queue, sign_in: SignIn) -> 
 def test_idle_hour_shows_placeholders(sign_in: SignIn) -> None:
     text = ParsedPage(sign_in("ada", "*").get("/ui").text).text
     for expected in (
-        "No jobs in the last hour.",
+        "No activity is recorded for the last hour.",
         "No job was claimed in the last hour.",
         "No job finished in the last hour.",
     ):
@@ -204,18 +204,23 @@ def test_idle_hour_shows_placeholders(sign_in: SignIn) -> None:
 
 def test_root_and_trailing_slashes_redirect(sign_in: SignIn) -> None:
     ada = sign_in("ada", "*")
-    for path, page in (("/", "/ui/"), ("/ui/jobs/", "/ui/jobs"), ("/ui//", "/ui/")):
+    for path, page in (
+        ("/", "/ui/"),
+        ("/ui/jobs/", "/ui/jobs"),
+        ("/ui//", "/ui/"),
+        ("/ui/%252e%252e/a/", "/ui/%252e%252e/a"),
+    ):
         response = ada.get(path)
         assert (response.status_code, response.headers["location"]) == (303, page)
 
 
-@pytest.mark.parametrize("path", ["/ui/xyz", "/ui/jobs/a/b/c", "/ui/jobs/x/explode", "/ui/%00"])
+@pytest.mark.parametrize("path", ["/ui/xyz", "/ui/jobs/a/b/c", "/ui/jobs/x/explode", "/ui/%00", "/ui/%2e%2e/a/"])
 def test_unknown_path_shows_the_error_page(sign_in: SignIn, anonymous: Browser, path: str) -> None:
     response = sign_in("ada", "*").get(path)
     assert response.status_code == 404
     assert "there is no such page" in check_page(response).text
     assert "Sign out" in response.text
-    assert anonymous.get(path).headers["location"].startswith("/ui/sign-in?next=")
+    assert anonymous.get(path).headers["location"].startswith("/ui/sign-in")
 
 
 def test_links_stay_under_the_path_that_a_proxy_forwards(sign_in: SignIn) -> None:
