@@ -25,6 +25,12 @@ from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.handlers import PROCESS_OPTIONS, ExecutionOptions, check_handler_options
 from shampoo_queue.worker.inline import InlineWorker
 
+_HINTS = {
+    "task": "use @app.job",
+    "actor": "use @app.job",
+    "enqueue": "decorate the function with @app.job, and call function.enqueue(...)",
+}
+
 
 class JobDefaults(ExecutionOptions, total=False):
     """The value of `App(defaults=...)`: `ExecutionOptions`, and those `JobOptions` that many jobs can share."""
@@ -241,7 +247,7 @@ class App:
         self.connection.close()
 
     if not TYPE_CHECKING:  # which would accept any attribute
-        __getattr__ = explain_missing({"task": "use @app.job", "actor": "use @app.job"})
+        __getattr__ = explain_missing(_HINTS)
 
 
 def _locate(function: object) -> str:

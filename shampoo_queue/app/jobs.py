@@ -46,6 +46,8 @@ _FUNCTION_HINTS = {
 _HANDLE_HINTS = {
     "get": "use .result(timeout=...)",
     "id": "use .job_id",
+    "get_id": "use .job_id",
+    "get_status": "use .info().status",
     "status": "use .info().status",
     "ready": "use .info().ended",
     "revoke": "use .cancel()",

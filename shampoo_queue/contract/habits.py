@@ -19,6 +19,8 @@ OPTION_HINTS = {
     "eta": "use run_at",
     "expires": "use ttl_seconds",
     "autoretry_for": "every error is retried; to narrow that, use retry_on",
+    "name": "use kind",
+    "schedule": "use cron, such as cron='0 9 * * 1-5'",
     "bind": "call current_job() in the function",
 }
 

@@ -94,7 +94,9 @@ class Worker:
             ConfigurationError: An argument is invalid, or the kind already has a handler.
         """
 
-        for name in options.keys() - HandlerOptions.__optional_keys__:
+        unknown = options.keys() - HandlerOptions.__optional_keys__
+        if unknown:
+            name = min(unknown)
             advice = advise_on_option(name, HandlerOptions.__optional_keys__)
             raise ConfigurationError(f"handler for {safe_name(kind)}: unknown option {safe_name(name)}: {advice}")
 

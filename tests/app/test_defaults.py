@@ -62,7 +62,7 @@ def test_defaults_that_do_not_fit_a_job_are_left_out() -> None:
     ("defaults", "message"),
     [
         ([("priority", 1)], "must be a dict"),
-        ({"max_retries": 3}, "cannot have 'max_retries': choose from .*max_attempts"),
+        ({"tries": 3}, "cannot have 'tries': choose from .*max_attempts"),
         ({"unique_key": "a"}, "cannot have 'unique_key'"),
         ({"max_attempts": 101}, "from 1 to 100: .* raise Defer"),
         ({"lease_seconds": None}, "lease_seconds must be"),

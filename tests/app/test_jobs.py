@@ -223,8 +223,8 @@ def test_handle_accepts_a_uuid(app: App) -> None:
 
 
 def test_unknown_setting_lists_the_worker_options_too(app: App) -> None:
-    with pytest.raises(InvalidArgument, match=r"'max_retries'.* backoff, .*cron"):
-        app.job(max_retries=3)(add)  # type: ignore[call-overload]
+    with pytest.raises(InvalidArgument, match=r"'tries'.* backoff, .*cron"):
+        app.job(tries=3)(add)  # type: ignore[call-overload]
 
 
 @pytest.mark.parametrize("settings", [{"priority": 1000}, {"concurrency": 0}, {"cron": "often"}, {"retries": 1}])

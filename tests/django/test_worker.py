@@ -30,7 +30,7 @@ def list_problems(deploy: bool = False) -> set[str]:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"URL": "redis://:secret@host"}, "unknown option .*URL.*choose from url"),
+        ({"URL": "redis://:secret@host"}, "unknown option .*URL.*choose from .* url"),
         ({"project": 7}, "project must be a non-empty string"),
         ({"enqueue_on_commit": "no"}, "True or False"),
         ({"setup": print}, "dotted path"),

@@ -86,7 +86,7 @@ def test_uri_is_split_without_normalizing_the_path(uri: str, origin: Origin, tar
     ],
 )
 def test_invalid_payload_is_rejected(payload: str, message: str) -> None:
-    assert parse_error(payload) == message
+    assert parse_error(payload).partition("; it must be a JSON object")[0] == message
 
 
 def test_huge_numbers_are_accepted() -> None:

@@ -52,7 +52,7 @@ def test_each_attempt_sends_one_request_with_its_fence(
 @pytest.mark.parametrize(
     "payload, reason",
     [
-        ("", "payload: not a JSON document"),
+        ("", 'payload: not a JSON document; it must be a JSON object such as {"uri": "https://example.com/hook"}'),
         ('{"uri": "http://169.254.169.254/"}', f"blocked: the address is not public (link-local); {ALLOW_ADVICE}"),
     ],
 )
