@@ -181,7 +181,7 @@ def test_status_reports_throughput(queue: Queue, clock: Clock) -> None:
     queue.create(clients["boss"], project="b")
     clients["a"].complete(clients["a"].job_claim())
     throughput = queue.shampoo.ops.status().throughput
-    assert throughput["minute"] == {"created": 3, "claimed": 0, "completed": 0, "failed": 0}
+    assert throughput["minute"] == {"created": 3, "claimed": 0, "completed": 0, "failed": 0, "retried": 0}
     assert throughput["hour"].items() >= {"created": 4, "claimed": 1, "completed": 1}.items()
     assert [minute["created"] for minute in throughput["minutes"][-3:]] == [0, 3, 1]
 

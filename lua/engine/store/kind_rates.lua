@@ -30,8 +30,11 @@ function KindRates.sum_entries(window_name, entries)
   local minutes = KindRates.WINDOWS[window_name].minutes
   local by_index = {}
   for _, entry in ipairs(entries) do
-    local by_queue = Throughput.get_table(by_index, math.floor(entry.minute / minutes))
-    Throughput.add_entry(Throughput.get_table(by_queue, entry.queue_name), entry)
+    local index = math.floor(entry.minute / minutes)
+    local by_queue = by_index[index] or {}
+    by_index[index] = by_queue
+    by_queue[entry.queue_name] = by_queue[entry.queue_name] or {}
+    Throughput.add_entry(by_queue[entry.queue_name], entry)
   end
   return by_index
 end

@@ -205,6 +205,5 @@ function Throughput.read(ctx, projects, period_name, recent)
 end
 
 Throughput.add_entry = add_entry
-Throughput.get_table = get_table
 
 return Throughput

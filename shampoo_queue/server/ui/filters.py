@@ -38,8 +38,8 @@ _EVENT_TONES = {
     "job.deferred": "queued",
     "job.requeued": "delayed",
     "lane.created": "open",
-    "piece.issued": "live",
-    "piece.revoked": "revoked",
+    "token.issued": "live",
+    "token.revoked": "revoked",
     "principal.disabled": "failed",
 }
 

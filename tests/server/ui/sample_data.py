@@ -8,6 +8,8 @@ from dataclasses import dataclass
 
 from shampoo_queue import Client
 from shampoo_queue.contract import AttemptError, JobClaimResult
+from shampoo_queue.operations.jobs.waiting import new_waiter
+from shampoo_queue.operations.jobs.workers import send_heartbeat
 from shampoo_queue.operations.plans import Status
 from tests.support.queue import Queue
 
@@ -94,6 +96,8 @@ class SampleData:
         clock.advance(2 * STEP_SECONDS)
         self.workers[3].job_claim(kind="embed", lease_seconds=900)
         self._run_plan()
+        worker = self.workers[3]
+        worker.execute(send_heartbeat(worker.caller, new_waiter(), KINDS, 8, 3))
         return token
 
     def _run_plan(self) -> None:

@@ -338,7 +338,6 @@ def test_take_documentation_screenshots(queue: Queue, drive: Drive, tmp_path: Pa
     job, lane = list_entity_ids(queue, "job.failed")[-1], list_entity_ids(queue, "lane.merged")[0]
     pages = {name: f"/ui/{name}" for name in ("jobs", "history", "principals")}
     pages |= {
-        "overview": "/ui",
         "plan": "/ui/plans/search",
         "catalogue": "/tools?q=lease_seconds",
         "job": f"/ui/jobs/{job}",
@@ -350,6 +349,10 @@ def test_take_documentation_screenshots(queue: Queue, drive: Drive, tmp_path: Pa
     drive("shots", token=token, colorScheme="light", viewport=VIEWPORT, pictures=pictures)
     drive(
         "shots", token=token, colorScheme="dark", viewport=VIEWPORT, pictures={str(folder / "overview-dark.png"): "/ui"}
+    )
+    with_charts = VIEWPORT | {"height": 830}
+    drive(
+        "shots", token=token, colorScheme="light", viewport=with_charts, pictures={str(folder / "overview.png"): "/ui"}
     )
     drive(
         "shots", token=token, colorScheme="light", viewport=PHONE, pictures={str(folder / "overview-small.png"): "/ui"}

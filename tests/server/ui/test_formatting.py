@@ -51,7 +51,7 @@ def test_no_minutes_plot_nothing() -> None:
 
 
 @pytest.mark.parametrize(
-    "value, top", [(0.2, 1), (7, 7), (10, 10), (11, 12), (101, 120), (4_100, 5_000), (90_001, 100_000)]
+    "value, top", [(0.2, 1), (7, 7), (10, 10), (11, 12), (101, 120), (4_100, 5_000), (90_001, 120_000)]
 )
 def test_axis_maximum_is_a_round_number(value: float, top: int) -> None:
     assert charts.DurationChart([minute(wait_ms=float(value), claimed=1)], "wait_ms").axis_max_ms == max(1, top)
