@@ -25,13 +25,13 @@ class Entry(NamedTuple):
     """A command, described well enough to list it without importing its module."""
 
     name: str
-    module: str  # in this package
+    module: str  # in the package `subcommands`
     summary: str  # the first paragraph of the command's docstring; a test compares them
 
 
 SECTIONS = {
     "Use the queue": [
-        Entry("demo", "demo", "Run a self-checking demo."),
+        Entry("demo", "demo.basic", "Run a self-checking demo."),
         Entry("init", "registry", "Set up a principal that can create and run a project's jobs."),
         Entry("tools", "tools", "Describe the tools, with their arguments, results and errors."),
         Entry("call", "tools", "Call a tool as a principal."),
@@ -67,11 +67,11 @@ SECTIONS = {
         Entry("settings", "controls", "Show or change quotas and retention limits."),
     ],
     "Maintain": [
-        Entry("doctor", "admin", "Check records, indexes and counters."),
-        Entry("export", "admin", "Export jobs, events and schedules as JSON lines."),
-        Entry("prune", "admin", "Delete finished jobs and events beyond the retention limits now."),
-        Entry("upgrade", "admin", "Convert a profile that the previous version wrote."),
-        Entry("scripts", "admin", "Manage the Lua libraries on the server."),
+        Entry("doctor", "maintenance", "Check records, indexes and counters."),
+        Entry("export", "maintenance", "Export jobs, events and schedules as JSON lines."),
+        Entry("prune", "maintenance", "Delete finished jobs and events beyond the retention limits now."),
+        Entry("upgrade", "maintenance", "Convert a profile that the previous version wrote."),
+        Entry("scripts", "maintenance", "Manage the Lua libraries on the server."),
     ],
 }
 COMMANDS = {entry.name: entry for entries in SECTIONS.values() for entry in entries}
@@ -100,7 +100,7 @@ class RootGroup(Group):
     def get_command(self, _context: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in COMMANDS:
             return None
-        module = _load_module(f"shampoo_queue.cli.{COMMANDS[cmd_name].module}")
+        module = _load_module(f"shampoo_queue.cli.subcommands.{COMMANDS[cmd_name].module}")
         command: click.Command = getattr(module, cmd_name)
         return command
 

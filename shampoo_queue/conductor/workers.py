@@ -17,11 +17,11 @@ from shampoo_queue.conductor.reader import log
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.processes import list_descendants, send_signal
+from shampoo_queue.shell.checkouts import Checkouts
+from shampoo_queue.shell.handler import Settings, build_environment, build_worker
+from shampoo_queue.shell.inspection import SHELL
 from shampoo_queue.worker import Job
-from shampoo_queue.worker.checkouts import Checkouts
-from shampoo_queue.worker.commands import Settings, build_environment, build_worker
 from shampoo_queue.worker.job import Decision
-from shampoo_queue.worker.shell import SHELL
 
 LEASE_SECONDS = 30  # how long the next run waits for the jobs of one that was killed
 

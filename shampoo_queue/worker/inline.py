@@ -34,8 +34,8 @@ from shampoo_queue.worker.job import Job, LeaseHandle, Lost
 from shampoo_queue.worker.lease_handle import find_running_loop, require_no_loop
 from shampoo_queue.worker.logs import LogBuffer
 from shampoo_queue.worker.pools.tasks import event_loop
-from shampoo_queue.worker.reports import call_hook
 from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.runtime.reporter import call_hook
 from shampoo_queue.worker.telemetry import log_failure
 
 MAX_SKIPS = 1000

@@ -21,14 +21,14 @@ from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.jobs.claim_spec import check_projects
 from shampoo_queue.signals import stop_on_signals
-from shampoo_queue.worker.dispatcher import Dispatcher
 from shampoo_queue.worker.handlers import Handler, HandlerOptions, is_importable
 from shampoo_queue.worker.hooks import Hooks, JobResult, Middleware
 from shampoo_queue.worker.inline import InlineWorker
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.pools import require_native_threads
 from shampoo_queue.worker.pools.tasks import event_loop
-from shampoo_queue.worker.profile import RunOptions
+from shampoo_queue.worker.runtime.dispatcher import Dispatcher
+from shampoo_queue.worker.runtime.profile_run import RunOptions
 from shampoo_queue.worker.telemetry import Stats
 
 HandlerFunction = TypeVar("HandlerFunction", bound=Callable[..., Any])

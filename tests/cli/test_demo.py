@@ -19,10 +19,10 @@ from unittest.mock import patch
 import pytest
 from redis import Redis
 
-from shampoo_queue.cli import demo
+from shampoo_queue.cli.hosting.supervisor import Child
+from shampoo_queue.cli.subcommands.demo import basic
+from shampoo_queue.cli.subcommands.demo.hashers import run_worker
 from shampoo_queue.transport.embedded import EmbeddedServer
-from shampoo_queue.worker.demo import run_worker
-from shampoo_queue.worker.supervisor import Child
 from tests.cli.helpers import add_jobs
 from tests.support.cli import PROGRAM, Cli
 from tests.support.queue import Clock
@@ -34,7 +34,7 @@ def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Path]:
     paths = [tmp_path / f"file {number}.py" for number in range(300)]
     for path in paths[:-1]:
         path.write_text(path.name)
-    monkeypatch.setattr(demo, "list_source_files", lambda: paths)
+    monkeypatch.setattr(basic, "list_source_files", lambda: paths)
     return paths
 
 
@@ -122,7 +122,7 @@ def test_demo_passes_if_the_workers_outrun_it(cli: Cli, files: list[Path]) -> No
                 child.process.wait(5)
             yield child
 
-    with patch.object(demo, "run_worker", start_and_fall_behind):
+    with patch.object(basic, "run_worker", start_and_fall_behind):
         result = cli.run("demo", "--workers", "2", "--url", cli.queue.engine.url)
     assert result.status == 0, result.out
 
@@ -146,10 +146,10 @@ def test_worker_errors_are_relayed(capfd: pytest.CaptureFixture[str]) -> None:
 
 
 def test_source_files_exclude_site_packages() -> None:
-    data = demo.list_source_files()
+    data = basic.list_source_files()
     assert Path(os.__file__) in data
     assert data == sorted(data)
-    assert 500 < len(data) <= demo.MAX_FILES
+    assert 500 < len(data) <= basic.MAX_FILES
     assert not [path for path in data if "site-packages" in path.parts]
 
 
@@ -168,7 +168,7 @@ def test_each_check_detects_its_own_violation(cli: Cli, clock: Clock) -> None:
     }
 
     def failures(**changes: Any) -> str:
-        return "; ".join(check for check, violations in demo.check_results(**valid | changes).items() if violations)
+        return "; ".join(check for check, violations in basic.check_results(**valid | changes).items() if violations)
 
     assert failures() == ""
     assert "exactly once" in failures(events=[*events, events[-1]])

@@ -296,7 +296,7 @@ def test_long_error_keeps_failures_in_a_table(cli: Cli) -> None:
 
 def test_prompt_covers_only_the_jobs_that_it_counted(cli: Cli) -> None:
     add_jobs(cli, 2)
-    with patch("shampoo_queue.cli.jobs.sys"):  # makes stdin look like a terminal
+    with patch("shampoo_queue.cli.subcommands.jobs.sys"):  # makes stdin look like a terminal
         declined = cli.run("job", "cancel", "--kind", "k", input=b"n\n")
         assert declined.status == 130 and "Cancel 2 jobs?" in declined.err
         with patch("click.confirm", lambda *_, **__: add_jobs(cli)):

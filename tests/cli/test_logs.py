@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from shampoo_queue.cli import render
-from shampoo_queue.cli.logs import LogHandler
+from shampoo_queue.cli.hosting.log_setup import LogHandler
 
 
 @pytest.mark.parametrize("as_json", [False, True])

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import Shampoo
-from shampoo_queue.worker import calls, dispatcher, lease_handle, profile, reports, telemetry
+from shampoo_queue.worker import lease_handle, telemetry
 from shampoo_queue.worker.pools import processes
+from shampoo_queue.worker.runtime import dispatcher, profile_run, queue_calls, reporter
 from shampoo_queue.worker.state import machine
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
@@ -60,7 +61,7 @@ def gate(tmp_path: Path) -> Iterator[Gate]:
 def worker_clock(monkeypatch: pytest.MonkeyPatch) -> WorkerClock:
     """Replace the worker's local clock, and make its timers notice a jump promptly."""
     clock = WorkerClock()
-    for module in (calls, dispatcher, lease_handle, profile, reports, telemetry):
+    for module in (queue_calls, dispatcher, lease_handle, profile_run, reporter, telemetry):
         monkeypatch.setattr(module, "now", clock.now)
     monkeypatch.setattr(machine, "TICK_SECONDS", 0.01)
     return clock

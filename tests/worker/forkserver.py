@@ -31,6 +31,6 @@ class _Context(ForkServerContext):
 def start_forkserver() -> ForkServerContext:
     """Start the server, which ends with this process, and return a context that uses it."""
     context = _Context()
-    context.set_forkserver_preload(["shampoo_queue.worker.commands", "tests.worker.helpers"])
+    context.set_forkserver_preload(["shampoo_queue.shell.handler", "tests.worker.helpers"])
     forkserver.ensure_running()
     return context

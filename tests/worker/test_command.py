@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from shampoo_queue.cli.runner import WorkerView
+from shampoo_queue.cli.hosting.runner import WorkerView
 from shampoo_queue.worker import RunningJob, Stats
 from tests.support.cli import Cli
 from tests.worker.helpers import TIMEOUT, WORK_COMMAND, Harness

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.worker import Job, Worker, WorkerFailed
-from shampoo_queue.worker.calls import QueueCalls
+from shampoo_queue.worker.runtime.queue_calls import QueueCalls
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate, handle
 from tests.worker.helpers import TIMEOUT, Harness, WorkerClock, make_worker

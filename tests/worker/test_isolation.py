@@ -17,7 +17,8 @@ import pytest
 
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.worker import Job, Stats, Worker, WorkerFailed, hooks, reports
+from shampoo_queue.worker import Job, Stats, Worker, WorkerFailed, hooks
+from shampoo_queue.worker.runtime import reporter
 from tests.support.cli import PROGRAM, Cli
 from tests.support.servers import wait_until
 from tests.worker import handlers, hooked
@@ -184,7 +185,7 @@ def test_idle_worker_keeps_nothing_of_a_job(
 def test_claims_wait_for_backlogged_hooks(
     harness: Harness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(reports, "MAX_PENDING_CALLS", 3)
+    monkeypatch.setattr(reporter, "MAX_PENDING_CALLS", 3)
     worker, proceed = make_worker(concurrency=1), threading.Event()
     worker.on_claim(lambda _job: proceed.wait(TIMEOUT))
     harness.create_many(20)

@@ -27,7 +27,8 @@ def proxy(harness: Harness) -> Iterator[Proxy]:
     """Route the workers through a fault proxy, with client-level retries off."""
     harness.client.claim_many(1)  # loads the script, so that a planned fault does not hit a NOSCRIPT reply
     with (
-        patch("shampoo_queue.worker.profile.log_start"),  # its query would take the fault meant for the first claim
+        # Its query would take the fault meant for the first claim.
+        patch("shampoo_queue.worker.runtime.profile_run.log_start"),
         Proxy(harness.queue.connection_options["path"]) as proxy,
         Shampoo.connect(proxy.url, profile=harness.queue.profile, retry_seconds=0) as harness.shampoo,
     ):

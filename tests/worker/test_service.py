@@ -260,19 +260,19 @@ def test_supervisor_forwards_a_forced_stop(harness: Harness, gate: Gate) -> None
 
 @pytest.mark.extras
 def test_only_readiness_depends_on_redis(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
-    from shampoo_queue.worker import health
+    from shampoo_queue.cli.hosting import health_port
 
-    monkeypatch.setattr(health, "PROBE_SECONDS", 0.01)
-    monkeypatch.setattr(health, "STALE_SECONDS", 0.2)
+    monkeypatch.setattr(health_port, "PROBE_SECONDS", 0.01)
+    monkeypatch.setattr(health_port, "STALE_SECONDS", 0.2)
     processes = [Stats("working", completed=3)]
     with (
         Proxy(harness.queue.connection_options["path"]) as proxy,
         Shampoo.connect(proxy.url, profile=harness.queue.profile, retry_seconds=0) as queue,
-        (server := health.HealthServer("127.0.0.1", 0, {"p": queue.client("w")}, processes.copy)).running(),
+        (server := health_port.HealthServer("127.0.0.1", 0, {"p": queue.client("w")}, processes.copy)).running(),
     ):
         port = server.server_address[1]
         with pytest.raises(ConfigurationError, match="cannot listen"):
-            health.HealthServer("127.0.0.1", port, {}, list)
+            health_port.HealthServer("127.0.0.1", port, {}, list)
         wait_until(lambda: get(port, "/readyz")[0] == 200, "it is ready")
         proxy.blackhole()
         wait_until(lambda: get(port, "/readyz")[0] == 503, "it notices the outage")

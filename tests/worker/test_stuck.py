@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from shampoo_queue.worker import WorkerFailed, dispatcher, stacks
+from shampoo_queue.worker import WorkerFailed
+from shampoo_queue.worker.runtime import dispatcher, stacks
 from shampoo_queue.worker.state import jobs, machine, slots
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate

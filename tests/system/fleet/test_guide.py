@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from shampoo_queue import Shampoo
-from shampoo_queue.cli.demo_fleet import IDLE_SECONDS, SCRIPTED_AGENT
+from shampoo_queue.cli.subcommands.demo.fleet import IDLE_SECONDS, SCRIPTED_AGENT
 from tests.project.docs.pages import find_blocks
 from tests.support.servers import free_port, is_listening, wait_until
 from tests.system.fleet.helpers import Shell, write_program

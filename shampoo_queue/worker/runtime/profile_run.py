@@ -20,11 +20,11 @@ from shampoo_queue.contract.errors import ConfigurationError, Denied, ShampooErr
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.jobs.waiting import new_waiter
 from shampoo_queue.operations.jobs.workers import remove_worker, send_heartbeat
-from shampoo_queue.worker.background import PeriodicThread
-from shampoo_queue.worker.calls import Post, QueueCalls
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.lease_handle import WorkerLeaseHandle
-from shampoo_queue.worker.stacks import format_stack
+from shampoo_queue.worker.runtime.helper_threads import PeriodicThread
+from shampoo_queue.worker.runtime.queue_calls import Post, QueueCalls
+from shampoo_queue.worker.runtime.stacks import format_stack
 from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.state.machine import Settings, WorkerStateMachine
 from shampoo_queue.worker.state.shared import SharedSlots

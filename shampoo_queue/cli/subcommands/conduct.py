@@ -15,7 +15,7 @@ from shampoo_queue.cli import streams
 from shampoo_queue.cli.base import Command, ExitStatus, current, setting_option
 from shampoo_queue.cli.options import caller_options, connect, export_connection
 from shampoo_queue.cli.output import is_interactive
-from shampoo_queue.cli.plan_progress import LiveRows, StepPrinter, show
+from shampoo_queue.cli.subcommands.plan_progress import LiveRows, StepPrinter, show
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.conductor.agents import PRESETS, Commands
@@ -23,9 +23,9 @@ from shampoo_queue.conductor.conductor import Conductor, Decisions, open_conduct
 from shampoo_queue.conductor.editable import prefer_checkout
 from shampoo_queue.conductor.plan import load_plan
 from shampoo_queue.conductor.workers import OwnWorkers
+from shampoo_queue.shell.inspection import check_command
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.transport.embedded import default_path
-from shampoo_queue.worker.shell import check_command
 from shampoo_queue.worker.telemetry import log as worker_log
 
 WORKER_OPTIONS = ("review", "check", "concurrency", "time_limit", "allow_failing_base")

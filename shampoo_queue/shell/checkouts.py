@@ -24,8 +24,8 @@ from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.git import Git, GitError, check_branch, check_ref, check_repo, is_commit_id, without_location
 from shampoo_queue.jitter import uniform
 from shampoo_queue.processes import is_running, list_session
+from shampoo_queue.shell import drafts
 from shampoo_queue.transport.embedded import default_path
-from shampoo_queue.worker import drafts
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Fail, Job, Release
 

@@ -23,14 +23,14 @@ from rich.text import Text
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.base import ExitStatus, current
-from shampoo_queue.cli.logs import LogHandler, log_by_default, log_options, log_to_stderr
+from shampoo_queue.cli.hosting.log_setup import LogHandler, log_by_default, log_options, log_to_stderr
+from shampoo_queue.cli.hosting.main_loop import join_new_threads, run_until_stopped
+from shampoo_queue.cli.hosting.supervisor import Supervisor, open_supervisor_pipe, start_reporting
 from shampoo_queue.cli.options import caller_options, require_extra
 from shampoo_queue.cli.output import exit_now, is_interactive
 from shampoo_queue.cli.profiles import connect_all
 from shampoo_queue.contract.errors import ConfigurationError, Denied, EngineError, Unauthenticated
 from shampoo_queue.worker import RunningJob, Stats, Worker
-from shampoo_queue.worker.service import join_new_threads, run_until_stopped
-from shampoo_queue.worker.supervisor import Supervisor, open_supervisor_pipe, start_reporting
 from shampoo_queue.worker.telemetry import enable_loggers, lifecycle_log, log
 
 THROUGHPUT_SAMPLES = 40  # ten seconds, at the four refreshes per second of `Live`
@@ -152,7 +152,7 @@ class Runner:
 
     def _watch(self, handler: LogHandler) -> int:
         require_extra("reload", "watchfiles")
-        from shampoo_queue.worker.reloader import Reloader
+        from shampoo_queue.cli.hosting.reloader import Reloader
 
         self._configure_logging(handler, logging.INFO)
         return Reloader(current().argv, os.getcwd()).run()
@@ -171,7 +171,7 @@ class Runner:
     def _serve_health(self, queues: Sequence[Shampoo], stats: Callable[[], list[Stats]], stack: ExitStack) -> None:
         if self.health_port is not None:
             require_extra("metrics", "prometheus_client")
-            from shampoo_queue.worker.health import HealthServer
+            from shampoo_queue.cli.hosting.health_port import HealthServer
 
             clients = {queue.profile: queue.client() for queue in queues}
             server = HealthServer(self.health_host, self.health_port, clients, stats)

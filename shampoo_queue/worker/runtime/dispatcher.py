@@ -22,17 +22,17 @@ from shampoo_queue import systemd, trace
 from shampoo_queue.client import Shampoo
 from shampoo_queue.clock import now
 from shampoo_queue.jitter import shuffle
-from shampoo_queue.worker.background import PeriodicThread, join_all
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.pools import OnFinished, Pool
 from shampoo_queue.worker.pools.processes import ProcessPool
 from shampoo_queue.worker.pools.tasks import TaskPool
 from shampoo_queue.worker.pools.threads import ThreadPool
-from shampoo_queue.worker.profile import ProfileRun, RunOptions
-from shampoo_queue.worker.reports import Reporter
 from shampoo_queue.worker.results import HandlerResult
-from shampoo_queue.worker.stacks import PING_SECONDS, LoopMonitor
+from shampoo_queue.worker.runtime.helper_threads import PeriodicThread, join_all
+from shampoo_queue.worker.runtime.profile_run import ProfileRun, RunOptions
+from shampoo_queue.worker.runtime.reporter import Reporter
+from shampoo_queue.worker.runtime.stacks import PING_SECONDS, LoopMonitor
 from shampoo_queue.worker.state import commands
 from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.state.shared import SharedSlots

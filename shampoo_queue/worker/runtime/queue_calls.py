@@ -19,8 +19,8 @@ from shampoo_queue.operations.jobs.batches import FinishAndClaimReply, worker_fi
 from shampoo_queue.operations.jobs.leases import report_progress
 from shampoo_queue.operations.jobs.waiting import POLL_SECONDS, unregister_waiter, wait_for_wakeup
 from shampoo_queue.operations.reports.stats import has_due_jobs
-from shampoo_queue.worker.background import SerialThread
-from shampoo_queue.worker.outage import OutageBackoff
+from shampoo_queue.worker.runtime.helper_threads import SerialThread
+from shampoo_queue.worker.runtime.outage import OutageBackoff
 from shampoo_queue.worker.state.commands import (
     CheckBacklog,
     FinishAndClaim,

@@ -17,7 +17,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from shampoo_queue.client import Client
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError
-from shampoo_queue.worker.background import PeriodicThread
+from shampoo_queue.worker.runtime.helper_threads import PeriodicThread
 from shampoo_queue.worker.telemetry import Stats
 
 PROBE_SECONDS = 1.0

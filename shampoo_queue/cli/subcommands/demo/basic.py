@@ -25,17 +25,17 @@ from click.core import ParameterSource
 from shampoo_queue import Event, Shampoo, ToolError
 from shampoo_queue.cli import render
 from shampoo_queue.cli.base import Command, ExitStatus, current
-from shampoo_queue.cli.demo_fleet import run_fleet
-from shampoo_queue.cli.history import iter_events
+from shampoo_queue.cli.hosting.supervisor import Child
 from shampoo_queue.cli.output import progress
 from shampoo_queue.cli.render import pluralize
+from shampoo_queue.cli.subcommands.demo.fleet import run_fleet
+from shampoo_queue.cli.subcommands.demo.hashers import KIND, hash_file, run_worker
+from shampoo_queue.cli.subcommands.history import iter_events
 from shampoo_queue.client.environment import DEFAULT_URL
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.operations.admin.replay import replay
 from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.worker import Fail, Job
-from shampoo_queue.worker.demo import KIND, hash_file, run_worker
-from shampoo_queue.worker.supervisor import Child
 
 PROJECT = "demo"
 FINAL_EVENTS = ("job.completed", "job.failed")

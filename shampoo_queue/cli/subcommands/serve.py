@@ -17,7 +17,7 @@ import click
 
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.base import Command, current
-from shampoo_queue.cli.logs import log_options, log_to_stderr
+from shampoo_queue.cli.hosting.log_setup import log_options, log_to_stderr
 from shampoo_queue.cli.options import caller_options, connect, raise_open_file_limit, require_extra
 from shampoo_queue.cli.output import exit_now
 from shampoo_queue.client.environment import DEFAULT_NAME, LOCAL_SCHEMES, REMOTE_SCHEMES, read_token

@@ -8,8 +8,8 @@ import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from shampoo_queue.cli.hosting.supervisor import Child
 from shampoo_queue.worker.job import Fail, Job
-from shampoo_queue.worker.supervisor import Child
 from shampoo_queue.worker.worker import Worker
 
 KIND = "hash"

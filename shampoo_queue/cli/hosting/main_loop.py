@@ -8,8 +8,8 @@ import threading
 from collections.abc import Callable
 
 from shampoo_queue.signals import stop_on_signals
-from shampoo_queue.worker.background import join_all
 from shampoo_queue.worker.hooks import WorkerFailed
+from shampoo_queue.worker.runtime.helper_threads import join_all
 from shampoo_queue.worker.telemetry import Stats
 from shampoo_queue.worker.worker import Worker
 

@@ -25,12 +25,12 @@ from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
 from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.contract.text import strip_colors
-from shampoo_queue.worker.checkouts import Checkouts, Clone
+from shampoo_queue.shell.checkouts import Checkouts, Clone
+from shampoo_queue.shell.inspection import SHELL, check_command, resolve_program
+from shampoo_queue.shell.pipes import Run, supervise
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Fail, Job, Release, Result
 from shampoo_queue.worker.pools.processes import describe_exit
-from shampoo_queue.worker.shell import SHELL, check_command, resolve_program
-from shampoo_queue.worker.subprocesses import Run, supervise
 from shampoo_queue.worker.worker import Worker
 
 SETTINGS_VARIABLE = "_SHAMPOO_EXEC"  # passes the `Settings` to the handler processes

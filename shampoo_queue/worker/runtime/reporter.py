@@ -15,8 +15,8 @@ from shampoo_queue import trace
 from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import JobAlreadyTerminal
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
-from shampoo_queue.worker.background import SerialThread
 from shampoo_queue.worker.hooks import Hooks, JobResult
+from shampoo_queue.worker.runtime.helper_threads import SerialThread
 from shampoo_queue.worker.state.commands import Log, ReportDone, ReportFailure, ReportLost
 from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.telemetry import log, log_failure, record_job_end, start_span, use_span

@@ -12,14 +12,14 @@ import click
 from shampoo_queue.app import App
 from shampoo_queue.app.loading import load_worker
 from shampoo_queue.cli.base import Command, ExitStatus, current
+from shampoo_queue.cli.hosting.runner import EPILOG, Runner, worker_options
 from shampoo_queue.cli.options import duration, export_connection, raise_open_file_limit, require_extra
 from shampoo_queue.cli.output import exit_now
-from shampoo_queue.cli.runner import EPILOG, Runner, worker_options
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.shell.checkouts import Checkouts
+from shampoo_queue.shell.handler import Settings, build_worker
+from shampoo_queue.shell.inspection import check_command
 from shampoo_queue.worker import Stats, Worker
-from shampoo_queue.worker.checkouts import Checkouts
-from shampoo_queue.worker.commands import Settings, build_worker
-from shampoo_queue.worker.shell import check_command
 from shampoo_queue.worker.telemetry import log
 
 # At the default, the collector keeps scanning the requests in flight, which takes a tenth of the CPU time. A much

@@ -1,0 +1,1 @@
+"""`shampoo demo`, with and without `--fleet`."""

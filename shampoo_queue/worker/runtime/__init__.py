@@ -1,0 +1,1 @@
+"""The threads and the I/O that carry out what the state machine in `state` decides."""
