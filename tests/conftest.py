@@ -19,7 +19,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.sdk.trace.id_generator import RandomIdGenerator
 
 from shampoo_queue import Shampoo
-from shampoo_queue import trace as spans
+from shampoo_queue.util import trace as spans
 from tests.support.programs import require
 from tests.support.queue import Clock, Engine, Queue, copy_scripts_with_clock
 from tests.support.servers import Cluster, SentinelTrio, Server, valkey

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.git import Git, GitError, check_branch, check_repo, is_commit_id
+from shampoo_queue.util.git import Git, GitError, check_branch, check_repo, is_commit_id
 from tests.support.programs import require
 from tests.support.servers import wait_until
 from tests.worker.helpers import is_alive

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from shampoo_queue.masking import mask_credentials
+from shampoo_queue.util.masking import mask_credentials
 
 MASKED = {
     "https://ann:hunter2@example.com/a": "https://***@example.com/a",

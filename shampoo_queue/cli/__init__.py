@@ -7,7 +7,7 @@ import os
 import signal
 import sys
 
-from shampoo_queue.signals import fork_init
+from shampoo_queue.util.signals import fork_init
 
 
 def main(arguments: list[str] | None = None) -> int:

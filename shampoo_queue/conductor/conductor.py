@@ -14,7 +14,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import assert_never
 
-from shampoo_queue import clock
 from shampoo_queue.client import Client
 from shampoo_queue.conductor import decisions as writes
 from shampoo_queue.conductor import texts
@@ -26,7 +25,8 @@ from shampoo_queue.conductor.repository import Repository
 from shampoo_queue.conductor.rules import decide
 from shampoo_queue.contract import errors, limit
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable, UnknownLane
-from shampoo_queue.git import GitError
+from shampoo_queue.util import clock
+from shampoo_queue.util.git import GitError
 
 POLL_SECONDS = 1.0
 MAX_FAILURES = 5  # of the same writes in a row, after which the task is stuck

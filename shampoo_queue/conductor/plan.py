@@ -10,11 +10,11 @@ from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from typing import Any
 
-from shampoo_queue import git
 from shampoo_queue.conductor.agents import Commands
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.text import NO_CONTROLS, SHORT_ID_LENGTH
+from shampoo_queue.util import git
 
 MAX_TASKS = 50
 DEFAULT_ROUNDS = 5

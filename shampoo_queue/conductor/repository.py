@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from shampoo_queue.conductor.plan import Plan, Task
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.git import Git, is_commit_id
+from shampoo_queue.util.git import Git, is_commit_id
 
 MIN_VERSION = (2, 38)  # for `git merge-tree --write-tree`
 LANE_TRAILER = "Shampoo-Lane"

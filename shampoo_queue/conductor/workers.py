@@ -16,10 +16,10 @@ from shampoo_queue.conductor.plan import Plan
 from shampoo_queue.conductor.reader import log
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.results import LaneRecord
-from shampoo_queue.processes import list_descendants, send_signal
 from shampoo_queue.shell.checkouts import Checkouts
 from shampoo_queue.shell.handler import Settings, build_environment, build_worker
 from shampoo_queue.shell.inspection import SHELL
+from shampoo_queue.util.process_tree import list_descendants, send_signal
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.job import Decision
 

@@ -7,12 +7,12 @@ from typing import Any
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.text import strip_colors
-from shampoo_queue.masking import mask_credentials
 from shampoo_queue.operations import lanes
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.queries import records
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation
+from shampoo_queue.util.masking import mask_credentials
 
 COLUMN_SIZE = limit("list_max")
 MAX_SEARCHED = 5 * COLUMN_SIZE

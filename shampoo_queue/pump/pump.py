@@ -14,11 +14,11 @@ from typing import Any
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.jitter import uniform
 from shampoo_queue.pump.deliver import DeliveryResult, Sender
 from shampoo_queue.pump.network import canonical_origin
 from shampoo_queue.pump.payload import BadPayload, parse
 from shampoo_queue.pump.signing import MissingSecret, Signer
+from shampoo_queue.util.jitter import uniform
 from shampoo_queue.worker import Defer, Fail, Job, Release, Stats, Worker
 
 # A job with the default five attempts uses the first four delays, 13 hours in all. One with eight uses all: 73 hours.

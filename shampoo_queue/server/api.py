@@ -41,7 +41,7 @@ from shampoo_queue.server import openapi
 from shampoo_queue.server.auth import RequestContext, Verifier
 from shampoo_queue.server.http import ERROR_HEADERS, JsonResponse, read_json_body
 from shampoo_queue.server.service import ToolService, get_scope
-from shampoo_queue.trace import forwarded_context
+from shampoo_queue.util.trace import forwarded_context
 from shampoo_queue.version import __version__
 
 _MAX_PREFER_SECONDS = 30

@@ -8,12 +8,12 @@ from typing import Any
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.environment import Environment
-from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel
+from shampoo_queue.util.clock import now
 
 # Anybody can cause a lookup of a token or session, and each running command occupies a Redis connection.
 _MAX_RUNNING_COMMANDS = 32

@@ -8,8 +8,8 @@ from typing import TypeVar
 
 from cachetools import LRUCache
 
-from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import RateLimited, Unavailable
+from shampoo_queue.util.clock import now
 
 T = TypeVar("T")
 Principal = tuple[str, str]  # profile and client ID

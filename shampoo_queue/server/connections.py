@@ -18,8 +18,8 @@ from typing import Any, cast
 import h11
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from shampoo_queue.clock import now
 from shampoo_queue.server.budgets import SMALL_BODY_BYTES, Principal
+from shampoo_queue.util.clock import now
 
 # Seconds that a client may take to send its headers, send its body and read the response.
 CLIENT_TIMEOUTS = {"headers": 10.0, "body": 60.0, "response": 60.0}

@@ -17,7 +17,6 @@ from urllib.parse import urlsplit
 
 import jwt
 
-from shampoo_queue.clock import now
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.contract.tokens import SCOPES
@@ -25,6 +24,7 @@ from shampoo_queue.server.auth import Identity
 from shampoo_queue.server.logs import log
 from shampoo_queue.storage import keys
 from shampoo_queue.transport.urls import is_loopback
+from shampoo_queue.util.clock import now
 
 # The key type and curve of each algorithm. Symmetric algorithms are excluded because the key set is public.
 ALGORITHMS = {"RS256": ("RSA", None), "ES256": ("EC", "P-256"), "EdDSA": ("OKP", "Ed25519")}

@@ -8,7 +8,7 @@ import secrets
 import traceback
 
 from shampoo_queue.contract.errors import Internal
-from shampoo_queue.masking import mask_credentials
+from shampoo_queue.util.masking import mask_credentials
 
 log = logging.getLogger("shampoo_queue.server")
 

@@ -15,7 +15,6 @@ from starlette.middleware.cors import CORSMiddleware
 from starlette.requests import ClientDisconnect, Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import BadRequest, CallError, MethodNotAllowed, NotFound, Unavailable
 from shampoo_queue.server.api import build_challenge
 from shampoo_queue.server.budgets import RateLimiter, Ticket
@@ -24,7 +23,8 @@ from shampoo_queue.server.logs import report_internal_error, sanitize
 from shampoo_queue.server.openapi import REQUEST_HEADERS, RESPONSE_HEADERS
 from shampoo_queue.server.proxy import Forwarding, SitePolicy
 from shampoo_queue.server.service import ToolService
-from shampoo_queue.trace import continue_trace
+from shampoo_queue.util.clock import now
+from shampoo_queue.util.trace import continue_trace
 
 access_log = logging.getLogger("shampoo_queue.server.access")
 

@@ -7,11 +7,11 @@ from contextlib import suppress
 from functools import cache
 
 from shampoo_queue.client.background import ListProfiles, PeriodicTask
-from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.operations.admin.retention import Retention
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.storage.commands import Operation
+from shampoo_queue.util.clock import now
 
 INTERVAL_SECONDS = 60.0
 PASS_SECONDS = 1.0  # per profile; the next pass continues with a larger backlog

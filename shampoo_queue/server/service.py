@@ -12,7 +12,6 @@ from starlette.requests import Request
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.environment import Environment
-from shampoo_queue.clock import now
 from shampoo_queue.contract import BY_NAME, ToolReply, ToolResult, validate_arguments
 from shampoo_queue.contract.errors import CallError, InvalidArgument, RateLimited, Unavailable
 from shampoo_queue.operations.calls.remote import APPEND_LOG, IDENTIFY, AnyOperation, RemoteOperation, find_all
@@ -34,7 +33,8 @@ from shampoo_queue.server.metrics import Interface, Metrics
 from shampoo_queue.server.sign_in_link import SignInLink
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.trace import background, span
+from shampoo_queue.util.clock import now
+from shampoo_queue.util.trace import background, span
 
 _DECLINED_PAUSE_SECONDS = 1.0
 _DECLINED_CHECK_SECONDS = 0.01

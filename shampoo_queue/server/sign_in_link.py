@@ -5,7 +5,7 @@ from __future__ import annotations
 import hmac
 import secrets
 
-from shampoo_queue import clock
+from shampoo_queue.util import clock
 
 LIFETIME_SECONDS = 600
 

@@ -21,11 +21,11 @@ from pathlib import Path
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.results import LaneRecord
-from shampoo_queue.git import Git, GitError, check_branch, check_ref, check_repo, is_commit_id, without_location
-from shampoo_queue.jitter import uniform
-from shampoo_queue.processes import is_running, list_session
 from shampoo_queue.shell import drafts
 from shampoo_queue.transport.embedded import default_path
+from shampoo_queue.util.git import Git, GitError, check_branch, check_ref, check_repo, is_commit_id, without_location
+from shampoo_queue.util.jitter import uniform
+from shampoo_queue.util.process_tree import is_running, list_session
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Fail, Job, Release
 

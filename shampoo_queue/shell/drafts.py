@@ -11,7 +11,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from shampoo_queue.git import Git
+from shampoo_queue.util.git import Git
 
 KEEP_SECONDS = 7 * 86_400  # for the patch of a job that never comes back
 

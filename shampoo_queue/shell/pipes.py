@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 import psutil
 
-from shampoo_queue.clock import now
 from shampoo_queue.contract import AttemptError, limit
-from shampoo_queue.processes import is_running, list_descendants, list_session, send_signal
+from shampoo_queue.util.clock import now
+from shampoo_queue.util.process_tree import is_running, list_descendants, list_session, send_signal
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.telemetry import log
 

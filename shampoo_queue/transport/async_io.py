@@ -14,7 +14,6 @@ from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.exceptions import RedisError
 from redis.exceptions import TimeoutError as RedisTimeoutError
 
-from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage.commands import BlockingPop, Command, Operation, ScriptCall, T, Watch, run_step
 from shampoo_queue.storage.keys import build_key
@@ -24,6 +23,7 @@ from shampoo_queue.transport.executor import CHECK_SECONDS, RedisTransport, spli
 from shampoo_queue.transport.pipeline import Pipeline
 from shampoo_queue.transport.retry import Call, ClientClosedError
 from shampoo_queue.transport.topology import GET_CONNECTION_ARGS, Endpoint, Pools
+from shampoo_queue.util.clock import now
 
 MAX_SHARED_PIPELINES = 8
 LISTEN_SECONDS = 8.0

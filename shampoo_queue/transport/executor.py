@@ -16,7 +16,6 @@ from typing import Any
 
 from redis.exceptions import MovedError, RedisError, ResponseError
 
-from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ACL_ADVICE, ConfigurationError, EngineError, MismatchError, Unavailable
 from shampoo_queue.contract.text import INVALID_ID
 from shampoo_queue.storage import keys
@@ -35,7 +34,6 @@ from shampoo_queue.storage.commands import (
     Watch,
     split_batches,
 )
-from shampoo_queue.trace import find_api, span
 from shampoo_queue.transport.base import Transport
 from shampoo_queue.transport.durability import DurabilityCheck, DurabilityLevel
 from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command
@@ -45,6 +43,8 @@ from shampoo_queue.transport.scripting import Scripting
 from shampoo_queue.transport.secret_files import reread
 from shampoo_queue.transport.topology import Endpoint, Route, resolve_route
 from shampoo_queue.transport.urls import split_scheme
+from shampoo_queue.util.clock import now
+from shampoo_queue.util.trace import find_api, span
 
 log = logging.getLogger("shampoo_queue")
 

@@ -17,7 +17,6 @@ from urllib.parse import parse_qsl, urlsplit
 import httpx2
 import orjson
 
-from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import CallError, ConfigurationError, RequestRejected, ShampooError, Unavailable
 from shampoo_queue.contract.replies import decode_reply
 from shampoo_queue.storage.commands import RemoteCall, Sleep, Step
@@ -25,6 +24,7 @@ from shampoo_queue.transport.base import CLEANUP_SECONDS, PerLoop, Transport
 from shampoo_queue.transport.retry import backoff_seconds
 from shampoo_queue.transport.secret_files import reread
 from shampoo_queue.transport.urls import NEEDS_REDIS, is_loopback
+from shampoo_queue.util.clock import now
 from shampoo_queue.version import __version__
 
 TIMEOUT_SECONDS = 7.0  # longer than a server retries Redis, but leaves time to try another server

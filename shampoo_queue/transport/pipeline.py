@@ -11,12 +11,12 @@ from typing import Any
 import hiredis
 from redis.exceptions import ReadOnlyError, ResponseError
 
-from shampoo_queue.clock import now
 from shampoo_queue.storage.commands import Effect
 from shampoo_queue.transport.durability import DurabilityCheck
 from shampoo_queue.transport.retry import ERROR_REPLIES, TRANSIENT_ERRORS, Call, error_code, is_rejection
 from shampoo_queue.transport.rollback import RollbackDetector
 from shampoo_queue.transport.topology import Endpoint
+from shampoo_queue.util.clock import now
 
 log = logging.getLogger("shampoo_queue")
 

@@ -12,7 +12,6 @@ import logging
 import math
 import os
 
-from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ConfigurationError, log_internal_error
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import ScriptCall
@@ -20,6 +19,7 @@ from shampoo_queue.transport import scripts
 from shampoo_queue.transport.pipeline import pack_command
 from shampoo_queue.transport.retry import Call, error_code
 from shampoo_queue.transport.topology import Route
+from shampoo_queue.util.clock import now
 
 log = logging.getLogger("shampoo_queue")
 

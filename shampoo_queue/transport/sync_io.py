@@ -11,12 +11,12 @@ from typing import Any
 from redis.exceptions import RedisError
 from redis.exceptions import TimeoutError as RedisTimeoutError
 
-from shampoo_queue.clock import now
 from shampoo_queue.storage.commands import BlockingPop, Watch
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.transport.executor import CHECK_SECONDS, RedisTransport
 from shampoo_queue.transport.pipeline import Pipeline
 from shampoo_queue.transport.topology import GET_CONNECTION_ARGS, Endpoint, Pools, start_thread
+from shampoo_queue.util.clock import now
 
 
 class SyncTransport(RedisTransport):

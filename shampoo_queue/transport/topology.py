@@ -18,7 +18,6 @@ from redis.backoff import NoBackoff
 from redis.crc import key_slot
 from redis.exceptions import AuthenticationError, ClusterDownError, MovedError, RedisError, ResponseError
 
-from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import (
     ACL_ADVICE,
     ConfigurationError,
@@ -31,6 +30,7 @@ from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash
 from shampoo_queue.transport.embedded import EmbeddedServer, default_path
 from shampoo_queue.transport.urls import ENCODING_HINT, Address, parse_url, redacted, remove_secrets, split_scheme
+from shampoo_queue.util.clock import now
 
 Node = Address | None  # None for a Unix socket or the caller's pool, and until a search has found it
 

@@ -12,7 +12,7 @@ from shampoo_queue.contract import AttemptError, JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import check_progress, encode_job_options, is_number
-from shampoo_queue.trace import decode_fields
+from shampoo_queue.util.trace import decode_fields
 
 MAX_DELAY = limit("delay")  # seconds
 

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from shampoo_queue.client import Client
-from shampoo_queue.clock import now
 from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
+from shampoo_queue.util.clock import now
 from shampoo_queue.worker.job import Job, LeaseHandle, Lost
 from shampoo_queue.worker.logs import LogBuffer
 from shampoo_queue.worker.state.leases import EXPIRED, Lease

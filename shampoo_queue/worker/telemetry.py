@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shampoo_queue.client import Client, Shampoo
-from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import ToolError
-from shampoo_queue.trace import attach_context, find_api
+from shampoo_queue.util.clock import now
+from shampoo_queue.util.trace import attach_context, find_api
 from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.state.leases import Lease
 

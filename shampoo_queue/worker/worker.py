@@ -20,7 +20,7 @@ from shampoo_queue.operations import schedules
 from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.jobs.claim_spec import check_projects
-from shampoo_queue.signals import stop_on_signals
+from shampoo_queue.util.signals import stop_on_signals
 from shampoo_queue.worker.handlers import Handler, HandlerOptions, is_importable
 from shampoo_queue.worker.hooks import Hooks, JobResult, Middleware
 from shampoo_queue.worker.inline import InlineWorker

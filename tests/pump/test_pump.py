@@ -12,11 +12,11 @@ from unittest.mock import patch
 import pytest
 from standardwebhooks import Webhook
 
-from shampoo_queue.clock import now
 from shampoo_queue.pump import Sender, Signer
 from shampoo_queue.pump.deliver import ALLOW_ADVICE
 from shampoo_queue.pump.network import Address
 from shampoo_queue.transport import scripts
+from shampoo_queue.util.clock import now
 from tests.pump.helpers import LOOPBACK, Producer, resolve_to_loopback, run_pump
 from tests.pump.sink import Behavior, Sink, closed_port, hang, raw, status
 from tests.support.queue import Queue

@@ -8,9 +8,9 @@ import pytest
 
 from shampoo_queue import Shampoo
 from shampoo_queue.admin import libraries
-from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.transport import scripting, scripts
+from shampoo_queue.util.clock import now
 from tests.conftest import program
 from tests.support.cli import Cli
 from tests.support.client_modes import ClientMode

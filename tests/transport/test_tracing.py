@@ -8,8 +8,9 @@ import pytest
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import get_tracer
 
-from shampoo_queue import AsyncShampoo, trace
+from shampoo_queue import AsyncShampoo
 from shampoo_queue.contract.errors import JobNotFound
+from shampoo_queue.util import trace
 from tests.support.queue import Queue
 
 

@@ -17,8 +17,8 @@ import pytest
 
 from benchmarks.harness import find_free_port, is_listening
 from shampoo_queue import Shampoo
-from shampoo_queue.clock import now
 from shampoo_queue.contract import JobInfo
+from shampoo_queue.util.clock import now
 from shampoo_queue.worker import Stats, Worker
 from tests.support.cli import PROGRAM, Cli
 from tests.support.queue import Queue

@@ -16,8 +16,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from shampoo_queue import Shampoo, signals
+from shampoo_queue import Shampoo
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.util import signals
 from shampoo_queue.worker import Stats
 from tests.support.cli import PROGRAM, Cli, signal_until_exit
 from tests.support.proxy import Proxy

@@ -16,7 +16,7 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import StatusCode
 
-from shampoo_queue import systemd
+from shampoo_queue.util import systemd
 from shampoo_queue.worker import Job, JobResult, Worker
 from tests.worker.handlers import Gate
 from tests.worker.helpers import Harness, make_worker

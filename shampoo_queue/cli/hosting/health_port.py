@@ -15,8 +15,8 @@ from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from shampoo_queue.client import Client
-from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError
+from shampoo_queue.util.clock import now
 from shampoo_queue.worker.runtime.helper_threads import PeriodicThread
 from shampoo_queue.worker.telemetry import Stats
 

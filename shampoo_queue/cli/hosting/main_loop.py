@@ -7,7 +7,7 @@ import sys
 import threading
 from collections.abc import Callable
 
-from shampoo_queue.signals import stop_on_signals
+from shampoo_queue.util.signals import stop_on_signals
 from shampoo_queue.worker.hooks import WorkerFailed
 from shampoo_queue.worker.runtime.helper_threads import join_all
 from shampoo_queue.worker.telemetry import Stats

@@ -14,7 +14,7 @@ import watchfiles
 
 from shampoo_queue.cli.hosting.supervisor import POLL_SECONDS, Child, wait_for_exit
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.signals import stop_on_signals
+from shampoo_queue.util.signals import stop_on_signals
 from shampoo_queue.worker.telemetry import lifecycle_log, quote
 
 MAX_BATCH_MS = 300  # how long a stream of changes can delay the check for a stop signal

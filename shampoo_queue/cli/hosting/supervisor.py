@@ -16,9 +16,9 @@ from dataclasses import replace
 from multiprocessing import Pipe
 from multiprocessing.connection import Connection
 
-from shampoo_queue import systemd
-from shampoo_queue.clock import now
-from shampoo_queue.signals import STOP_SIGNALS, StopRequest, stop_on_signals
+from shampoo_queue.util import systemd
+from shampoo_queue.util.clock import now
+from shampoo_queue.util.signals import STOP_SIGNALS, StopRequest, stop_on_signals
 from shampoo_queue.worker.state.polling import HUNG_SECONDS
 from shampoo_queue.worker.telemetry import Stats, lifecycle_log
 from shampoo_queue.worker.worker import Worker

@@ -24,8 +24,8 @@ from shampoo_queue.conductor.editable import prefer_checkout
 from shampoo_queue.conductor.plan import load_plan
 from shampoo_queue.conductor.workers import OwnWorkers
 from shampoo_queue.shell.inspection import check_command
-from shampoo_queue.signals import stop_on_signals
 from shampoo_queue.transport.embedded import default_path
+from shampoo_queue.util.signals import stop_on_signals
 from shampoo_queue.worker.telemetry import log as worker_log
 
 WORKER_OPTIONS = ("review", "check", "concurrency", "time_limit", "allow_failing_base")

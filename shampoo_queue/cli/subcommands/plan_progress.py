@@ -9,7 +9,6 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from shampoo_queue import clock
 from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.output import is_interactive
 from shampoo_queue.client import Client
@@ -18,6 +17,7 @@ from shampoo_queue.conductor.decisions import Decision
 from shampoo_queue.conductor.plan import Plan
 from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.contract.text import strip_colors
+from shampoo_queue.util import clock
 
 STEP_STYLES = {"merged": "green", "problem": "yellow", "stuck": "red", "waiting": "dim", "start": "dim"}
 LASTING_STEPS = ("problem", "merged", "stuck")

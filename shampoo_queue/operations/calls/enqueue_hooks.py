@@ -9,7 +9,7 @@ from typing import TypeVar
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.operations.calls.arguments import is_unicode
-from shampoo_queue.trace import MAX_FIELDS_BYTES, encode_fields, export_context
+from shampoo_queue.util.trace import MAX_FIELDS_BYTES, encode_fields, export_context
 
 EnqueueHook = Callable[[], Mapping[str, str | None] | None]
 Hook = TypeVar("Hook", bound=EnqueueHook)

@@ -16,7 +16,6 @@ from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, JobInfo, limit, safe_name
 from shampoo_queue.contract.errors import InvalidArgument, JobFailed, ResultNotStored, Unavailable
-from shampoo_queue.jitter import uniform
 from shampoo_queue.operations.calls.arguments import is_number, is_unicode
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import MAX_WAIT_SECONDS, remote
@@ -24,6 +23,7 @@ from shampoo_queue.operations.jobs import leases
 from shampoo_queue.operations.jobs.claim_spec import ANY_KIND, ClaimSpec, check_kinds
 from shampoo_queue.operations.queries import records
 from shampoo_queue.storage.commands import BlockingPop, Operation, OperationCancelled, Sleep, Watch
+from shampoo_queue.util.jitter import uniform
 
 POLL_SECONDS = limit("wait_poll") / 1000
 _READ_ONLY_POLL_SECONDS = 1.0

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from shampoo_queue import clock, contract
+from shampoo_queue import contract
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.events import INTERNAL_FIELDS
 from shampoo_queue.contract.text import encode_id
@@ -24,6 +24,7 @@ from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.records import Page, Scope, check_filters, clamp, encode_cursor, run_query
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation
+from shampoo_queue.util import clock
 
 _MAX_PAGE_SIZE = contract.limit("history_page")
 _REQUIRED_FIELDS = ("event", "entity_id", "actor", "at")

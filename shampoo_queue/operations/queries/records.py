@@ -20,18 +20,19 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Generic, TypeVar, get_args
 
-from shampoo_queue import clock, contract
+from shampoo_queue import contract
 from shampoo_queue.contract.errors import InvalidArgument, UnknownLane
 from shampoo_queue.contract.results import JobInfo, LaneEntry, LaneRecord, Progress
 from shampoo_queue.contract.states import JobStatus, LaneState
 from shampoo_queue.contract.text import encode_id, parse_id_prefix
-from shampoo_queue.masking import mask_credentials
 from shampoo_queue.operations.calls.arguments import is_integer, is_unicode
 from shampoo_queue.operations.calls.caller import Caller, CallHeader, Operator
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.queries.job_rows import decode_job, decode_progress
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
 from shampoo_queue.storage.commands import Operation, ScriptCall, Sleep
+from shampoo_queue.util import clock
+from shampoo_queue.util.masking import mask_credentials
 
 T = TypeVar("T")
 Scope = Caller | Operator

@@ -24,11 +24,11 @@ from multiprocessing.connection import Connection, wait
 from pkgutil import resolve_name
 from typing import Any
 
-from shampoo_queue.clock import now
 from shampoo_queue.contract import Progress
-from shampoo_queue.processes import list_descendants
-from shampoo_queue.signals import install_signal_handlers
-from shampoo_queue.trace import attach_context
+from shampoo_queue.util.clock import now
+from shampoo_queue.util.process_tree import list_descendants
+from shampoo_queue.util.signals import install_signal_handlers
+from shampoo_queue.util.trace import attach_context
 from shampoo_queue.worker.handlers import RetryFilter
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.invoke import invoke

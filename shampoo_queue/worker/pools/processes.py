@@ -15,11 +15,11 @@ from multiprocessing import resource_tracker
 
 import psutil
 
-from shampoo_queue.clock import now
 from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import ToolError
-from shampoo_queue.signals import STOP_SIGNALS
-from shampoo_queue.trace import export_context
+from shampoo_queue.util.clock import now
+from shampoo_queue.util.signals import STOP_SIGNALS
+from shampoo_queue.util.trace import export_context
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.job import Job, Lost

@@ -18,10 +18,10 @@ from math import inf
 from queue import Empty, SimpleQueue
 from typing import Any
 
-from shampoo_queue import systemd, trace
 from shampoo_queue.client import Shampoo
-from shampoo_queue.clock import now
-from shampoo_queue.jitter import shuffle
+from shampoo_queue.util import systemd, trace
+from shampoo_queue.util.clock import now
+from shampoo_queue.util.jitter import shuffle
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.pools import OnFinished, Pool

@@ -10,7 +10,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
-from shampoo_queue import trace
+from shampoo_queue.util import trace
 
 log = logging.getLogger("shampoo_queue.worker")
 

@@ -6,9 +6,9 @@ import logging
 import threading
 from collections.abc import Callable
 
-from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import ToolError
-from shampoo_queue.jitter import uniform
+from shampoo_queue.util.clock import now
+from shampoo_queue.util.jitter import uniform
 
 log = logging.getLogger("shampoo_queue.worker")
 

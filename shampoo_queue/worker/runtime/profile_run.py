@@ -14,12 +14,12 @@ from typing import Any
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.client.background import Scheduler
-from shampoo_queue.clock import now
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, Denied, ShampooError
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.jobs.waiting import new_waiter
 from shampoo_queue.operations.jobs.workers import remove_worker, send_heartbeat
+from shampoo_queue.util.clock import now
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.lease_handle import WorkerLeaseHandle
 from shampoo_queue.worker.runtime.helper_threads import PeriodicThread

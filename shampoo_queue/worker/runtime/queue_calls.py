@@ -10,15 +10,15 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Protocol, cast
 
-from shampoo_queue import systemd
 from shampoo_queue.client import Client
-from shampoo_queue.clock import now
 from shampoo_queue.contract import JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import CallError, Internal, NotDurable, RequestRejected, ToolError, Unavailable
 from shampoo_queue.operations.jobs.batches import FinishAndClaimReply, worker_finish_and_claim
 from shampoo_queue.operations.jobs.leases import report_progress
 from shampoo_queue.operations.jobs.waiting import POLL_SECONDS, unregister_waiter, wait_for_wakeup
 from shampoo_queue.operations.reports.stats import has_due_jobs
+from shampoo_queue.util import systemd
+from shampoo_queue.util.clock import now
 from shampoo_queue.worker.runtime.helper_threads import SerialThread
 from shampoo_queue.worker.runtime.outage import OutageBackoff
 from shampoo_queue.worker.state.commands import (

@@ -11,10 +11,10 @@ from contextvars import Context
 from functools import partial
 from typing import Any
 
-from shampoo_queue import trace
-from shampoo_queue.clock import now
 from shampoo_queue.contract.errors import JobAlreadyTerminal
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
+from shampoo_queue.util import trace
+from shampoo_queue.util.clock import now
 from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.runtime.helper_threads import SerialThread
 from shampoo_queue.worker.state.commands import Log, ReportDone, ReportFailure, ReportLost

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from shampoo_queue.contract import JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import CallError, JobNotClaimed, LeaseExpired
-from shampoo_queue.jitter import uniform
+from shampoo_queue.util.jitter import uniform
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Middleware
 from shampoo_queue.worker.job import Job, Lost

@@ -9,10 +9,10 @@ from urllib.parse import urlencode
 
 import pytest
 
-from shampoo_queue import clock
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract.tokens import TokenScope
 from shampoo_queue.server.sign_in_link import SignInLink
+from shampoo_queue.util import clock
 from tests.server.ui.helpers import Browser, SignIn
 from tests.support.http_server import RunningServer
 from tests.support.queue import Engine, Queue

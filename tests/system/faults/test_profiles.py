@@ -9,7 +9,7 @@ import pytest
 
 from benchmarks.harness import find_free_port, is_listening
 from shampoo_queue import Shampoo
-from shampoo_queue.clock import now
+from shampoo_queue.util.clock import now
 from tests.support.cli import PROGRAM
 from tests.support.cluster import owns_slot
 from tests.support.servers import Cluster, Server, wait_until

@@ -34,7 +34,7 @@ from shampoo_queue.cli.subcommands.history import iter_events
 from shampoo_queue.client.environment import DEFAULT_URL
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.operations.admin.replay import replay
-from shampoo_queue.signals import stop_on_signals
+from shampoo_queue.util.signals import stop_on_signals
 from shampoo_queue.worker import Fail, Job
 
 PROJECT = "demo"

@@ -11,8 +11,8 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
-from shampoo_queue.masking import mask_credentials
-from shampoo_queue.processes import list_descendants, send_signal
+from shampoo_queue.util.masking import mask_credentials
+from shampoo_queue.util.process_tree import list_descendants, send_signal
 
 TIMEOUT_SECONDS = 600.0
 MAX_ERROR_CHARS = 2000

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import Any
 
-from shampoo_queue.clock import now
+from shampoo_queue.util.clock import now
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 # One request often arrives twice: sent to the whole process group, and forwarded by a wrapper.
