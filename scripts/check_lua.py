@@ -24,7 +24,7 @@ LAYERS = (
     ("engine/views",),
     ("engine/doctor",),
     ("entry",),
-    ("jobs", "lanes", "schedules", "registry", "queries", "admin"),
+    ("jobs", "lanes", "schedules", "registry", "queries", "manage"),
     ("cli",),
 )
 LEVELS = {folder: level for level, folders in enumerate(LAYERS) for folder in folders}

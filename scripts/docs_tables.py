@@ -13,7 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from shampoo_queue import AsyncShampoo, admin, contract, errors
 from shampoo_queue.contract.states import JOB_REASONS
-from shampoo_queue.operations.admin import settings
+from shampoo_queue.operations.manage import settings
 from shampoo_queue.operations.reports import explain
 from shampoo_queue.server import metrics, openapi
 from shampoo_queue.storage import keys

@@ -166,19 +166,19 @@ function Commands.explain(ctx, input)
 end
 
 function Commands.retry(ctx, input)
-  change(ctx, input.id, 'requeued', require('admin.job_requeue'), 'operator', input.id, '')
+  change(ctx, input.id, 'requeued', require('manage.job_requeue'), 'operator', input.id, '')
 end
 
 function Commands.run_now(ctx, input)
-  change(ctx, input.id, 'due now', require('admin.job_run_now'), input.id)
+  change(ctx, input.id, 'due now', require('manage.job_run_now'), input.id)
 end
 
 function Commands.cancel(ctx, input)
-  change(ctx, input.id, 'cancelled', require('admin.job_cancel'), 'operator', input.id, input.reason or 'cancelled')
+  change(ctx, input.id, 'cancelled', require('manage.job_cancel'), 'operator', input.id, input.reason or 'cancelled')
 end
 
 local function set_kind(ctx, kind, state, paused)
-  local script = require('admin.kind_set')
+  local script = require('manage.kind_set')
   local cursor = change(ctx, kind, state, script, kind, 'paused', paused, '')
   -- Finish in this call: a person might not repeat it, which would leave the kind's leases miscounted.
   while cursor ~= '' do
@@ -197,11 +197,11 @@ function Commands.resume(ctx, input)
 end
 
 function Commands.pause_profile(ctx, input)
-  change(ctx, 'profile', 'paused', require('admin.profile_pause'), 'paused', input.reason or '')
+  change(ctx, 'profile', 'paused', require('manage.profile_pause'), 'paused', input.reason or '')
 end
 
 function Commands.resume_profile(ctx)
-  change(ctx, 'profile', 'running', require('admin.profile_pause'), '', '')
+  change(ctx, 'profile', 'running', require('manage.profile_pause'), '', '')
 end
 
 -- Returns the arguments by their names in a line of USAGE.

@@ -1,4 +1,4 @@
-"""Convert a profile of the previous schema. lua/admin/upgrade_step.lua says what changes."""
+"""Convert a profile of the previous schema. lua/manage/upgrade_step.lua says what changes."""
 
 from __future__ import annotations
 

@@ -2,8 +2,8 @@
 
 from shampoo_queue.client.clients import AsyncClient, AsyncOps, AsyncRegistry, Client, Ops, Registry
 from shampoo_queue.client.connection import AsyncShampoo, Shampoo
-from shampoo_queue.operations.admin.controls import BulkResult
-from shampoo_queue.operations.admin.registry import IssuedToken, Principal, Quorum, Task, Token
+from shampoo_queue.operations.manage.controls import BulkResult
+from shampoo_queue.operations.manage.registry import IssuedToken, Principal, Quorum, Task, Token
 from shampoo_queue.operations.queries.triage import FailureGroup, Failures
 
 __all__ = [

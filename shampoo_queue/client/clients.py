@@ -8,12 +8,12 @@ from typing import Any, Generic, TypeVar
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations import lanes, schedules, tools
-from shampoo_queue.operations.admin.controls import Controls, ProfileOperations
-from shampoo_queue.operations.admin.registry import RegistryOperations
-from shampoo_queue.operations.admin.settings import Settings
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.jobs import batches, claims, creation, logs, waiting
 from shampoo_queue.operations.jobs.workers import list_workers
+from shampoo_queue.operations.manage.controls import Controls, ProfileOperations
+from shampoo_queue.operations.manage.registry import RegistryOperations
+from shampoo_queue.operations.manage.settings import Settings
 from shampoo_queue.operations.queries import records, triage
 from shampoo_queue.operations.queries.history import event_before
 from shampoo_queue.operations.reports import stats

@@ -21,11 +21,11 @@ from shampoo_queue.contract.errors import (
     Unavailable,
 )
 from shampoo_queue.contract.option_types import to_seconds
-from shampoo_queue.operations.admin.registry import RegistryOperations
 from shampoo_queue.operations.calls.arguments import is_number
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks, Hook
 from shampoo_queue.operations.calls.remote import IDENTIFY
+from shampoo_queue.operations.manage.registry import RegistryOperations
 from shampoo_queue.operations.queries.history import events_after
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Operation, RemoteCall, T

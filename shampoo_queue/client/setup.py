@@ -25,9 +25,9 @@ from shampoo_queue.contract.errors import (
     Unauthenticated,
     Unavailable,
 )
-from shampoo_queue.operations.admin.registry import RegistryOperations
 from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.manage.registry import RegistryOperations
 from shampoo_queue.operations.queries.records import list_grants
 from shampoo_queue.storage.commands import Operation, ScriptCall, Step, Stream, T
 from shampoo_queue.transport.durability import defer_not_durable

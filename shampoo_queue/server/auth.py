@@ -22,9 +22,9 @@ from starlette.requests import Request
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.contract import errors, tokens
 from shampoo_queue.contract.tokens import TokenCredential
-from shampoo_queue.operations.admin.controls import Controls
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.calls.request_ids import RequestIds
+from shampoo_queue.operations.manage.controls import Controls
 from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.budgets import Principal, RateLimiter
 from shampoo_queue.server.logs import log

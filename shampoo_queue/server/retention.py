@@ -8,8 +8,8 @@ from functools import cache
 
 from shampoo_queue.client.background import ListProfiles, PeriodicTask
 from shampoo_queue.contract.errors import ShampooError
-from shampoo_queue.operations.admin.retention import Retention
 from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.manage.retention import Retention
 from shampoo_queue.storage.commands import Operation
 from shampoo_queue.util.clock import now
 

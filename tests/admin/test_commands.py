@@ -56,7 +56,7 @@ def test_key_with_invalid_utf8_is_printed(sample: SampleProfile, cli: Cli) -> No
 
 
 def test_repair_waits_for_the_lock(sample: SampleProfile, cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shampoo_queue.admin.scan.LOCK_WAIT_SECONDS", 0)
+    monkeypatch.setattr("shampoo_queue.admin.checks.scan.LOCK_WAIT_SECONDS", 0)
     corrupt(sample, "SET maintenance pruner EX 600")
     result = cli.run("doctor", "--repair")
     assert result.status == 3

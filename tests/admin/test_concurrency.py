@@ -76,7 +76,7 @@ def test_no_false_findings_on_a_busy_queue(sample: SampleProfile, small_pages: N
 def test_no_false_findings_while_deletion_runs(
     sample: SampleProfile, small_pages: None, monkeypatch: pytest.MonkeyPatch, history_only: bool, seed: int
 ) -> None:
-    monkeypatch.setattr("shampoo_queue.admin.scan.Scanner.renew_lock", lambda _: None)  # as for a read-only user
+    monkeypatch.setattr("shampoo_queue.admin.checks.scan.Scanner.renew_lock", lambda _: None)  # as for a read-only user
     rng = random.Random(seed)
     hold_parent(sample)
     prune(sample, keep_failed=1)
@@ -203,7 +203,7 @@ def test_deletion_continues_until_doctor_counts(sample: SampleProfile) -> None:
 
 
 def test_recount_locks_out_pruning_and_repairs(sample: SampleProfile, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shampoo_queue.admin.scan.LOCK_WAIT_SECONDS", 0)
+    monkeypatch.setattr("shampoo_queue.admin.checks.scan.LOCK_WAIT_SECONDS", 0)
     shampoo = sample.shampoo
     shampoo.ops.change_setting("keep_jobs", 0)
     pages = admin.scan_pages(shampoo, admin.ScanState("doctor"))
@@ -221,7 +221,7 @@ def test_recount_locks_out_pruning_and_repairs(sample: SampleProfile, monkeypatc
 
 def test_repair_starts_once_the_lock_is_free(sample: SampleProfile) -> None:
     corrupt(sample, "SET maintenance pruner EX 600; DEL timers")
-    with patch("shampoo_queue.admin.scan.time") as time:
+    with patch("shampoo_queue.admin.checks.scan.time") as time:
         time.sleep.side_effect = lambda _: corrupt(sample, "DEL maintenance")
         assert repair(sample) == []
     time.sleep.assert_called_once()

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import admin
+from shampoo_queue.admin.checks.replay import family_of
 from shampoo_queue.contract.states import CompletionOutcome
-from shampoo_queue.operations.admin.replay import family_of
 from tests.admin.helpers import create_batch, hold_parent, json_lines, prune, read_events
 from tests.support.cli import Cli
 from tests.support.queue import Queue

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from shampoo_queue import JobOutcome
+from shampoo_queue.admin.checks import replay
+from shampoo_queue.admin.checks.replay import Fields, StoredEvent, compare, contradictions, family_of, fold
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT
-from shampoo_queue.operations.admin import replay
-from shampoo_queue.operations.admin.replay import Fields, StoredEvent, compare, contradictions, family_of, fold
 from tests.admin.helpers import read_events
 from tests.support.sample_profile import SampleProfile
 

@@ -7,8 +7,8 @@ import tracemalloc
 import pytest
 
 from shampoo_queue import admin
+from shampoo_queue.admin.checks.replay import family_of
 from shampoo_queue.contract.errors import JobNotFound
-from shampoo_queue.operations.admin.replay import family_of
 from tests.admin.helpers import (
     codes,
     corrupt,

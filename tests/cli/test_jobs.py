@@ -10,7 +10,7 @@ import pytest
 from shampoo_queue import JobOutcome
 from shampoo_queue.client import Ops
 from shampoo_queue.contract import AttemptError, limit
-from shampoo_queue.operations.admin.controls import BulkResult
+from shampoo_queue.operations.manage.controls import BulkResult
 from shampoo_queue.operations.reports.explain import CLAIM_REASONS
 from tests.cli.helpers import add_exhausted_job, add_jobs, json_lines
 from tests.support.cli import Cli, on_terminal, plain

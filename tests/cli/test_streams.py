@@ -14,7 +14,7 @@ import pytest
 
 from shampoo_queue.cli import main
 from shampoo_queue.client import Ops
-from shampoo_queue.operations.admin.controls import BulkResult
+from shampoo_queue.operations.manage.controls import BulkResult
 from tests.cli.helpers import CREATE, UNKNOWN_ID
 from tests.support.cli import PROGRAM, Cli, CliResult
 

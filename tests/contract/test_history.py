@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Event
+from shampoo_queue.admin.checks.replay import replay
 from shampoo_queue.contract import FIELDS_BY_EVENT, TOOLS
-from shampoo_queue.operations.admin.controls import PauseTarget
-from shampoo_queue.operations.admin.replay import replay
+from shampoo_queue.operations.manage.controls import PauseTarget
 from tests.contract.helpers import MISSING, PROJECT, create_lane, quorum_with, rejected, single_backend
 from tests.support.queue import Clock, Queue
 from tests.support.records import read_job, read_lane

@@ -4,9 +4,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from shampoo_queue.operations.admin.controls import Controls
-from shampoo_queue.operations.admin.registry import RegistryOperations
 from shampoo_queue.operations.calls.caller import CallHeader, Operator
+from shampoo_queue.operations.manage.controls import Controls
+from shampoo_queue.operations.manage.registry import RegistryOperations
 from shampoo_queue.storage.commands import Effect, Operation, ScriptCall, run_step
 from shampoo_queue.transport import scripts
 from tests.contract.helpers import PROJECT, rejected

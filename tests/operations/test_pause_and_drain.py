@@ -6,7 +6,7 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract.errors import InvalidArgument, LimitReached, Unavailable, UnknownPrincipal
-from shampoo_queue.operations.admin.controls import PauseTarget
+from shampoo_queue.operations.manage.controls import PauseTarget
 from tests.contract.helpers import PROJECT, quorum_with
 from tests.support.queue import Clock, Queue
 

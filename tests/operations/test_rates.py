@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from shampoo_queue import JobOutcome
-from shampoo_queue.operations.admin.retention import Retention
 from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.manage.retention import Retention
 from shampoo_queue.operations.reports.rates import Window, read_kind_rates, read_rates
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step

@@ -7,8 +7,8 @@ import pytest
 
 from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract.errors import JobNotFound
-from shampoo_queue.operations.admin.retention import Step, read_retention
 from shampoo_queue.operations.jobs.workers import send_heartbeat
+from shampoo_queue.operations.manage.retention import Step, read_retention
 from tests.support.queue import Clock, Queue
 from tests.support.retention import JobFactory, Pruner, profile_fields, prune_jobs, set_retention, stored_job_ids
 from tests.support.sample_jobs import create_sample_jobs, stored_jobs

@@ -6,7 +6,7 @@ import pytest
 
 from shampoo_queue import Client, admin
 from shampoo_queue.contract.errors import JobNotFound
-from shampoo_queue.operations.admin.retention import Step, read_retention
+from shampoo_queue.operations.manage.retention import Step, read_retention
 from tests.support.queue import Clock, Queue
 from tests.support.retention import Pruner, prune_jobs, set_retention, stored_job_ids
 

@@ -1,8 +1,8 @@
 """The report on whether retention keeps up."""
 
 from shampoo_queue import Client
-from shampoo_queue.operations.admin.retention import Retention, RetentionStatus, read_retention
 from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.manage.retention import Retention, RetentionStatus, read_retention
 from tests.support.queue import Clock, Queue
 from tests.support.sample_jobs import add_principals
 

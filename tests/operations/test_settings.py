@@ -6,7 +6,7 @@ import pytest
 
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import InvalidArgument, QuotaExceeded
-from shampoo_queue.operations.admin.settings import SETTINGS
+from shampoo_queue.operations.manage.settings import SETTINGS
 from tests.contract.helpers import PROJECT
 from tests.support.queue import Clock, Queue
 

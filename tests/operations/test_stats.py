@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.admin.controls import PauseTarget
 from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.manage.controls import PauseTarget
 from shampoo_queue.operations.reports.stats import count_jobs
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.helpers import PROJECT_A, WILDCARD

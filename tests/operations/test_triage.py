@@ -12,8 +12,8 @@ from shampoo_queue.client import BulkResult
 from shampoo_queue.contract import AttemptError, tokens
 from shampoo_queue.contract.errors import Denied, InvalidArgument, JobNotDelayed, JobNotFound
 from shampoo_queue.contract.results import JobInfo
-from shampoo_queue.operations.admin.controls import Controls
 from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.manage.controls import Controls
 from shampoo_queue.operations.queries.triage import JobFilter, group_failures, identify_cause, select_jobs
 from tests.support.queue import Clock, Queue
 

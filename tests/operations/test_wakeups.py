@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Client
-from shampoo_queue.operations.admin.controls import PauseTarget
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
+from shampoo_queue.operations.manage.controls import PauseTarget
 from tests.contract.helpers import PROJECT, rejected
 from tests.operations.helpers import worker_claim
 from tests.operations.waiters import POLL_MS, TTL_MS, Waiters

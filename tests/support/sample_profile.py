@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.operations.admin.controls import PauseTarget
+from shampoo_queue.operations.manage.controls import PauseTarget
 from shampoo_queue.storage.keys import prefix
 from tests.support.queue import Engine, Queue
 

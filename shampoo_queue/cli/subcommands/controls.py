@@ -18,8 +18,8 @@ from shampoo_queue.cli.options import connect, parse_int
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
 from shampoo_queue.contract.errors import CallError
 from shampoo_queue.contract.results import format_time
-from shampoo_queue.operations.admin.controls import MAX_CONCURRENCY, PauseTarget
-from shampoo_queue.operations.admin.settings import SettingValue, get_setting
+from shampoo_queue.operations.manage.controls import MAX_CONCURRENCY, PauseTarget
+from shampoo_queue.operations.manage.settings import SettingValue, get_setting
 
 DRAIN_POLL_SECONDS = 1.0
 MAX_DRAIN_POLL_SECONDS = 10.0

@@ -25,7 +25,7 @@ from shampoo_queue.contract.errors import InvalidArgument, JobNotRetryable, Sham
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.contract.text import parse_id_prefix
-from shampoo_queue.operations.admin.controls import BulkResult, check_reason
+from shampoo_queue.operations.manage.controls import BulkResult, check_reason
 from shampoo_queue.operations.queries import triage
 from shampoo_queue.operations.queries.records import STATUSES, Page, read_snippets
 from shampoo_queue.operations.reports.explain import ClaimExplanation, JobExplanation

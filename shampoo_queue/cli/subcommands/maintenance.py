@@ -20,7 +20,7 @@ from shampoo_queue.cli.base import Command, Group, current
 from shampoo_queue.cli.options import connect, warn_if_unused
 from shampoo_queue.cli.output import emit, emit_list, is_interactive, progress
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.admin.retention import Retention
+from shampoo_queue.operations.manage.retention import Retention
 from shampoo_queue.operations.reports.stats import measure_history
 from shampoo_queue.storage.keys import SCHEMA, UPGRADABLE_SCHEMAS
 

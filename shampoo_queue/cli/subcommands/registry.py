@@ -18,7 +18,7 @@ from shampoo_queue.client import Registry, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract.errors import CallError, Unauthenticated, UnknownPrincipal
 from shampoo_queue.contract.tokens import SCOPES, TokenScope
-from shampoo_queue.operations.admin.registry import IssuedToken
+from shampoo_queue.operations.manage.registry import IssuedToken
 
 
 def _add_change(group: click.Group, usage: str, method: Callable[..., bool], summary: str) -> None:

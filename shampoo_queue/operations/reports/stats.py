@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 
 from shampoo_queue.contract.results import KindCounts, QueueStatusResult
 from shampoo_queue.contract.states import FINISHED_STATES
-from shampoo_queue.operations.admin.controls import Controls
-from shampoo_queue.operations.admin.retention import read_retention
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.operations.manage.controls import Controls
+from shampoo_queue.operations.manage.retention import read_retention
 from shampoo_queue.operations.queries.history import event_id
 from shampoo_queue.operations.queries.records import MAX_QUEUE_PAGES, Scope, list_jobs, run_query
 from shampoo_queue.operations.reports.rates import JOB_COUNTERS, read_rates

@@ -12,7 +12,7 @@ from starlette.responses import Response
 from shampoo_queue.contract import LANE_TRANSITIONS, JobInfo
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError, InvalidArgument, NotFound, QuotaExceeded
 from shampoo_queue.operations import lanes, plans
-from shampoo_queue.operations.admin.registry import RegistryOperations, Token
+from shampoo_queue.operations.manage.registry import RegistryOperations, Token
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.triage import ACTION_STATUSES, CANCEL_REASON, Selection
 from shampoo_queue.server.auth import RequestContext, Role

@@ -15,9 +15,9 @@ from shampoo_queue.contract import LANE_STATES, LogEntry, limit
 from shampoo_queue.contract.errors import Denied, NotFound
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations import board, plans, schedules
-from shampoo_queue.operations.admin.registry import Principal, RegistryOperations, Token
 from shampoo_queue.operations.jobs import logs
 from shampoo_queue.operations.jobs.workers import list_workers
+from shampoo_queue.operations.manage.registry import Principal, RegistryOperations, Token
 from shampoo_queue.operations.queries import history, records, short_ids, triage
 from shampoo_queue.operations.reports import explain, rates, stats, unserved
 from shampoo_queue.server.auth import RequestContext

@@ -15,9 +15,9 @@ import pytest
 from shampoo_queue import Client
 from shampoo_queue.contract import errors, tokens
 from shampoo_queue.contract.errors import Unauthenticated
-from shampoo_queue.operations.admin.controls import Controls
-from shampoo_queue.operations.admin.registry import RegistryOperations
 from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.manage.controls import Controls
+from shampoo_queue.operations.manage.registry import RegistryOperations
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.transport import scripts

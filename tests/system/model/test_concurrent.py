@@ -17,7 +17,7 @@ from math import inf
 from typing import Any
 
 from shampoo_queue import Shampoo
-from shampoo_queue.operations.admin.replay import replay
+from shampoo_queue.admin.checks.replay import replay
 from tests.support.queue import Queue
 from tests.system.model.harness import call_tool, capture, find_new_id, parse_time, read_history
 from tests.system.model.model import Model, Response

@@ -23,6 +23,7 @@ import click
 from click.core import ParameterSource
 
 from shampoo_queue import Event, Shampoo, ToolError
+from shampoo_queue.admin.checks.replay import replay
 from shampoo_queue.cli import render
 from shampoo_queue.cli.base import Command, ExitStatus, current
 from shampoo_queue.cli.hosting.supervisor import Child
@@ -33,7 +34,6 @@ from shampoo_queue.cli.subcommands.demo.hashers import KIND, hash_file, run_work
 from shampoo_queue.cli.subcommands.history import iter_events
 from shampoo_queue.client.environment import DEFAULT_URL
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.operations.admin.replay import replay
 from shampoo_queue.util.signals import stop_on_signals
 from shampoo_queue.worker import Fail, Job
 

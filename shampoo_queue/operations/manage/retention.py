@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
-from shampoo_queue.operations.admin.settings import Settings
 from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.manage.settings import Settings
 from shampoo_queue.operations.queries.records import run_query
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.commands import Operation

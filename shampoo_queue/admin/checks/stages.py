@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from shampoo_queue.admin import check_counters, check_history, check_indexes, check_retention
-from shampoo_queue.admin.scan import Scanner
-from shampoo_queue.admin.state import Finding, ScanState
+from shampoo_queue.admin.checks import check_counters, check_history, check_indexes, check_retention
+from shampoo_queue.admin.checks.scan import Scanner
+from shampoo_queue.admin.checks.scan_state import Finding, ScanState
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable
 

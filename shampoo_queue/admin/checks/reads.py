@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Any, NamedTuple
 
-from shampoo_queue.operations.admin.replay import StoredEvent, family_of, parse_event
+from shampoo_queue.admin.checks.replay import StoredEvent, family_of, parse_event
 from shampoo_queue.operations.queries.history import event_id
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import T
 
-# A command from lua/admin/inspect.lua, a key without the profile's prefix, and the command's arguments.
+# A command from lua/manage/inspect.lua, a key without the profile's prefix, and the command's arguments.
 Read = tuple[str, ...]
 Reading = Generator[list[Read], list[Any], T]
 Check = Reading[None]

@@ -11,7 +11,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from shampoo_queue.admin.reads import (
+from shampoo_queue.admin.checks import replay
+from shampoo_queue.admin.checks.reads import (
     NEWEST_EVENT,
     OLDEST_EVENT,
     OLDEST_IN_JOURNAL,
@@ -23,11 +24,10 @@ from shampoo_queue.admin.reads import (
     first_event,
     first_number,
 )
-from shampoo_queue.admin.scan import Scanner
-from shampoo_queue.admin.state import ScanState, quote
+from shampoo_queue.admin.checks.replay import Fields, StoredEvent, fold, parse_event
+from shampoo_queue.admin.checks.scan import Scanner
+from shampoo_queue.admin.checks.scan_state import ScanState, quote
 from shampoo_queue.contract.options import JOB_OPTIONS
-from shampoo_queue.operations.admin import replay
-from shampoo_queue.operations.admin.replay import Fields, StoredEvent, fold, parse_event
 from shampoo_queue.operations.queries.history import event_id
 from shampoo_queue.storage.codec import decode_hash, decode_int
 from shampoo_queue.storage.keys import FINISHED_INDEXES

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from shampoo_queue.admin.reads import (
+from shampoo_queue.admin.checks.reads import (
     NEWEST_EVENT,
     OLDEST_EVENT,
     Check,
@@ -23,8 +23,8 @@ from shampoo_queue.admin.reads import (
     key,
     split_key,
 )
-from shampoo_queue.admin.scan import CHECKS_PER_CALL, IndexCheck, Scanner
-from shampoo_queue.admin.state import JobCount
+from shampoo_queue.admin.checks.scan import CHECKS_PER_CALL, IndexCheck, Scanner
+from shampoo_queue.admin.checks.scan_state import JobCount
 from shampoo_queue.contract.states import FINISHED_STATES
 from shampoo_queue.storage.codec import decode_hash, decode_int
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from shampoo_queue.admin.reads import WRONG_TYPE, key
-from shampoo_queue.admin.scan import Scanner
-from shampoo_queue.operations.admin.retention import read_retention
-from shampoo_queue.operations.admin.settings import SETTINGS
+from shampoo_queue.admin.checks.reads import WRONG_TYPE, key
+from shampoo_queue.admin.checks.scan import Scanner
+from shampoo_queue.operations.manage.retention import read_retention
+from shampoo_queue.operations.manage.settings import SETTINGS
 from shampoo_queue.storage.keys import FINISHED_INDEXES
 
 _PRUNE = "run 'shampoo prune'"

@@ -11,7 +11,7 @@ from typing import Any
 
 from shampoo_queue.contract import EVENT_FIELDS, FIELDS_BY_EVENT, LANE_TRANSITIONS
 from shampoo_queue.contract.states import FINISHED_STATES
-from shampoo_queue.operations.admin.settings import SETTINGS
+from shampoo_queue.operations.manage.settings import SETTINGS
 from shampoo_queue.operations.queries.history import decode_event, event_id
 from shampoo_queue.storage.codec import decode_int
 

@@ -13,9 +13,9 @@ from shampoo_queue.contract import limit, tokens
 from shampoo_queue.contract.errors import CallError, InvalidArgument, PrincipalExists, UnknownToken
 from shampoo_queue.contract.text import INVALID_ID, encode_id
 from shampoo_queue.contract.tokens import TokenScope
-from shampoo_queue.operations.admin.controls import ProfileOperations
 from shampoo_queue.operations.calls.arguments import check_integer, check_name, is_integer, new_id
 from shampoo_queue.operations.calls.request_ids import is_final
+from shampoo_queue.operations.manage.controls import ProfileOperations
 from shampoo_queue.operations.queries.records import encode_cursor, run_query
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_text, decode_timestamp

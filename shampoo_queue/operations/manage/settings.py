@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.admin.controls import ProfileOperations
 from shampoo_queue.operations.calls.arguments import check_name, is_integer
+from shampoo_queue.operations.manage.controls import ProfileOperations
 from shampoo_queue.storage.commands import Operation
 
 

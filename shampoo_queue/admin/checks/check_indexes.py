@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shampoo_queue.admin.check_history import check_has_history
-from shampoo_queue.admin.reads import Entity, key, split_key
-from shampoo_queue.admin.scan import IndexCheck, Scanner, expected_type
-from shampoo_queue.operations.admin.replay import FAMILIES
+from shampoo_queue.admin.checks.check_history import check_has_history
+from shampoo_queue.admin.checks.reads import Entity, key, split_key
+from shampoo_queue.admin.checks.replay import FAMILIES
+from shampoo_queue.admin.checks.scan import IndexCheck, Scanner, expected_type
 
 # Losing one of these changes no job or lane, so their contents are not checked.
 _TEMPORARY = (

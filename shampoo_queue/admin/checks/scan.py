@@ -12,15 +12,15 @@ from dataclasses import replace
 from itertools import islice
 from typing import Any, NamedTuple
 
-from shampoo_queue.admin.reads import WRONG_TYPE, Check, Read, decode
-from shampoo_queue.admin.state import RESTORE, Finding, ScanState, quote
+from shampoo_queue.admin.checks.reads import WRONG_TYPE, Check, Read, decode
+from shampoo_queue.admin.checks.replay import Fields
+from shampoo_queue.admin.checks.scan_state import RESTORE, Finding, ScanState, quote
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import CallError, ShampooError, Unavailable
-from shampoo_queue.operations.admin.replay import Fields
-from shampoo_queue.operations.admin.retention import Retention
 from shampoo_queue.operations.calls.arguments import is_unicode
 from shampoo_queue.operations.calls.caller import CallHeader
+from shampoo_queue.operations.manage.retention import Retention
 from shampoo_queue.operations.reports.stats import read_info
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.commands import Command, ScriptCall, run_step

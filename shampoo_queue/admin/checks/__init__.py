@@ -1,0 +1,1 @@
+"""The consistency checks of `shampoo doctor`. Start with `stages`."""
