@@ -1,6 +1,6 @@
 """Typed jobs: a thin layer over the client and `Worker`. Start with `App`."""
 
 from shampoo_queue.app.app import App, JobDefaults
-from shampoo_queue.app.jobs import JobFunction, JobHandle
+from shampoo_queue.app.functions import JobFunction, JobHandle
 
 __all__ = ["App", "JobDefaults", "JobFunction", "JobHandle"]

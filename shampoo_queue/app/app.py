@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypedDict, Unpack, overload
 from uuid import UUID
 
 from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPolicy
-from shampoo_queue.app.jobs import EnqueueOptions, JobFunction, JobHandle, LazyConnection, P, R, T
+from shampoo_queue.app.functions import EnqueueOptions, JobFunction, JobHandle, LazyConnection, P, R, T
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import safe_name

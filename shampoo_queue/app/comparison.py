@@ -15,7 +15,7 @@ from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 from pydantic import BaseModel
 
-from shampoo_queue.app.records import COMPUTED, UNSET
+from shampoo_queue.app.markers import COMPUTED, UNSET
 
 MAX_EXACT_INT_BITS = 1024  # far below the length at which the JSON parser gives up
 

@@ -14,8 +14,8 @@ from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 from uuid import UUID
 
-from shampoo_queue.app.codec import Codec, UnknownArgument
 from shampoo_queue.app.deployment import UnknownArgumentPolicy
+from shampoo_queue.app.json_format import Codec, UnknownArgument
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
 from shampoo_queue.client.environment import Environment, job_profile
 from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions

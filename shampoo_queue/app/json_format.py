@@ -13,7 +13,7 @@ from pydantic import PydanticUserError, ValidationError
 from pydantic.fields import FieldInfo
 from typing_extensions import TypedDict
 
-from shampoo_queue.app import records
+from shampoo_queue.app import markers
 from shampoo_queue.app.comparison import ChangedValue, Predicate, build_exact_test, check_same
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
@@ -21,7 +21,7 @@ from shampoo_queue.contract.habits import OPTION_HINTS
 from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.operations.jobs.outcomes import check_result
 from shampoo_queue.worker import Fail, Result
-from shampoo_queue.worker.results import Unstored
+from shampoo_queue.worker.handler_results import Unstored
 
 _UNKNOWN_NAME_ERRORS = ("extra_forbidden", "unexpected_keyword_argument")
 _NOT_AN_OBJECT_ERRORS = ("json_invalid", "dict_type")
@@ -35,8 +35,8 @@ class _Format:
     """The JSON format of one annotation."""
 
     def __init__(self, hint: Any) -> None:
-        self._adapter = records.build_adapter(hint)
-        self.has_records = records.has_records(self._adapter.core_schema)
+        self._adapter = markers.build_adapter(hint)
+        self.has_records = markers.has_records(self._adapter.core_schema)
 
     def dump(self, value: object, *, exclude_unset: bool = False) -> str:
         """Return a value's JSON, unchecked."""
@@ -48,7 +48,7 @@ class _Format:
     def decode(self, text: str) -> Any:
         """Return the value in some JSON. Raises `ValidationError`."""
         if self.has_records:
-            return records.read_with_markers(self._adapter, text)
+            return markers.read_with_markers(self._adapter, text)
         return self._adapter.validate_json(text)
 
     def encode(self, value: object, check: Callable[[Any], None]) -> str:
@@ -59,16 +59,16 @@ class _Format:
             text = self.dump(value)
         except ValueError:  # a default may be a sentinel that has no JSON
             text = self.dump(value, exclude_unset=True)
-        *preferred_rules, last_rule = records.OMIT_RULES
+        *preferred_rules, last_rule = markers.OMIT_RULES
         for omit in preferred_rules:
             with suppress(Exception):
-                return self._verify(records.add_markers(value, text, omit), check)
-        return self._verify(records.add_markers(value, text, last_rule), check)
+                return self._verify(markers.add_markers(value, text, omit), check)
+        return self._verify(markers.add_markers(value, text, last_rule), check)
 
     def encode_exact(self, value: object, check: Callable[[Any], None]) -> str:
         """Like `encode`, for a value that JSON cannot change. Only a key that looks like a marker needs the check."""
         text = self.dump(value)
-        if self.has_records and records.has_markers(text):
+        if self.has_records and markers.has_markers(text):
             return self._verify(text, check)
         return text
 
@@ -197,7 +197,7 @@ class Codec:
 
     def _check_no_field_dropped(self, arguments: dict[str, Any], sent: dict[str, Any]) -> None:
         for name, value in arguments.items():
-            if records.has_dropped_field(value, sent.get(name)):
+            if markers.has_dropped_field(value, sent.get(name)):
                 raise UnknownArgument(f"this worker's {self._name}() does not know a field in the argument {name!r}")
 
     def encode_result(self, value: object) -> Result | Unstored | None:

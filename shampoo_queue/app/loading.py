@@ -10,7 +10,7 @@ from pathlib import Path
 from types import ModuleType
 
 from shampoo_queue.app.app import App
-from shampoo_queue.app.jobs import JobFunction
+from shampoo_queue.app.functions import JobFunction
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.worker import Worker

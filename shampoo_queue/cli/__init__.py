@@ -19,7 +19,7 @@ def main(arguments: list[str] | None = None) -> int:
         fork_init()
     try:
         # Imported here so that Ctrl-C during the import does not print a traceback.
-        from shampoo_queue.cli.app import run
+        from shampoo_queue.cli.root import run
         from shampoo_queue.cli.streams import as_utf8, reserve_descriptors
 
         reserve_descriptors()

@@ -14,9 +14,9 @@ from contextlib import contextmanager
 from typing import Any, NoReturn
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.base import current
+from shampoo_queue.cli.invocation import current
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.storage.commands import T
+from shampoo_queue.storage.steps import T
 
 PROGRESS_INTERVAL_SECONDS = 5.0
 RECONNECT_SECONDS = 1.0

@@ -8,11 +8,11 @@ from concurrent.futures import Future, as_completed, wait
 from contextlib import suppress
 from typing import TypeVar, cast
 
-from shampoo_queue.cli.base import current
-from shampoo_queue.cli.options import connect
+from shampoo_queue.cli.invocation import current
+from shampoo_queue.cli.shared_options import connect
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 from shampoo_queue.transport.base import run_blocking
 
 T = TypeVar("T")

@@ -17,7 +17,7 @@ import click
 from click.shell_completion import shell_complete
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.base import ExitStatus, Group, Invocation, global_options
+from shampoo_queue.cli.invocation import ExitStatus, Group, Invocation, global_options
 from shampoo_queue.version import __version__
 
 

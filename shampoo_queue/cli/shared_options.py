@@ -14,11 +14,11 @@ from typing import TypeVar
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.base import SharedOption, current, setting_option
+from shampoo_queue.cli.invocation import SharedOption, current, setting_option
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, NotDurable
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 
 T = TypeVar("T")
 MAX_OPEN_FILES = 65_536

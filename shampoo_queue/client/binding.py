@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, overload
 
 from shampoo_queue.operations.calls.caller import Operator
-from shampoo_queue.storage.commands import Operation, T
+from shampoo_queue.storage.steps import Operation, T
 
 P = ParamSpec("P")
 

@@ -18,8 +18,8 @@ from shampoo_queue.operations.queries import records, triage
 from shampoo_queue.operations.queries.history import event_before
 from shampoo_queue.operations.reports import stats
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
-from shampoo_queue.storage.commands import Command, Operation, T
 from shampoo_queue.storage.keys import build_key
+from shampoo_queue.storage.steps import Command, Operation, T
 from shampoo_queue.transport import scripts
 
 Execute = TypeVar("Execute")

@@ -17,10 +17,10 @@ from shampoo_queue.app import App
 from shampoo_queue.client import Client
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, JobNotFound
+from shampoo_queue.django.backend_options import Options
 from shampoo_queue.django.compat import NEWEST_API, BaseTaskBackend, Task, TaskApi, TaskResult, api_of, list_apis
-from shampoo_queue.django.options import Options
-from shampoo_queue.django.records import UnknownTask, decode_result, encode_payload, to_aware, update_result
-from shampoo_queue.django.registry import record_task
+from shampoo_queue.django.discovery import record_task
+from shampoo_queue.django.payloads import UnknownTask, decode_result, encode_payload, to_aware, update_result
 from shampoo_queue.django.transactions import after_commits, list_open_transactions
 from shampoo_queue.operations.jobs.creation import PreparedJob
 

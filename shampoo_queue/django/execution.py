@@ -23,11 +23,11 @@ from shampoo_queue.client.environment import DEFAULT_NAME, Environment
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import JobFailed, Unavailable
 from shampoo_queue.django.backend import ShampooBackend, parse_kind
+from shampoo_queue.django.backend_options import Options
 from shampoo_queue.django.compat import NEWEST_API, Task, TaskResult, api_of, normalize_json
-from shampoo_queue.django.options import Options
+from shampoo_queue.django.discovery import class_path, find_task, list_queue_names
+from shampoo_queue.django.payloads import UnknownTask, decode_error, decode_result, read_task_path, update_result
 from shampoo_queue.django.policies import list_cron_tasks, pick
-from shampoo_queue.django.records import UnknownTask, decode_error, decode_result, read_task_path, update_result
-from shampoo_queue.django.registry import class_path, find_task, list_queue_names
 from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, Handler, RetryFilter, backoff_seconds
 from shampoo_queue.worker.invoke import call_unwrapping

@@ -12,7 +12,7 @@ from pydantic import AwareDatetime, BaseModel, Field
 
 from shampoo_queue.contract import AttemptError, JobInfo, safe_name
 from shampoo_queue.django.compat import Task, TaskApi, TaskError, TaskResult, api_of
-from shampoo_queue.django.registry import find_task, safe_exception_path
+from shampoo_queue.django.discovery import find_task, safe_exception_path
 
 MAX_PATH_LENGTH = 1000
 

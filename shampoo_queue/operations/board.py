@@ -11,7 +11,7 @@ from shampoo_queue.operations import lanes
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.queries import records
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util.masking import mask_credentials
 
 COLUMN_SIZE = limit("list_max")

@@ -26,7 +26,7 @@ from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, R, Reply, ToolScript
 from shampoo_queue.operations.queries import records
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 
 
 class _Create(ToolScript[LaneCreateResult]):

@@ -16,7 +16,7 @@ from shampoo_queue.operations import lanes
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.queries import records
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 
 MAX_SEARCHED = 10 * limit("list_max")
 """Plans have no index, so they are looked for among this many of the newest lanes."""

@@ -24,7 +24,7 @@ from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import gather
 from shampoo_queue.operations.queries.records import Scope, run_query
 from shampoo_queue.storage.codec import decode_text, format_timestamp
-from shampoo_queue.storage.commands import Operation, Sleep
+from shampoo_queue.storage.steps import Operation, Sleep
 
 POLL_SECONDS = 5.0
 CODE_PREFIX = "code:"

@@ -33,7 +33,7 @@ from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.operations.jobs import creation, leases, logs, outcomes, waiting
 from shampoo_queue.operations.queries import history, records
 from shampoo_queue.operations.reports import explain, stats
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 
 _AS_PRINCIPAL = ""  # The first argument of a script that operators can run too.
 # The arguments of `job_finish` that an outcome would silently ignore.

@@ -21,9 +21,9 @@ from aiohttp.http import HttpProcessingError
 from yarl import URL
 
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.pump.connections import MAX_RESPONSE_BYTES, Exchange, GuardedConnector
 from shampoo_queue.pump.network import AddressFilter, BlockedAddress, Network, Resolver, canonical_origin
 from shampoo_queue.pump.payload import Delivery
+from shampoo_queue.pump.pool_limits import MAX_RESPONSE_BYTES, Exchange, GuardedConnector
 from shampoo_queue.util.masking import MASK
 from shampoo_queue.version import __version__
 

@@ -25,13 +25,13 @@ from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.calls.request_ids import RequestIds
 from shampoo_queue.operations.manage.controls import Controls
-from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.budgets import Principal, RateLimiter
-from shampoo_queue.server.logs import log
 from shampoo_queue.server.metrics import Metrics
+from shampoo_queue.server.redis_clients import Backend
+from shampoo_queue.server.safe_logging import log
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.commands import Operation, ScriptCall, T
+from shampoo_queue.storage.steps import Operation, ScriptCall, T
 from shampoo_queue.transport.retry import advise_on_schema
 
 P = ParamSpec("P")

@@ -12,12 +12,12 @@ from starlette.routing import Route
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.contract.errors import CallError, EngineError, Unauthenticated, Unavailable
 from shampoo_queue.operations.calls.caller import CallHeader
-from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.budgets import RateLimiter
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS, JsonResponse
 from shampoo_queue.server.metrics import CONTENT_TYPE
+from shampoo_queue.server.redis_clients import Backend
 from shampoo_queue.server.service import ToolService
-from shampoo_queue.storage.commands import ScriptCall
+from shampoo_queue.storage.steps import ScriptCall
 from shampoo_queue.transport.retry import PERSISTENT_ERRORS, TRANSIENT_ERRORS, redis_error_code
 from shampoo_queue.transport.urls import is_loopback
 from shampoo_queue.version import __version__

@@ -21,7 +21,7 @@ from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.server.auth import Identity
-from shampoo_queue.server.logs import log
+from shampoo_queue.server.safe_logging import log
 from shampoo_queue.storage import keys
 from shampoo_queue.transport.urls import is_loopback
 from shampoo_queue.util.clock import now

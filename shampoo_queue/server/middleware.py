@@ -19,9 +19,9 @@ from shampoo_queue.contract.errors import BadRequest, CallError, MethodNotAllowe
 from shampoo_queue.server.api import build_challenge
 from shampoo_queue.server.budgets import RateLimiter, Ticket
 from shampoo_queue.server.http import MAX_BODY_BYTES, ErrorResponse
-from shampoo_queue.server.logs import report_internal_error, sanitize
 from shampoo_queue.server.openapi import REQUEST_HEADERS, RESPONSE_HEADERS
 from shampoo_queue.server.proxy import Forwarding, SitePolicy
+from shampoo_queue.server.safe_logging import report_internal_error, sanitize
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.trace import continue_trace

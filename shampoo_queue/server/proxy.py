@@ -11,7 +11,7 @@ from starlette.requests import Request
 from starlette.types import Scope
 
 from shampoo_queue.contract.errors import BadRequest, ConfigurationError, Denied
-from shampoo_queue.server.logs import log, sanitize
+from shampoo_queue.server.safe_logging import log, sanitize
 from shampoo_queue.server.service import ServerConfig
 from shampoo_queue.transport.urls import is_loopback
 

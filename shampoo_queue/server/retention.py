@@ -6,11 +6,11 @@ import asyncio
 from contextlib import suppress
 from functools import cache
 
-from shampoo_queue.client.background import ListProfiles, PeriodicTask
+from shampoo_queue.client.periodic import ListProfiles, PeriodicTask
 from shampoo_queue.contract.errors import ShampooError
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.manage.retention import Retention
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util.clock import now
 
 INTERVAL_SECONDS = 60.0

@@ -26,10 +26,10 @@ from shampoo_queue.operations.jobs.waiting import (
 )
 from shampoo_queue.operations.tools import call_tool, to_tool_result
 from shampoo_queue.server.auth import Authenticator, RequestContext, Verifier
-from shampoo_queue.server.backend import Backend
 from shampoo_queue.server.budgets import SMALL_BODY_BYTES, Capacity, RateLimiter
-from shampoo_queue.server.logs import report_internal_error
 from shampoo_queue.server.metrics import Interface, Metrics
+from shampoo_queue.server.redis_clients import Backend
+from shampoo_queue.server.safe_logging import report_internal_error
 from shampoo_queue.server.sign_in_link import SignInLink
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text

@@ -1,7 +1,7 @@
 """Send operations to Redis. This is the only package that uses redis-py.
 
 - `base` runs an operation on any transport, with blocking I/O or asyncio.
-- Where to connect: `urls`, `topology`, and `embedded` with its `supervisor`.
+- Where to connect: `urls`, `topology`, and `embedded` with its `embedded_guard`.
 - What to send: `executor` checks the server and runs the retry loop under the rules in `retry`. Each attempt is a
   `pipeline`, which adds the `durability` and `rollback` checks.
 - The Lua: `scripts` links it, and `scripting` chooses between FCALL and EVALSHA.

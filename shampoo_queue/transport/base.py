@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Any, Generic
 
 from shampoo_queue.contract.errors import ShampooError
-from shampoo_queue.storage.commands import Operation, OperationCancelled, Step, T
+from shampoo_queue.storage.steps import Operation, OperationCancelled, Step, T
 
 CLEANUP_SECONDS = 0.5
 

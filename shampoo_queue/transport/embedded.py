@@ -1,8 +1,8 @@
 """Run the server behind ``embedded://PATH``: one Valkey shared by all local processes that use the same folder.
 
 The first process starts the server and the others attach. The server inherits the lock on the folder, so the lock is
-free exactly when no server is running, no matter what crashed. A `supervisor` stops the server when the process that
-started it exits; the next process that needs it starts it again.
+free exactly when no server is running, no matter what crashed. The `embedded_guard` stops the server when the
+process that started it exits; the next process that needs it starts it again.
 """
 
 from __future__ import annotations
@@ -143,11 +143,11 @@ def _find_python() -> str:
 
 
 class _Supervisor:
-    """A `supervisor` process. It starts a server once the folder's lock is free, and stops it when ``pipe`` closes."""
+    """An `embedded_guard`. It starts a server once the folder's lock is free, and stops it when ``pipe`` closes."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        command = [_find_python(), "-I", "-S", str(Path(__file__).with_name("supervisor.py")), LOCK, find_binary()]
+        command = [_find_python(), "-I", "-S", str(Path(__file__).with_name("embedded_guard.py")), LOCK, find_binary()]
         with open(os.open(folder / LOG, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW, 0o600), "ab") as log:
             self.log_start = log.truncate(0) if log.tell() > LOG_LIMIT else log.tell()
             read_end, self.pipe = os.pipe()

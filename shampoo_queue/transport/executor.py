@@ -20,7 +20,7 @@ from shampoo_queue.contract.errors import ACL_ADVICE, ConfigurationError, Engine
 from shampoo_queue.contract.text import INVALID_ID
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_server
-from shampoo_queue.storage.commands import (
+from shampoo_queue.storage.steps import (
     BlockingPop,
     Command,
     Operation,

@@ -11,7 +11,7 @@ from typing import Any
 import hiredis
 from redis.exceptions import ReadOnlyError, ResponseError
 
-from shampoo_queue.storage.commands import Effect
+from shampoo_queue.storage.steps import Effect
 from shampoo_queue.transport.durability import DurabilityCheck
 from shampoo_queue.transport.retry import ERROR_REPLIES, TRANSIENT_ERRORS, Call, error_code, is_rejection
 from shampoo_queue.transport.rollback import RollbackDetector

@@ -14,7 +14,7 @@ import os
 
 from shampoo_queue.contract.errors import ConfigurationError, log_internal_error
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.commands import ScriptCall
+from shampoo_queue.storage.steps import ScriptCall
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.pipeline import pack_command
 from shampoo_queue.transport.retry import Call, error_code

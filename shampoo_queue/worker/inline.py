@@ -24,17 +24,17 @@ from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.operations.jobs.waiting import claim_or_register
 from shampoo_queue.operations.schedules import fire_schedules
-from shampoo_queue.storage.commands import Command, run_step
 from shampoo_queue.storage.keys import build_key
+from shampoo_queue.storage.steps import Command, run_step
 from shampoo_queue.transport import scripts
+from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.invoke import invoke, invoke_async
 from shampoo_queue.worker.job import Job, LeaseHandle, Lost
 from shampoo_queue.worker.lease_handle import find_running_loop, require_no_loop
-from shampoo_queue.worker.logs import LogBuffer
+from shampoo_queue.worker.log_buffer import LogBuffer
 from shampoo_queue.worker.pools.tasks import event_loop
-from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.runtime.reporter import call_hook
 from shampoo_queue.worker.telemetry import log_failure
 

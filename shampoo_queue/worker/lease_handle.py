@@ -12,7 +12,7 @@ from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
 from shampoo_queue.util.clock import now
 from shampoo_queue.worker.job import Job, LeaseHandle, Lost
-from shampoo_queue.worker.logs import LogBuffer
+from shampoo_queue.worker.log_buffer import LogBuffer
 from shampoo_queue.worker.state.leases import EXPIRED, Lease
 
 _first_log_lock = threading.Lock()  # shared, so that a job that never logs needs no lock

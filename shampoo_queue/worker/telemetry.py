@@ -15,7 +15,7 @@ from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.trace import attach_context, find_api
-from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.state.leases import Lease
 
 log = logging.getLogger("shampoo_queue.worker")

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import App, ConfigurationError
-from shampoo_queue.cli.app import run
+from shampoo_queue.cli.root import run
 from tests.app.sample import add, app, delegate
 from tests.support.cli import restore_process_state
 

@@ -16,10 +16,10 @@ from hypothesis import strategies as st
 from pydantic import Field, create_model
 from typing_extensions import TypedDict
 
-from shampoo_queue.app.codec import Codec
+from shampoo_queue.app.json_format import Codec
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.worker import Fail
-from shampoo_queue.worker.results import Unstored
+from shampoo_queue.worker.handler_results import Unstored
 from tests.app.helpers import describe, echo_of
 
 examples = settings(

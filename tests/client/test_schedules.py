@@ -12,7 +12,7 @@ import pytest
 from shampoo_queue import Client, Shampoo
 from shampoo_queue.contract.errors import Denied, InvalidArgument, QuotaExceeded
 from shampoo_queue.operations.schedules import fire_schedules, list_schedules
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 from tests.support.cli import Cli, on_terminal
 from tests.support.queue import Clock, Queue
 

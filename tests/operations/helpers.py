@@ -10,7 +10,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs import batches
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.queries.records import Page, list_jobs
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 from tests.support.queue import Queue
 
 T = TypeVar("T")

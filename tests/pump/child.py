@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 from shampoo_queue import Shampoo
 from shampoo_queue.pump import Pump, Sender
-from shampoo_queue.pump.connections import GuardedConnector
+from shampoo_queue.pump.pool_limits import GuardedConnector
 from tests.pump.helpers import LOOPBACK, resolve_to_loopback
 
 LEASE_SECONDS = 3

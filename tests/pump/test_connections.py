@@ -82,7 +82,7 @@ async def test_unrequested_response_closes_the_connection(sink: Sink, sender: Se
 
 @in_event_loop
 async def test_oldest_idle_connection_is_closed(sink: Sink, sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shampoo_queue.pump.connections.MAX_IDLE_CONNECTIONS", 2)
+    monkeypatch.setattr("shampoo_queue.pump.pool_limits.MAX_IDLE_CONNECTIONS", 2)
     opened = []
     async with sender:
         for host in "abacab":

@@ -17,7 +17,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from shampoo_queue.cli.options import raise_open_file_limit
+from shampoo_queue.cli.shared_options import raise_open_file_limit
 from tests.server.helpers import CLAIM, write_certificate
 from tests.support.cli import PROGRAM
 from tests.support.http_server import TIMEOUT_SECONDS

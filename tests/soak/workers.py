@@ -17,10 +17,10 @@ from typing import NoReturn
 from unittest.mock import patch
 
 from shampoo_queue import AsyncShampoo
-from shampoo_queue.cli.app import run as run_command
-from shampoo_queue.cli.base import ExitStatus
+from shampoo_queue.cli.invocation import ExitStatus
+from shampoo_queue.cli.root import run as run_command
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.storage.commands import Operation, T
+from shampoo_queue.storage.steps import Operation, T
 from shampoo_queue.worker import Fail, Job, Release, Worker
 from tests.soak import progress
 from tests.soak.journal import Journal
@@ -148,7 +148,7 @@ def run_http_server(session: Session) -> None:
             return await super().execute(journal.record(operation))
 
     command = ["--url", config.url, "serve", "--port", str(config.http_port)]
-    with patch("shampoo_queue.server.backend.AsyncShampoo", RecordingBackend):
+    with patch("shampoo_queue.server.redis_clients.AsyncShampoo", RecordingBackend):
         while run_command([*command, "--log-level", "warning"]) == ExitStatus.UNAVAILABLE:  # Redis is down
             time.sleep(0.1)
     _crash("the server stopped by itself")

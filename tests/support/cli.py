@@ -18,7 +18,7 @@ from unittest import mock
 
 import pytest
 
-from shampoo_queue.cli.app import run
+from shampoo_queue.cli.root import run
 from tests.support.queue import Queue
 from tests.support.servers import wait_until
 

@@ -33,7 +33,7 @@ _GENERATED_REQUEST_ID = re.compile(r"~[\w-]{12}\.\d+\.\d+")
 _OPTION_HEADERS = {"request_id": "Idempotency-Key", "fence": "Shampoo-Fence", "holder": "Shampoo-Holder"}
 _MCP_WITH_FAKE_CLOCK = """
 import os, pathlib, sys
-from shampoo_queue.cli.app import run
+from shampoo_queue.cli.root import run
 from shampoo_queue.transport import scripts
 scripts.folder_overrides[os.environ.pop("SHAMPOO_PROFILE")] = pathlib.Path(sys.argv[1])
 sys.exit(run(["mcp"]))

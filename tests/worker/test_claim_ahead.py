@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.state.claim_ahead import WARM_UP_RUNS
 from shampoo_queue.worker.state.commands import CheckBacklog, FinishAndClaim, Start
 from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.state.shutdown import Phase
-from shampoo_queue.worker.state.waiting import WARM_UP_RUNS
 from tests.support.cli import Cli
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate, handle, handle_async

@@ -9,7 +9,7 @@ import pytest
 from shampoo_queue import JobFailed
 from shampoo_queue.contract import limit
 from shampoo_queue.worker import Fail, Job, Release, Result, Worker
-from shampoo_queue.worker.results import Unstored
+from shampoo_queue.worker.handler_results import Unstored
 from tests.worker.handlers import ERRORS, Gate
 from tests.worker.helpers import Harness, each_pool, make_worker
 

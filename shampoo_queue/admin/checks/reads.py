@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from shampoo_queue.admin.checks.replay import StoredEvent, family_of, parse_event
 from shampoo_queue.operations.queries.history import event_id
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.commands import T
+from shampoo_queue.storage.steps import T
 
 # A command from lua/manage/inspect.lua, a key without the profile's prefix, and the command's arguments.
 Read = tuple[str, ...]

@@ -1,6 +1,6 @@
 """What `shampoo work` and `shampoo pump` share: their options, logging and live view.
 
-The process itself is run by `service`, `supervisor` or `reloader` in `shampoo_queue.worker`.
+The process itself is run by `main_loop`, `supervisor` or `reloader`.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.base import ExitStatus, current
 from shampoo_queue.cli.hosting.log_setup import LogHandler, log_by_default, log_options, log_to_stderr
 from shampoo_queue.cli.hosting.main_loop import join_new_threads, run_until_stopped
 from shampoo_queue.cli.hosting.supervisor import Supervisor, open_supervisor_pipe, start_reporting
-from shampoo_queue.cli.options import caller_options, require_extra
+from shampoo_queue.cli.invocation import ExitStatus, current
 from shampoo_queue.cli.output import exit_now, is_interactive
 from shampoo_queue.cli.profiles import connect_all
+from shampoo_queue.cli.shared_options import caller_options, require_extra
 from shampoo_queue.contract.errors import ConfigurationError, Denied, EngineError, Unauthenticated
 from shampoo_queue.worker import RunningJob, Stats, Worker
 from shampoo_queue.worker.telemetry import enable_loggers, lifecycle_log, log

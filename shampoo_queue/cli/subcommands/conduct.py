@@ -12,17 +12,17 @@ import click
 from click.core import ParameterSource
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.base import Command, ExitStatus, current, setting_option
-from shampoo_queue.cli.options import caller_options, connect, export_connection
+from shampoo_queue.cli.invocation import Command, ExitStatus, current, setting_option
 from shampoo_queue.cli.output import is_interactive
+from shampoo_queue.cli.shared_options import caller_options, connect, export_connection
 from shampoo_queue.cli.subcommands.plan_progress import LiveRows, StepPrinter, show
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.conductor.agents import PRESETS, Commands
 from shampoo_queue.conductor.conductor import Conductor, Decisions, open_conductor
 from shampoo_queue.conductor.editable import prefer_checkout
+from shampoo_queue.conductor.own_workers import OwnWorkers
 from shampoo_queue.conductor.plan import load_plan
-from shampoo_queue.conductor.workers import OwnWorkers
 from shampoo_queue.shell.inspection import check_command
 from shampoo_queue.transport.embedded import default_path
 from shampoo_queue.util.signals import stop_on_signals

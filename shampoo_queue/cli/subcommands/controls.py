@@ -13,9 +13,9 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.base import Command, Group
-from shampoo_queue.cli.options import connect, parse_int
+from shampoo_queue.cli.invocation import Command, Group
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
+from shampoo_queue.cli.shared_options import connect, parse_int
 from shampoo_queue.contract.errors import CallError
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.operations.manage.controls import MAX_CONCURRENCY, PauseTarget

@@ -16,13 +16,13 @@ from rich.text import Text
 
 from shampoo_queue import Event, Shampoo, contract
 from shampoo_queue.cli import files, render, streams
-from shampoo_queue.cli.base import Command
-from shampoo_queue.cli.options import inspect
+from shampoo_queue.cli.invocation import Command
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
+from shampoo_queue.cli.shared_options import inspect
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.events import label_event
 from shampoo_queue.operations.queries.history import list_events
-from shampoo_queue.storage.commands import T
+from shampoo_queue.storage.steps import T
 
 PAGE_SIZE = contract.limit("history_page")
 DEFAULT_LIMIT = 100

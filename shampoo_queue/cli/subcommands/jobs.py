@@ -17,10 +17,10 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo, contract
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.base import Command, Group, current
-from shampoo_queue.cli.options import connect, inspect
+from shampoo_queue.cli.invocation import Command, Group, current
 from shampoo_queue.cli.output import emit, is_interactive, progress, retry_during_outage
 from shampoo_queue.cli.render import format_project, format_relative
+from shampoo_queue.cli.shared_options import connect, inspect
 from shampoo_queue.contract.errors import InvalidArgument, JobNotRetryable, ShampooError, UnknownLane
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.states import JobStatus

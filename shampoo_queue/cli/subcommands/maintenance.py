@@ -16,9 +16,9 @@ from shampoo_queue.admin import libraries
 from shampoo_queue.admin.export import PARTS, parse_cursor
 from shampoo_queue.admin.upgrade import UpgradeConnection, upgrade_steps
 from shampoo_queue.cli import files, render, streams
-from shampoo_queue.cli.base import Command, Group, current
-from shampoo_queue.cli.options import connect, warn_if_unused
+from shampoo_queue.cli.invocation import Command, Group, current
 from shampoo_queue.cli.output import emit, emit_list, is_interactive, progress
+from shampoo_queue.cli.shared_options import connect, warn_if_unused
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.manage.retention import Retention
 from shampoo_queue.operations.reports.stats import measure_history

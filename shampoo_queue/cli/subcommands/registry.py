@@ -11,9 +11,9 @@ from typing import Any
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.base import Command, Group, current
-from shampoo_queue.cli.options import caller_options, connect, duration
+from shampoo_queue.cli.invocation import Command, Group, current
 from shampoo_queue.cli.output import emit, emit_list
+from shampoo_queue.cli.shared_options import caller_options, connect, duration
 from shampoo_queue.client import Registry, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract.errors import CallError, Unauthenticated, UnknownPrincipal

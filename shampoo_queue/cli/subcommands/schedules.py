@@ -7,9 +7,9 @@ from typing import Any
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.base import Group, SharedOption, current
-from shampoo_queue.cli.options import caller_options, connect, inspect
+from shampoo_queue.cli.invocation import Group, SharedOption, current
 from shampoo_queue.cli.output import emit, emit_list, is_interactive
+from shampoo_queue.cli.shared_options import caller_options, connect, inspect
 from shampoo_queue.cli.subcommands.tools import build_option, parse_value
 from shampoo_queue.client.connection import Shampoo
 from shampoo_queue.contract import BY_NAME

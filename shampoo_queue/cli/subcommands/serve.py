@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.base import Command, current
 from shampoo_queue.cli.hosting.log_setup import log_options, log_to_stderr
-from shampoo_queue.cli.options import caller_options, connect, raise_open_file_limit, require_extra
+from shampoo_queue.cli.invocation import Command, current
 from shampoo_queue.cli.output import exit_now
+from shampoo_queue.cli.shared_options import caller_options, connect, raise_open_file_limit, require_extra
 from shampoo_queue.client.environment import DEFAULT_NAME, LOCAL_SCHEMES, REMOTE_SCHEMES, read_token
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.server.logs import log
+from shampoo_queue.server.safe_logging import log
 from shampoo_queue.server.sign_in_link import SignInLink
 from shampoo_queue.transport.urls import is_loopback
 

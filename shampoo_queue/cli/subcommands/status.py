@@ -17,11 +17,11 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.base import Command, ExitStatus
-from shampoo_queue.cli.options import inspect, warn_if_unused
+from shampoo_queue.cli.invocation import Command, ExitStatus
 from shampoo_queue.cli.output import emit, is_interactive, retry_during_outage
 from shampoo_queue.cli.profiles import call_each, select_profiles
 from shampoo_queue.cli.render import MAX_ROWS, STATE_COLORS, format_bytes, format_duration, format_project
+from shampoo_queue.cli.shared_options import inspect, warn_if_unused
 from shampoo_queue.contract.errors import EngineError, Unavailable
 from shampoo_queue.operations.jobs.workers import Workers
 from shampoo_queue.operations.reports.stats import UNFINISHED_STATUSES, Status, count_unfinished

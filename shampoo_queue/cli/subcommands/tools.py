@@ -11,9 +11,9 @@ import click
 
 from shampoo_queue import ToolResult, contract
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.base import Command, Group, SharedOption, current
-from shampoo_queue.cli.options import caller_options, connect, parse_int, read_stdin
+from shampoo_queue.cli.invocation import Command, Group, SharedOption, current
 from shampoo_queue.cli.output import emit, is_interactive
+from shampoo_queue.cli.shared_options import caller_options, connect, parse_int, read_stdin
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownTool
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
 from shampoo_queue.contract.validation import describe_limits, non_null_schema

@@ -11,10 +11,10 @@ import click
 
 from shampoo_queue.app import App
 from shampoo_queue.app.loading import load_worker
-from shampoo_queue.cli.base import Command, ExitStatus, current
 from shampoo_queue.cli.hosting.runner import EPILOG, Runner, worker_options
-from shampoo_queue.cli.options import duration, export_connection, raise_open_file_limit, require_extra
+from shampoo_queue.cli.invocation import Command, ExitStatus, current
 from shampoo_queue.cli.output import exit_now
+from shampoo_queue.cli.shared_options import duration, export_connection, raise_open_file_limit, require_extra
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.shell.checkouts import Checkouts
 from shampoo_queue.shell.handler import Settings, build_worker

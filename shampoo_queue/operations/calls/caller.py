@@ -15,7 +15,7 @@ from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.operations.calls.arguments import check_holder, check_name, is_unicode
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.calls.request_ids import RequestIds, Reservation, call_digest, is_final
-from shampoo_queue.storage.commands import Operation, ScriptCall, T
+from shampoo_queue.storage.steps import Operation, ScriptCall, T
 
 # Operator scripts that accept a token. The others would report even a valid one as unauthenticated.
 TOKEN_SCRIPTS = ("job_cancel", "job_requeue", "job_run_now", "kind_set", "token_revoke")

@@ -20,7 +20,7 @@ from shampoo_queue.operations.calls.arguments import ScriptArgs, check_fence, ch
 from shampoo_queue.operations.calls.caller import Caller, CallHeader, settle_call
 from shampoo_queue.operations.calls.remote import CALL_TOOL, RemoteRequest
 from shampoo_queue.operations.calls.request_ids import Reservation, call_digest, check_request_id, is_final, slot_of
-from shampoo_queue.storage.commands import Operation, OperationCancelled, ScriptCall, T
+from shampoo_queue.storage.steps import Operation, OperationCancelled, ScriptCall, T
 
 R = TypeVar("R", bound=ToolReply)
 Fields = Mapping[str, Any]

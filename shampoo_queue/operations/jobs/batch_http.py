@@ -17,7 +17,7 @@ from shampoo_queue.operations.jobs.batch_base import Batch, Item, Request
 from shampoo_queue.operations.jobs.creation import encode_job, pop_options, simplify_options
 from shampoo_queue.operations.jobs.leases import require_fence
 from shampoo_queue.operations.jobs.outcomes import JobOutcome, simplify_outcome
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 
 Build = Callable[[Sequence[Item]], "HttpRequest"]
 

@@ -20,7 +20,7 @@ from shampoo_queue.operations.jobs.claims import renew
 from shampoo_queue.operations.jobs.creation import decode_created, encode_job
 from shampoo_queue.operations.jobs.leases import decode_claims
 from shampoo_queue.operations.jobs.outcomes import NO_CLAIM, FinishResult, JobOutcome, decode_outcomes, encode_outcome
-from shampoo_queue.storage.commands import Operation, ScriptCall, Stream
+from shampoo_queue.storage.steps import Operation, ScriptCall, Stream
 
 # With this weight, a batch that fits the limit on payloads also fits the limit on options.
 _OPTIONS_WEIGHT = limit("batch_bytes") // limit("batch_options") + 1

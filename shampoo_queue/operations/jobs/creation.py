@@ -30,7 +30,7 @@ from shampoo_queue.operations.calls.arguments import (
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 
 _RESULTS = TypeAdapter(list[JobCreateResult])  # One call for a whole batch takes half the time of one per job.
 

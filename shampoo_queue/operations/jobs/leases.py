@@ -25,7 +25,7 @@ from shampoo_queue.operations.calls.request_ids import Reservation
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.storage.codec import format_timestamp
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 
 log = logging.getLogger("shampoo_queue")
 _DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "0", "")  # max_attempts, refunded, expiries and trace

@@ -15,7 +15,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.queries.records import Scope, list_claims, run_query
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 
 _MAX_HEARTBEATS = 2_000
 _MAX_CLAIMS = 2_000

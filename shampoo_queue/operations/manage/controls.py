@@ -18,8 +18,8 @@ from shampoo_queue.operations.calls.tool_script import gather
 from shampoo_queue.operations.queries.records import check_filters, list_claims, run_query
 from shampoo_queue.operations.queries.triage import JobFilter, select_jobs
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
-from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
+from shampoo_queue.storage.steps import Command, Operation
 
 PauseTarget = Literal["kind", "principal", "holder", "project"]
 

@@ -19,7 +19,7 @@ from shampoo_queue.operations.manage.controls import ProfileOperations
 from shampoo_queue.operations.queries.records import encode_cursor, run_query
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_text, decode_timestamp
-from shampoo_queue.storage.commands import Command, Operation, T
+from shampoo_queue.storage.steps import Command, Operation, T
 
 _PAGE_SIZE = 100
 

@@ -9,7 +9,7 @@ from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.manage.settings import Settings
 from shampoo_queue.operations.queries.records import run_query
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 
 MIN_COVERED_SECONDS = 60  # Clients retry a call for about this long.
 

@@ -8,7 +8,7 @@ from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.arguments import check_name, is_integer
 from shampoo_queue.operations.manage.controls import ProfileOperations
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 
 
 @dataclass(frozen=True, slots=True)

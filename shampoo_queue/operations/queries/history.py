@@ -23,7 +23,7 @@ from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.records import Page, Scope, check_filters, clamp, encode_cursor, run_query
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util import clock
 
 _MAX_PAGE_SIZE = contract.limit("history_page")

@@ -30,7 +30,7 @@ from shampoo_queue.operations.calls.caller import Caller, CallHeader, Operator
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.queries.job_rows import decode_job, decode_progress
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
-from shampoo_queue.storage.commands import Operation, ScriptCall, Sleep
+from shampoo_queue.storage.steps import Operation, ScriptCall, Sleep
 from shampoo_queue.util import clock
 from shampoo_queue.util.masking import mask_credentials
 

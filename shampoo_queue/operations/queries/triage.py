@@ -17,7 +17,7 @@ from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
 from shampoo_queue.contract.results import JobInfo
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.queries.records import STATUSES, Scope, list_jobs, preview_job
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util import clock
 
 Report = Callable[[str, int, int], None]  # progress: a label, a count, and the total or 0

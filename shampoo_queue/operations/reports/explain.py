@@ -18,7 +18,7 @@ from shampoo_queue.operations.queries.records import Scope, check_filters, run_q
 from shampoo_queue.operations.reports.stats import QueueCounts
 from shampoo_queue.operations.schedules import list_schedules
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 
 _MAX_PAIRS = 50
 _UNSERVED = (

@@ -15,7 +15,7 @@ from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.queries.records import Scope, run_query
 from shampoo_queue.storage.codec import decode_int, decode_text, format_timestamp
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 
 Window = Literal["hour", "day"]
 

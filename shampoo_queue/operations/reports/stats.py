@@ -27,8 +27,8 @@ from shampoo_queue.storage.codec import (
     decode_timestamp,
     format_timestamp,
 )
-from shampoo_queue.storage.commands import Command, Operation
 from shampoo_queue.storage.keys import build_key
+from shampoo_queue.storage.steps import Command, Operation
 from shampoo_queue.version import __version__
 
 UNFINISHED_STATUSES = ("queued", "delayed", "retrying", "blocked", "claimed", "expired", "exhausted")

@@ -6,7 +6,7 @@ from typing import TypedDict
 
 from shampoo_queue.operations.queries.records import MAX_QUEUE_PAGES, Scope, run_query
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 
 
 class UnservedKind(TypedDict):

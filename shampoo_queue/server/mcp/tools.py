@@ -25,7 +25,7 @@ from shampoo_queue.contract.errors import ERRORS_BY_CODE, BadRequest, CallError,
 from shampoo_queue.contract.strict_json import parse_object
 from shampoo_queue.operations.calls.request_ids import check_request_id
 from shampoo_queue.server.http import format_error
-from shampoo_queue.server.logs import report_internal_error
+from shampoo_queue.server.safe_logging import report_internal_error
 from shampoo_queue.version import __version__
 
 _INTRODUCTION = f"""\

@@ -22,7 +22,7 @@ from shampoo_queue.contract.errors import BadRequest, CallError, Denied, Unauthe
 from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import read_body
-from shampoo_queue.server.logs import report_internal_error
+from shampoo_queue.server.safe_logging import report_internal_error
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.ui.rendering import HEADERS, Page, redirect, render
 from shampoo_queue.storage import keys

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Sequence
 
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.state.leases import Lease
 
 OnFinished = Callable[[Lease, HandlerResult], None]

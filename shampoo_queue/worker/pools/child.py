@@ -29,12 +29,12 @@ from shampoo_queue.util.clock import now
 from shampoo_queue.util.process_tree import list_descendants
 from shampoo_queue.util.signals import install_signal_handlers
 from shampoo_queue.util.trace import attach_context
+from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import RetryFilter
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.invoke import invoke
 from shampoo_queue.worker.job import Job, LeaseHandle, Lost
 from shampoo_queue.worker.pools import exit_if_forked
-from shampoo_queue.worker.results import HandlerResult
 
 POLL_SECONDS = 0.2
 PROGRESS_SECONDS = 0.1

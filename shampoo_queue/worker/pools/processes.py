@@ -20,6 +20,7 @@ from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.signals import STOP_SIGNALS
 from shampoo_queue.util.trace import export_context
+from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.job import Job, Lost
@@ -27,7 +28,6 @@ from shampoo_queue.worker.lease_handle import begin, write_log
 from shampoo_queue.worker.pools import OnFinished
 from shampoo_queue.worker.pools.child import kill_tree, run_child
 from shampoo_queue.worker.pools.threads import ThreadPool
-from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.telemetry import use_span
 

@@ -22,13 +22,13 @@ from shampoo_queue.client import Shampoo
 from shampoo_queue.util import systemd, trace
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.jitter import shuffle
+from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.pools import OnFinished, Pool
 from shampoo_queue.worker.pools.processes import ProcessPool
 from shampoo_queue.worker.pools.tasks import TaskPool
 from shampoo_queue.worker.pools.threads import ThreadPool
-from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.runtime.helper_threads import PeriodicThread, join_all
 from shampoo_queue.worker.runtime.profile_run import ProfileRun, RunOptions
 from shampoo_queue.worker.runtime.reporter import Reporter

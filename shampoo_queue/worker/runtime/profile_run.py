@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from shampoo_queue.client import Shampoo
-from shampoo_queue.client.background import Scheduler
+from shampoo_queue.client.periodic import Scheduler
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, Denied, ShampooError
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks

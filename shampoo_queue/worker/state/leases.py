@@ -14,11 +14,11 @@ from typing import Any, NamedTuple
 from shampoo_queue.contract import JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import CallError, JobNotClaimed, LeaseExpired
 from shampoo_queue.util.jitter import uniform
+from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.hooks import Middleware
 from shampoo_queue.worker.job import Job, Lost
-from shampoo_queue.worker.logs import LogBuffer
-from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.worker.log_buffer import LogBuffer
 
 REVIEW_SECONDS = 0.25  # bounds how long a progress report waits
 CHECK_SECONDS = 2.0  # bounds how long a cancelled job goes unnoticed

@@ -26,8 +26,8 @@ from shampoo_queue.contract.errors import (
 from shampoo_queue.operations.jobs.batch_base import MAX_JOBS_PER_SCRIPT
 from shampoo_queue.operations.jobs.batches import OUTCOME_ERRORS
 from shampoo_queue.operations.jobs.outcomes import JobOutcome, encode_outcome
-from shampoo_queue.storage.commands import MAX_BATCH_BYTES
-from shampoo_queue.worker.results import HandlerResult
+from shampoo_queue.storage.steps import MAX_BATCH_BYTES
+from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.state.commands import Command, Log, ReportDone, ReportFailure, ReportLost
 from shampoo_queue.worker.state.leases import Lease
 

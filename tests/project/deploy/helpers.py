@@ -14,8 +14,8 @@ import pytest
 import yaml  # type: ignore[import-untyped]
 
 from shampoo_queue.app.loading import load_worker
-from shampoo_queue.cli.app import shampoo
-from shampoo_queue.cli.base import Invocation
+from shampoo_queue.cli.invocation import Invocation
+from shampoo_queue.cli.root import shampoo
 from tests.support.servers import Server
 from tests.system.interop.install import FOLDER
 

@@ -11,7 +11,7 @@ import pytest
 
 from scripts.generate import ROOT
 from shampoo_queue import contract
-from shampoo_queue.cli.app import shampoo
+from shampoo_queue.cli.root import shampoo
 from tests.project.docs.pages import PAGES, find_commands
 
 

@@ -17,7 +17,7 @@ import pytest
 
 from examples import count_primes
 from shampoo_queue import Shampoo
-from shampoo_queue.cli.app import run
+from shampoo_queue.cli.root import run
 from shampoo_queue.contract import JobInfo
 
 ROOT = Path(__file__).parents[3]

@@ -140,7 +140,7 @@ def test_startup_errors_do_not_reveal_the_token(server: RunningServer, queue: Qu
 
 
 def test_help_does_not_import_the_server_dependencies() -> None:
-    script = "import sys; from shampoo_queue.cli.app import run; run(['--help']); sys.exit(' '.join(sys.modules))"
+    script = "import sys; from shampoo_queue.cli.root import run; run(['--help']); sys.exit(' '.join(sys.modules))"
     modules = set(
         subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False).stderr.split()
     )

@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from shampoo_queue import ToolError
-from shampoo_queue.cli.app import COMMANDS
+from shampoo_queue.cli.root import COMMANDS
 from tests.contract.helpers import MISSING, unchanged
 from tests.server.helpers import CLAIM, CREATE, issue_token
 from tests.support.cli import Cli

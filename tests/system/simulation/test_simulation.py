@@ -78,7 +78,7 @@ FAULTS = {
     "passing ahead": Fault("starves", 99, "engine/claim/ahead.lua", "batch.steps = 0", "batch.steps = batch.steps - 9"),
     "ahead with a TTL": Fault("it has a TTL", 28, "engine/claim/ahead.lua", "not start_by and ", ""),
     "long waits": Fault("after waiting for", 73, f"{STATE}.machine.MAX_WAIT_SECONDS", "", 1.0),
-    "large allowance": Fault("short runs", 5, f"{STATE}.waiting.AHEAD_SECONDS", "", 0.2),
+    "large allowance": Fault("short runs", 5, f"{STATE}.claim_ahead.AHEAD_SECONDS", "", 0.2),
     "no refunds": Fault("claimable for", 21, "engine/lifecycle/transitions.lua", "    refund(job)\n", ""),
     "late retries": Fault("after its TTL", 27, "engine/claim/leases.lua", "  if queue.wakeups > 0", LIFT_DEADLINE),
     "back of the queue": Fault("lost its place", 28, "engine/lifecycle/transitions.lua", "options.keep_place", "false"),

@@ -25,8 +25,8 @@ from click.core import ParameterSource
 from shampoo_queue import Event, Shampoo, ToolError
 from shampoo_queue.admin.checks.replay import replay
 from shampoo_queue.cli import render
-from shampoo_queue.cli.base import Command, ExitStatus, current
 from shampoo_queue.cli.hosting.supervisor import Child
+from shampoo_queue.cli.invocation import Command, ExitStatus, current
 from shampoo_queue.cli.output import progress
 from shampoo_queue.cli.render import pluralize
 from shampoo_queue.cli.subcommands.demo.fleet import run_fleet

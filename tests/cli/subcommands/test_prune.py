@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shampoo_queue.operations.manage.retention import Retention, Step
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 from tests.cli.helpers import add_jobs
 from tests.support.cli import Cli
 

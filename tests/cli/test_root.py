@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import click
 import pytest
 
-from shampoo_queue.cli.app import COMMANDS, shampoo
+from shampoo_queue.cli.root import COMMANDS, shampoo
 from shampoo_queue.client import Ops
 from shampoo_queue.client.environment import DURABILITY_SECONDS
 from tests.cli.helpers import UNKNOWN_ID, add_jobs

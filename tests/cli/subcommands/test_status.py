@@ -7,7 +7,7 @@ import re
 import pytest
 
 from shampoo_queue.operations.manage.retention import RetentionStatus
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 from tests.cli.helpers import add_jobs, json_lines
 from tests.support.cli import Cli, on_terminal, plain
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shampoo_queue.storage.commands import split_batches
+from shampoo_queue.storage.steps import split_batches
 
 
 @pytest.mark.parametrize("batches", [[], [[1, 1, 1], [1]], [[2**19, 2**19], [1]], [[1], [2**21], [1]]])

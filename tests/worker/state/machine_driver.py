@@ -6,8 +6,8 @@ from itertools import count
 from typing import Any, TypeVar
 
 from shampoo_queue.contract import JobClaimResult, Meta
+from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.state.commands import (
     Command,
     FinishAndClaim,

@@ -22,7 +22,7 @@ from shampoo_queue.operations.queries.records import (
     preview_job,
 )
 from shampoo_queue.operations.reports.stats import count_jobs
-from shampoo_queue.storage.commands import Operation
+from shampoo_queue.storage.steps import Operation
 from tests.operations.helpers import MISSING_ID, PROJECT_A, WILDCARD, all_jobs, read_pages
 from tests.support.queue import Clock, Queue
 from tests.support.sample_jobs import (

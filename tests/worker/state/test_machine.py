@@ -10,8 +10,8 @@ from shampoo_queue.contract import JobClaimResult, Meta
 from shampoo_queue.contract.errors import JobAlreadyTerminal, JobNotFound, Unavailable
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.worker import WorkerFailed
+from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.results import HandlerResult
 from shampoo_queue.worker.state.commands import (
     CheckBacklog,
     FinishAndClaim,
