@@ -10,9 +10,9 @@ NEWEST_VENV ?= build/venv-newest
 LOWEST_PYTHON ?= python3.11
 LOWEST_VENV ?= build/venv-lowest
 LOWEST_PYTEST = bin/python -m pytest -n auto --dist worksteal
-CORE_TESTS = $(addprefix tests/,admin app cli client contract operations storage transport worker)
+CORE_TESTS = $(addprefix tests/,admin app cli client contract engine operations shell storage transport util worker)
 # These modules cannot be collected without the extras.
-IMPORT_EXTRAS = tests/transport/test_http.py tests/worker/test_server_loss.py
+IMPORT_EXTRAS = tests/transport/test_http.py tests/worker/runtime/test_server_loss.py
 QUICK = not integration and not slow
 TESTS ?= tests
 STYLUA = @johnnymorganz/stylua-bin@2.5.2

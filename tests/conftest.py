@@ -7,6 +7,7 @@ import secrets
 import shutil
 import signal
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -115,6 +116,13 @@ def queue(engine: Engine) -> Iterator[Queue]:
     problems = queue.problems()
     queue.close()
     assert not problems, "\n".join(problems)
+
+
+@pytest.fixture
+def unaudited(engine: Engine) -> Iterator[Queue]:
+    """A profile that skips the key audit, for tests that corrupt it or fill it with thousands of jobs."""
+    with closing(Queue(engine)) as queue:
+        yield queue
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from tests.support.cli import Cli
 from tests.support.servers import wait_until
 from tests.worker.handlers import Gate, handle, handle_async
 from tests.worker.helpers import WORK_COMMAND, Harness, WorkerClock, make_worker
-from tests.worker.machine_driver import Driver, claim
+from tests.worker.state.machine_driver import Driver, claim
 
 
 def one_slot(**options: Any) -> Handler:

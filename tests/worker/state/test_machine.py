@@ -26,7 +26,7 @@ from shampoo_queue.worker.state.shared import SharedSlots
 from shampoo_queue.worker.state.shutdown import Phase
 from shampoo_queue.worker.state.slots import Slots
 from tests.worker.handlers import handle, handle_async
-from tests.worker.machine_driver import Driver, claim
+from tests.worker.state.machine_driver import Driver, claim
 
 
 @pytest.mark.parametrize(
