@@ -91,7 +91,7 @@ def run_workload(queue: Queue, quorum_id: str) -> None:
             client.release(claim)
             client.complete(client.job_claim(kind="k"))
             client.finish_many([JobOutcome(claim, "completed") for claim in client.claim_many(10)])
-            assert worker_claim(client, "kl", 10, waiter="busy").claims
+            assert worker_claim(client, ["k", "l"], 10, waiter="busy").claims
             client.lane_list(limit=10)
             client.job(job_id)
     ops.cancel(job_id, "enough")
@@ -201,7 +201,7 @@ def measure_enqueue(engine: Engine, folder: Path, tenants: int) -> Counter[str]:
         clock.advance(1)
         others = queue.shampoo.client("o")
         for n in range(tenants):
-            assert worker_claim(others, "k", waiter=f"other{n}", projects=(f"p{n}",)).poll_seconds
+            assert worker_claim(others, ["k"], waiter=f"other{n}", projects=(f"p{n}",)).poll_seconds
         with metered(queue, folder) as costs:
             client.enqueue(kind="k", project=PROJECT)
         assert waiters.notifications("own") == 1

@@ -66,8 +66,8 @@ class WorkerReply(NamedTuple):
         return [claim.job_id for claim in self.claims]
 
     @property
-    def kinds(self) -> str:
-        return "".join(claim.kind for claim in self.claims)
+    def kinds(self) -> list[str]:
+        return [claim.kind for claim in self.claims]
 
     @property
     def projects(self) -> list[str]:
@@ -76,15 +76,18 @@ class WorkerReply(NamedTuple):
 
 def worker_claim(
     client: Client,
-    kinds: Sequence[str],
+    kinds: list[str],
     count: int = 1,
     *,
+    full: Sequence[str] = (),
     outcomes: Sequence[JobOutcome] = (),
     waiter: str | None = None,
     cursor: str = "",
     **fields: Any,
 ) -> WorkerReply:
-    """Make a worker's call. `kinds` can be a string of one-letter kinds, and `fields` are those of `ClaimSpec`."""
+    """Make a worker's call. It has no free slot for the kinds in `full`, and `fields` are those of `ClaimSpec`."""
+    if full:
+        fields["free"] = tuple(0 if kind in full else count for kind in kinds)
     fields.setdefault("lease_seconds", (300,) * len(kinds))
     spec = ClaimSpec(count, tuple(kinds), **fields)
     return WorkerReply(*client.execute(batches.worker_finish_and_claim(client.caller, outcomes, spec, waiter, cursor)))

@@ -15,16 +15,16 @@ from tests.support.queue import Clock, Queue
 
 @pytest.fixture
 def client(queue: Queue, clock: Clock) -> Client:
-    return queue.principal("c", "", "p", "q", conductor=True)
+    return queue.principal("c", "", "acme", "globex", conductor=True)
 
 
-def enqueue(client: Client, count: int = 1, kind: str = "a", **options: Any) -> list[str]:
+def enqueue(client: Client, count: int = 1, kind: str = "email", **options: Any) -> list[str]:
     return [client.enqueue(kind=kind, **options).job_id for _ in range(count)]
 
 
 def claim_ahead(client: Client, slots: int = 0, ahead: int = 10) -> WorkerReply:
-    """Claim jobs of the kind `a`."""
-    return worker_claim(client, "a", slots, free=(slots,), ahead=(ahead,))
+    """Claim jobs of the kind `email`."""
+    return worker_claim(client, ["email"], slots, free=(slots,), ahead=(ahead,))
 
 
 @pytest.mark.parametrize(("slots", "ahead", "claimed"), [(2, 3, 5), (0, 3, 3), (2, 0, 2), (8, 200, 100), (100, 9, 100)])
@@ -34,30 +34,31 @@ def test_claim_fills_the_slots_and_then_goes_on_in_order(client: Client, slots: 
 
 
 def test_each_kind_has_its_own_allowance(client: Client) -> None:
-    for kind in "abc":
+    kinds = ["email", "render", "sync"]
+    for kind in kinds:
         enqueue(client, 9, kind)
-    reply = worker_claim(client, "abc", 0, free=(0, 0, 0), ahead=(2, 0, 5))
-    assert sorted(reply.kinds) == list("aaccccc")
+    reply = worker_claim(client, kinds, 0, free=(0, 0, 0), ahead=(2, 0, 5))
+    assert sorted(reply.kinds) == ["email"] * 2 + ["sync"] * 5
 
 
 def released(client: Client, _clock: Clock) -> None:
-    client.enqueue(kind="a")
+    client.enqueue(kind="email")
     client.release(client.job_claim())
 
 
 def expired(client: Client, clock: Clock) -> None:
-    client.enqueue(kind="a")
+    client.enqueue(kind="email")
     client.job_claim(lease_seconds=1)
     clock.advance(1)
 
 
 def sent_back(client: Client, _clock: Clock) -> None:
-    client.enqueue(kind="a")
+    client.enqueue(kind="email")
     client.finish_many([JobOutcome(client.job_claim(), "deferred", keep_place=True)])
 
 
 def with_options(**options: Any) -> Callable[[Client, Clock], object]:
-    return lambda client, _clock: client.enqueue(kind="a", **options)
+    return lambda client, _clock: client.enqueue(kind="email", **options)
 
 
 @pytest.mark.parametrize(
@@ -92,26 +93,27 @@ def test_other_options_do_not_keep_a_job_from_waiting(client: Client, options: d
 @pytest.mark.parametrize("limit", ["concurrency", "rate"])
 def test_kind_with_a_limit_gets_only_the_free_slots(queue: Queue, client: Client, limit: str) -> None:
     if limit == "rate":
-        queue.shampoo.ops.rate_limit_kind("a", "100/60s")
+        queue.shampoo.ops.rate_limit_kind("email", "100/60s")
     else:
-        queue.shampoo.ops.limit_kind("a", 100)
+        queue.shampoo.ops.limit_kind("email", 100)
     job_ids = enqueue(client, 5)
     assert claim_ahead(client, slots=2).job_ids == job_ids[:2]
 
 
 @pytest.mark.parametrize("options", [{"max_attempts": 1}, {"group": "g"}])
 def test_other_projects_do_not_pass_a_job_that_may_not_wait(client: Client, options: dict[str, Any]) -> None:
-    first = enqueue(client, project="p", **options)
-    enqueue(client, 5, project="q")
+    first = enqueue(client, project="acme", **options)
+    enqueue(client, 5, project="globex")
     assert claim_ahead(client).job_ids == []
     assert claim_ahead(client, slots=1, ahead=0).job_ids == first
 
 
-@pytest.mark.parametrize(("own_slots", "claimed"), [(1, ""), (0, "aaa")], ids=["lacks a shared slot", "is full"])
-def test_slow_kind_is_passed_only_if_its_own_slots_are_full(client: Client, own_slots: int, claimed: str) -> None:
-    enqueue(client, kind="s")
+@pytest.mark.parametrize(("own_slots", "claimed"), [(1, 0), (0, 3)], ids=["lacks a shared slot", "is full"])
+def test_slow_kind_is_passed_only_if_its_own_slots_are_full(client: Client, own_slots: int, claimed: int) -> None:
+    enqueue(client, kind="slow")
     enqueue(client, 3)
-    assert worker_claim(client, "as", 0, free=(0, own_slots), ahead=(10, 0)).kinds == claimed
+    reply = worker_claim(client, ["email", "slow"], 0, free=(0, own_slots), ahead=(10, 0))
+    assert reply.kinds == ["email"] * claimed
 
 
 @pytest.mark.parametrize("urgent_slots", [0, 4], ids=["fills the worker", "shares the worker"])
@@ -120,25 +122,26 @@ def test_urgent_kind_is_not_passed_when_enough_of_its_jobs_wait(
     client: Client, urgent_slots: int, allowed: int
 ) -> None:
     enqueue(client, 9)
-    enqueue(client, 9, "u", priority=1)
-    assert worker_claim(client, "au", 0, free=(4, urgent_slots), ahead=(9, allowed)).kinds == "u" * allowed
+    enqueue(client, 9, "urgent", priority=1)
+    reply = worker_claim(client, ["email", "urgent"], 0, free=(4, urgent_slots), ahead=(9, allowed))
+    assert reply.kinds == ["urgent"] * allowed
 
 
 @pytest.mark.parametrize(("before_the_stop", "rival"), [(0, 1), (3, 7), (15, 31)])
 def test_project_gets_about_twice_as_much_at_most_as_one_that_stops_the_claim(
     client: Client, before_the_stop: int, rival: int
 ) -> None:
-    enqueue(client, 60, project="p")
-    enqueue(client, before_the_stop, project="q")
-    enqueue(client, project="q", max_attempts=1)
+    enqueue(client, 60, project="acme")
+    enqueue(client, before_the_stop, project="globex")
+    enqueue(client, project="globex", max_attempts=1)
     projects = claim_ahead(client, ahead=100).projects
-    assert (projects.count("p"), projects.count("q")) == (rival, before_the_stop)
+    assert (projects.count("acme"), projects.count("globex")) == (rival, before_the_stop)
 
 
 def test_worker_with_a_slot_left_for_another_kind_still_becomes_idle(client: Client) -> None:
     enqueue(client, 9)
-    reply = worker_claim(client, "ab", 3, free=(1, 2), ahead=(4, 4), waiter="w")
-    assert (reply.kinds, reply.cursor, reply.poll_seconds) == ("aaaaa", None, 8.0)
+    reply = worker_claim(client, ["email", "render"], 3, free=(1, 2), ahead=(4, 4), waiter="w")
+    assert (reply.kinds, reply.cursor, reply.poll_seconds) == (["email"] * 5, None, 8.0)
 
 
 @pytest.mark.parametrize("priority", [-1, 0, 1])

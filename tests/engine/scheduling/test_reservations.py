@@ -19,26 +19,26 @@ from tests.system.model.harness import parse_time
 class Contest:
     """One slot, which the worker "first" holds. It has more jobs, but one for the worker "rival" is next in line.
 
-    The two serve different projects at a limit of kind "a", and different kinds in a group.
+    The two serve different projects at a limit of kind "email", and different kinds in a group.
     """
 
     def __init__(self, queue: Queue, clock: Clock, slot: str) -> None:
         self._clock, self._slot = clock, slot
-        conductor = queue.principal("c", "p", "q", conductor=True)
-        own_job = {"kind": "a", "project": "p"}
-        rival_job = {"kind": "a", "project": "q"}
+        conductor = queue.principal("conductor", "acme", "globex", conductor=True)
+        own_job = {"kind": "email", "project": "acme"}
+        rival_job = {"kind": "email", "project": "globex"}
         if slot == "limit":
-            queue.shampoo.ops.limit_kind("a", 1)
+            queue.shampoo.ops.limit_kind("email", 1)
         elif slot == "rate":
-            queue.shampoo.ops.rate_limit_kind("a", "1/s")
+            queue.shampoo.ops.rate_limit_kind("email", "1/s")
         else:
-            own_job = {"kind": "a", "project": "p", "group": "g"}
-            rival_job = {"kind": "b", "project": "p", "group": "g"}
+            own_job = {"kind": "email", "project": "acme", "group": "g"}
+            rival_job = {"kind": "render", "project": "acme", "group": "g"}
         created: list[Any] = conductor.create_many([own_job, rival_job, own_job, own_job])
         self.next_job_id: str = created[2].job_id  # of the worker "first"
-        self._kinds = {"first": "az", "rival": rival_job["kind"] + "z"}
+        self._kinds = {"first": ["email", "zip"], "rival": [rival_job["kind"], "zip"]}
         self._clients = {
-            "first": queue.principal("first", "p"),
+            "first": queue.principal("first", "acme"),
             "rival": queue.principal("rival", rival_job["project"]),
         }
         (self._held,) = self.claim("first").claims
@@ -51,7 +51,7 @@ class Contest:
 
     def add_busy_rival(self) -> None:
         """Make the rival a live worker that has no slot for the contested job."""
-        worker_claim(self._clients["rival"], self._kinds["rival"], free=(0, 1), waiter="rival")
+        worker_claim(self._clients["rival"], self._kinds["rival"], full=self._kinds["rival"][:1], waiter="rival")
 
     def release_and_claim(self) -> WorkerReply:
         if self._slot == "rate":
@@ -109,7 +109,7 @@ def test_explain_names_the_reservation(queue: Queue, clock: Clock, contest: Cont
     clock.advance(2)
     explanation = ops.explain(contest.next_job_id)
     assert (explanation.reason, parse_time(explanation.until)) == ("slot_reserved", ends_at)
-    assert ops.explain_claim("first", "a").reason == "slot_reserved"
+    assert ops.explain_claim("first", "email").reason == "slot_reserved"
     assert ops.explain_claim("rival").reason == "claimable"
     clock.advance(3)
     assert ops.explain(contest.next_job_id).reason == "claimable"
@@ -140,28 +140,30 @@ def test_slot_is_reserved_for_a_plain_claim_of_any_kind(queue: Queue, contest: C
 
 @pytest.mark.parametrize("contest", ["group"], indirect=True)
 def test_group_reserves_a_slot_for_a_plain_claim_that_always_finds_other_work(queue: Queue, contest: Contest) -> None:
-    queue.shampoo.client("c").enqueue(kind="b", project="p")
+    queue.shampoo.client("conductor").enqueue(kind="render", project="acme")
     assert contest.claim_plainly("rival").meta.group is None
     assert not contest.release_and_claim().claims
     assert contest.claim_plainly("rival").meta.group == "g"
 
 
 def test_plain_claim_does_not_subscribe_if_nothing_is_contested(queue: Queue) -> None:
-    client = queue.principal("c", "p", conductor=True)
+    client = queue.principal("conductor", "acme", conductor=True)
     queue.shampoo.ops.limit_kind("other", 1)
     before = queue.contents()
-    assert not client.job_claim(kind="a")
+    assert not client.job_claim(kind="email")
     assert queue.contents() == before
 
 
 def test_rival_that_missed_its_reservation_gets_another_after_a_minute(queue: Queue, clock: Clock) -> None:
-    queue.shampoo.ops.limit_kind("a", 1)
-    rival, worker = queue.principal("rival", "p"), queue.principal("worker", "q")
-    projects = ["p", *["q"] * 200]
-    queue.principal("c", "p", "q", conductor=True).create_many({"project": name, "kind": "a"} for name in projects)
+    queue.shampoo.ops.limit_kind("email", 1)
+    rival, worker = queue.principal("rival", "acme"), queue.principal("worker", "globex")
+    projects = ["acme", *["globex"] * 200]
+    queue.principal("conductor", "acme", "globex", conductor=True).create_many(
+        {"project": name, "kind": "email"} for name in projects
+    )
     refused_seconds = []
     for second in range(70):
-        worker_claim(rival, "az", free=(0, 1), waiter="rival")
+        worker_claim(rival, ["email", "zip"], full=["email"], waiter="rival")
         claim = worker.job_claim()
         if claim:
             worker.complete(claim)
@@ -174,33 +176,33 @@ def test_rival_that_missed_its_reservation_gets_another_after_a_minute(queue: Qu
 
 
 def test_reservation_ends_although_the_rivals_jobs_keep_expiring(queue: Queue, clock: Clock) -> None:
-    client = queue.principal("c", "", conductor=True)
-    worker_claim(client, "az", free=(0, 1), waiter="busy")
-    client.create_many({"kind": "a", "group": "g", "ttl_seconds": seconds} for seconds in range(1, 20))
-    client.enqueue(kind="b", group="g")
+    client = queue.principal("conductor", "", conductor=True)
+    worker_claim(client, ["email", "zip"], full=["email"], waiter="busy")
+    client.create_many({"kind": "email", "group": "g", "ttl_seconds": seconds} for seconds in range(1, 20))
+    client.enqueue(kind="render", group="g")
     for _ in range(5):
-        assert not client.job_claim(kind="b")
+        assert not client.job_claim(kind="render")
         clock.advance(1)
-    assert client.job_claim(kind="b")
+    assert client.job_claim(kind="render")
 
 
 def test_stuck_rivals_idle_a_slot_a_third_of_the_time_at_most_and_each_gets_a_reservation(
     queue: Queue, clock: Clock
 ) -> None:
     stuck = [f"stuck{n}" for n in range(8)]
-    client = queue.principal("c", "own", *stuck, conductor=True)
-    queue.shampoo.ops.limit_kind("a", 1)
-    client.create_many({"project": project, "kind": "a"} for project in [*stuck, *["own"] * 120])
+    client = queue.principal("conductor", "own", *stuck, conductor=True)
+    queue.shampoo.ops.limit_kind("email", 1)
+    client.create_many({"project": project, "kind": "email"} for project in [*stuck, *["own"] * 120])
     worker, reserved_for = queue.principal("worker", "own"), set()
     refusals = 0
     for _ in range(120):
-        worker_claim(client, "az", free=(0, 1), waiter="busy", projects=tuple(stuck))
+        worker_claim(client, ["email", "zip"], full=["email"], waiter="busy", projects=tuple(stuck))
         claim = worker.job_claim()
         if claim:
             worker.complete(claim)
         else:
             refusals += 1
-        reserved_for.update(queue.command("HKEYS", queue.key("turn", "kind a")))
+        reserved_for.update(queue.command("HKEYS", queue.key("turn", "kind email")))
         clock.advance(1)
     assert (refusals, len(reserved_for)) == (40, 8)
 
@@ -208,28 +210,32 @@ def test_stuck_rivals_idle_a_slot_a_third_of_the_time_at_most_and_each_gets_a_re
 @pytest.mark.parametrize("slot", ["limit", "group"])
 def test_busy_rivals_do_not_reserve_a_slot_one_after_another(queue: Queue, clock: Clock, slot: str) -> None:
     if slot == "limit":
-        queue.shampoo.ops.limit_kind("a", 1)
-        jobs = [{"project": project, "kind": "a"} for project in "pqr"]
+        queue.shampoo.ops.limit_kind("email", 1)
+        jobs = [{"project": project, "kind": "email"} for project in ["acme", "globex", "initech"]]
     else:
-        jobs = [{"project": "p", "kind": kind, "group": "g"} for kind in "abc"]
+        jobs = [{"project": "acme", "kind": kind, "group": "g"} for kind in ["email", "render", "sync"]]
     *rivals, own = jobs
     for n, job in enumerate(rivals):
-        worker_claim(queue.principal(f"rival{n}", job["project"]), job["kind"] + "z", free=(0, 1), waiter=f"rival{n}")
-    queue.principal("c", "p", "q", "r", conductor=True).create_many(jobs)
+        worker_claim(
+            queue.principal(f"rival{n}", job["project"]), [job["kind"], "zip"], full=[job["kind"]], waiter=f"rival{n}"
+        )
+    queue.principal("conductor", "acme", "globex", "initech", conductor=True).create_many(jobs)
     worker = queue.principal("last", own["project"])
-    assert not worker_claim(worker, own["kind"] + "z", waiter="last").claims
+    assert not worker_claim(worker, [own["kind"], "zip"], waiter="last").claims
     clock.advance(5)
-    assert worker_claim(worker, own["kind"] + "z", waiter="last").claims
+    assert worker_claim(worker, [own["kind"], "zip"], waiter="last").claims
 
 
 def test_claim_for_both_kinds_keeps_the_order_of_a_group_after_a_missed_reservation(queue: Queue, clock: Clock) -> None:
-    client = queue.principal("c", "p", conductor=True)
-    worker_claim(client, "ab", free=(0, 0), waiter="w")
-    plain = client.enqueue(kind="b", project="p", priority=-1).job_id  # so that this kind is first in the rotation
-    first = client.enqueue(kind="a", project="p", group="g").job_id
-    client.enqueue(kind="b", project="p", group="g")
+    client = queue.principal("conductor", "acme", conductor=True)
+    worker_claim(client, ["email", "render"], full=["email", "render"], waiter="w")
+    plain = client.enqueue(
+        kind="render", project="acme", priority=-1
+    ).job_id  # so that this kind is first in the rotation
+    first = client.enqueue(kind="email", project="acme", group="g").job_id
+    client.enqueue(kind="render", project="acme", group="g")
     clock.advance(5)
-    claims = worker_claim(client, "ab", count=2, waiter="w").claims
+    claims = worker_claim(client, ["email", "render"], count=2, waiter="w").claims
     assert [claim.job_id for claim in claims] == [first, plain]
 
 
@@ -254,79 +260,83 @@ def test_no_slot_is_reserved_without_a_live_worker(queue: Queue, clock: Clock, c
     assert contest.release_and_claim().claims
 
 
-@pytest.mark.parametrize("kinds", ["a", "ab", [""]], ids=["one kind", "several", "any"])
-def test_projects_of_one_worker_take_turns_at_a_limit(queue: Queue, clock: Clock, kinds: str) -> None:
-    client = queue.principal("c", "p", "q", "r", conductor=True)
-    queue.shampoo.ops.limit_kind("a", 1)
-    client.create_many({"kind": "a", "project": project} for project in "pppqqqrrr")
+@pytest.mark.parametrize("kinds", [["email"], ["email", "render"], [""]], ids=["one kind", "several", "any"])
+def test_projects_of_one_worker_take_turns_at_a_limit(queue: Queue, clock: Clock, kinds: list[str]) -> None:
+    client = queue.principal("conductor", "acme", "globex", "initech", conductor=True)
+    queue.shampoo.ops.limit_kind("email", 1)
+    client.create_many(
+        {"kind": "email", "project": project} for project in ["acme", "globex", "initech"] for _ in range(3)
+    )
     served: list[str] = []
     outcomes: list[JobOutcome] = []
     for _ in range(9):
         reply = worker_claim(client, kinds, 4, outcomes=outcomes, waiter="w")
         served += reply.projects
         outcomes = [JobOutcome(claim, "completed") for claim in reply.claims]
-    assert "".join(served) == "pqrpqrpqr"
+    assert served == ["acme", "globex", "initech"] * 3
 
 
-@pytest.mark.parametrize(("kinds", "priority"), [("ab", 5), ([""], 0)], ids=["higher priority", "older"])
+@pytest.mark.parametrize(("kinds", "priority"), [(["email", "render"], 5), ([""], 0)], ids=["higher priority", "older"])
 def test_turn_at_a_limit_is_kept_for_an_idle_worker_if_the_caller_would_spend_it_on_another_kind(
-    queue: Queue, clock: Clock, kinds: str, priority: int
+    queue: Queue, clock: Clock, kinds: list[str], priority: int
 ) -> None:
-    shared, own = queue.principal("shared", "p", "q", conductor=True), queue.principal("own", "p")
-    queue.shampoo.ops.limit_kind("a", 1)
-    shared.create_many([{"kind": "b", "project": "p", "priority": priority}] * 9)
-    shared.create_many({"kind": "a", "project": project} for project in "qpq")
-    (claim,) = worker_claim(shared, "a").claims
-    assert not worker_claim(own, "a", waiter="own").claims
-    assert worker_claim(shared, kinds, 4, outcomes=[JobOutcome(claim, "completed")], waiter="s").kinds == "bbbb"
+    shared, own = queue.principal("shared", "acme", "globex", conductor=True), queue.principal("own", "acme")
+    queue.shampoo.ops.limit_kind("email", 1)
+    shared.create_many([{"kind": "render", "project": "acme", "priority": priority}] * 9)
+    shared.create_many({"kind": "email", "project": project} for project in ["globex", "acme", "globex"])
+    (claim,) = worker_claim(shared, ["email"]).claims
+    assert not worker_claim(own, ["email"], waiter="own").claims
+    assert worker_claim(shared, kinds, 4, outcomes=[JobOutcome(claim, "completed")], waiter="s").kinds == ["render"] * 4
     assert Waiters(queue).notifications("own") == 1
-    assert worker_claim(own, "a", waiter="own").projects == ["p"]
+    assert worker_claim(own, ["email"], waiter="own").projects == ["acme"]
 
 
 def test_idle_worker_behind_many_projects_polls_when_a_reservation_ends(queue: Queue, clock: Clock) -> None:
     without_worker = [f"p{n}" for n in range(50)]
-    conductor = queue.principal("c", "p", "q", *without_worker, conductor=True)
-    gone, idle = queue.principal("gone", "q"), queue.principal("idle", "p")
-    queue.shampoo.ops.limit_kind("a", 1)
-    conductor.create_many({"kind": "a", "project": project} for project in ["p", "q", *without_worker, "p"])
-    (claim,) = worker_claim(idle, "a", waiter="w").claims
-    assert not gone.job_claim(kind="a")
-    reply = worker_claim(idle, "a", outcomes=[JobOutcome(claim, "completed")], waiter="w")
+    conductor = queue.principal("conductor", "acme", "globex", *without_worker, conductor=True)
+    gone, idle = queue.principal("gone", "globex"), queue.principal("idle", "acme")
+    queue.shampoo.ops.limit_kind("email", 1)
+    conductor.create_many(
+        {"kind": "email", "project": project} for project in ["acme", "globex", *without_worker, "acme"]
+    )
+    (claim,) = worker_claim(idle, ["email"], waiter="w").claims
+    assert not gone.job_claim(kind="email")
+    reply = worker_claim(idle, ["email"], outcomes=[JobOutcome(claim, "completed")], waiter="w")
     assert (reply.claims, reply.poll_seconds) == ([], 1)
 
 
 def test_group_keeps_no_slot_for_a_job_that_must_wait_for_other_projects(queue: Queue, clock: Clock) -> None:
-    client = queue.principal("c", "p", "q", conductor=True)
-    queue.shampoo.ops.limit_kind("a", 1)
-    assert not worker_claim(queue.principal("other", "q"), "a", waiter="other").claims
-    assert not worker_claim(queue.principal("own", "p"), "a", waiter="own").claims
-    client.enqueue(kind="a", project="q")
-    client.create_many({"kind": kind, "project": "p", "group": "g"} for kind in "ab")
-    assert client.job_claim(kind="b")
+    client = queue.principal("conductor", "acme", "globex", conductor=True)
+    queue.shampoo.ops.limit_kind("email", 1)
+    assert not worker_claim(queue.principal("other", "globex"), ["email"], waiter="other").claims
+    assert not worker_claim(queue.principal("own", "acme"), ["email"], waiter="own").claims
+    client.enqueue(kind="email", project="globex")
+    client.create_many({"kind": kind, "project": "acme", "group": "g"} for kind in ["email", "render"])
+    assert client.job_claim(kind="render")
 
 
 def test_group_goes_by_priority_and_then_age_across_kinds(queue: Queue, clock: Clock) -> None:
-    client = queue.principal("c", "", conductor=True)
-    for kind, priority in zip("aabcbc", (0, 0, 0, 0, 1, 2), strict=True):
+    client = queue.principal("conductor", "", conductor=True)
+    for kind, priority in [("email", 0), ("email", 0), ("render", 0), ("sync", 0), ("render", 1), ("sync", 2)]:
         client.enqueue(kind=kind, group="g", priority=priority)
-    served = ""
+    served: list[str] = []
     outcomes: list[JobOutcome] = []
     for _ in range(6):
-        reply = worker_claim(client, "abc", 4, outcomes=outcomes, waiter="w")
+        reply = worker_claim(client, ["email", "render", "sync"], 4, outcomes=outcomes, waiter="w")
         served += reply.kinds
         outcomes = [JobOutcome(claim, "completed") for claim in reply.claims]
-    assert served == "cbaabc"
+    assert served == ["sync", "render", "email", "email", "render", "sync"]
 
 
 @pytest.fixture
 def client(queue: Queue, clock: Clock) -> Client:
-    return queue.principal("c", "", conductor=True)
+    return queue.principal("conductor", "", conductor=True)
 
 
 @pytest.fixture
 def cancelled(client: Client) -> JobClaimResult:
     """The claim of a job that was cancelled with 6 seconds of its lease left. Another job waits in its group."""
-    client.create_many([{"kind": "a", "group": "g"}] * 2)
+    client.create_many([{"kind": "email", "group": "g"}] * 2)
     claim = client.job_claim(lease_seconds=6)
     client.cancel(claim.job_id)
     return claim
@@ -336,7 +346,7 @@ def test_cancelled_job_keeps_its_groups_slot_until_it_has_stopped(
     queue: Queue, client: Client, cancelled: JobClaimResult
 ) -> None:
     waiters = Waiters(queue)
-    assert waiters.waits("c", "idle")
+    assert waiters.waits("conductor", "idle")
     for _ in range(2):  # reporting it again is harmless
         (result,) = client.finish_many([JobOutcome(cancelled, "stopped")])
         assert getattr(result, "state", result) == "failed"
@@ -347,17 +357,17 @@ def test_cancelled_job_keeps_its_groups_slot_until_it_has_stopped(
 @pytest.mark.usefixtures("cancelled")
 def test_cancelled_job_keeps_its_groups_slot_no_longer_than_its_lease(queue: Queue, clock: Clock) -> None:
     waiters = Waiters(queue)
-    assert waiters.wait("c", "idle") == "6000"
+    assert waiters.wait("conductor", "idle") == "6000"
     clock.advance(5.999)
-    assert waiters.wait("c", "idle") == "1"
+    assert waiters.wait("conductor", "idle") == "1"
     clock.advance(0.001)
-    assert waiters.wait("c", "idle") == "now"
+    assert waiters.wait("conductor", "idle") == "now"
 
 
 @pytest.mark.parametrize("project", ["", "a:b"])
 def test_stop_frees_the_slot_of_a_cancelled_job_that_was_deleted(queue: Queue, project: str) -> None:
-    client, stranger = queue.principal("c", project, conductor=True), queue.principal("stranger", "other")
-    client.create_many([{"kind": "a", "project": project, "group": "g"}] * 2)
+    client, stranger = queue.principal("conductor", project, conductor=True), queue.principal("stranger", "other")
+    client.create_many([{"kind": "email", "project": project, "group": "g"}] * 2)
     claim = client.job_claim()
     client.cancel(claim.job_id)
     set_retention(queue, keep_failed=0)
@@ -376,7 +386,7 @@ def test_stop_of_an_earlier_claim_frees_no_slot(client: Client, cancelled: JobCl
 
 
 def test_stop_does_not_end_a_job_that_is_running(client: Client) -> None:
-    client.create_many([{"kind": "a", "group": "g"}] * 2)
+    client.create_many([{"kind": "email", "group": "g"}] * 2)
     claim = client.job_claim()
     client.finish_many([JobOutcome(claim, "stopped")])
     assert client.job(claim.job_id).status == "claimed"
@@ -384,6 +394,6 @@ def test_stop_does_not_end_a_job_that_is_running(client: Client) -> None:
 
 
 def test_explain_shows_the_slot_of_a_cancelled_job(queue: Queue, client: Client, cancelled: JobClaimResult) -> None:
-    explanation = queue.shampoo.ops.explain(client.enqueue(kind="a", group="g").job_id)
+    explanation = queue.shampoo.ops.explain(client.enqueue(kind="email", group="g").job_id)
     assert (explanation.reason, explanation.until) == ("group_full", cancelled.lease_until)
-    assert queue.shampoo.ops.explain_claim("c").reason == "group_full"
+    assert queue.shampoo.ops.explain_claim("conductor").reason == "group_full"

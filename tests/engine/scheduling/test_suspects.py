@@ -43,7 +43,7 @@ def create_suspects(client: Client, clock: Clock, count: int, group: str | None 
 
 
 @pytest.mark.parametrize("group", [None, "g"])
-@pytest.mark.parametrize("kinds", ["a", "ab"])
+@pytest.mark.parametrize("kinds", [["a"], ["a", "b"]], ids=["one kind", "two kinds"])
 @pytest.mark.parametrize(
     ("expiries", "suspect_delay", "claimed"),
     [(2, 0, 1), (2, 7, 0), (2, None, 3), (1, 7, 3)],
@@ -53,7 +53,7 @@ def test_claim_takes_one_suspect_beside_ordinary_jobs(
     client: Client,
     clock: Clock,
     *,
-    kinds: str,
+    kinds: list[str],
     group: str | None,
     expiries: int,
     suspect_delay: int | None,
@@ -71,7 +71,7 @@ def test_deferred_suspects_come_back_one_by_one_with_their_attempts(
     client: Client, clock: Clock, group: str | None
 ) -> None:
     first, second = create_suspects(client, clock, 2, group)
-    reply = worker_claim(client, "a", 9, suspect_delay=7)
+    reply = worker_claim(client, ["a"], 9, suspect_delay=7)
     assert reply.suspects_due_seconds == 7.2
     clock.advance(7)
     assert not client.job_claim()
@@ -83,7 +83,7 @@ def test_deferred_suspects_come_back_one_by_one_with_their_attempts(
 
 def test_deferral_says_why(queue: Queue, client: Client, clock: Clock) -> None:
     (job_id,) = create_suspects(client, clock, 1)
-    worker_claim(client, "a", suspect_delay=1)
+    worker_claim(client, ["a"], suspect_delay=1)
     event = queue.shampoo.history(job_id)[-1]
     assert event.event == "job.deferred"
     assert "expired twice" in (event.reason or "")
@@ -92,7 +92,7 @@ def test_deferral_says_why(queue: Queue, client: Client, clock: Clock) -> None:
 
 def test_suspect_on_its_last_attempt_is_not_exhausted_by_a_deferral(client: Client, clock: Clock) -> None:
     (job_id,) = create_suspects(client, clock, 1, expiries=4)
-    assert not worker_claim(client, "a", suspect_delay=1).claims
+    assert not worker_claim(client, ["a"], suspect_delay=1).claims
     clock.advance(2)
     assert (client.job_claim().job_id, client.job(job_id).attempts) == (job_id, 5)
 
@@ -102,7 +102,7 @@ def test_deferred_suspect_uses_no_slot_of_a_limit(queue: Queue, client: Client, 
     ordinary = client.enqueue(kind="a").job_id
     queue.shampoo.ops.limit_kind("a", 1)
     queue.shampoo.ops.rate_limit_kind("a", "1/m")
-    assert worker_claim(client, "a", 9, suspect_delay=1).job_ids == [ordinary]
+    assert worker_claim(client, ["a"], 9, suspect_delay=1).job_ids == [ordinary]
 
 
 @pytest.mark.parametrize("group", [None, "g"])
@@ -112,15 +112,15 @@ def test_suspect_goes_at_once_to_an_idle_worker_that_has_none(
     client.create_many([{"kind": "a", "group": group, "group_limit": group and 9}] * 2)
     for _ in range(2):
         client.claim_many(2, lease_seconds=1)
-        worker_claim(client, "a", waiter="idle", suspect_delay=0)
-        worker_claim(client, "a", waiter="has-a-suspect", suspect_delay=9)
+        worker_claim(client, ["a"], waiter="idle", suspect_delay=0)
+        worker_claim(client, ["a"], waiter="has-a-suspect", suspect_delay=9)
         clock.advance(1)
     waiters = Waiters(queue)
     for waiter in ("idle", "has-a-suspect"):
         waiters.consume(waiter)
-    assert len(worker_claim(client, "a", 9, waiter="first", suspect_delay=0).claims) == 1
+    assert len(worker_claim(client, ["a"], 9, waiter="first", suspect_delay=0).claims) == 1
     assert [waiters.notifications(waiter) for waiter in ("idle", "first")] == [1, 0]
-    assert worker_claim(client, "a", waiter="idle", suspect_delay=0).claims
+    assert worker_claim(client, ["a"], waiter="idle", suspect_delay=0).claims
 
 
 def test_retry_forgets_expired_leases(client: Client, clock: Clock) -> None:

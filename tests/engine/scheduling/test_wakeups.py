@@ -436,7 +436,7 @@ def test_resuming_a_caller_makes_its_waiter_poll(
 def test_waiter_is_not_woken_for_a_kind_that_it_is_full_of(
     queue: Queue, conductor: Client, worker: Client, waiters: Waiters, slots: dict[str, Any]
 ) -> None:
-    worker_claim(worker, "ab", waiter="one", **slots)
+    worker_claim(worker, ["a", "b"], waiter="one", **slots)
     queue.create(conductor, kind="a", project=PROJECT)
     assert waiters.notifications("one") == 0
     queue.create(conductor, kind="b", project=PROJECT)
@@ -447,8 +447,8 @@ def test_claim_that_leaves_room_registers_for_the_rest(
     queue: Queue, conductor: Client, worker: Client, waiters: Waiters
 ) -> None:
     queue.create(conductor, 2, kind="a", project=PROJECT)
-    reply = worker_claim(worker, "ab", 2, free=(1, 1), waiter="one")
-    assert (reply.kinds, reply.poll_seconds) == ("a", POLL_MS / 1000)
+    reply = worker_claim(worker, ["a", "b"], 2, free=(1, 1), waiter="one")
+    assert (reply.kinds, reply.poll_seconds) == (["a"], POLL_MS / 1000)
     queue.create(conductor, kind="a", project=PROJECT)
     assert waiters.notifications("one") == 0
     queue.create(conductor, kind="b", project=PROJECT)
@@ -456,7 +456,7 @@ def test_claim_that_leaves_room_registers_for_the_rest(
 
 
 def test_waiter_is_not_woken_for_a_project_that_it_excluded(queue: Queue, conductor: Client, waiters: Waiters) -> None:
-    worker_claim(conductor, "k", waiter="one", projects=("q",))
+    worker_claim(conductor, ["k"], waiter="one", projects=("q",))
     queue.create(conductor, project=PROJECT)
     assert waiters.notifications("one") == 0
     queue.create(conductor, project="q")
@@ -547,10 +547,11 @@ def test_temporary_keys_stay_bounded_when_waiters_come_and_go(
 ) -> None:
     """A key that nobody writes expires, so only those that stay in use have to drop their old entries."""
     before = queue.snapshot().keys()
+    eight_kinds = [f"kind{n}" for n in range(8)]
     for n in range(150):
         worker_claim(conductor, ["k", f"new{n}"], waiter=f"subscriber{n}")
-        worker_claim(conductor, "kl", waiter=f"waiter{n}")
-        worker_claim(conductor, "abcdefgh", waiter=f"partial{n}", free=tuple(map(int, f"1{n % 128:07b}")))
+        worker_claim(conductor, ["k", "l"], waiter=f"waiter{n}")
+        worker_claim(conductor, eight_kinds, waiter=f"partial{n}", free=tuple(map(int, f"1{n % 128:07b}")))
         clock.advance(2)
     added = [entry for key, entry in queue.snapshot().items() if key not in before]
     assert all(ttl > 0 for _, _, ttl in added)
