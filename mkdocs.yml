@@ -95,6 +95,7 @@ nav:
       - how-to/connect.md
       - how-to/workers.md
       - how-to/job-options.md
+      - how-to/dependencies.md
       - how-to/schedules.md
       - how-to/testing.md
       - how-to/http-and-mcp.md
@@ -104,6 +105,7 @@ nav:
       - how-to/upgrade.md
       - how-to/run-workers.md
       - how-to/remote-workers.md
+      - how-to/agent-workers.md
       - how-to/monitoring.md
       - how-to/sentry.md
       - how-to/pause-and-drain.md
@@ -116,10 +118,16 @@ nav:
       - reference/python-api.md
       - reference/cli.md
       - reference/http.md
+      - reference/job-rules.md
+      - reference/handlers.md
+      - reference/arguments.md
+      - reference/django.md
+      - reference/exec.md
       - reference/plan.md
       - reference/pump.md
       - reference/errors.md
       - reference/configuration.md
+      - reference/retention.md
       - reference/events.md
       - reference/diagnostics.md
       - reference/metrics.md

@@ -39,7 +39,7 @@ def conductor(queue: Queue) -> Client:
     return queue.principal("conductor-1", "shop", conductor=True)
 
 
-@pytest.mark.parametrize("page", ["docs/how-to/connect.md", "docs/how-to/job-options.md"])
+@pytest.mark.parametrize("page", [f"docs/how-to/{guide}.md" for guide in ("connect", "job-options", "dependencies")])
 def test_program_prints_the_documented_output(
     page: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
 ) -> None:

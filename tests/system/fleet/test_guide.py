@@ -14,9 +14,8 @@ from tests.system.fleet.helpers import Shell, write_program
 
 pytestmark = pytest.mark.integration
 
-PAGE = "docs/how-to/agents.md"
-PLAN = find_blocks(PAGE, "toml")[0]
-AGENT, COMMANDS, HOOK, SERVER, REMOTE_WORKER, REMOTE_CONDUCTOR = find_blocks(PAGE, "sh")[3:9]
+PLAN = find_blocks("docs/how-to/agents.md", "toml")[0]
+AGENT, COMMANDS, HOOK, SERVER, REMOTE_WORKER, REMOTE_CONDUCTOR = find_blocks("docs/how-to/agent-workers.md", "sh")
 WORK, CONDUCT, MERGE = COMMANDS.replace("--idle-limit 600", f"--idle-limit {IDLE_SECONDS}").splitlines()
 
 
