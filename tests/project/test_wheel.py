@@ -17,7 +17,7 @@ import pytest
 
 from scripts.generate import ROOT
 from tests.project.docs.pages import PAGES, find_blocks, find_commands
-from tests.server.ui.test_browser import TIMEOUT_SECONDS, start_driver
+from tests.server.ui.driver import TIMEOUT_SECONDS, start_driver
 from tests.support.programs import require
 from tests.support.servers import Server, wait_until
 

@@ -14,7 +14,7 @@ import pytest
 
 from shampoo_queue import Shampoo, Worker
 from tests.server.helpers import issue_token, write_certificate
-from tests.server.ui.test_browser import TIMEOUT_SECONDS, start_driver
+from tests.server.ui.driver import TIMEOUT_SECONDS, start_driver
 from tests.support.http_server import RunningServer
 from tests.support.nginx import reverse_proxy
 from tests.support.queue import Queue

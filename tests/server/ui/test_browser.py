@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -19,41 +18,20 @@ import pytest
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.operations.queries.triage import group_failures
 from tests.conductor.helpers import Scene
+from tests.server.ui.driver import TIMEOUT_SECONDS, start_driver
 from tests.server.ui.helpers import BIDI, MARKUP, SignIn
 from tests.server.ui.sample_data import SampleData, build_error
 from tests.support.http_server import RunningServer
 from tests.support.nginx import reverse_proxy
-from tests.support.programs import require
 from tests.support.queue import Engine, Queue
-from tests.system.interop import clients
 
 pytestmark = pytest.mark.timeout(300)
 
-DRIVER = Path(__file__).with_name("browser.cjs")
-TIMEOUT_SECONDS = 240
 MAX_SCREENSHOT_BYTES = 150_000
 VIEWPORT = {"width": 1200, "height": 720}
 PHONE = {"width": 390, "height": 844}
 
 Drive = Callable[..., Any]
-
-
-@contextmanager
-def start_driver(url: str, home: Path, command: str, /, **options: Any) -> Iterator[subprocess.Popen[str]]:
-    """Start browser.cjs with an isolated home directory and send it a command."""
-    request = {"command": command, "chromium": require("chromium"), "base": url, **options}
-    environment = {"PATH": os.environ["PATH"], "HOME": str(home), "NODE_PATH": str(clients.package("."))}
-    argv = [str(clients.node()), str(DRIVER)]
-    pipe = subprocess.PIPE
-    with subprocess.Popen(argv, env=environment, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as driver:
-        assert driver.stdin
-        try:
-            driver.stdin.write(json.dumps(request))
-            driver.stdin.close()
-            driver.stdin = None
-            yield driver
-        finally:
-            driver.kill()
 
 
 @pytest.fixture

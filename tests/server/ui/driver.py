@@ -1,0 +1,35 @@
+"""Start the Node program that drives Chromium."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from tests.support.programs import require
+from tests.system.interop import clients
+
+DRIVER = Path(__file__).with_name("browser.cjs")
+TIMEOUT_SECONDS = 240
+
+
+@contextmanager
+def start_driver(url: str, home: Path, command: str, /, **options: Any) -> Iterator[subprocess.Popen[str]]:
+    """Start browser.cjs with an isolated home directory and send it a command."""
+    request = {"command": command, "chromium": require("chromium"), "base": url, **options}
+    environment = {"PATH": os.environ["PATH"], "HOME": str(home), "NODE_PATH": str(clients.package("."))}
+    argv = [str(clients.node()), str(DRIVER)]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(argv, env=environment, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as driver:
+        assert driver.stdin
+        try:
+            driver.stdin.write(json.dumps(request))
+            driver.stdin.close()
+            driver.stdin = None
+            yield driver
+        finally:
+            driver.kill()
