@@ -2,6 +2,9 @@
 
 A connection belongs to the principal of its latest request, or to nobody. At a limit the server closes the owner's
 least recently used connection instead of refusing a new one, because it cannot know yet who opened that.
+
+uvicorn has no public interface for this, so the module uses the attributes of its `H11Protocol`. pyproject.toml
+therefore allows only the releases that the tests have run with.
 """
 
 from __future__ import annotations
