@@ -129,7 +129,7 @@ const stopping = new AbortController();
 const graceOver = new AbortController();
 for (const name of ["SIGINT", "SIGTERM"]) {
   process.once(name, () => {
-    console.error(`stopping: waiting up to ${GRACE_SECONDS} s for the running job`);
+    console.error(`stopping: a running job gets up to ${GRACE_SECONDS} s`);
     stopping.abort();
     setTimeout(() => graceOver.abort(), GRACE_SECONDS * 1000).unref();
   });
