@@ -120,6 +120,7 @@ def test_failed_start_creates_no_file(queue: Queue, tmp_path: Path) -> None:
     assert not path.exists()
 
 
+@pytest.mark.integration
 def test_closed_pipe_is_not_an_error(sample: SampleProfile) -> None:
     reader, writer = os.pipe()
     os.close(reader)

@@ -54,6 +54,7 @@ def test_each_event_loop_closes_its_connections(recwarn: pytest.WarningsRecorder
     assert not recwarn.list
 
 
+@pytest.mark.integration
 def test_child_process_enqueues_to_the_queue_on_the_command_line(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     handle = delegate.enqueue(2)
     monkeypatch.setenv("SHAMPOO_URL", "redis://127.0.0.1:1")

@@ -218,6 +218,7 @@ def test_schedules_fire_when_the_time_is_given(app: App, inline: InlineWorker) -
     assert [job.status for job in inline.drain(3 * 3600)] == ["completed"] * 3
 
 
+@pytest.mark.integration
 def test_weeks_of_retries_neither_stop_a_drain_nor_delete_its_jobs(
     app: App, inline: InlineWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -61,6 +61,7 @@ def test_closed_pipe_does_not_hide_a_failure(populated: Cli) -> None:
         )
 
 
+@pytest.mark.integration
 def test_embedded_server_starts_with_all_streams_closed(cli: Cli, tmp_path: Path) -> None:
     cli.env["SHAMPOO_URL"] = f"embedded://{tmp_path}"
     assert run_with_closed(cli, "012", "task", "add", "t").status == 0
@@ -93,6 +94,7 @@ def test_rotation_that_cannot_be_printed_keeps_the_old_token(cli: Cli) -> None:
 
 
 @pytest.mark.parametrize(("mode", "message"), [("rb", "payload is larger than"), ("wb", "cannot read payload")])
+@pytest.mark.integration
 def test_endless_or_unreadable_stdin_is_rejected(cli: Cli, mode: str, message: str) -> None:
     with open("/dev/zero", mode) as stdin:
         result = cli.process(*CREATE, "--payload", "-", input=None, stdin=stdin)
@@ -105,6 +107,7 @@ def test_closed_stdin_is_not_an_empty_payload(cli: Cli) -> None:
 
 
 @pytest.mark.parametrize("line", ["history --follow --all", "top --every 3600"])
+@pytest.mark.integration
 def test_polling_stops_when_the_pipe_closes(cli: Cli, line: str) -> None:
     with start(cli, *line.split()) as process:
         assert process.stdout and process.stderr

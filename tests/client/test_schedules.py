@@ -136,6 +136,7 @@ def test_invalid_schedule_is_rejected(owner: Client, change: dict[str, Any]) -> 
         owner.add_schedule(**arguments)
 
 
+@pytest.mark.integration
 def test_full_project_fires_every_schedule_and_rejects_more(clock: Clock, owner: Client) -> None:
     declared = [OLD | {"kind": f"k{number}"} for number in range(500)]
     fire(owner, *declared)

@@ -144,6 +144,7 @@ def growing_costs(engine: Engine, folder: Path, large_size: int, claim_prefix: s
     return {name: (small[name], cost) for name, cost in large.items() if cost > small[name] * TOLERANCE}
 
 
+@pytest.mark.integration
 def test_cost_per_call_does_not_grow_with_the_backlog(engine: Engine, tmp_path: Path) -> None:
     assert growing_costs(engine, tmp_path, LARGE) == {}
 
@@ -160,6 +161,7 @@ def test_cost_per_call_does_not_grow_with_the_backlog(engine: Engine, tmp_path: 
         ),
     ],
 )
+@pytest.mark.integration
 def test_unbounded_script_is_detected(engine: Engine, tmp_path: Path, lua: str, cost: str) -> None:
     assert f"finish_and_claim {cost}" in growing_costs(engine, tmp_path, 2 * SMALL, lua)
 
@@ -214,6 +216,7 @@ def test_enqueue_cost_does_not_grow_with_other_tenants_waiters(engine: Engine, t
 
 
 @pytest.mark.parametrize("kinds", [["sync"], ["sync", "email"], [""]], ids=["one kind", "two kinds", "any kind"])
+@pytest.mark.integration
 def test_limited_job_costs_the_same_however_many_projects_wait(
     engine: Engine, tmp_path: Path, kinds: list[str]
 ) -> None:

@@ -72,6 +72,7 @@ def test_backlog_is_not_claimed_faster_than_it_is_sorted(
     assert held[0] <= 2 * MAX_JOBS_PER_SCRIPT
 
 
+@pytest.mark.integration
 def test_burst_outlasts_retry_after_and_a_crashed_pumps_lease(queue: Queue, producer: Producer, sink: Sink) -> None:
     jobs = enqueue(producer, sink.on("/", status(429, ["Retry-After: 1"]), 200), 3, group=group_of(sink))
     producer.client.job_claim(lease_seconds=1)

@@ -63,6 +63,7 @@ def test_serves_https_logs_requests_and_stops_on_sigterm(queue: Queue, conductor
 
 
 @pytest.mark.mcp
+@pytest.mark.integration
 def test_second_signal_aborts_the_drain(queue: Queue, worker: str) -> None:
     with (
         serve(queue, "--grace-seconds", "300", "--log-level", "warning") as (process, url),
@@ -90,21 +91,16 @@ def read_dashboard_line(queue: Queue, *options: str, on_terminal: bool) -> str:
             process.kill()
 
 
+@pytest.mark.integration
 def test_terminal_gets_a_sign_in_link_to_the_embedded_queue(queue: Queue) -> None:
     assert re.search(r"/ui/sign-in\?code=[\w-]{43} ", read_dashboard_line(queue, on_terminal=True))
     assert queue.shampoo.registry.principals() == []
 
 
 @pytest.mark.parametrize(
-    "options",
-    [
-        "no terminal",
-        *(
-            pytest.param(options, marks=pytest.mark.integration)
-            for options in ("--behind-proxy", "--root-path /q", "--allow-host q.example", "--url SOCKET")
-        ),
-    ],
+    "options", ["no terminal", "--behind-proxy", "--root-path /q", "--allow-host q.example", "--url SOCKET"]
 )
+@pytest.mark.integration
 def test_any_other_server_prints_the_command_for_a_token(queue: Queue, options: str) -> None:
     if options == "no terminal":
         line = read_dashboard_line(queue, on_terminal=False)

@@ -52,6 +52,7 @@ def test_waiters_have_their_own_limit_and_each_get_one_job(queue: Queue, conduct
         assert {read_response(connection).json["job_id"] for connection in connections} == set(job_ids)
 
 
+@pytest.mark.integration
 def test_declined_long_poll_pauses_between_claims(queue: Queue, conductor: str, worker: str) -> None:
     with RunningServer(queue.engine.url, max_long_polls=1) as server, start_poll(server, worker):
         wait_for_waiters(queue, 1)

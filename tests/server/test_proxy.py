@@ -25,6 +25,7 @@ def test_routes_are_served_with_and_without_the_root_path(queue: Queue) -> None:
         assert server.request("GET", "/u/u/livez").status == 404
 
 
+@pytest.mark.integration
 def test_every_link_stays_under_the_root_path(queue: Queue) -> None:
     token = SampleData(queue).generate()
     with RunningServer(queue.engine.url, root_path="/a/b") as server, closing(Browser(server.url)) as browser:

@@ -101,6 +101,7 @@ def test_command_gets_no_copy_of_a_token_from_a_file(harness: Harness, tmp_path:
     assert env.keys() & harness.conductor.result(job_id, timeout=0) == {"MODEL_KEY"}
 
 
+@pytest.mark.integration
 def test_background_process_that_holds_the_pipes_is_killed_before_the_next_job(harness: Harness) -> None:
     job_id = enqueue(harness, "print(os.fork() or time.sleep(300))\n".ljust(MIB))
     with spawn(harness):
@@ -176,6 +177,7 @@ def test_time_limit_and_attempts_apply(harness: Harness) -> None:
     assert harness.last_reason(job_id).endswith("time limit of 0.2 s exceeded")
 
 
+@pytest.mark.integration
 def test_idle_limit_lets_the_command_clean_up_and_ignores_its_exit_status(harness: Harness) -> None:
     # The outer shell dies at once, and the inner one takes longer than a background process would be given.
     sleep = f'{sys.executable} -Sc "import sys, time; time.sleep(float(sys.argv[1]))"'

@@ -125,6 +125,7 @@ def test_failing_startup_hook_stops_before_any_claim(harness: Harness, burst: Bu
 
 
 @pytest.mark.real_spawn
+@pytest.mark.integration
 def test_failing_startup_hook_of_a_child_is_logged_only_by_the_parent(
     harness: Harness, caplog: pytest.LogCaptureFixture, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -214,6 +215,7 @@ def test_finished_job_cannot_check_the_next_jobs_lease(harness: Harness) -> None
     assert harness.job(second).reason == "Lost: the job has ended"
 
 
+@pytest.mark.integration
 def test_dropped_django_connection_does_not_reach_the_next_job(harness: Harness, tmp_path: Path) -> None:
     jobs = [job_id for pool in POOLS for job_id in harness.create_many(2, kind=pool)]
     process = run_app(harness, tmp_path, DJANGO_APP)

@@ -89,6 +89,7 @@ def test_time_limit_kills_the_handlers_subprocesses(harness: Harness, gate: Gate
         wait_until(lambda: not any(map(is_alive, pids)), "the subprocesses are killed")
 
 
+@pytest.mark.integration
 def test_fork_in_a_handler_does_not_act_as_the_worker(harness: Harness) -> None:
     exit_codes = {
         harness.create("fork", action, kind=pool): str(exit_code)

@@ -108,6 +108,7 @@ def test_failure_is_logged_once(harness: Harness, tmp_path: Path, setup: str, co
 
 
 @pytest.mark.parametrize(("setup", "count"), [("none", 4), pytest.param("basicConfig", 0, marks=pytest.mark.slow)])
+@pytest.mark.integration
 def test_info_messages_of_a_job_are_shown_by_default(harness: Harness, tmp_path: Path, setup: str, count: int) -> None:
     for pool in ("thread", "process"):
         harness.create("log", kind=pool)
@@ -115,6 +116,7 @@ def test_info_messages_of_a_job_are_shown_by_default(harness: Harness, tmp_path:
     assert log.count("from the job") == log.count(" INFO from the job") == count
 
 
+@pytest.mark.integration
 def test_json_log_replaces_the_applications_console_handler(harness: Harness, tmp_path: Path) -> None:
     job_id = harness.create(kind="thread")
     log = run_app(harness, tmp_path, "basicConfig", [*WORK_APP, "--log-format", "json", "--log-level", "info"])
@@ -200,6 +202,7 @@ def test_pid_1_forwards_signals_and_the_exit_status(harness: Harness, gate: Gate
 
 
 @pytest.mark.extras
+@pytest.mark.integration
 def test_crashed_process_is_restarted_until_the_burst_ends(harness: Harness, gate: Gate) -> None:
     jobs = harness.create_many(2, "wait", gate.path, kind="thread")
     with service(harness, "--processes", "1", "--concurrency", "1", "--burst", "--health-port", "0") as process:

@@ -139,6 +139,7 @@ def test_fleet_demo_rejects_workers(cli: Cli) -> None:
     assert "omit --workers" in result.err
 
 
+@pytest.mark.integration
 def test_worker_errors_are_relayed(capfd: pytest.CaptureFixture[str]) -> None:
     with run_worker("redis://127.0.0.1:1", "demo", "worker-1") as child:
         child.process.wait(60)

@@ -146,6 +146,7 @@ def test_invalid_option_is_rejected(client: Client, options: dict[str, Any]) -> 
         enqueue(client, **options)
 
 
+@pytest.mark.integration
 def test_32_racing_processes_create_one_job(queue: Queue) -> None:
     queue.principal("c", "p", conductor=True)
     output = subprocess.check_output([sys.executable, "-c", RACE, queue.engine.url, queue.profile], text=True)

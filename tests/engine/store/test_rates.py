@@ -87,6 +87,7 @@ def test_releases_and_expired_leases_count_as_retried(queue: Queue, clock: Clock
     assert queue.shampoo.execute(read_rates(WILDCARD))[-1]["retried"] == 2
 
 
+@pytest.mark.integration
 def test_kind_rates_are_bounded_and_complete_for_a_thousand_kinds_in_several_projects(
     unaudited: Queue,
 ) -> None:

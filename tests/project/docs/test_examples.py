@@ -83,6 +83,7 @@ def test_operator_guide(guide: str, queue: Queue, conductor: Client) -> None:
         assert result.status == 0, (arguments, result.err)
 
 
+@pytest.mark.integration
 def test_worker_guide(queue: Queue, conductor: Client) -> None:
     page = "docs/how-to/workers.md"
     Path("images.py").write_text(find_blocks(page, "python")[0])

@@ -97,6 +97,7 @@ def primes(below: int) -> list[int]:
     return [number for number in range(below) if sieve[number]]
 
 
+@pytest.mark.integration
 def test_in_batches_completes_every_job(shampoo: Shampoo, terminals: Terminals) -> None:
     (command,) = re.findall(r"^python -m examples\.in_batches.*$", README.read_text("utf-8"), re.MULTILINE)
     assert terminals.run(command.replace("10000", "1010")) == (0, ["1,010 jobs completed"])
@@ -104,6 +105,7 @@ def test_in_batches_completes_every_job(shampoo: Shampoo, terminals: Terminals) 
     assert (first.state, first.attempts, first.result_ref) == ("completed", 1, f"{crc32(b'number 0'):08x}")
 
 
+@pytest.mark.integration
 def test_count_primes_matches_a_sieve(shampoo: Shampoo, terminals: Terminals) -> None:
     worker, producer = commands("count_primes.py")
     code, lines = run_with_worker(terminals, worker, producer.replace("500000", "60000"))

@@ -98,6 +98,7 @@ def test_piped_requests_all_get_responses_and_prints_go_to_stderr(queue: Queue) 
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)])
+@pytest.mark.integration
 def test_signal_exits_during_a_call(queue: Queue, number: int) -> None:
     with start(queue) as process:
         process.stdin.write(HANDSHAKE)
@@ -110,6 +111,7 @@ def test_signal_exits_during_a_call(queue: Queue, number: int) -> None:
         assert process.communicate() == (b"", b"")
 
 
+@pytest.mark.integration
 def test_closed_stdout_exits_quietly(queue: Queue) -> None:
     with start(queue, "--holder", "agent 4") as process:
         process.stdin.write(HANDSHAKE)

@@ -27,6 +27,7 @@ def test_random_workload_matches_the_model(queue: Queue, project_count: int, see
 
 
 @pytest.mark.parametrize("kind", [None, "build"])
+@pytest.mark.integration
 def test_one_rotation_serves_every_project(queue: Queue, kind: str | None) -> None:
     harness = Workload(queue, len(PROJECTS)).harness
     for project in PROJECTS:

@@ -16,6 +16,8 @@ from itertools import zip_longest
 from math import inf
 from typing import Any
 
+import pytest
+
 from shampoo_queue import Shampoo
 from shampoo_queue.admin.checks.replay import replay
 from tests.support.queue import Queue
@@ -113,6 +115,7 @@ def assert_linearizable(model: Model, calls: list[Call], events: list[Any]) -> N
     assert not unexplained
 
 
+@pytest.mark.integration
 def test_concurrent_calls_are_linearizable(queue: Queue) -> None:
     model, recorder = Model(0), Recorder(queue.shampoo)
     for client_id, grants in GRANTS.items():

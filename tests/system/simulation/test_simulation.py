@@ -120,6 +120,7 @@ def test_seeds_reach_waiting_jobs_and_each_fate_of_two_calls(engine: Engine, scr
     assert not missing
 
 
+@pytest.mark.integration
 def test_seed_replays_exactly(engine: Engine, scripts: Path, capsys: pytest.CaptureFixture[str]) -> None:
     report = run_seed(engine.url, scripts, 10)
     assert main(["--first", "10", "--seeds", "1", "--trace"]) == 0  # in another process, on another server

@@ -128,6 +128,7 @@ def test_each_profile_is_given_once(queue: Queue, count: int) -> None:
         Worker().run([queue.shampoo] * count)
 
 
+@pytest.mark.integration
 def test_follow_up_jobs_stay_in_the_profile_of_their_job(both: tuple[Harness, Harness]) -> None:
     for each in both:
         for kind in ("in_thread", "in_task", "in_process", "with_own_connection"):
