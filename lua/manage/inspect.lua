@@ -1,4 +1,4 @@
--- Runs reads and checks (see checks.lua) on one snapshot, for doctor and verify. Operators only.
+-- Runs reads and checks (see checks.lua) on one snapshot, for doctor. Operators only.
 -- Flags:     no-writes
 -- Arguments: per request, a JSON array: a check and its arguments, or a read, a key without the prefix and arguments
 -- Reply:     per request: the findings or the value, or -1 if a key has the wrong type

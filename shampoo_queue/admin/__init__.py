@@ -1,6 +1,6 @@
-"""Full scans of a profile: consistency checks, repair and export.
+"""Maintenance: consistency checks, repair, export, schema upgrades and the function libraries in Redis.
 
-Every function is synchronous, works in bounded steps, and is safe to run on a live queue.
+The functions exported here are synchronous, work in bounded steps, and are safe to run on a live queue.
 """
 
 from shampoo_queue.admin.checks.scan_state import CODES, Finding, ScanState

@@ -1,6 +1,7 @@
 """The `shampoo` command line: parse options, call the library, print the result.
 
-`app` maps each command to its module. `base`, `options`, `output`, `render` and `streams` are shared.
+`root` maps each command to its module in `subcommands`, and `hosting` runs a worker as a service.
+The other modules are shared by the commands.
 """
 
 import os

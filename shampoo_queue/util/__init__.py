@@ -1,1 +1,1 @@
-"""Small helpers that know nothing about the queue."""
+"""Small helpers that several packages share."""

@@ -1,4 +1,4 @@
-"""The scanner behind ``doctor`` and ``verify``: it pages through keys, runs checks in batches and collects findings."""
+"""The scanner behind ``doctor``: it pages through keys, runs checks in batches and collects findings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``doctor`` and ``verify`` as sequences of scan stages."""
+"""``doctor`` as a sequence of scan stages."""
 
 from __future__ import annotations
 
