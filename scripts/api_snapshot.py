@@ -25,6 +25,7 @@ STABLE_MODULES = (
     "shampoo_queue.client",
     "shampoo_queue.contract",
     "shampoo_queue.contract.errors",
+    "shampoo_queue.django",
     "shampoo_queue.pump",
     "shampoo_queue.worker",
 )
@@ -32,8 +33,8 @@ HEADER = "# The stable Python API. After a deliberate change, run `make generate
 
 _SOURCE = Path(shampoo_queue.__file__).parent
 _SPECIAL_METHODS = ("__init__", "__call__", "__bool__", "__enter__", "__aenter__")
-# Callers only pass these on, so their contents may change.
-_OPAQUE_CLASSES = ("Delivery", "DeliveryResult", "ScanState")
+# Callers only pass these on or name them in settings, so their contents may change.
+_OPAQUE_CLASSES = ("Delivery", "DeliveryResult", "ScanState", "ShampooBackend")
 # Only the package calls the constructors of these.
 _NOT_CONSTRUCTED = re.compile("(Async)?(Client|Ops|Registry|Shampoo)|InlineWorker|JobFunction")
 _LOW_LEVEL_MEMBERS = ("build_job", "details", "execute", "from_claim", "model_config", "transport")
