@@ -234,11 +234,12 @@ class Harness:
         model = self.model
         model.settle_dependents()
         events_after = len(model.events)
-        if events_after > events_before:
-            self._compare_events(events_before)
+        # The step comes first, because `expire` may already have failed the dependents of the jobs that it deleted.
         if events_after // EVENTS_PER_STEP > events_before // EVENTS_PER_STEP:
             model.coverage["call deletes jobs"] += bool(self._prune_model())
             self._settle(events_after)
+        if events_after > events_before:
+            self._compare_events(events_before)
 
     def _prune_model(self) -> int:
         """Follow a step that the queue has run, and return how many jobs it must have deleted."""
