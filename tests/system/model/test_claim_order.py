@@ -11,6 +11,9 @@ from tests.support.queue import Queue
 from tests.system.model.harness import Harness
 from tests.system.model.workload import PROJECTS, Workload
 
+RARE_EVENTS = {"job.reclaimed", "job.deferred", "job.requeued"}
+MAX_ROUNDS, STEPS_PER_ROUND = 5, 600
+
 
 @pytest.mark.parametrize(
     "project_count", [1, *(pytest.param(count, marks=pytest.mark.integration) for count in (3, 20))]
@@ -18,11 +21,17 @@ from tests.system.model.workload import PROJECTS, Workload
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5))])
 def test_random_workload_matches_the_model(queue: Queue, project_count: int, seed: int) -> None:
     workload = Workload(queue, project_count, seed)
-    for _ in range(600):
-        workload.step()
-    workload.harness.compare_state()
-    events = Counter(event["event"] for event in workload.model.events)
-    assert events["job.claimed"] > 50 and events["job.reclaimed"] and events["job.deferred"] and events["job.requeued"]
+    # Some seeds need a second round to reach a rare event.
+    for _ in range(MAX_ROUNDS):
+        for _ in range(STEPS_PER_ROUND):
+            workload.step()
+        workload.harness.compare_state()
+        events = Counter(event["event"] for event in workload.model.events)
+        missing = RARE_EVENTS - events.keys()
+        if not missing:
+            break
+    assert not missing
+    assert events["job.claimed"] > 50
     assert workload.model.coverage["call deletes jobs"] >= 3
 
 
