@@ -89,6 +89,7 @@ def test_rejected_decoration_registers_nothing(app: App, settings: Any, message:
     assert app.job(cron="* * * * *")(break_down).kind == "break_down"
 
 
+@pytest.mark.extras
 def test_options_in_seconds_take_a_timedelta() -> None:
     minute = timedelta(minutes=1)
     app = App(defaults={"time_limit": minute, "ttl_seconds": 9 * minute}, unknown_argument_seconds=minute)
