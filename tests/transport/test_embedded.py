@@ -341,7 +341,8 @@ def test_fork_during_startup_inherits_neither_lock_nor_pipe(folder: Path) -> Non
 def test_ctrl_c_does_not_reach_the_server(folder: Path, server: EmbeddedServer, peer: Callable[..., Peer]) -> None:
     starter = peer(start_new_session=True)
     starter.evaluate("server.ensure()")
-    starter.evaluate("signal.signal(signal.SIGINT, lambda *_: print('interrupted', flush=True)) and None")
+    # Not `print`, which raises if the signal arrives while the reply to this line is being flushed.
+    starter.evaluate(r"signal.signal(signal.SIGINT, lambda *_: os.write(1, b'interrupted\n')) and None")
     os.killpg(starter.process.pid, signal.SIGINT)
     assert starter.receive() == "interrupted"
     server.ensure()
