@@ -102,6 +102,9 @@ nav:
       - how-to/other-languages.md
   - Operate:
       - how-to/deploy.md
+      - how-to/proxy.md
+      - how-to/acls.md
+      - how-to/backup.md
       - how-to/upgrade.md
       - how-to/run-workers.md
       - how-to/remote-workers.md

@@ -22,7 +22,7 @@ from tests.support.queue import Queue
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
 UPSTREAM = "http://127.0.0.1:8080"
-GUIDE = (Path(__file__).parents[2] / "deploy" / "README.md").read_text("utf-8")
+GUIDE = (Path(__file__).parents[2] / "docs" / "how-to" / "proxy.md").read_text("utf-8")
 
 
 class Setup(NamedTuple):

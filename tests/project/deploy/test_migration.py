@@ -1,4 +1,4 @@
-"""Moving data by replication and by slot migration, as the deployment guide describes."""
+"""Moving data by replication and by slot migration, as the guide to backups describes."""
 
 from __future__ import annotations
 

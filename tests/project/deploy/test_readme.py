@@ -14,6 +14,7 @@ from redis.exceptions import AuthenticationError
 from redis.retry import Retry
 
 from tests.project.deploy.helpers import DEPLOY, ROOT, parse_command, read_shell_blocks, run
+from tests.project.docs.pages import find_blocks
 from tests.support.servers import Server, valkey
 
 README = (DEPLOY / "README.md").read_text("utf-8")
@@ -53,10 +54,11 @@ def test_shell_examples_are_valid_bash() -> None:
 
 @pytest.mark.integration
 def test_acl_example_creates_users_and_disables_anonymous_access(tmp_path: Path) -> None:
+    (example,) = find_blocks("docs/how-to/acls.md", "sh")
     (tmp_path / "deploy").symlink_to(DEPLOY)
     (tmp_path / "users.acl").touch()
     with Server(valkey(), tmp_path, "--aclfile", str(tmp_path / "users.acl")) as server:
-        run("bash", "-euc", next(block for block in read_shell_blocks() if "users.acl" in block), cwd=tmp_path)
+        run("bash", "-euc", example, cwd=tmp_path)
         server.call("ACL", "LOAD")
         for role in ("client", "read", "server", "operator"):
             password = (tmp_path / f"{role}.password").read_text("utf-8").strip()
