@@ -1,6 +1,6 @@
 """Shared helpers for the query, retention and claim tests."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import count
 from typing import Any, NamedTuple, TypeVar
 
@@ -80,14 +80,27 @@ def worker_claim(
     count: int = 1,
     *,
     full: Sequence[str] = (),
+    free: Mapping[str, int] | None = None,
+    ahead: Mapping[str, int] | None = None,
     outcomes: Sequence[JobOutcome] = (),
     waiter: str | None = None,
     cursor: str = "",
     **fields: Any,
 ) -> WorkerReply:
-    """Make a worker's call. It has no free slot for the kinds in `full`, and `fields` are those of `ClaimSpec`."""
+    """Make a worker's call.
+
+    Args:
+        full: The kinds that have no free slot.
+        free: Instead of `full`, the free slots of each kind. A kind that is left out has none.
+        ahead: How many jobs of each kind to claim beyond its slots.
+        fields: Other fields of `ClaimSpec`.
+    """
     if full:
-        fields["free"] = tuple(0 if kind in full else count for kind in kinds)
+        free = {kind: count for kind in kinds if kind not in full}
+    if free is not None:
+        fields["free"] = tuple(free.get(kind, 0) for kind in kinds)
+    if ahead is not None:
+        fields["ahead"] = tuple(ahead.get(kind, 0) for kind in kinds)
     fields.setdefault("lease_seconds", (300,) * len(kinds))
     spec = ClaimSpec(count, tuple(kinds), **fields)
     return WorkerReply(*client.execute(batches.worker_finish_and_claim(client.caller, outcomes, spec, waiter, cursor)))

@@ -127,8 +127,8 @@ def test_running_job_outlasts_its_deadline(client: Client, clock: Clock) -> None
 def test_late_deferral_fails_the_job_unless_it_has_started(
     queue: Queue, client: Client, clock: Clock, options: dict[str, Any]
 ) -> None:
-    unstarted, started = (enqueue(client, kind, **options) for kind in "kl")
-    claims = [client.job_claim(kind=kind) for kind in "kl"]
+    unstarted, started = (enqueue(client, kind, **options) for kind in ("email", "render"))
+    claims = [client.job_claim(kind=kind) for kind in ("email", "render")]
     clock.advance(10)
     (error,) = client.finish_many([JobOutcome(claims[1], "released", started=True)])
     assert "only a deferred job" in str(error)

@@ -24,7 +24,7 @@ def enqueue(client: Client, count: int = 1, kind: str = "email", **options: Any)
 
 def claim_ahead(client: Client, slots: int = 0, ahead: int = 10) -> WorkerReply:
     """Claim jobs of the kind `email`."""
-    return worker_claim(client, ["email"], slots, free=(slots,), ahead=(ahead,))
+    return worker_claim(client, ["email"], slots, free={"email": slots}, ahead={"email": ahead})
 
 
 @pytest.mark.parametrize(("slots", "ahead", "claimed"), [(2, 3, 5), (0, 3, 3), (2, 0, 2), (8, 200, 100), (100, 9, 100)])
@@ -37,7 +37,7 @@ def test_each_kind_has_its_own_allowance(client: Client) -> None:
     kinds = ["email", "render", "sync"]
     for kind in kinds:
         enqueue(client, 9, kind)
-    reply = worker_claim(client, kinds, 0, free=(0, 0, 0), ahead=(2, 0, 5))
+    reply = worker_claim(client, kinds, 0, full=kinds, ahead={"email": 2, "sync": 5})
     assert sorted(reply.kinds) == ["email"] * 2 + ["sync"] * 5
 
 
@@ -112,7 +112,7 @@ def test_other_projects_do_not_pass_a_job_that_may_not_wait(client: Client, opti
 def test_slow_kind_is_passed_only_if_its_own_slots_are_full(client: Client, own_slots: int, claimed: int) -> None:
     enqueue(client, kind="slow")
     enqueue(client, 3)
-    reply = worker_claim(client, ["email", "slow"], 0, free=(0, own_slots), ahead=(10, 0))
+    reply = worker_claim(client, ["email", "slow"], 0, free={"slow": own_slots}, ahead={"email": 10})
     assert reply.kinds == ["email"] * claimed
 
 
@@ -123,7 +123,8 @@ def test_urgent_kind_is_not_passed_when_enough_of_its_jobs_wait(
 ) -> None:
     enqueue(client, 9)
     enqueue(client, 9, "urgent", priority=1)
-    reply = worker_claim(client, ["email", "urgent"], 0, free=(4, urgent_slots), ahead=(9, allowed))
+    free = {"email": 4, "urgent": urgent_slots}
+    reply = worker_claim(client, ["email", "urgent"], 0, free=free, ahead={"email": 9, "urgent": allowed})
     assert reply.kinds == ["urgent"] * allowed
 
 
@@ -140,7 +141,8 @@ def test_project_gets_about_twice_as_much_at_most_as_one_that_stops_the_claim(
 
 def test_worker_with_a_slot_left_for_another_kind_still_becomes_idle(client: Client) -> None:
     enqueue(client, 9)
-    reply = worker_claim(client, ["email", "render"], 3, free=(1, 2), ahead=(4, 4), waiter="w")
+    free = {"email": 1, "render": 2}
+    reply = worker_claim(client, ["email", "render"], 3, free=free, ahead={"email": 4, "render": 4}, waiter="w")
     assert (reply.kinds, reply.cursor, reply.poll_seconds) == (["email"] * 5, None, 8.0)
 
 

@@ -104,9 +104,9 @@ def test_lowering_a_limit_keeps_running_jobs(queue: Queue, clock: Clock) -> None
 
 
 def test_new_limit_counts_existing_leases_on_every_page_of_queues(queue: Queue, clock: Clock) -> None:
-    conductor = queue.principal("c", "a", "m", "z", conductor=True)
-    conductor.create_many({"kind": f"other-{n}", "project": "m"} for n in range(510))
-    conductor.create_many({"kind": "k", "project": project} for project in "azazaz")
+    conductor = queue.principal("c", "acme", "middle", "zenith", conductor=True)
+    conductor.create_many({"kind": f"other-{n}", "project": "middle"} for n in range(510))
+    conductor.create_many({"kind": "k", "project": project} for project in ["acme", "zenith"] * 3)
     running = conductor.claim_many(2, kind="k")  # one on the first page of 500 queues, and one on the second
     queue.shampoo.ops.limit_kind("k", 2)
     assert not conductor.job_claim(kind="k")

@@ -18,8 +18,8 @@ from tests.support.queue import Clock, Queue
 @pytest.fixture
 def client(queue: Queue, clock: Clock) -> Client:
     """A client with 20 jobs of kind "k" in two projects, limited to three claims in two seconds."""
-    client = queue.principal("c", "p", "q", conductor=True)
-    client.create_many({"kind": "k", "project": project} for project in "pq" * 10)
+    client = queue.principal("c", "acme", "globex", conductor=True)
+    client.create_many({"kind": "k", "project": project} for project in ["acme", "globex"] * 10)
     queue.shampoo.ops.rate_limit_kind("k", "3/2s")
     return client
 
@@ -38,9 +38,9 @@ def test_blocked_kinds_hide_no_other_kind(queue: Queue, client: Client) -> None:
     for n in range(49):
         queue.shampoo.ops.rate_limit_kind(f"slow{n}", "1/h")
         queue.shampoo.ops.pause("kind", f"paused{n}")
-        client.create_many({"kind": f"{name}{n}", "project": "p"} for name in ("slow", "slow", "paused"))
+        client.create_many({"kind": f"{name}{n}", "project": "acme"} for name in ("slow", "slow", "paused"))
     assert len(client.claim_many(100)) == 3 + 49
-    client.enqueue(kind="free", project="p")
+    client.enqueue(kind="free", project="acme")
     assert client.job_claim().kind == "free"
     with pytest.raises(LimitReached):
         queue.shampoo.ops.rate_limit_kind("free", "1/h")
@@ -68,7 +68,7 @@ def test_waiters_sleep_until_the_rate_allows_a_claim(queue: Queue, client: Clien
     clock.advance(0.5)
     client.claim_many(10)
     assert (waiters.wait("c", "a", "k"), waiters.wait("c", "b")) == ("1500", "2500")
-    client.enqueue(kind="k", project="p")
+    client.enqueue(kind="k", project="acme")
     assert (waiters.notifications("a"), waiters.notifications("b")) == (0, 0)
     clock.advance(1.5)
     waiters.wait("c", "bystander", "other")
@@ -96,9 +96,9 @@ def test_new_rate_counts_earlier_claims(queue: Queue, client: Client, clock: Clo
 
 
 def test_explain_reveals_only_the_times_of_visible_claims(queue: Queue, client: Client, clock: Clock) -> None:
-    insider, outsider = queue.principal("insider", "p"), queue.principal("outsider", "q")
+    insider, outsider = queue.principal("insider", "acme"), queue.principal("outsider", "globex")
     insider.claim_many(10)
-    for caller, project, until in ((insider, "p", format_timestamp(clock.now + 2000)), (outsider, "q", "")):
+    for caller, project, until in ((insider, "acme", format_timestamp(clock.now + 2000)), (outsider, "globex", "")):
         job = caller.execute(explain_job(caller.caller, client.enqueue(kind="k", project=project).job_id))
         claim = caller.execute(explain_claim(queue.shampoo.operator, caller.principal))
         assert (job.reason, job.until) == (claim.reason, claim.until) == ("rate_limited", until)
@@ -112,7 +112,7 @@ def test_doctor_restores_a_lost_rate(queue: Queue, client: Client) -> None:
 
 
 def test_burst_worker_waits_for_the_rate(queue: Queue) -> None:
-    queue.create(queue.principal("c", "p", conductor=True), 3, project="p")
+    queue.create(queue.principal("c", "acme", conductor=True), 3, project="acme")
     queue.shampoo.ops.rate_limit_kind("k", "2/s")
     worker = Worker()
     worker.handles("k")(lambda job: None)

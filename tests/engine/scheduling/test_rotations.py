@@ -69,17 +69,17 @@ def test_listed_projects_narrow_the_grants_but_do_not_widen_them(queue: Queue, c
     assert worker_claim(worker, kinds, 9, projects=("p1", "p2")).projects == ["p1"]
 
 
-@pytest.mark.parametrize("other_free", [(0, 1, 1), (0, 1, 0), (1, 1, 0)], ids=str)
+@pytest.mark.parametrize("other_full", [["email"], ["email", "sync"], ["sync"]], ids="+".join)
 @pytest.mark.parametrize("project_count", [2, 3, 4])
 def test_claims_with_other_free_kinds_starve_no_project(
-    client: Client, project_count: int, other_free: tuple[int, ...]
+    client: Client, project_count: int, other_full: list[str]
 ) -> None:
     projects = PROJECTS[:project_count]
     client.create_many({"kind": kind, "project": project} for project in projects for kind in KINDS * 20)
     served = set()
     for _ in range(3 * project_count):
-        for free in ((1, 0, 1), other_free):
-            (claim,) = worker_claim(client, KINDS, free=free).claims
+        for full in (["render"], other_full):
+            (claim,) = worker_claim(client, KINDS, full=full).claims
             served.add((claim.meta.project, claim.kind))
     assert served == {(project, kind) for project in projects for kind in KINDS}
 
@@ -90,7 +90,7 @@ def test_claims_with_other_free_kinds_starve_no_kind(client: Client, project_cou
     client.create_many({"kind": kind, "project": project} for project in projects for kind in KINDS * 20)
     served = set()
     for _ in range(4 * project_count):
-        for free in ((1, 1, 1), (1, 0, 0)):
+        for free in ({"email": 1, "render": 1, "sync": 1}, {"email": 1}):
             (claim,) = worker_claim(client, KINDS, free=free).claims
             served.add((claim.meta.project, claim.kind))
     assert served == {(project, kind) for project in projects for kind in KINDS}
@@ -181,8 +181,12 @@ def test_claims_of_any_kind_take_turns_at_a_limit_beside_other_work(queue: Queue
 @pytest.mark.parametrize(
     ("count", "slots", "expected"),
     [
-        (20, {"free": (1, 0, 3)}, {"email": 1, "sync": 3}),
-        (20, {"free": (1, 9, 2), "pooled": 2, "pool_free": 4}, {"email": 1, "render": 3, "sync": 2}),
+        (20, {"free": {"email": 1, "sync": 3}}, {"email": 1, "sync": 3}),
+        (
+            20,
+            {"free": {"email": 1, "render": 9, "sync": 2}, "pooled": 2, "pool_free": 4},
+            {"email": 1, "render": 3, "sync": 2},
+        ),
         (2, {"pooled": 2, "pool_free": 0}, {"sync": 2}),
     ],
     ids=["kinds", "pool", "total"],

@@ -432,26 +432,26 @@ def test_resuming_a_caller_makes_its_waiter_poll(
     assert waiters.notifications("idle", b"poll") == 1
 
 
-@pytest.mark.parametrize("slots", [{"free": (0, 1)}, {"pooled": 1, "pool_free": 0}], ids=["kind", "pool"])
+@pytest.mark.parametrize("slots", [{"full": ["email"]}, {"pooled": 1, "pool_free": 0}], ids=["kind", "pool"])
 def test_waiter_is_not_woken_for_a_kind_that_it_is_full_of(
     queue: Queue, conductor: Client, worker: Client, waiters: Waiters, slots: dict[str, Any]
 ) -> None:
-    worker_claim(worker, ["a", "b"], waiter="one", **slots)
-    queue.create(conductor, kind="a", project=PROJECT)
+    worker_claim(worker, ["email", "render"], waiter="one", **slots)
+    queue.create(conductor, kind="email", project=PROJECT)
     assert waiters.notifications("one") == 0
-    queue.create(conductor, kind="b", project=PROJECT)
+    queue.create(conductor, kind="render", project=PROJECT)
     assert waiters.notifications("one") == 1
 
 
 def test_claim_that_leaves_room_registers_for_the_rest(
     queue: Queue, conductor: Client, worker: Client, waiters: Waiters
 ) -> None:
-    queue.create(conductor, 2, kind="a", project=PROJECT)
-    reply = worker_claim(worker, ["a", "b"], 2, free=(1, 1), waiter="one")
-    assert (reply.kinds, reply.poll_seconds) == (["a"], POLL_MS / 1000)
-    queue.create(conductor, kind="a", project=PROJECT)
+    queue.create(conductor, 2, kind="email", project=PROJECT)
+    reply = worker_claim(worker, ["email", "render"], 2, free={"email": 1, "render": 1}, waiter="one")
+    assert (reply.kinds, reply.poll_seconds) == (["email"], POLL_MS / 1000)
+    queue.create(conductor, kind="email", project=PROJECT)
     assert waiters.notifications("one") == 0
-    queue.create(conductor, kind="b", project=PROJECT)
+    queue.create(conductor, kind="render", project=PROJECT)
     assert waiters.notifications("one") == 1
 
 
@@ -551,7 +551,8 @@ def test_temporary_keys_stay_bounded_when_waiters_come_and_go(
     for n in range(150):
         worker_claim(conductor, ["k", f"new{n}"], waiter=f"subscriber{n}")
         worker_claim(conductor, ["k", "l"], waiter=f"waiter{n}")
-        worker_claim(conductor, eight_kinds, waiter=f"partial{n}", free=tuple(map(int, f"1{n % 128:07b}")))
+        slots = map(int, f"1{n % 128:07b}")  # each round leaves other kinds without a slot
+        worker_claim(conductor, eight_kinds, waiter=f"partial{n}", free=dict(zip(eight_kinds, slots, strict=True)))
         clock.advance(2)
     added = [entry for key, entry in queue.snapshot().items() if key not in before]
     assert all(ttl > 0 for _, _, ttl in added)

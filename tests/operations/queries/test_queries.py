@@ -112,13 +112,13 @@ def test_jobs_of_a_lane_are_listed_in_creation_order(queue: Queue) -> None:
     conductor, registry = clients["boss"], queue.shampoo.registry
     lane_id, hidden_lane = (conductor.lane_create(quorum_id=registry.quorum_open(project)).lane_id for project in "ab")
     created = []
-    for kind in "klklklk":
+    for kind in ["email", "render"] * 3 + ["email"]:
         created += queue.create(conductor, kind=kind, lane_id=lane_id)
-        queue.create(conductor, lane_id=hidden_lane)
-    claim = clients["a"].job_claim(kind="k")
+        queue.create(conductor, kind="email", lane_id=hidden_lane)
+    claim = clients["a"].job_claim(kind="email")
     for size in (1, 3, 7, 100):
         assert ids(all_jobs(queue, PROJECT_A, limit=size, lane_id=lane_id)) == created[::-1]
-        assert ids(all_jobs(queue, PROJECT_A, limit=size, lane_id=lane_id, kind="l")) == created[5::-2]
+        assert ids(all_jobs(queue, PROJECT_A, limit=size, lane_id=lane_id, kind="render")) == created[5::-2]
     assert ids(all_jobs(queue, PROJECT_A, lane_id=lane_id, status="claimed")) == [claim.job_id]
     assert all_jobs(queue, PROJECT_A, lane_id=hidden_lane) == []
 
