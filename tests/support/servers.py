@@ -107,6 +107,7 @@ class Server(_Managed):
     """One server; `options` are written as on its command line, e.g. "--maxmemory", "50mb"."""
 
     host = HOST  # may be overridden before start()
+    username: str | None = None  # the ACL user of client() and call()
     defaults: tuple[str, ...] = ("--save", "", "--appendonly", "no", "--repl-diskless-sync-delay", "0")
     defaults += ("--shutdown-timeout", "0", "--cluster-port", "{bus}")
     mode: tuple[str, ...] = ()
@@ -142,6 +143,7 @@ class Server(_Managed):
 
     def client(self, **kw: Any) -> Redis:
         """Return a new client; keywords go to `redis.Redis`."""
+        kw.setdefault("username", self.username)
         return Redis(**{"host": self.host, "port": self.port, "password": self.password, **kw})
 
     def call(self, *command: str | int, timeout: float = 20) -> Any:
