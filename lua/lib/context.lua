@@ -27,6 +27,8 @@
 -- events.lua
 --   caller                the `caller` field of events; a change that nobody asked for replaces it for a moment
 --   newest_event          the number of the newest event, as text
+-- memory.lua
+--   memory                the server's `maxmemory`, and how much of it is used
 -- queues.lua
 --   queues, last_queue    the queues that this call has used; retention.lua starts a new list
 --   offset, offset_changed   the part of a position that does not come from events

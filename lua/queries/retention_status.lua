@@ -13,11 +13,11 @@ local int = require('lib.codec').int
 local call = redis.call
 local floor = math.floor
 
--- Well above what accumulates between two steps: 100 events, or as many jobs of up to 64 KiB.
+-- More than what accumulates between two steps: 100 events, or as many jobs of up to 64 KiB.
 -- The history is trimmed in whole nodes, and an idle profile relies on heartbeats or `shampoo serve`.
 local SLACK_JOBS = 500
 local SLACK_EVENTS = 1000
-local SLACK_BYTES = 16 * 2 ^ 20
+local SLACK_BYTES = 8 * 2 ^ 20
 local SLACK_SECONDS = 3600
 
 local function check(overruns, setting, excess, slack)

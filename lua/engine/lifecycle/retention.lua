@@ -20,8 +20,8 @@ local Finished = require('engine.store.finished')
 local History = require('lib.history')
 local IdleWorkers = require('engine.scheduling.idle_workers')
 local Index = require('engine.lifecycle.index')
-local Limits = require('limits')
 local Logs = require('engine.store.logs')
+local Memory = require('lib.memory')
 local Metrics = require('engine.store.metrics')
 local Queues = require('engine.store.queues')
 local Records = require('engine.store.records')
@@ -76,7 +76,7 @@ function Retention.read(ctx)
     if profile[name] then
       profile[name] = NUMBER[profile[name]] or math.huge
     else
-      profile[name] = Limits[name]
+      profile[name] = Memory.default_limit(ctx, name)
     end
   end
   return profile
@@ -291,6 +291,12 @@ local function trim_history(ctx, profile)
   return call('XTRIM', ctx.history_key, 'MINID', is_exact and '=' or '~', '0-' .. int(first_kept))
 end
 
+-- A corrupt journal does not fail the step. `shampoo doctor` reports it.
+local function trim_journal(ctx)
+  local kept = Memory.default_limit(ctx, 'keep_journal')
+  try_call('XTRIM', Events.journal_key(ctx), 'MAXLEN', '~', int(kept))
+end
+
 -- Runs the work of a number of steps. Returns the jobs and events deleted, and whether more may be over the limits.
 local function run(ctx, steps)
   local profile = Retention.read(ctx)
@@ -299,6 +305,7 @@ local function run(ctx, steps)
   end
   local jobs, more_jobs = delete_jobs(ctx, profile, min(MAX_JOBS_PER_CALL, JOBS_PER_STEP * steps))
   local events = trim_history(ctx, profile)
+  trim_journal(ctx)
   Metrics.bound(ctx)
   if profile.retention_error then
     call('HDEL', ctx.profile_key, 'retention_error')

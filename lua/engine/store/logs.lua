@@ -9,6 +9,7 @@
 -- of them one append can displace.
 local Codec = require('lib.codec')
 local Limits = require('limits')
+local Memory = require('lib.memory')
 
 local call = redis.call
 local try_call = redis.pcall
@@ -133,7 +134,7 @@ end
 local function read_budget(ctx)
   local stored = call('HGET', ctx.profile_key, 'keep_log_bytes')
   if not stored then
-    return Limits.keep_log_bytes
+    return Memory.default_limit(ctx, 'keep_log_bytes')
   end
   return Codec.NUMBER[stored] or math.huge
 end

@@ -1,6 +1,7 @@
 -- The result of a completed job, in the string `result:<job ID>`. Scripts never look inside it.
 local Counters = require('engine.store.counters')
 local Limits = require('limits')
+local Memory = require('lib.memory')
 
 local MAX_MEMORY_RATIO = 1.1
 local Results = {}
@@ -10,16 +11,8 @@ function Results.key(ctx, job_id)
 end
 
 -- Jobs may finish on a full server, but large results would then grow it until the operating system kills it.
-function Results.fits(result)
-  local info = #result > Limits.error and redis.pcall('INFO', 'memory') -- an ACL may deny it
-  if type(info) ~= 'string' then
-    return true
-  end
-  local function read(field)
-    return tonumber(info:match('\n' .. field .. ':(%d+)') or 0)
-  end
-  local maximum = read('maxmemory')
-  return maximum == 0 or read('used_memory') - read('mem_not_counted_for_evict') <= maximum * MAX_MEMORY_RATIO
+function Results.fits(ctx, result)
+  return #result <= Limits.error or not Memory.is_above(ctx, MAX_MEMORY_RATIO)
 end
 
 -- Returns the job's growth; see Counters.resize.

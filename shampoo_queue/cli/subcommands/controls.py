@@ -201,6 +201,8 @@ def settings(project: str | None, assignments: tuple[str, ...]) -> None:
 
     VALUE is an integer, 'none' for no limit, or empty to restore the default. Nothing changes unless every assignment
     is valid. Quotas apply from the next call, and retention limits gradually, or at once with 'shampoo prune'.
+
+    The default counts and sizes of retention shrink in proportion if Redis has a maxmemory under 1 GiB.
     """
     changes = _parse_assignments(assignments, for_project=project is not None)
     queue = connect()

@@ -20,8 +20,9 @@ from shampoo_queue.cli.invocation import Command, Group, current
 from shampoo_queue.cli.output import emit, emit_list, is_interactive, progress
 from shampoo_queue.cli.shared_options import connect, warn_if_unused
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.manage.retention import Retention
-from shampoo_queue.operations.reports.stats import measure_history
+from shampoo_queue.operations.manage.retention import Retention, find_oversized_limits
+from shampoo_queue.operations.reports.stats import measure_history, read_info
+from shampoo_queue.storage.codec import decode_int
 from shampoo_queue.storage.keys import SCHEMA, UPGRADABLE_SCHEMAS
 
 EXPORT_CHOICES = (*PARTS, "all", "finished")
@@ -52,10 +53,24 @@ def doctor(repair: bool, dry_run: bool, history_only: bool, resume: str | None) 
     state = _scan(queue, admin.ScanState("doctor"), resume, repair=repair, show_fixes=dry_run)
     if repair and not state.found:
         queue.ops.expire()
+    _warn_of_oversized_limits(queue)
     if state.inconclusive:
         streams.log("some checks were inconclusive, because of pruning, a server restart or busy groups: run it again")
     summary = {name: getattr(state, name) for name in ("found", "repaired", "unrepairable", "inconclusive", "passes")}
     emit(summary, committed=repair, failed=bool(state.found))
+
+
+def _warn_of_oversized_limits(queue: Shampoo) -> None:
+    max_bytes = decode_int(queue.execute(read_info("memory")).get("maxmemory", ""))
+    if not max_bytes:
+        return
+    names = find_oversized_limits(queue.ops.settings(), max_bytes)
+    if names:
+        resets = " ".join(f"{name}=" for name in names)
+        streams.log(
+            f"warning: the retention limits do not fit in maxmemory ({render.format_bytes(max_bytes)}), so finished "
+            f"jobs can fill Redis: lower {', '.join(names)}, or restore the defaults with 'shampoo settings {resets}'"
+        )
 
 
 def _print_history_summary(state: admin.ScanState) -> None:

@@ -135,7 +135,7 @@ def _retention_warnings(retention: Mapping[str, Any]) -> Iterator[str]:
     if retention["keep_jobs_too_low"]:
         yield (
             f"keep_jobs covers only {retention['keep_jobs_covers_seconds']:.0f} s of traffic, so a late retry or "
-            "result may find its job deleted; raise it with 'shampoo settings' to cover a minute"
+            "result may find its job deleted; raise it with 'shampoo settings' to cover a minute, if maxmemory has room"
         )
 
 

@@ -2,16 +2,27 @@
 
 from __future__ import annotations
 
+import math
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 from shampoo_queue.operations.calls.caller import Operator
-from shampoo_queue.operations.manage.settings import Settings
+from shampoo_queue.operations.manage.settings import Settings, SettingValue
 from shampoo_queue.operations.queries.records import run_query
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.steps import Operation
 
 MIN_COVERED_SECONDS = 60  # Clients retry a call for about this long.
+# Roughly what Redis needs for each unit of a limit. A job's payload, errors and result count under the sizes.
+_BYTES_PER_UNIT = {
+    "keep_jobs": 800,
+    "keep_jobs_bytes": 1,
+    "keep_failed": 800,
+    "keep_failed_bytes": 1,
+    "keep_history": 160,
+    "keep_log_bytes": 1,
+}
 
 
 class Step(NamedTuple):
@@ -52,6 +63,19 @@ def read_retention(operator: Operator) -> Operation[RetentionStatus]:
         keep_jobs_covers_seconds=covered_seconds,
         keep_jobs_too_low=covered_seconds is not None and covered_seconds < MIN_COVERED_SECONDS,
     )
+
+
+def find_oversized_limits(settings: Mapping[str, SettingValue], max_bytes: int) -> list[str]:
+    """Return the limits that are set above their defaults, if all limits together allow more than ``max_bytes``."""
+    allowed_bytes = 0.0
+    raised = []
+    for name, bytes_per_unit in _BYTES_PER_UNIT.items():
+        setting = settings[name]
+        value = math.inf if setting.value is None else setting.value
+        allowed_bytes += value * bytes_per_unit
+        if setting.default is not None and value > setting.default:
+            raised.append(name)
+    return raised if allowed_bytes > max_bytes else []
 
 
 class Retention(Settings):

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.arguments import check_name, is_integer
 from shampoo_queue.operations.manage.controls import ProfileOperations
+from shampoo_queue.operations.queries.records import run_query
 from shampoo_queue.storage.steps import Operation
 
 
@@ -89,6 +90,8 @@ SETTINGS = {
     )
 }
 
+_RETENTION_SETTINGS = [name for name in SETTINGS if name.startswith("keep_")]
+
 PROJECT_SETTINGS: tuple[str, ...] = ("max_jobs", "max_bytes")
 """The settings that a project can override."""
 
@@ -106,13 +109,19 @@ class Settings(ProfileOperations):
     """Reads and changes a profile's settings."""
 
     def settings(self, project: str | None = None) -> Operation[dict[str, SettingValue]]:
-        """Return the profile's settings by name, or the quotas in effect for one project."""
+        """Return the profile's settings by name, or the quotas in effect for one project.
+
+        The default counts and sizes of retention are those in effect: they shrink with a ``maxmemory`` under 1 GiB.
+        """
         stored = yield from self._read_hash("profile")
-        names = tuple(SETTINGS)
         if project is not None:
             stored |= yield from self._read_hash("project", check_name("project", project, empty=True))
-            names = PROJECT_SETTINGS
-        return {name: SETTINGS[name].decode(stored.get(name)) for name in names}
+            return {name: SETTINGS[name].decode(stored.get(name)) for name in PROJECT_SETTINGS}
+        settings = dict(SETTINGS)
+        defaults = yield from run_query(self._operator, "retention_defaults", *_RETENTION_SETTINGS)
+        for name, default in zip(_RETENTION_SETTINGS, defaults, strict=True):
+            settings[name] = replace(settings[name], default=default)
+        return {name: setting.decode(stored.get(name)) for name, setting in settings.items()}
 
     def change_setting(self, name: str, value: int | None, project: str | None = None) -> Operation[bool]:
         """Change a setting, or override a quota for one project. A value of None means unlimited."""

@@ -1,0 +1,19 @@
+-- Reports the default retention limits on this server. Operators only.
+-- A client cannot work them out itself, because a server may allow it INFO and still deny that to scripts.
+-- Flags:     no-writes
+-- Arguments: the names of the limits
+-- Reply:     their defaults, in the same order
+-- Cost:      O(1)
+local Memory = require('lib.memory')
+local Script = require('entry.script')
+
+return Script.query(function(ctx, ...)
+  if not ctx.operator then
+    return nil, 'DENIED'
+  end
+  local defaults = {}
+  for n, name in ipairs({ ... }) do
+    defaults[n] = Memory.default_limit(ctx, name)
+  end
+  return defaults
+end)

@@ -1,0 +1,127 @@
+"""The default retention limits shrink with a `maxmemory` under 1 GiB."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from shampoo_queue import JobOutcome, admin
+from tests.support.cli import Cli
+from tests.support.queue import Engine, Queue
+from tests.support.retention import JobFactory, prune_jobs, set_retention, stored_job_ids
+from tests.support.servers import Server, valkey
+
+MIB = 2**20
+DEFAULTS = {
+    "keep_jobs": 100_000,
+    "keep_jobs_bytes": 256 * MIB,
+    "keep_jobs_seconds": 7 * 86_400,
+    "keep_failed": 10_000,
+    "keep_failed_bytes": 256 * MIB,
+    "keep_failed_seconds": 30 * 86_400,
+    "keep_history": 1_000_000,
+    "keep_history_seconds": 30 * 86_400,
+    "keep_log_bytes": 64 * MIB,
+}
+
+
+@pytest.fixture
+def engine(tmp_path: Path) -> Iterator[Engine]:
+    """A server with a 64th of the memory that the defaults are meant for."""
+    with Server(valkey(), tmp_path, "--maxmemory", "16mb") as server:
+        yield Engine("valkey", server.url, server.stop)
+
+
+def limits(queue: Queue) -> dict[str, int | None]:
+    return {name: setting.value for name, setting in queue.shampoo.ops.settings().items() if name in DEFAULTS}
+
+
+def test_counts_and_sizes_shrink_but_ages_do_not(queue: Queue) -> None:
+    assert limits(queue) == DEFAULTS | {
+        "keep_jobs": 1_563,
+        "keep_jobs_bytes": 4 * MIB,
+        "keep_failed": 157,
+        "keep_failed_bytes": 4 * MIB,
+        "keep_history": 15_625,
+        "keep_log_bytes": MIB,
+    }
+
+
+@pytest.mark.parametrize("command", ["CONFIG SET maxmemory 0", "CONFIG SET maxmemory 4gb", "ACL SETUSER default -info"])
+def test_defaults_stay_if_maxmemory_is_unset_large_or_hidden(queue: Queue, command: str) -> None:
+    queue.command(*command.split())
+    assert limits(queue) == DEFAULTS
+
+
+def test_only_a_default_limit_shrinks(queue: Queue) -> None:
+    set_retention(queue, keep_failed=10_000)
+    JobFactory(queue).finish(200, "failed")
+    prune_jobs(queue)
+    setting = queue.shampoo.ops.settings()["keep_failed"]
+    assert (len(stored_job_ids(queue)), setting.value, setting.default) == (200, 10_000, 157)
+    queue.shampoo.ops.reset_setting("keep_failed")
+    prune_jobs(queue)
+    assert len(stored_job_ids(queue)) == 157
+
+
+def test_finished_jobs_do_not_fill_the_server(unaudited: Queue) -> None:
+    jobs = JobFactory(unaudited)
+    for _ in range(30):
+        jobs.finish(10, "completed", "x" * 40_000)
+        jobs.finish(10, "failed", "x" * 40_000)
+    prune_jobs(unaudited)
+    assert len(stored_job_ids(unaudited)) == 2 * (4 * MIB // 40_000)
+    assert admin.doctor(unaudited.shampoo) == []
+
+
+def test_logs_shrink(queue: Queue) -> None:
+    jobs = JobFactory(queue)
+    job_ids = jobs.create(70)
+    for claim in jobs.worker.claim_many(70):
+        jobs.worker.append_log(claim, 0, "x" * 16_384)
+    has_log = [bool(jobs.worker.job_log(job_id=job_id).entries) for job_id in job_ids]
+    assert sum(has_log) == 64
+
+
+def test_events_that_outlast_the_history_shrink(unaudited: Queue) -> None:
+    for count in range(2_000):
+        set_retention(unaudited, max_jobs=count)
+    assert 1_563 <= unaudited.command("XLEN", unaudited.key("journal")) < 1_800
+    assert admin.doctor(unaudited.shampoo) == []
+
+
+def test_status_reports_the_excess_over_the_limits_in_effect(unaudited: Queue) -> None:
+    unaudited.command("CONFIG", "SET", "maxmemory", 0)
+    jobs = JobFactory(unaudited)
+    jobs.create(13, "x" * MIB)
+    while claims := jobs.worker.claim_many(13):
+        jobs.worker.finish_many(JobOutcome(claim, "completed") for claim in claims)
+    unaudited.command("CONFIG", "SET", "maxmemory", "16mb")
+    assert Cli(unaudited).run("status").json["retention"]["over_limits"] == {"keep_jobs_bytes": 9 * MIB}
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_too_large"),
+    [
+        ({}, False),
+        ({"keep_jobs": 2_000, "keep_jobs_seconds": None}, False),
+        ({"keep_jobs_bytes": 8 * MIB, "keep_failed_bytes": 0}, False),
+        ({"keep_jobs_bytes": 8 * MIB}, True),
+        ({"keep_jobs": 100_000}, True),
+        ({"keep_history": None}, True),
+        ({"keep_log_bytes": 64 * MIB}, True),
+    ],
+    ids=str,
+)
+def test_doctor_warns_of_limits_that_do_not_fit(
+    queue: Queue, settings: dict[str, int | None], is_too_large: bool
+) -> None:
+    set_retention(queue, **settings)
+    result = Cli(queue).run("doctor")
+    assert result.status == 0
+    assert ("do not fit" in result.err) == is_too_large
+    if is_too_large:
+        (name,) = settings
+        assert f"'shampoo settings {name}='" in result.err
+        queue.command("CONFIG", "SET", "maxmemory", 0)
+        assert "do not fit" not in Cli(queue).run("doctor").err
