@@ -267,6 +267,8 @@ class AttemptError:
 class FailedAttempt(AttemptError):
     """A stored error.
 
+    A note in square brackets replaces ``detail`` if the job has a newer traceback, or if Redis was over 75% full.
+
     Attributes:
         attempt: The attempt's number, which starts from 1 again after an operator's retry.
         at: When the error was stored, by the server's clock.

@@ -162,6 +162,7 @@ def encode_error(error: object, *, deferred: bool = False) -> str:
     """Return an error as JSON of bounded size. A value of the wrong type never prevents recording the outcome."""
     if not isinstance(error, AttemptError):
         error = AttemptError(type(error).__name__, str(error))
+    # failures.lua relies on the detail being the last string.
     texts = {name: _shorten(getattr(error, name), limit(f"error_{name}")) for name in ("type", "message", "detail")}
     numbers = {"status": error.status, "duration_ms": error.duration_ms}
     valid = {name: round(value) for name, value in numbers.items() if is_number(value) and abs(value) < 2**53}

@@ -1,11 +1,11 @@
-"""The default retention limits shrink with a `maxmemory` under 1 GiB."""
+"""The default retention limits shrink with a `maxmemory` under 1 GiB, and errors shrink as it is used up."""
 
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from shampoo_queue import JobOutcome, admin
+from shampoo_queue import AttemptError, JobOutcome, admin
 from tests.support.cli import Cli
 from tests.support.queue import Engine, Queue
 from tests.support.retention import JobFactory, prune_jobs, set_retention, stored_job_ids
@@ -125,3 +125,22 @@ def test_doctor_warns_of_limits_that_do_not_fit(
         assert f"'shampoo settings {name}='" in result.err
         queue.command("CONFIG", "SET", "maxmemory", 0)
         assert "do not fit" not in Cli(queue).run("doctor").err
+
+
+@pytest.mark.parametrize("detail", ["frame\n" * 700, "<p>Bad gateway</p>" * 40], ids=["traceback", "response"])
+def test_details_are_not_stored_while_three_quarters_are_used(queue: Queue, detail: str) -> None:
+    jobs = JobFactory(queue)
+    (job_id,) = jobs.create()
+
+    def fail_once(detail: str) -> str:
+        jobs.worker.release(jobs.worker.job_claim(), error=AttemptError("HTTPError", "bad gateway", detail, 502))
+        error = jobs.worker.job(job_id).errors[-1]
+        assert (error.type, error.message, error.status) == ("HTTPError", "bad gateway", 502)
+        return error.detail
+
+    queue.command("SETRANGE", "filler", 11 * MIB, "x")
+    assert "Redis was over 75% full" in fail_once(detail)
+    assert fail_once("try later") == "try later"
+    queue.command("CONFIG", "SET", "maxmemory", "24mb")
+    assert fail_once(detail) == detail
+    assert "Redis was over 75% full" in jobs.worker.job(job_id).errors[0].detail

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from dataclasses import asdict, astuple, replace
 from datetime import UTC, datetime
 from typing import Any
 
@@ -16,6 +16,10 @@ from tests.support.queue import Clock, Queue
 from tests.support.retention import prune_jobs
 
 ERROR = AttemptError("HTTPError", "bad gateway", "<p>\nüber\x00</p>", 502, 31)
+TRACEBACK = (
+    'Traceback (most recent call last):\n  File "/srv/jobs.py", line 3\n    send({"detail":"é"}, "\\")\nOSError\n'
+)
+REMOVED = "[removed: a job keeps only its newest traceback or long output]"
 
 
 @pytest.fixture
@@ -53,6 +57,17 @@ def test_only_the_latest_errors_are_kept(queue: Queue, client: Client, job_id: s
     client.complete(client.job_claim())
     assert [len(error.message) for error in client.job(job_id).errors] == [5, 4, 3, 2, 1]
     assert queue.command("LLEN", queue.key("errors", job_id)) == 5
+    assert admin.doctor(queue.shampoo) == []
+
+
+@pytest.mark.parametrize("engine", ["embedded", "memory"], indirect=True)
+@pytest.mark.parametrize("detail", [TRACEBACK, 'output",' * 500], ids=["traceback", "output"])
+def test_only_the_newest_traceback_is_kept(queue: Queue, client: Client, job_id: str, detail: str) -> None:
+    full = AttemptError("OSError", 'it said {"detail":"no"}', detail, 2**53 - 1, 31)
+    for error in (full, ERROR, full, ERROR):
+        client.release(client.job_claim(), error=error)
+    stored = [AttemptError(*astuple(error)[:5]) for error in client.job(job_id).errors]
+    assert stored == [replace(full, detail=REMOVED), ERROR, full, ERROR]
     assert admin.doctor(queue.shampoo) == []
 
 
