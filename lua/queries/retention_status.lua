@@ -13,7 +13,7 @@ local int = require('lib.codec').int
 local call = redis.call
 local floor = math.floor
 
--- More than what accumulates between two steps: 100 events, or as many jobs of up to 64 KiB.
+-- More than what accumulates between two steps: 100 events, or as many jobs that are too small to ask for one.
 -- The history is trimmed in whole nodes, and an idle profile relies on heartbeats or `shampoo serve`.
 local SLACK_JOBS = 500
 local SLACK_EVENTS = 1000

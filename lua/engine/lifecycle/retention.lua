@@ -1,7 +1,7 @@
 -- Applies the retention limits in bounded steps, so that no other process has to keep up with the writers.
 --
--- A step is due for every hundredth event, for every 64 KiB of a large finished job, and for a worker's heartbeat. It
--- can delete more than any of those can add. script.lua runs the steps after the call's own writes.
+-- A step is due for every hundredth event, for a worker's heartbeat, and for a finished job of 8 KiB or more (one per
+-- 64 KiB). script.lua runs the steps after the call's own writes.
 --
 -- The oldest jobs go first, except that failed jobs that never ran go before all other failed jobs. With `keep_failed`
 -- at 10,000, a parent that fails 10,500 dependents stays, and the first 501 of those are deleted.

@@ -15,6 +15,8 @@ local Queues = require('engine.store.queues')
 local call = redis.call
 local try_call = redis.pcall
 local int = Codec.int
+-- A large job asks for retention steps of its own, because hundreds of small ones may have to go to make room for it.
+local LARGE_JOB_BYTES = 8192
 local BYTES_PER_STEP = 65536
 local Finished = {}
 
@@ -135,8 +137,8 @@ function Finished.add(ctx, queue, job, state, event)
   if job.after or job.after_any then
     release_parents(ctx, job)
   end
-  if job.bytes >= BYTES_PER_STEP then
-    ctx.steps_due = (ctx.steps_due or 0) + math.floor(job.bytes / BYTES_PER_STEP)
+  if job.bytes >= LARGE_JOB_BYTES then
+    ctx.steps_due = (ctx.steps_due or 0) + math.ceil(job.bytes / BYTES_PER_STEP)
   end
 end
 

@@ -74,6 +74,15 @@ def test_finished_jobs_do_not_fill_the_server(unaudited: Queue) -> None:
     assert admin.doctor(unaudited.shampoo) == []
 
 
+def test_large_jobs_displace_small_ones_as_fast_as_they_arrive(unaudited: Queue) -> None:
+    jobs = JobFactory(unaudited)
+    jobs.conductor.create_many([{"kind": "k", "project": "p"}] * 1_500)
+    jobs.worker.finish_many(JobOutcome(claim, "completed") for claim in jobs.worker.claim_many(1_500))
+    for _ in range(200):
+        jobs.finish(payload="x" * 40_000)
+        assert int(unaudited.command("HGET", unaudited.key("profile"), "completed_bytes")) < 5 * MIB
+
+
 def test_logs_shrink(queue: Queue) -> None:
     jobs = JobFactory(queue)
     job_ids = jobs.create(70)
