@@ -216,7 +216,7 @@ def scripts() -> None:
     """Manage the Lua libraries on the server.
 
     Each version of the code has its own library. In a cluster, these commands act on the node that stores the profile;
-    use a redis:// URL to reach another node.
+    run them once per profile.
     """
 
 
