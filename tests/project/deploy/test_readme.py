@@ -59,7 +59,7 @@ def test_shell_examples_are_valid_bash() -> None:
 @pytest.fixture(params=["redis", "valkey"])
 def acl_server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
     """A server with an append-only file and the users of the ACL guide, whose passwords are in `tmp_path`."""
-    (example,) = find_blocks("docs/how-to/acls.md", "sh")
+    example = find_blocks("docs/how-to/acls.md", "sh")[0]
     (tmp_path / "deploy").symlink_to(DEPLOY)
     run("bash", "-euc", example, cwd=tmp_path)
     binary = program(request.param)
