@@ -50,7 +50,17 @@ services:
     networks: [inside]
     sysctls: {net.core.somaxconn: 1024}
     healthcheck:
-      test: [CMD-SHELL, "REDISCLI_AUTH=$$(sed 's/^requirepass *//' /run/secrets/valkey_password) valkey-cli -e ping"]
+      # Only a client that has signed in is told that the server is still loading.
+      test:
+        - CMD-SHELL
+        - |
+          secret=/run/secrets/valkey_password
+          users=$$(sed -n 's/^aclfile *//p' "$$secret")
+          if [ -n "$$users" ]; then
+            REDISCLI_AUTH=$$(sed -n 's/^user probe .*>//p' "$$users") valkey-cli -e --user probe ping
+          else
+            REDISCLI_AUTH=$$(sed -n 's/^requirepass *//p' "$$secret") valkey-cli -e ping
+          fi
       interval: 5s
       timeout: 3s
       retries: 5

@@ -95,29 +95,29 @@ spec:
             - {name: redis, containerPort: 6379}
           # Allow ten minutes to load a large AOF.
           startupProbe:
-            exec:
+            # Only a client that has signed in is told that the server is still loading.
+            exec: &ping
               command:
                 - sh
                 - -c
-                - REDISCLI_AUTH=$(sed 's/^requirepass *//' /run/secrets/redis/secret.conf) valkey-cli -e ping
+                - |
+                  secret=/run/secrets/redis/secret.conf
+                  users=$(sed -n 's/^aclfile *//p' "$secret")
+                  if [ -n "$users" ]; then
+                    REDISCLI_AUTH=$(sed -n 's/^user probe .*>//p' "$users") valkey-cli -e --user probe ping
+                  else
+                    REDISCLI_AUTH=$(sed -n 's/^requirepass *//p' "$secret") valkey-cli -e ping
+                  fi
             timeoutSeconds: 3
             periodSeconds: 5
             failureThreshold: 120
           readinessProbe:
-            exec:
-              command:
-                - sh
-                - -c
-                - REDISCLI_AUTH=$(sed 's/^requirepass *//' /run/secrets/redis/secret.conf) valkey-cli -e ping
+            exec: *ping
             timeoutSeconds: 3
             periodSeconds: 5
             failureThreshold: 3
           livenessProbe:
-            exec:
-              command:
-                - sh
-                - -c
-                - REDISCLI_AUTH=$(sed 's/^requirepass *//' /run/secrets/redis/secret.conf) valkey-cli -e ping
+            exec: *ping
             timeoutSeconds: 3
             periodSeconds: 10
             failureThreshold: 6
