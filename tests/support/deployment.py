@@ -31,6 +31,8 @@ def _read_options(name: str) -> list[str]:
 class ConfiguredSentinels(SentinelTrio):
     """A Sentinel deployment that uses the shipped files. `options` override those of the servers."""
 
+    sentinel_secret: Path | None = None  # a file that the sentinels include; set it before start()
+
     def __init__(self, binary: str, directory: Path, *options: str) -> None:
         super().__init__(binary, directory)
         self.primary = configure_server(binary, directory, "sentinel/server.conf", *options)
@@ -39,4 +41,6 @@ class ConfiguredSentinels(SentinelTrio):
 
     def _sentinel_options(self) -> tuple[str, ...]:
         options = _read_options("sentinel/sentinel.conf")
+        if self.sentinel_secret:
+            options = ["--include", str(self.sentinel_secret), *options]
         return tuple(str(self.primary.port) if word == "6379" else word for word in options)
