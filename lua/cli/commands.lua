@@ -2,7 +2,10 @@
 -- transport/scripts.py registers each as a function.
 local Auth = require('lib.auth')
 local Context = require('lib.context')
+local Heartbeats = require('lib.heartbeats')
 local Limits = require('limits')
+local Oldest = require('cli.oldest')
+local Queues = require('engine.store.queues')
 local Stats = require('engine.views.stats')
 local Text = require('cli.text')
 local Views = require('engine.views.views')
@@ -44,6 +47,8 @@ local STATUSES = {
 }
 local FAILURE_ORDER = { retrying = '1', exhausted = '-1', failed = '-1' } -- next due first, or else newest first
 local MAX_FAILURES = 20
+local MAX_WORKERS = 20
+local MAX_ENTRIES_READ = 2000 -- a page of `status` ends with the queue that reaches this
 local PAYLOAD_BYTES = 1000
 local Commands = {}
 
@@ -83,12 +88,48 @@ local function show_paused_kinds(ctx)
   end
 end
 
+local function show_workers(ctx)
+  local truncated, rows, cursor = run(ctx, require('queries.worker_list'), 'operator', '')
+  local is_partial = truncated == 1 or cursor ~= ''
+  show(ctx, 'live workers', (is_partial and 'at least ' or '') .. #rows)
+  for n = 1, math.min(#rows, MAX_WORKERS) do
+    local client_id, heartbeat = unpack(rows[n])
+    local worker = Heartbeats.decode(heartbeat)
+    if worker then
+      local slots = worker.running .. ' of ' .. worker.concurrency .. ' slots busy'
+      show(ctx, '  ' .. worker.holder .. ' as ' .. client_id, slots .. ', serves ' .. worker.spec)
+    end
+  end
+  show(ctx, '  not shown', #rows > MAX_WORKERS and #rows - MAX_WORKERS)
+end
+
+local function show_waiting(ctx, job)
+  if not job then
+    return
+  end
+  if job.status == 'blocked' then
+    show(ctx, '  oldest waiting', job.id .. ' blocked ' .. Text.relative_time(ctx, job.changed_at))
+  else
+    local label = job.due_at and '  next waiting' or '  oldest waiting'
+    show(ctx, label, job.id .. ' due ' .. Text.relative_time(ctx, job.ready_at))
+  end
+end
+
+local function show_running(ctx, label, job)
+  if job then
+    show(ctx, label, job.id .. ' claimed ' .. Text.relative_time(ctx, job.changed_at) .. ' by ' .. (job.holder or '?'))
+  end
+end
+
 function Commands.status(ctx, input)
   local _, cursor, damaged, rows = run(ctx, require('queries.queue_status'), 'operator', input.cursor or '')
   show(ctx, 'profile', ctx.controls and ctx.controls.paused and 'paused' or 'running')
   show(ctx, 'damaged jobs', damaged > 0 and damaged)
   show_paused_kinds(ctx)
-  for _, row in ipairs(rows) do
+  if not input.cursor then
+    show_workers(ctx)
+  end
+  for position, row in ipairs(rows) do
     local counts, limit, paused, stopped, rate = unpack(row)
     local parts = {}
     for n, status in ipairs(STATUSES) do
@@ -106,6 +147,13 @@ function Commands.status(ctx, input)
       table.insert(parts, (paused == 1 or ctx.controls.paused) and 'paused' or 'project paused')
     end
     show(ctx, counts[2] .. (counts[1] ~= '' and ' in ' or '') .. counts[1], table.concat(parts, ', '))
+    local queue = Queues.get(ctx, counts[1], counts[2])
+    show_waiting(ctx, Oldest.waiting(ctx, queue))
+    show_running(ctx, '  longest running', Oldest.running(ctx, queue))
+    if ctx.entries_read >= MAX_ENTRIES_READ and position < #rows then
+      cursor = queue.name
+      break
+    end
   end
   show(ctx, 'more', cursor ~= '' and 'repeat with FROM ' .. cursor)
 end
@@ -154,8 +202,10 @@ end
 function Commands.explain(ctx, input)
   local _, _, reason, ends_at, others, ready_at, ahead, _, _, _, _, group_delay_end, unserved =
     run(ctx, require('queries.job_explain'), 'operator', input.id)
-  show(ctx, 'status', Views.job(ctx, input.id).status)
+  local job = Views.job(ctx, input.id)
+  show(ctx, 'status', job.status)
   show(ctx, 'reason', table.concat({ reason, unpack(others) }, ', '))
+  show_running(ctx, 'group held by', reason == 'group_full' and Oldest.running_in_group(ctx, job))
   show(ctx, 'warning', unserved > 0 and 'no worker serves this kind in this project')
   show(ctx, 'ends', ends_at ~= '' and Text.relative_time(ctx, ends_at))
   if group_delay_end ~= '' then
@@ -240,6 +290,7 @@ local function open(key, actor)
   local ctx = Context.open({ prefix .. 'profile' }, { actor, 'redis-cli' })
   Auth.operator(ctx)
   ctx.lines = {}
+  ctx.entries_read = 0
   return ctx
 end
 

@@ -26,13 +26,16 @@ local function decode(entry)
   local spec = cjson.decode(fields[5])
   return {
     holder = fields[2],
+    concurrency = fields[3],
+    running = fields[4],
+    spec = fields[5],
     kinds = to_set(spec.kinds),
     projects = spec.projects and to_set(spec.projects),
     may_have_any_kind = spec.more_kinds and fields[4] ~= '0',
   }
 end
 
--- Returns a worker's `holder` and what it asks for, or false if it sent something else.
+-- Returns a worker's `holder`, its load and what it asks for, or false if it sent something else.
 function Heartbeats.decode(entry)
   local ok, worker = pcall(decode, entry)
   return ok and worker

@@ -4,17 +4,20 @@ from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
+from unittest import mock
 
 import pytest
 from redis import Redis
 from redis.exceptions import ResponseError
 
-from shampoo_queue import Shampoo
+from shampoo_queue import JobOutcome, Shampoo
 from shampoo_queue.admin import libraries
+from shampoo_queue.operations.jobs.workers import send_heartbeat
+from shampoo_queue.transport import scripts
 from tests.conftest import program
 from tests.project.deploy.helpers import create_user, read_rule
 from tests.support.load import open_queue
-from tests.support.queue import Queue
+from tests.support.queue import Clock, Queue
 from tests.support.servers import Server
 
 LOADER = "return loadstring(redis.call('GET', KEYS[1]))()"
@@ -54,10 +57,22 @@ def terminal(request: pytest.FixtureRequest, server: Server, monkeypatch: pytest
         assert queue.problems() == []
 
 
+@pytest.fixture
+def clock(terminal: Terminal) -> Iterator[Clock]:
+    """Freeze the profile's clock, and install commands that read it for the length of the test."""
+    queue = terminal.queue
+    clock = queue.stop_clock()
+    library = scripts.library(scripts.folder_overrides[queue.profile])
+    with mock.patch.multiple(scripts.library(), cli_library=library.cli_library, cli_script=library.cli_script):
+        libraries.load_library(queue.shampoo)
+        yield clock
+    libraries.load_library(queue.shampoo)
+
+
 def test_commands_survive_a_prune_and_a_restart(terminal: Terminal) -> None:
     libraries.prune_libraries(terminal.queue.shampoo)
     terminal.server.restart()
-    assert terminal.run("status") == ["profile: running", "k in p: 1 queued"]
+    assert terminal.run("status")[:-1] == ["profile: running", "live workers: 0", "k in p: 1 queued"]
 
 
 def test_scripts_load_installs_the_commands(terminal: Terminal) -> None:
@@ -113,7 +128,7 @@ def test_failures_are_paged(terminal: Terminal) -> None:
 def test_retrying_job_is_listed_and_run_now(terminal: Terminal) -> None:
     client = terminal.queue.shampoo.client("c")
     client.release(client.job_claim(), reason="boom", delay_seconds=600)
-    assert terminal.run("status")[-1] == "k in p: 0 queued, 1 retrying"
+    assert terminal.run("status")[-2] == "k in p: 0 queued, 1 retrying"
     assert terminal.run("failures")[:2] == ["retrying: 1 shown", f"{terminal.job_id} k: boom"]
     assert terminal.run("run_now", terminal.job_id) == [f"{terminal.job_id}: due now"]
     assert client.job_claim().attempts == 2
@@ -136,7 +151,11 @@ def test_full_server_can_be_paused(terminal: Terminal) -> None:
     terminal.server.call("CONFIG", "SET", "maxmemory", 1)
     try:
         terminal.run("pause", "k")
-        assert "k in p: 1 queued, paused" in terminal.run("status")
+        for role in ("read", "operator"):
+            counts, waiting = terminal.run("status", role=role)[-2:]
+            assert counts == "k in p: 1 queued, paused"
+            assert terminal.job_id in waiting
+            assert "reason: kind_paused" in terminal.run("explain", terminal.job_id, role=role)
     finally:
         terminal.server.call("CONFIG", "SET", "maxmemory", 0)
 
@@ -144,4 +163,70 @@ def test_full_server_can_be_paused(terminal: Terminal) -> None:
 def test_status_lists_a_paused_kind_without_jobs(terminal: Terminal) -> None:
     terminal.queue.shampoo.ops.limit_kind("limited", 3)
     terminal.run("pause", "idle")
-    assert terminal.run("status", role="read") == ["profile: running", "paused kind: idle", "k in p: 1 queued"]
+    assert terminal.run("status", role="read")[1:-1] == ["paused kind: idle", "live workers: 0", "k in p: 1 queued"]
+
+
+def test_status_lists_workers_while_they_are_live(terminal: Terminal, clock: Clock) -> None:
+    client = terminal.queue.shampoo.client("c", holder="h")
+    for number in range(23):
+        client.execute(send_heartbeat(client.caller, str(number), ["k"], 4, 3))
+    worker = '  h as c: 3 of 4 slots busy, serves {"kinds": ["k"]}'
+    assert terminal.run("status", role="read")[1:-2] == ["live workers: 23", *[worker] * 20, "  not shown: 3"]
+    clock.advance(30)
+    assert terminal.run("status")[1:-2] == ["live workers: 0"]
+
+
+@pytest.mark.parametrize("attempts", [1, 3])
+def test_status_shows_the_job_that_was_claimed_first(terminal: Terminal, attempts: int, clock: Clock) -> None:
+    client = terminal.queue.shampoo.client("c", holder="h")
+    hung = client.enqueue(kind="z", project="p", max_attempts=attempts).job_id
+    claim = client.job_claim(kind="z", lease_seconds=300)
+    clock.advance(60)
+    for seconds in (30, 100, 900):
+        client.enqueue(kind="z", project="p")
+        client.job_claim(kind="z", lease_seconds=seconds)
+    clock.advance(40)
+    client.renew(claim)
+    expired, running = terminal.run("status", role="read")[-2:]
+    assert expired.endswith("due 0:00:10 ago")
+    assert running == f"  longest running: {hung} claimed 0:01:40 ago by h"
+
+
+@pytest.mark.parametrize("cause", ["running", "cancelled", "delayed", "free"])
+def test_status_finds_the_oldest_job_behind_a_group(terminal: Terminal, cause: str, clock: Clock) -> None:
+    terminal.queue.principal("g", "p:q", conductor=True)
+    client = terminal.queue.shampoo.client("g", holder="h")
+    hung = client.enqueue(kind="a", project="p:q", group="x:y").job_id
+    claim = client.job_claim(kind="a")
+    oldest = client.enqueue(kind="z", project="p:q", group="x:y").job_id
+    assert f"group held by: {hung} claimed 0:00:00 ago by h" in terminal.run("explain", oldest, role="read")
+    if cause == "cancelled":
+        client.cancel(hung)
+    elif cause == "delayed":
+        client.finish_many([JobOutcome(claim, "completed", group_delay_seconds=600)])
+    elif cause == "free":
+        client.complete(claim)
+    clock.advance(60)
+    client.enqueue(kind="z", project="p:q", group="x:y", priority=5)
+    client.enqueue(kind="z", project="p:q")
+    assert f"  oldest waiting: {oldest} due 0:01:00 ago" in terminal.run("status", role="read")
+
+
+def test_status_shows_blocked_and_delayed_jobs(terminal: Terminal, clock: Clock) -> None:
+    client = terminal.queue.shampoo.client("c")
+    blocked = client.enqueue(kind="z", project="p", after=[terminal.job_id]).job_id
+    assert terminal.run("status")[-1] == f"  oldest waiting: {blocked} blocked 0:00:00 ago"
+    delayed = client.enqueue(kind="z", project="p", delay_seconds=60).job_id
+    assert terminal.run("status")[-1] == f"  next waiting: {delayed} due in 0:01:00"
+    clock.advance(90)
+    assert terminal.run("status")[-1] == f"  oldest waiting: {delayed} due 0:00:30 ago"
+
+
+@pytest.mark.integration
+def test_status_ends_its_page_after_many_running_jobs(terminal: Terminal) -> None:
+    client = terminal.queue.shampoo.client("c")
+    for kind in "ab" * 10:
+        client.create_many([{"kind": kind, "project": "p"}] * 100)
+        client.claim_many(100, kind=kind)
+    assert terminal.run("status")[-1] == "more: repeat with FROM p:b"
+    assert terminal.run("status", "FROM", "p:b")[:-1] == ["profile: running", "k in p: 1 queued"]

@@ -43,10 +43,11 @@ local function count_timers(ctx, index, queue)
   return due, call('ZCARD', key) - due, first
 end
 
+-- Returns since when the oldest job of a ready queue or a group's queue has been due, and its ID.
 -- The oldest job is the first of some priority. Starts with the lowest priorities, whose jobs wait longest.
-local function oldest_ready(ctx, queue)
-  local key = Queues.key(ctx, 'ready', queue)
+function Stats.oldest_ready(ctx, queue, key)
   local oldest = math.huge
+  local job_id
   local below = '+inf'
   for _ = 1, MAX_PRIORITIES do
     local last = tonumber(call('ZRANGE', key, below, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, 1, 'WITHSCORES')[2])
@@ -56,10 +57,14 @@ local function oldest_ready(ctx, queue)
     local start = Codec.int(last - last % Queues.PRIORITY_STEP)
     local entry = call('ZRANGE', key, start, '+inf', 'BYSCORE', 'LIMIT', 0, 1)[1]
     local job = Views.job(ctx, entry and Stats.resolve(ctx, queue, entry) or '')
-    oldest = math.min(oldest, job and tonumber(job.ready_at) or math.huge)
+    local ready_at = job and tonumber(job.ready_at)
+    if ready_at and ready_at < oldest then
+      oldest = ready_at
+      job_id = job.id
+    end
     below = '(' .. start
   end
-  return oldest
+  return oldest, job_id
 end
 
 -- Returns the fields of QueueCounts in operations/reports/stats.py, then the number of due jobs and of grouped ones.
@@ -80,7 +85,8 @@ function Stats.count(ctx, queue)
   local due_last_leases, last_leases = count_timers(ctx, 'last_leases', queue)
   local due = size('ready') - markers + grouped + due_delays + due_retries + due_leases
   local expired = size('expired') + due_leases
-  local ready_at = math.min(first_delay, first_retry, first_lease, due > 0 and oldest_ready(ctx, queue) or math.huge)
+  local first_ready = due > 0 and Stats.oldest_ready(ctx, queue, Queues.key(ctx, 'ready', queue)) or math.huge
+  local ready_at = math.min(first_delay, first_retry, first_lease, first_ready)
   local project_jobs, project_bytes = Counters.backlog(ctx, queue.project)
   return {
     queue.project,

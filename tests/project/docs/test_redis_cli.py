@@ -2,63 +2,120 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import subprocess
-from contextlib import closing
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
 
 from shampoo_queue import AttemptError
+from shampoo_queue.worker import Job, Worker
 from tests.support.load import open_queue
 from tests.support.programs import require
 from tests.support.queue import Queue
-from tests.support.servers import Cluster, Server
+from tests.support.servers import Cluster, Server, wait_until
 
 PAGE = Path(__file__).parents[3] / "docs" / "redis-cli.md"
 
 
-def populate(queue: Queue) -> dict[str, str]:
-    """Use the queue as an application would, and return the shell variables that the page uses."""
+class Reader:
+    """Follows the page, and knows only the IDs that its commands have printed."""
+
+    def __init__(self, port: int) -> None:
+        self.examples = re.findall(r"```sh\n(.*?)```\n\n```text\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
+        self.ids: dict[str, str] = {}
+        self._setup = f'redis-cli() {{ {require("redis-cli")} -c -p {port} "$@"; }}\n'
+
+    def run_examples(self, count: int) -> None:
+        """Run the next examples. The expected lines of each must appear in order."""
+        for _ in range(count):
+            commands, expected = self.examples.pop(0)
+            shell = ["bash", "-euc", self._setup + commands]
+            output = subprocess.check_output(shell, env=os.environ | self.ids, text=True, timeout=60)
+            lines = iter(output.splitlines())
+            for line in expected.splitlines():
+                pattern = re.sub(r"\\\$([A-Z]+)", r"(?P<\1>[0-9a-f-]{36})", re.escape(line).replace("…", ".+"))
+                match = next(filter(None, map(re.compile(pattern).fullmatch, lines)), None)
+                assert match, f"{commands}\ndid not print {line!r}:\n{output}"
+                self.ids |= match.groupdict()
+
+
+@contextmanager
+def run_worker(queue: Queue) -> Iterator[None]:
+    """Run a worker that hangs the first time that it gets order 17."""
+    worker = Worker()
+    hangs_on = {"order 17"}
+
+    @worker.handles("delivery", concurrency=2)
+    async def deliver(job: Job) -> None:
+        if job.payload in hangs_on:
+            hangs_on.clear()
+            await asyncio.Event().wait()
+
+    thread = threading.Thread(
+        target=lambda: worker.run(queue.shampoo, principal="app", holder="host-1/4711", signals=False)
+    )
+    thread.start()
+    try:
+        wait_until(lambda: any(row["concurrency"] for row in queue.shampoo.ops.workers().workers), "a heartbeat")
+        yield
+    finally:
+        worker.stop()
+        thread.join()
+
+
+def follow_incidents(queue: Queue, reader: Reader) -> None:
     client = queue.principal("app", "shop", conductor=True)
-    failed, waiting = (client.job_create(kind="delivery", project="shop").job_id for _ in range(2))
-    error = AttemptError("TimeoutError", "no response", "Traceback (most recent call last):\n  ...")
-    client.fail(client.job_claim(), error=error)
-    return {"FAILED": failed, "WAITING": waiting}
 
+    def order(number: int) -> str:
+        return client.job_create(kind="delivery", project="shop", payload=f"order {number}").job_id
 
-def matches(expected: str, output: str) -> bool:
-    """Return whether the expected lines appear in order. `…` matches any non-empty text."""
-    lines = iter(output.splitlines())
-    patterns = (re.escape(line).replace("…", ".+") for line in expected.splitlines())
-    return all(any(re.fullmatch(pattern, line) for line in lines) for pattern in patterns)
+    def wait_for(job_id: str, status: str) -> None:
+        wait_until(lambda: client.job(job_id).status == status, f"the job is {status}")
 
+    queue.shampoo.ops.limit_kind("delivery", 1)
+    first, second = order(15), order(16)
+    reader.run_examples(3)
+    with run_worker(queue):
+        wait_for(second, "completed")
+        reader.run_examples(1)
 
-def test_matcher_requires_every_line_in_order() -> None:
-    assert matches("a\nb…\nd", "a\nb1\nc\nd\n")
-    assert not matches("b\na", "a\nb\n")
-    assert not matches("…", "\n")
+        hung, behind = order(17), order(18)
+        wait_for(hung, "claimed")
+        reader.run_examples(3)
+        wait_for(behind, "completed")
+        reader.run_examples(1)
+        wait_for(hung, "completed")
+    assert reader.ids == {"WAITING": first, "NEXT": behind, "HUNG": hung}
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize("topology", [Server, Cluster])
 def test_examples_print_the_documented_output(tmp_path: Path, topology: type[Server | Cluster]) -> None:
-    examples = re.findall(r"```sh\n(.*?)```\n\n```text\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
     with topology(require("redis-server"), tmp_path) as server, closing(open_queue(server.url, "default")) as queue:
-        env = {**os.environ, **populate(queue)}
+        client = queue.principal("billing", "shop", conductor=True)
         nodes = server.nodes if isinstance(server, Cluster) else [server]
         entry = min(nodes, key=lambda node: node.call("DBSIZE"))  # in a cluster, one that must redirect
-        setup = f'redis-cli() {{ {require("redis-cli")} -c -p {entry.port} "$@"; }}\n'
-        for commands, expected in examples:
-            if "EVAL" in commands:
-                for node in nodes:
-                    node.call("ACL", "SETUSER", "default", "-fcall", "-function")
-                queue.shampoo.client("app").job_claim()
-                for node in nodes:
-                    node.call("SCRIPT", "FLUSH")
-            output = subprocess.check_output(["bash", "-euc", setup + commands], env=env, text=True, timeout=60)
-            assert matches(expected, output), f"{commands}\nprinted\n{output}"
+        reader = Reader(entry.port)
+        follow_incidents(queue, reader)
+
+        client.job_create(kind="invoice", project="shop")
+        error = AttemptError("TimeoutError", "no response", "Traceback (most recent call last):\n  ...")
+        client.fail(client.job_claim(), error=error)
+        reader.run_examples(3)
+
+        for node in nodes:
+            node.call("ACL", "SETUSER", "default", "-fcall", "-function")
+        client.job_claim()
+        for node in nodes:
+            node.call("SCRIPT", "FLUSH")
+        reader.run_examples(1)
+        assert reader.examples == []
         events = [event.event for event in queue.shampoo.history(limit=1_000) if event["actor"] == "ada"]
-        assert events == ["job.requeued", "job.failed", "kind.paused"]
+        assert events == ["job.failed", "job.requeued", "kind.paused"]
         assert queue.problems() == []
