@@ -26,6 +26,14 @@ from shampoo_queue.contract.states import JobStatus
 ACL_ADVICE = "its ACL may be outdated: install this version's rules from deploy/redis/, and see ACL LOG"
 
 
+def advise_on_setting(setting: str) -> str:
+    """Say how to apply a Redis setting, such as ``appendonly yes``, both now and after a restart."""
+    return (
+        f"run CONFIG SET {setting}, then put '{setting}' in the server's configuration file, command line "
+        "or provider's settings, because a restart undoes CONFIG SET"
+    )
+
+
 class ShampooError(Exception):
     """Base class of the package's exceptions."""
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from redis.exceptions import ConnectionError as RedisConnectionError
 
-from shampoo_queue.contract.errors import ConfigurationError, EngineError, NotDurable
+from shampoo_queue.contract.errors import ConfigurationError, EngineError, NotDurable, advise_on_setting
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash
 from shampoo_queue.storage.steps import DurableReply, Operation, T
@@ -115,7 +115,9 @@ def _is_denied(reply: Any) -> bool:
 
 def _check_fsync(name: str, info: Mapping[str, str], settings: Mapping[str, str]) -> None:
     if info.get("aof_enabled") == "0" or settings.get("appendonly") == "no":
-        raise EngineError(f"{name} keeps no append-only file, so nothing is fsynced: CONFIG SET appendonly yes")
+        raise EngineError(
+            f"{name} keeps no append-only file, so nothing is fsynced: {advise_on_setting('appendonly yes')}"
+        )
     for setting, required in _FSYNC_SETTINGS.items():
         if setting not in settings:
             raise EngineError(
@@ -124,7 +126,7 @@ def _check_fsync(name: str, info: Mapping[str, str], settings: Mapping[str, str]
         if settings[setting] != required:
             raise EngineError(
                 f"{name} has {setting} {settings[setting]!r}, so it may reply before a write is on disk: "
-                f"CONFIG SET {setting} {required}"
+                + advise_on_setting(f"{setting} {required}")
             )
 
 

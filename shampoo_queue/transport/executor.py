@@ -16,7 +16,14 @@ from typing import Any
 
 from redis.exceptions import MovedError, RedisError, ResponseError
 
-from shampoo_queue.contract.errors import ACL_ADVICE, ConfigurationError, EngineError, MismatchError, Unavailable
+from shampoo_queue.contract.errors import (
+    ACL_ADVICE,
+    ConfigurationError,
+    EngineError,
+    MismatchError,
+    Unavailable,
+    advise_on_setting,
+)
 from shampoo_queue.contract.text import INVALID_ID
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_server
@@ -398,10 +405,12 @@ def check_server(name: str, info: Mapping[str, str], settings: Mapping[str, str]
     elif policy != "noeviction":
         warnings.append(
             f"{name} evicts keys when memory is full (maxmemory-policy {policy}), so jobs can vanish: "
-            "set maxmemory-policy noeviction, with CONFIG SET or in your provider's settings"
+            + advise_on_setting("maxmemory-policy noeviction")
         )
     if info.get("aof_enabled") == "0" and settings.get("save") == "":
-        warnings.append(f"{name} keeps nothing on disk, so a restart loses every job: CONFIG SET appendonly yes")
+        warnings.append(
+            f"{name} keeps nothing on disk, so a restart loses every job: {advise_on_setting('appendonly yes')}"
+        )
     if info.get("role") in ("slave", "replica"):
         warnings.append(f"{name} is a replica and takes no writes: connect to its primary, or through Sentinel")
     return warnings

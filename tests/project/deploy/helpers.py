@@ -101,5 +101,6 @@ def assert_no_denials(server: Server, ignore: str = "") -> Iterator[None]:
     yield
     with server.client(decode_responses=True) as client:
         entries: Any = client.acl_log(128)
-    denied = {entry["object"] for entry in entries if not entry["object"].endswith("}:cli")} - {"config|get", ignore}
+    denied = {entry["object"] for entry in entries if not entry["object"].endswith("}:cli")}
+    denied -= {"config|get", "acl|dryrun", ignore}
     assert not denied, denied

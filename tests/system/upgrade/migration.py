@@ -25,7 +25,7 @@ ROLES = ("client", "server", "operator")
 OLD_SERVICES = ("old-worker", "old-pump", "old-server")
 CREATE_JOB = (*CLI, "call", "job_create", "--kind=late", "--project=a")
 IDLE_WORKER = (*CLI, "work", "--exec=true", "--kind=idle", "--burst")
-OPTIONAL_PERMISSIONS = {"config|get", "function|load", f"{PREFIX}cli"}
+OPTIONAL_PERMISSIONS = {"acl|dryrun", "config|get", "function|load", f"{PREFIX}cli"}
 
 
 def read_schema(tree: Path) -> int:
