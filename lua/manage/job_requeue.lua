@@ -1,5 +1,5 @@
 -- Queues a failed or exhausted job again, with all its attempts. Needs the rights of job_cancel.
--- Flags:     none
+-- Flags:     allow-oom
 -- Arguments: job ID; a fence that must still be the job's ('0' if it was never claimed), or ''; event as in job_cancel
 -- Reply:     effect
 -- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_RETRYABLE, JOB_CHANGED, UNIQUE_KEY_IN_USE, QUOTA_EXCEEDED

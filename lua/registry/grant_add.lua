@@ -1,5 +1,5 @@
 -- Adds a grant to a principal.
--- Flags:     none
+-- Flags:     allow-oom
 -- Arguments: client ID, project
 -- Reply:     effect; 1 if the call made a change, else 0
 -- Errors:    UNKNOWN_PRINCIPAL, LIMIT_REACHED

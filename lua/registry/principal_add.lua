@@ -1,5 +1,5 @@
 -- Registers a principal. Adding an identical one again changes nothing.
--- Flags:     none
+-- Flags:     allow-oom
 -- Arguments: client ID, conductor ('1' or '0'), its distinct grants
 -- Reply:     effect; 1 if the call made a change, else 0
 -- Errors:    PRINCIPAL_EXISTS

@@ -1,5 +1,5 @@
 -- Registers a conductor, unless the profile has any principal. This is how a new profile sets itself up on first use.
--- Flags:     none
+-- Flags:     allow-oom
 -- Arguments: client ID, its distinct grants
 -- Reply:     effect; 1 if the call made a change, else 0
 -- Errors:    none

@@ -1,5 +1,5 @@
 -- Issues a token. If it replaces another, that one expires after an overlap, and its lifetime is the default.
--- Flags:     none
+-- Flags:     allow-oom
 -- Arguments: token ID, client ID, scope, digest, lifetime in ms or '', the replaced token's ID or '', overlap in ms
 -- Reply:     effect, expires_at or ''
 -- Errors:    UNKNOWN_PRINCIPAL, UNKNOWN_TOKEN, TOKEN_NOT_LIVE

@@ -10,7 +10,7 @@ from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.steps import Command, run_step
+from shampoo_queue.storage.steps import Command, Operation, T, run_step
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.util.clock import now
@@ -48,7 +48,11 @@ class Backend:
         return self._queues[profile]
 
     async def send_command(self, *command: str | bytes | int) -> Any:
-        """Run a Redis command on the shared keys and return its reply. Raises `Unavailable` if too many are waiting."""
+        """Run a Redis command on the shared keys and return its reply. Raises as `execute` does."""
+        return await self.execute(run_step(Command(command)))
+
+    async def execute(self, operation: Operation[T]) -> T:
+        """Run an operation on the shared keys. Raises `Unavailable` if too many are waiting."""
         if self._pending_commands >= _MAX_PENDING_COMMANDS:
             raise Unavailable("too many credentials are being checked")
         queued_at = now()
@@ -57,6 +61,6 @@ class Backend:
             async with self._slots:
                 if now() - queued_at > _QUEUE_SECONDS:  # in an outage, the retries of those ahead must not add up
                     raise Unavailable
-                return await self.transport.run(run_step(Command(command)))
+                return await self.transport.run(operation)
         finally:
             self._pending_commands -= 1

@@ -14,6 +14,7 @@ from shampoo_queue.contract.errors import CallError, InvalidArgument, PrincipalE
 from shampoo_queue.contract.text import INVALID_ID, encode_id
 from shampoo_queue.contract.tokens import TokenScope
 from shampoo_queue.operations.calls.arguments import check_integer, check_name, is_integer, new_id
+from shampoo_queue.operations.calls.global_keys import write_global_key
 from shampoo_queue.operations.calls.request_ids import is_final
 from shampoo_queue.operations.manage.controls import ProfileOperations
 from shampoo_queue.operations.queries.records import encode_cursor, run_query
@@ -273,8 +274,8 @@ class RegistryOperations(ProfileOperations):
         # The global lookup key is in another hash slot, so the script cannot write it. It goes first because it
         # grants nothing without the token's record in the profile.
         lookup_key = keys.build_key(keys.GLOBAL_PROFILE, "token", credential.token_id)
-        yield Command(("SET", lookup_key, f"{scope} {self._profile} {principal}"), outside=True)
-        yield Command(("SADD", keys.build_key(keys.GLOBAL_PROFILE, "profiles"), self._profile), outside=True)
+        yield from write_global_key("SET", lookup_key, f"{scope} {self._profile} {principal}")
+        yield from write_global_key("SADD", keys.build_key(keys.GLOBAL_PROFILE, "profiles"), self._profile)
         arguments = (credential.token_id, principal, scope, credential.digest, ttl_ms, replaces, str(overlap_ms))
         try:
             _effect, expires_at_ms = yield from self._operator.run_script("token_issue", *arguments)

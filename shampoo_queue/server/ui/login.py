@@ -20,6 +20,7 @@ from starlette.responses import Response
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract.errors import BadRequest, CallError, Denied, Unauthenticated
 from shampoo_queue.contract.tokens import TokenCredential
+from shampoo_queue.operations.calls.global_keys import write_global_key
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import read_body
 from shampoo_queue.server.safe_logging import report_internal_error
@@ -75,7 +76,7 @@ class Login:
             cookie = secrets.token_urlsafe(32)
             csrf = secrets.token_urlsafe(24)
             record = orjson.dumps([user.token.token_id, user.token.digest, csrf])
-            await self._backend.send_command("SET", _build_key(cookie), record, "EX", _SESSION_SECONDS)
+            await self._backend.execute(write_global_key("SET", _build_key(cookie), record, "EX", _SESSION_SECONDS))
             await self._end_oldest_session(user, _build_key(cookie))
         except CallError as error:
             return render(request, "sign_in.html", error, **values)
@@ -174,7 +175,7 @@ class Login:
     async def _end_oldest_session(self, user: RequestContext, new_key: str) -> None:
         """Add a session to its principal's list, and end the oldest if there are more than `MAX_SESSIONS`."""
         index = keys.build_key(keys.GLOBAL_PROFILE, "sessions", *user.identity.principal)
-        count = await self._backend.send_command("RPUSH", index, new_key)
+        count = await self._backend.execute(write_global_key("RPUSH", index, new_key))
         await self._backend.send_command("PEXPIRE", index, _SESSION_SECONDS * 1_000)
         if count > MAX_SESSIONS:
             oldest = await self._backend.send_command("LPOP", index)

@@ -17,7 +17,8 @@ pytestmark = pytest.mark.integration
 
 MIB = 2**20
 CREATING = {"job_create", "enqueue", "lane_create", "lane_note"}
-REGISTERING = {"add_principal", "grant", "quorum_open", "add_task"}
+REGISTERING = {"quorum_open", "add_task"}
+ADMITTING = {"add_principal", "grant"}  # whoever is to empty the server may need access first
 DRAINING = {"job_claim", "job_complete", "job_release", "renew", "release", "defer", "fail", "complete", "cancel"}
 REVOKING = {"revoke", "set_conductor", "disable_principal", "quorum_close", "remove_participant", "close_task"}
 BOUNDED = {"limit_kind", "add_participant"}  # each shares its script with a write that must work on a full server
@@ -39,8 +40,8 @@ def test_writes_that_add_data_are_rejected(server: Server, open_scenario: OpenSc
 
 
 @both_servers
-def test_writes_that_drain_work_or_revoke_access_succeed(server: Server, open_scenario: OpenScenario) -> None:
-    for write in (write for write in ALL_WRITES if write.method in DRAINING | REVOKING | BOUNDED):
+def test_writes_that_drain_work_or_change_access_succeed(server: Server, open_scenario: OpenScenario) -> None:
+    for write in (write for write in ALL_WRITES if write.method in DRAINING | ADMITTING | REVOKING | BOUNDED):
         scenario = open_scenario(server.url)
         write.prepare(scenario)
         last_event = scenario.last_event_id()

@@ -1,0 +1,24 @@
+"""Writes to the keys outside all profiles, which locate tokens and hold dashboard sessions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from shampoo_queue.storage.steps import Command, Operation
+
+# Not part of the library, whose scripts declare a profile's key. The operator's ACL has no such key outside profiles.
+_WRITE_WHEN_FULL = "#!lua flags=allow-oom\nreturn redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))"
+
+
+def write_global_key(command: str, key: str, *arguments: str | bytes | int) -> Operation[Any]:
+    """Run a small write, such as SET, even on a full server: an operator must be able to sign in to empty it.
+
+    The command must never reply with nil.
+    """
+    reply = yield Command((command, key, *arguments), outside=True, optional=True)
+    if reply is not None:
+        return reply
+    # Only a script may write to a full server. If the rejection had another cause, the script gets that error too.
+    sha = yield Command(("SCRIPT", "LOAD", _WRITE_WHEN_FULL), outside=True, optional=True)
+    script = ("EVALSHA", sha) if sha else ("EVAL", _WRITE_WHEN_FULL)
+    return (yield Command((*script, 1, key, command, *arguments), outside=True))
