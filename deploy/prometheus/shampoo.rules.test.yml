@@ -217,3 +217,19 @@ tests:
               summary: "No worker serves 7 email jobs in p"
               description: "Start a worker, or check the workers' kinds, projects and grants. `shampoo status` names the project."
       - { eval_time: 12m, alertname: ShampooKindUnserved }
+
+  - name: rejected work alerts once for all replicas, and a short pause does not
+    interval: 1m
+    input_series:
+      - { series: 'shampoo_rejects_new_work{profile="p", cause="disk", instance="a"}', values: "1x10" }
+      - { series: 'shampoo_rejects_new_work{profile="p", cause="disk", instance="b"}', values: "1x10" }
+      - { series: 'shampoo_rejects_new_work{profile="q", cause="paused", instance="a"}', values: "0x3 1 1 1 0x3" }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: ShampooRejectsNewWork }
+      - eval_time: 6m
+        alertname: ShampooRejectsNewWork
+        exp_alerts:
+          - exp_labels: { severity: critical, profile: p, cause: disk }
+            exp_annotations:
+              summary: "p rejects new work (cause: disk)"
+              description: "Run `shampoo status` for the remedy."

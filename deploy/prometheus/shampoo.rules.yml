@@ -18,6 +18,15 @@ groups:
         annotations:
           summary: "No replica can read the queue in Redis"
 
+      # The wait outlasts a failover or a short pause.
+      - alert: ShampooRejectsNewWork
+        expr: max by (profile, cause) (shampoo_rejects_new_work) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.profile }} rejects new work (cause: {{ $labels.cause }})"
+          description: "Run `shampoo status` for the remedy."
+
       - alert: ShampooJobsWaitTooLong
         expr: max by (profile, kind) (shampoo_oldest_queued_seconds) > 600
         for: 5m

@@ -11,13 +11,12 @@ from starlette.routing import Route
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.contract.errors import CallError, EngineError, Unauthenticated, Unavailable
-from shampoo_queue.operations.calls.caller import CallHeader
+from shampoo_queue.operations.reports.probes import CLAIM_PROBE
 from shampoo_queue.server.budgets import RateLimiter
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS, JsonResponse
 from shampoo_queue.server.metrics import CONTENT_TYPE
 from shampoo_queue.server.redis_clients import Backend
 from shampoo_queue.server.service import ToolService
-from shampoo_queue.storage.steps import ScriptCall
 from shampoo_queue.transport.retry import PERSISTENT_ERRORS, TRANSIENT_ERRORS, redis_error_code
 from shampoo_queue.transport.urls import is_loopback
 from shampoo_queue.version import __version__
@@ -25,10 +24,6 @@ from shampoo_queue.version import __version__
 PROBE_SECONDS = 2.0
 PROBES_PER_SECOND = 20
 _LIST_PROFILES_SECONDS = 5.0
-
-# Redis rejects this script exactly when it would reject real work. If it does run, it fails authentication and
-# writes nothing.
-_PROBE = ScriptCall("job_create", CallHeader(identity=""))
 
 
 class Monitoring:
@@ -81,9 +76,9 @@ class Monitoring:
 
 
 async def _check_redis(backend: Backend) -> str:
-    """Return ``ok``, or the reason why Redis would reject new work."""
+    """Return ``ok``, or the reason why Redis would reject a claim. A full Redis is ok: workers must get to drain it."""
     try:
-        await asyncio.wait_for(backend.transport.once(_PROBE), PROBE_SECONDS)
+        await asyncio.wait_for(backend.transport.once(CLAIM_PROBE), PROBE_SECONDS)
     except TimeoutError:
         return f"no reply within {PROBE_SECONDS:g} seconds"
     except EngineError:

@@ -33,6 +33,8 @@ class ScriptCall:
     request_id: str | None = None  # reported in errors, so that the caller can retry
     # Set by the transport when an attempt got no reply. That copy may still reach the server later.
     unanswered: bool = False
+    # A probe is not retried. Its reply is the code with which the server was unavailable, such as "OOM", or else "".
+    is_probe: bool = False
 
 
 @dataclass(slots=True)

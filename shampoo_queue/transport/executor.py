@@ -18,6 +18,7 @@ from redis.exceptions import MovedError, RedisError, ResponseError
 
 from shampoo_queue.contract.errors import (
     ACL_ADVICE,
+    CallError,
     ConfigurationError,
     EngineError,
     MismatchError,
@@ -44,7 +45,7 @@ from shampoo_queue.storage.steps import (
 from shampoo_queue.transport.base import Transport
 from shampoo_queue.transport.durability import DurabilityCheck, DurabilityLevel
 from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command
-from shampoo_queue.transport.retry import Call, advise_on_schema, backoff_until, is_rejection
+from shampoo_queue.transport.retry import Call, advise_on_schema, backoff_until, is_rejection, redis_error_code
 from shampoo_queue.transport.rollback import RollbackDetector
 from shampoo_queue.transport.scripting import Scripting
 from shampoo_queue.transport.secret_files import reread
@@ -263,6 +264,8 @@ class RedisTransport(Transport):
     def _perform(self, step: Step) -> Awaitable[Any]:
         seconds = self.retry_seconds
         if isinstance(step, ScriptCall):
+            if step.is_probe:
+                return self._send_probe(step)
             if find_api():
                 return self._send_traced(step)
             return self._send_one(step, seconds)
@@ -283,6 +286,13 @@ class RedisTransport(Transport):
             call = self._prepare(step, 0)
             call.load_script = not call.as_function  # there is no second try after NOSCRIPT
             await self._send_pipeline(self.create_pipeline([call]))
+
+    async def _send_probe(self, request: ScriptCall) -> str:
+        try:
+            await self._send_one(request, retry_seconds=0)
+        except CallError as error:
+            return redis_error_code(error)
+        return ""
 
     async def _send_traced(self, request: ScriptCall) -> Any:
         with span(f"shampoo.script {request.script}", profile=self.profile):

@@ -15,6 +15,7 @@ from redis import exceptions
 from redis.exceptions import RedisError, ResponseError
 
 from shampoo_queue.contract.errors import ACL_ADVICE, ShampooError, Unavailable, log_internal_error, parse_script_error
+from shampoo_queue.contract.rejections import REJECTIONS
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.steps import Command, RedisRequest, ScriptCall
 from shampoo_queue.transport.scripts import Script
@@ -28,22 +29,22 @@ MAX_DELAY_SECONDS = 1.0
 TRANSIENT_ERRORS = {
     "LOADING": "it is loading its data",
     "BUSY": "it is busy with a long script",
-    "READONLY": "this node is a replica and takes no writes",
+    "READONLY": REJECTIONS["READONLY"].reason,
     "MASTERDOWN": "this replica has lost its primary",
     "CLUSTERDOWN": "the cluster is down",
     "TRYAGAIN": "the profile is moving to another node",
     "ASK": "the profile is moving to another node",
     "MOVED": "the profile has moved to another node",
-    "NOREPLICAS": "too few replicas are connected",
+    "NOREPLICAS": REJECTIONS["NOREPLICAS"].reason,
     "UNBLOCKED": "it has become a replica",
-    "PAUSED": "an operator paused this profile",
+    "PAUSED": REJECTIONS["PAUSED"].reason,
     "NOSCRIPT": "a script failed to load (see the log) or was flushed again",
     "NOFUNCTION": "its function library is missing and could not be loaded; see `shampoo scripts load`",
 }
 # The command did not run, and waiting a few seconds will not help.
 PERSISTENT_ERRORS = {
-    "OOM": "it is out of memory and takes no new work; claim, complete and release still work",
-    "MISCONF": "it cannot save to disk and takes no writes",
+    "OOM": f"{REJECTIONS['OOM'].reason} and takes no new work; {REJECTIONS['OOM'].advice}",
+    "MISCONF": REJECTIONS["MISCONF"].reason,
     "NOAUTH": "it requires a password",
     "WRONGPASS": "it rejected the user name or password",
     "NOPERM": f"the Redis user lacks a permission; {ACL_ADVICE}",

@@ -70,7 +70,7 @@ class Scripting:
         if code in ("NOSCRIPT", "NOFUNCTION") and not call.load_script:
             call.load_script = True
             call.sent = False
-            if call.as_function or call.writes:
+            if call.as_function or (call.writes and not call.request.is_probe):
                 self._request_cli(call.as_function)
             return True
         if code == "NOSCRIPT" and call.load_denied:

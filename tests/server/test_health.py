@@ -54,7 +54,8 @@ def test_healthy_server_is_live_and_ready(server: RunningServer) -> None:
 @pytest.mark.parametrize(
     ("fault", "repair", "problem"),
     [
-        ("CONFIG SET maxmemory 1", "CONFIG SET maxmemory 0", "out of memory"),
+        # A full server is ready, but that must not hide another problem.
+        ("CONFIG SET maxmemory 1 min-replicas-to-write 1", "CONFIG SET min-replicas-to-write 0", "too few replicas"),
         ("REPLICAOF 127.0.0.1 1", "REPLICAOF NO ONE", "replica"),
         ("ACL SETUSER default -@scripting", "ACL SETUSER default +@all", "permission"),
     ],

@@ -21,6 +21,7 @@ from shampoo_queue.contract.errors import CallError, ShampooError, Unavailable
 from shampoo_queue.operations.calls.arguments import is_unicode
 from shampoo_queue.operations.calls.caller import CallHeader
 from shampoo_queue.operations.manage.retention import Retention
+from shampoo_queue.operations.reports.probes import CLAIM_PROBE, find_rejection
 from shampoo_queue.operations.reports.stats import read_info
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.steps import Command, ScriptCall, run_step
@@ -77,7 +78,7 @@ class Scanner:
 
         A repair waits for the lock. A read-only scan continues without it if necessary.
         """
-        paused, holder = self.read(("HGET", "profile", "paused"), ("GET", "maintenance"))
+        (holder,) = self.read(("GET", "maintenance"))
         if holder == WRONG_TYPE:
             return  # no process can take the lock until that key is repaired
         if self.repair:
@@ -90,7 +91,7 @@ class Scanner:
                     raise Unavailable(f"{problem}: try again in a minute")
                 time.sleep(1)
                 waited += 1
-        elif paused is None and not self._lock_forbidden:
+        elif not self._lock_forbidden and self._takes_writes():
             try:
                 self.queue.execute(self._retention.acquire_lock(self.state.lock_name, LOCK_SECONDS))
             except CallError as error:
@@ -99,8 +100,12 @@ class Scanner:
     def release_lock(self) -> None:
         """Release the lock if this scan holds it. Errors are ignored, because the lock expires anyway."""
         with suppress(ShampooError):
-            if self.read(("HGET", "profile", "paused"), ("GET", "maintenance")) == [None, self.state.lock_name]:
+            if self.read(("GET", "maintenance")) == [self.state.lock_name] and self._takes_writes():
                 self.queue.execute(self._retention.release_lock(self.state.lock_name))
+
+    def _takes_writes(self) -> bool:
+        """Ask first, because a rejected write would be retried for ``retry_seconds``."""
+        return self.queue.execute(find_rejection(CLAIM_PROBE)) is None
 
     def check_type(self, name: str) -> bool:
         """Report a key of the wrong type. Return whether the key is usable."""

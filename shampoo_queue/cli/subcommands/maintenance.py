@@ -22,6 +22,7 @@ from shampoo_queue.cli.output import emit, emit_list, is_interactive, progress
 from shampoo_queue.cli.shared_options import connect, warn_if_unused
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.manage.retention import Retention, find_oversized_limits
+from shampoo_queue.operations.reports.probes import find_rejection
 from shampoo_queue.operations.reports.stats import measure_history, read_info
 from shampoo_queue.storage.codec import decode_int
 from shampoo_queue.storage.keys import SCHEMA, UPGRADABLE_SCHEMAS
@@ -48,6 +49,9 @@ def doctor(repair: bool, dry_run: bool, history_only: bool, resume: str | None) 
     if repair + dry_run + history_only > 1:
         raise InvalidArgument("--repair, --dry-run and --history-only cannot be combined")
     queue = connect()
+    rejection = queue.execute(find_rejection())
+    if rejection:  # not a finding, because profiles are paused and replicas are started in order to be checked
+        streams.log(f"warning: the queue rejects new work: {rejection.reason}; {rejection.advice}")
     if history_only:
         _print_history_summary(_scan(queue, admin.ScanState("verify"), resume))
         return

@@ -149,6 +149,8 @@ def _format_excess(setting: str, excess: int) -> str:
 
 def _overview(snapshot: Status, url: str, max_rows: int) -> Iterator[RenderableType]:
     yield from _server_lines(snapshot, url)
+    if snapshot.rejection:
+        yield Text("the queue rejects new work: {reason}; {advice}".format_map(snapshot.rejection), style="bold red")
     yield from _control_lines(snapshot.controls)
     yield from _unserved_lines(snapshot.unserved, max_rows)
     for warning in _retention_warnings(snapshot.retention):

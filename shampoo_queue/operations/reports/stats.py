@@ -17,6 +17,7 @@ from shampoo_queue.operations.manage.controls import Controls
 from shampoo_queue.operations.manage.retention import read_retention
 from shampoo_queue.operations.queries.history import event_id
 from shampoo_queue.operations.queries.records import MAX_QUEUE_PAGES, Scope, list_jobs, run_query
+from shampoo_queue.operations.reports.probes import find_rejection
 from shampoo_queue.operations.reports.rates import JOB_COUNTERS, read_rates
 from shampoo_queue.operations.reports.unserved import UnservedKind, list_unserved
 from shampoo_queue.storage.codec import (
@@ -54,6 +55,8 @@ class Status:
         retention: The settings that are exceeded (``over_limits``, each with its excess), the ``error`` of the latest
             step, ``keep_jobs_covers_seconds`` at the current traffic, and ``keep_jobs_too_low`` if that is under 60.
         scripts: A digest of this client's Lua scripts.
+        rejection: None while the queue accepts new work. Otherwise the ``cause`` (``memory``, ``disk``, ``replicas``,
+            ``read_only`` or ``paused``), with a ``reason`` and ``advice`` for people.
     """
 
     profile: str
@@ -76,6 +79,7 @@ class Status:
     version: str
     schema: str
     now: str
+    rejection: dict[str, str] | None = None
 
 
 # Counts
@@ -186,6 +190,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
     minutes = [{"at": row["at"], **{name: row[name] for name in JOB_COUNTERS}} for row in rates]
     unserved = yield from list_unserved(operator)
     server = yield from _inspect_server(operator, profile)
+    rejection = yield from find_rejection()
     return Status(
         profile=profile,
         jobs={
@@ -208,6 +213,7 @@ def read_status(operator: Operator, profile: str, scripts_digest: str, *, thorou
         version=__version__,
         schema=stored.get("schema", ""),
         now=counts.now,
+        rejection=rejection._asdict() if rejection else None,
     )
 
 

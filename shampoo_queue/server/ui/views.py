@@ -19,7 +19,7 @@ from shampoo_queue.operations.jobs import logs
 from shampoo_queue.operations.jobs.workers import list_workers
 from shampoo_queue.operations.manage.registry import Principal, RegistryOperations, Token
 from shampoo_queue.operations.queries import history, records, short_ids, triage
-from shampoo_queue.operations.reports import explain, rates, stats, unserved
+from shampoo_queue.operations.reports import explain, probes, rates, stats, unserved
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import actions, charts
 from shampoo_queue.server.ui.filters import build_job_url, build_lane_url
@@ -54,6 +54,7 @@ async def show_overview(page: Page) -> Response:
         "overview.html",
         now=counts.now,
         counts=counts,
+        rejection=await page.user.queue.execute(probes.find_rejection()),
         unserved=await page.user.run(unserved.list_unserved),
         backlog=backlog[:_OVERVIEW_ROWS],
         claims=claims,

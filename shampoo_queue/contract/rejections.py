@@ -1,0 +1,44 @@
+"""Why a queue that can be read may reject all new work, and what to do about it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Rejection(NamedTuple):
+    """``cause`` is a fixed word for programs. ``reason`` and ``advice`` are for people."""
+
+    cause: str
+    reason: str
+    advice: str
+
+
+# By the code of the Redis error.
+REJECTIONS = {
+    "OOM": Rejection(
+        "memory",
+        "it is out of memory",
+        "to free some, let workers finish the backlog or run `shampoo job cancel --kind KIND --status queued`, "
+        "then `shampoo settings keep_jobs=N keep_failed=N` with lower limits, and `shampoo prune`",
+    ),
+    "MISCONF": Rejection(
+        "disk",
+        "it cannot save to disk and takes no writes",
+        "free space on the disk of Redis, or fix the error in its log",
+    ),
+    "NOREPLICAS": Rejection(
+        "replicas",
+        "too few replicas are connected",
+        "start or reconnect replicas until min-replicas-to-write is met",
+    ),
+    "READONLY": Rejection(
+        "read_only",
+        "this node is a replica and takes no writes",
+        "connect to its primary, or through Sentinel",
+    ),
+    "PAUSED": Rejection(
+        "paused",
+        "an operator paused this profile",
+        "to end the pause, run `shampoo resume --whole-profile`",
+    ),
+}
