@@ -20,7 +20,7 @@ from shampoo_queue.contract.errors import InvalidArgument, NotDurable, ToolError
 from shampoo_queue.contract.options import JOB_OPTIONS, SCHEDULE_OPTIONS
 from shampoo_queue.operations.calls.arguments import check_name, encode_job_options, encode_payload, is_unicode, new_id
 from shampoo_queue.operations.calls.caller import Caller
-from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.operations.calls.remote import FIRE_SCHEDULES, remote
 from shampoo_queue.operations.calls.tool_script import gather
 from shampoo_queue.operations.queries.records import Scope, run_query
 from shampoo_queue.storage.codec import decode_text, format_timestamp
@@ -224,7 +224,7 @@ def list_schedules(scope: Scope) -> Operation[list[Schedule]]:
     return [_describe(records[key], now_ms) for key in sorted(records)]
 
 
-@remote("schedule.fire.v1", "job_create")
+@remote(FIRE_SCHEDULES, "job_create")
 def fire_schedules(
     scope: Scope, declared: Sequence[Mapping[str, Any]] = (), *, replace: bool = False
 ) -> Operation[FireResult]:

@@ -31,6 +31,7 @@ MAX_WAIT_SECONDS = 25.0  # below the idle timeout of common proxies
 IDENTIFY = "token.identify.v1"  # answered by the server itself
 CALL_TOOL = "tool.call.v1"
 APPEND_LOG = "log.append.v1"
+FIRE_SCHEDULES = "schedule.fire.v1"
 _CLOSE_REQUEST = "request.close.v1"
 _CREATING = ("job.create.v1", "batch.create.v1", "job_create", "job_enqueue")  # operations and tools that create jobs
 
@@ -136,7 +137,8 @@ class RemoteRequest:
         body = dump_json({**caller, "request_id": reservation.request_id, "arguments": named})
         if arguments.get("name") in ("job_get", "job_log"):  # the only tools that can wait
             return RemoteCall(operation, body, wait_seconds=30.0)
-        if operation == APPEND_LOG:  # a job's outcome waits for it, and must not wait for a full server to make room
+        # A job's outcome and a worker's first claim wait for these, and must not wait for a full server to make room.
+        if operation in (APPEND_LOG, FIRE_SCHEDULES):
             return RemoteCall(operation, body, best_effort=True)
         return RemoteCall(operation, body, wait_seconds=arguments.get("timeout", 0.0))
 
