@@ -21,7 +21,7 @@ from shampoo_queue.contract.errors import CallError, ShampooError, Unavailable
 from shampoo_queue.operations.calls.arguments import is_unicode
 from shampoo_queue.operations.calls.caller import CallHeader
 from shampoo_queue.operations.manage.retention import Retention
-from shampoo_queue.operations.reports.probes import CLAIM_PROBE, find_rejection
+from shampoo_queue.operations.reports.probes import takes_writes
 from shampoo_queue.operations.reports.stats import read_info
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.steps import Command, ScriptCall, run_step
@@ -105,7 +105,7 @@ class Scanner:
 
     def _takes_writes(self) -> bool:
         """Ask first, because a rejected write would be retried for ``retry_seconds``."""
-        return self.queue.execute(find_rejection(CLAIM_PROBE)) is None
+        return self.queue.execute(takes_writes())
 
     def check_type(self, name: str) -> bool:
         """Report a key of the wrong type. Return whether the key is usable."""

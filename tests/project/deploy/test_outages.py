@@ -211,3 +211,17 @@ def test_remote_worker_claims_without_waiting_for_room_for_its_schedules(server:
         with Shampoo.connect(http.url, token=token) as remote:
             worker.run(remote, burst=True, concurrency=1, claim_ahead=False)
     assert queue.shampoo.client("w").result(job_id) == 1
+
+
+def test_server_without_room_for_a_large_job_counts_as_full(server: Server, queue: Queue) -> None:
+    client = queue.principal("c", "p", conductor=True)
+    server.call("CONFIG", "SET", "latency-tracking", "no")  # it allocates memory for each new command
+    server.call("SETRANGE", "ballast", 20_000_000, "x")
+    used = server.call("INFO", "memory")["used_memory"]
+    with injection.configured(server, "maxmemory", used + 3_000_000):
+        assert queue.shampoo.ops.status().rejection is None
+    with injection.configured(server, "maxmemory", used + 700_000):
+        rejection = queue.shampoo.ops.status().rejection
+        with pytest.raises(Unavailable, match="out of memory"):
+            client.job_create(kind="k", project="p", payload="x" * 1_000_000)
+    assert rejection and rejection["cause"] == "memory"
