@@ -14,6 +14,7 @@ from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.util.clock import now
+from shampoo_queue.util.shortening import shorten_traceback
 from shampoo_queue.util.trace import attach_context, find_api
 from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.state.leases import Lease
@@ -21,7 +22,7 @@ from shampoo_queue.worker.state.leases import Lease
 log = logging.getLogger("shampoo_queue.worker")
 lifecycle_log = log.getChild("lifecycle")  # start-up and shutdown, shown even where job lines are not
 
-MAX_TRACEBACK_CHARS = 50_000
+MAX_TRACEBACK_BYTES = 50_000
 
 _PLAIN_WORD = re.compile(r"[!#-<>-\[\]-~]+")  # visible ASCII except for ", = and the backslash
 
@@ -178,7 +179,7 @@ class HandlerTraceback(Exception):
 def log_failure(claim: JobClaimResult, result: HandlerResult, level: int, profile: str = "", task: str = "") -> None:
     """Log a failure with its exception, or with a sanitized traceback if that is remote, huge or not encodable."""
     text = result.traceback_text
-    sanitized = text.encode(errors="backslashreplace").decode()[:MAX_TRACEBACK_CHARS]
+    sanitized = shorten_traceback(text.encode(errors="backslashreplace").decode(), MAX_TRACEBACK_BYTES)
     error = result.error if sanitized == text else None
     if error is None and sanitized:
         error = HandlerTraceback(f"\n{sanitized}")

@@ -16,6 +16,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.contract.text import CONTROLS
 from shampoo_queue.contract.validation import validate_job_options
+from shampoo_queue.util.shortening import cut_middle, shorten_traceback
 
 ScriptArgs = tuple[str, ...]
 
@@ -163,7 +164,11 @@ def encode_error(error: object, *, deferred: bool = False) -> str:
     if not isinstance(error, AttemptError):
         error = AttemptError(type(error).__name__, str(error))
     # failures.lua relies on the detail being the last string.
-    texts = {name: _shorten(getattr(error, name), limit(f"error_{name}")) for name in ("type", "message", "detail")}
+    texts = {
+        "type": cut_middle(_to_text(error.type), limit("error_type")),
+        "message": cut_middle(_to_text(error.message), limit("error_message")),
+        "detail": shorten_traceback(_to_text(error.detail), limit("error_detail")),
+    }
     numbers = {"status": error.status, "duration_ms": error.duration_ms}
     valid = {name: round(value) for name, value in numbers.items() if is_number(value) and abs(value) < 2**53}
     if deferred:
@@ -171,15 +176,8 @@ def encode_error(error: object, *, deferred: bool = False) -> str:
     return orjson.dumps(texts | valid).decode()
 
 
-def _shorten(value: object, max_bytes: int) -> str:
-    """Return valid text that takes at most `max_bytes` in JSON. Both ends stay: a traceback ends with its cause."""
+def _to_text(value: object) -> str:
+    """Return a value as valid Unicode."""
     if not isinstance(value, bytes):
         value = str(value or "").encode("utf-8", "replace")
-    text = shortened = value.decode("utf-8", "replace")
-    keep = len(text) // 2
-    while True:
-        size = len(orjson.dumps(shortened)) - len('""')
-        if size <= max_bytes:
-            return shortened
-        keep = keep * max_bytes // size
-        shortened = f"{text[:keep]} [truncated] {text[len(text) - keep :]}"
+    return value.decode("utf-8", "replace")

@@ -1,0 +1,117 @@
+"""Shorten the text of an error, so that a traceback keeps the job's own frames and the final error.
+
+A path does not tell which code is the job's, because that can be installed like any library. So every package keeps its
+outermost and innermost frames first: of 3 frames in `shop` and 40 in `sqlalchemy`, only the middle of the 40 is lost.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator
+from itertools import groupby
+from typing import NamedTuple
+
+import orjson
+
+_GAP = "  [truncated]\n"
+_LONG_PART_SHARE = 1 / 8  # of the space; a message can be cut to this, to leave room for the frames
+
+# The lines of an exception group have a margin of "|" and "+".
+_HEADING = r"(?P<heading>[ |+]*(?:Exception Group )?Traceback \(most recent call last\):\n)"
+_FRAME = r'(?P<margin>[ |]+)File "(?P<path>[^"\n]*)", line .*\n(?:(?P=margin) .*\n)*'
+_HEADING_OR_FRAME = re.compile(f"^(?:{_HEADING}|{_FRAME})", re.MULTILINE)
+_OUTER_HEADINGS = ("Traceback (", "  + Exception Group Traceback (")
+_INSTALLED_PACKAGE = re.compile(r".*/(?:site-packages|dist-packages|python3\.\w+)/[^/]+")
+
+
+class _Part(NamedTuple):
+    """A frame with its source lines, a heading, or the text between those, which is usually a message."""
+
+    text: str
+    exception: int  # the number of headings up to here
+    package: str = ""  # of a frame; a file that is not installed counts as a package
+
+
+def shorten_traceback(text: str, max_bytes: int) -> str:
+    """Return text that takes at most `max_bytes` in JSON. Text without a traceback keeps both of its ends."""
+    if _measure(text) <= max_bytes:
+        return text
+    parts = [part for part in _split(text) if part.text]
+    if not any(part.package for part in parts):
+        return cut_middle(text, max_bytes)
+    gap_bytes = _measure(_GAP)
+    room = max_bytes - gap_bytes
+    part_bytes = _choose_part_limit([_measure(part.text) + gap_bytes for part in parts], room) - gap_bytes
+    kept: dict[int, str] = {}
+    for index in _order_by_importance(parts):
+        shortened = cut_middle(parts[index].text, part_bytes)
+        room -= _measure(shortened) + gap_bytes  # a gap may follow any part
+        if room < 0:
+            break
+        kept[index] = shortened
+    pieces = []
+    for is_kept, indexes in groupby(range(len(parts)), key=lambda index: index in kept):
+        if is_kept:
+            pieces += [kept[index] for index in indexes]
+        else:
+            pieces.append(_GAP)
+    return "".join(pieces)
+
+
+def _split(text: str) -> Iterator[_Part]:
+    exception = 0
+    position = 0
+    for match in _HEADING_OR_FRAME.finditer(text):
+        yield _Part(text[position : match.start()], exception)
+        position = match.end()
+        if match["heading"]:
+            exception += 1
+            yield _Part(match[0], exception)
+        else:
+            installed = _INSTALLED_PACKAGE.match(match["path"])
+            yield _Part(match[0], exception, installed[0] if installed else match["path"])
+    yield _Part(text[position:], exception)
+
+
+def _choose_part_limit(sizes: list[int], room: int) -> int:
+    """Return the most that one part may take. Long parts share the room that the short ones leave."""
+    minimum = int(room * _LONG_PART_SHARE)
+    short = [size for size in sizes if size <= minimum]
+    long_count = max(1, len(sizes) - len(short))
+    return max(minimum, (room - sum(short)) // long_count)
+
+
+def _order_by_importance(parts: list[_Part]) -> list[int]:
+    """Return the indexes of the parts.
+
+    The main exceptions are the one that was raised, its first cause and, in a group, the last member. A part matters
+    less the further it is from those, and the deeper it lies among the frames of its package.
+    """
+    raised = max((part.exception for part in parts if part.text.startswith(_OUTER_HEADINGS)), default=0)
+    main_exceptions = (raised, parts[0].exception, parts[-1].exception)
+    groups = defaultdict(list)
+    for index, part in enumerate(parts):
+        groups[part.exception, part.package].append(index)
+    ranks = {}
+    for (exception, package), indexes in groups.items():
+        distance = min(abs(exception - main) for main in main_exceptions)
+        for position, index in enumerate(indexes):
+            depth = min(position, len(indexes) - 1 - position)
+            # Among equals, messages go first, and then the frames of the raised exception, from the outermost.
+            ranks[index] = (distance + depth, bool(package), exception != raised, index)
+    return sorted(ranks, key=lambda index: ranks[index])
+
+
+def cut_middle(text: str, max_bytes: int) -> str:
+    """Return both ends of a text, in at most `max_bytes` of JSON."""
+    shortened = text
+    keep = len(text) // 2
+    while _measure(shortened) > max_bytes:
+        keep = keep * max_bytes // _measure(shortened)
+        shortened = f"{text[:keep]} [truncated] {text[len(text) - keep :]}"
+    return shortened
+
+
+def _measure(text: str) -> int:
+    return len(orjson.dumps(text)) - len('""')

@@ -1,0 +1,81 @@
+"""What a failed attempt stores and logs about its exception."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import pytest
+
+from shampoo_queue.worker import Job, Worker
+from tests.worker.helpers import Harness
+
+Call = Callable[[], None]
+
+
+def through(package: str, names: list[str], call: Call) -> Call:
+    """Put a frame for each name around a call, each in a file of its own in an installed package."""
+    for name in reversed(names):
+        namespace: dict[str, Any] = {"call": call}
+        exec(compile(f"def {name}(): call()", f"/lib/site-packages/{package}/{name}.py", "exec"), namespace)
+        call = namespace[name]
+    return call
+
+
+def through_library(package: str, call: Call) -> Call:
+    return through(package, [f"layer_{number}" for number in range(100)], call)
+
+
+def throw(error: Exception) -> None:
+    raise error
+
+
+def catch(error: Exception, cause: Exception | None = None) -> Exception:
+    """Give an exception a long traceback."""
+    with pytest.raises(type(error)):
+        through_library("driver", partial(throw, error))()
+    error.__cause__ = cause
+    return error
+
+
+def build_chain(length: int, padding: str = "") -> Exception:
+    error = catch(LookupError(f"root{padding}"))
+    for _ in range(length):
+        error = catch(OSError(f"between{padding}"), error)
+    return catch(RuntimeError(f"final{padding}"), error)
+
+
+def build_group() -> Exception:
+    return catch(ExceptionGroup("several", [build_chain(1) for _ in range(15)]), build_chain(20))
+
+
+SHAPES: dict[str, Callable[[], Exception]] = {
+    "chain": partial(build_chain, 1),
+    "long chain": partial(build_chain, 60),
+    "long messages": partial(build_chain, 3, "é\0" * 50_000),
+    "many lines": partial(build_chain, 3, "\n  row" * 20_000),
+    "group": build_group,
+}
+
+
+@pytest.mark.parametrize("shape", SHAPES)
+def test_shortened_traceback_keeps_the_jobs_frames_and_the_final_error(
+    harness: Harness, caplog: pytest.LogCaptureFixture, shape: str
+) -> None:
+    worker = Worker()
+
+    @worker.handles("k", attempts=1)
+    def handle(job: Job) -> None:
+        query = through_library("orm", partial(throw, SHAPES[shape]()))
+        through_library("decorators", through("shop", ["bill", "find_order", "read_row"], query))()
+
+    job_id = harness.create()
+    harness.burst(worker)
+    detail = harness.job(job_id).errors[-1].detail
+    assert len(json.dumps(detail, ensure_ascii=False).encode()) <= 8_192 + len('""')
+    assert "[truncated]" in detail
+    for text in ("in bill", "in find_order", "in read_row", "LookupError: root", "RuntimeError: final"):
+        assert text in detail
+        assert text in caplog.text.partition("Traceback")[2]
