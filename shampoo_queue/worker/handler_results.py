@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import traceback
 from contextlib import suppress
+from dataclasses import replace
 from typing import Literal, NamedTuple
 
 from shampoo_queue.contract import AttemptError, JobClaimResult, limit
@@ -12,7 +13,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.arguments import encode_json
 from shampoo_queue.operations.jobs.outcomes import COMPLETE, RESULT_NOT_STORED, JobOutcome, check_result
 from shampoo_queue.worker.handlers import RETRY_ALL, Handler, RetryFilter, backoff_seconds
-from shampoo_queue.worker.job import Decision, Result
+from shampoo_queue.worker.job import Decision, Fail, Release, Result
 
 
 class Unstored(NamedTuple):
@@ -82,14 +83,20 @@ class HandlerResult(NamedTuple):
         """Convert an exception, even one that cannot be formatted."""
         if isinstance(error, Decision):
             cause = error.error
-            if not cause and error.action != "defer":
-                cause = _describe(error)
+            reason = _safe_str(error.reason)
             origin = error.__cause__  # as in `raise Fail(...) from error`; the log then has its traceback
+            handled = find_handled_error(error)
+            if handled is not None:
+                origin = handled
+                cause = replace(_describe(handled), detail=_describe(error).detail)
+                reason = _summarize(cause)
+            elif not cause and error.action != "defer":
+                cause = _describe(error)
             return cls(
                 error.action,
                 error=origin,
                 traceback_text=cause.detail if cause and origin else "",
-                reason=_safe_str(error.reason),
+                reason=reason,
                 delay_seconds=error.delay_seconds,
                 group=error.group,
                 group_limit=error.group_limit,
@@ -97,12 +104,9 @@ class HandlerResult(NamedTuple):
                 cause=cause,
             )
         cause = _describe(error)
-        reason = cause.type
-        if cause.message:
-            reason += f": {cause.message}"
         return cls(
             "retry",
-            reason=_safe_str(reason),
+            reason=_summarize(cause),
             error=error,
             traceback_text=cause.detail,
             cause=cause,
@@ -149,6 +153,30 @@ class HandlerResult(NamedTuple):
 
 
 _COMPLETE = HandlerResult("complete")
+
+
+def find_handled_error(decision: Decision) -> BaseException | None:
+    """Return the exception that a `Fail` or `Release` without a reason or an error stands for, if there is one.
+
+    For ``except OSError: raise Release()`` it is the `OSError`, also if middleware turns that into a bare `Fail`.
+    """
+    error: BaseException | None = decision
+    seen = set()  # causes can form a cycle
+    while error is not None and _is_bare(error) and id(error) not in seen:
+        seen.add(id(error))
+        error = error.__cause__ if error.__suppress_context__ else error.__context__
+    return None if error is decision else error
+
+
+def _is_bare(error: BaseException) -> bool:
+    return isinstance(error, Fail | Release) and not error.error and not _safe_str(error.reason)
+
+
+def _summarize(cause: AttemptError) -> str:
+    reason = cause.type
+    if cause.message:
+        reason += f": {cause.message}"
+    return _safe_str(reason)
 
 
 def _safe_str(value: object, max_length: int = limit("reason")) -> str:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
 import pytest
 
-from shampoo_queue.worker import Job, Worker
+from shampoo_queue.worker import Fail, Job, Release, Worker
 from tests.worker.helpers import Harness
 
 Call = Callable[[], None]
@@ -79,3 +79,34 @@ def test_shortened_traceback_keeps_the_jobs_frames_and_the_final_error(
     for text in ("in bill", "in find_order", "in read_row", "LookupError: root", "RuntimeError: final"):
         assert text in detail
         assert text in caplog.text.partition("Traceback")[2]
+
+
+@pytest.mark.parametrize("decision", [Fail, Release])
+@pytest.mark.parametrize("form", ["bare", "from error", "replaced", "from None", "with reason"])
+def test_bare_decision_shows_the_handled_exception(harness: Harness, decision: type[Exception], form: str) -> None:
+    worker = Worker()
+
+    @worker.middleware
+    def replace(job: Job) -> Iterator[None]:
+        try:
+            yield
+        except decision as error:
+            if form == "replaced":
+                raise Fail from error
+            raise
+
+    @worker.handles("k", attempts=1)
+    def handle(job: Job) -> None:
+        try:
+            throw(ConnectionError("refused"))
+        except ConnectionError as error:
+            if form == "from error":
+                raise decision from error
+            if form == "from None":
+                raise decision from None
+            throw(decision("busy" if form == "with reason" else ""))
+
+    job_id = harness.create()
+    harness.burst(worker)
+    own_errors = {"from None": decision.__name__, "with reason": f"{decision.__name__}: busy"}
+    assert harness.job(job_id).last_error == own_errors.get(form, "ConnectionError: refused")
