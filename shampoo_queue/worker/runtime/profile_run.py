@@ -132,6 +132,7 @@ class ProfileRun:
                     self._client.caller, worker_id, slots.handlers, slots.total, running, projects=slots.projects
                 )
             )
+            self.calls.outage.record_heartbeat()
 
     def _end_heartbeats(self) -> None:
         with suppress(ShampooError):

@@ -124,12 +124,13 @@ class QueueCalls:
         self._post(self._machine.abort, error)
 
     def _finish_and_claim(self, command: FinishAndClaim) -> None:
+        sent_at = now()
         try:
             reply = self._send_finish_and_claim(command)
         except ToolError as error:
             retry_seconds = 0.0
             if isinstance(error, Unavailable | Internal):
-                retry_seconds = self.outage.record_failure(error)
+                retry_seconds = self.outage.record_failure(error, sent_at)
             self._post(self._machine.call_failed, command, error, retry_seconds)
             return
         self.outage.record_success()
@@ -202,7 +203,7 @@ class QueueCalls:
         self._post(self._machine.jobs.renewed, command.leases, replies, sent_at)
         last = replies[-1]
         if isinstance(last, Unavailable | Internal) and not isinstance(last, NotDurable):
-            self.outage.record_failure(last)
+            self.outage.record_failure(last, sent_at)
         else:
             self.outage.record_success()
 

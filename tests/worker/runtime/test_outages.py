@@ -143,6 +143,30 @@ class TestDedicatedServer:
         assert 2 <= caplog.text.count("retrying until") == caplog.text.count("reconnected to the queue") <= 6
         wait_until(lambda: str(server.call("CLIENT", "LIST")).count("lib-name=redis-py") <= 2, "no connection leaks")
 
+    def test_logged_outage_includes_the_time_before_it_was_noticed(
+        self, harness: Harness, server: Server, gate: Gate, worker_clock: WorkerClock, caplog: pytest.LogCaptureFixture
+    ) -> None:
+        worker_clock.freeze()
+        worker = make_worker(concurrency=1)
+        with (
+            patch("shampoo_queue.worker.runtime.outage.now", worker_clock.now),
+            harness.queue.connect(retry_seconds=0) as harness.shampoo,
+            harness.run(worker),
+        ):
+            harness.await_idle()
+            worker_clock.advance(40)  # not part of the outage
+            harness.create("wait", gate.path)
+            gate.await_arrival()
+            server.stop()
+            worker_clock.advance(10)
+            gate.open()
+            wait_until(lambda: worker.stats().state == "reconnecting", "the outage is noticed")
+            server.start()
+            worker_clock.advance(5)
+            wait_until(lambda: "reconnected" in caplog.text, "the outage ends")
+            worker_clock.thaw()
+        assert "reconnected to the queue 15.0 s after" in caplog.text
+
     def test_worker_waits_while_the_server_is_a_replica(self, harness: Harness, server: Server) -> None:
         with harness.queue.connect(retry_seconds=0) as harness.shampoo, harness.run(make_worker()) as run:
             harness.await_idle()
