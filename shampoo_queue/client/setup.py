@@ -184,14 +184,12 @@ class DefaultPrincipal:
             self._was_accepted = True
         return list(replies)
 
-    def format_init(self, principal: str, project: str) -> str:
-        """Return the command that gives a principal every right in a project."""
-        command = ["shampoo", "init"]
+    def format_command(self, subcommand: list[str], arguments: list[str]) -> str:
+        """Return a `shampoo` command for this server and profile."""
+        command = ["shampoo", *subcommand]
         if self.shows_url:
             command += ["--url", self.transport.url]
-        for option, name in (("--profile", self.transport.profile), ("--as", principal), ("--project", project)):
-            command += [option, name]
-        return shlex.join(command)
+        return shlex.join([*command, "--profile", self.transport.profile, *arguments])
 
     def _suggest_init(self, error: Unauthenticated | Denied, project: object) -> None:
         if not isinstance(project, str):
@@ -200,7 +198,8 @@ class DefaultPrincipal:
                 return
             project = self.project
         problem = "lacks the role or grant" if isinstance(error, Denied) else "is unknown or disabled"
-        hint = f"principal {safe_name(self.name)} {problem}; to set it up, run: {self.format_init(self.name, project)}"
+        command = self.format_command(["init"], ["--as", self.name, "--project", project])
+        hint = f"principal {safe_name(self.name)} {problem}; to set it up, run: {command}"
         error.message = f"{error.base_message}: {hint}"
         error.args = (error.message,)
 

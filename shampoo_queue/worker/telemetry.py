@@ -6,13 +6,12 @@ import json
 import logging
 import re
 from collections.abc import Collection, Iterator
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Any
 
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract import JobClaimResult
-from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.shortening import shorten_traceback
 from shampoo_queue.util.trace import attach_context, find_api
@@ -87,7 +86,7 @@ def enable_loggers() -> None:
 def log_start(
     shampoo: Shampoo, client: Client, kinds: Collection[str], projects: Collection[str] | None, concurrency: int
 ) -> None:
-    """Log what a worker is about to do, and warn if it can never get a job."""
+    """Log what a worker is about to do."""
     enable_loggers()
     fields = {
         "server": shampoo.url,
@@ -98,8 +97,6 @@ def log_start(
         "concurrency": concurrency,
     }
     lifecycle_log.info("started %s", " ".join(f"{name}={quote(value)}" for name, value in fields.items()), extra=fields)
-    with suppress(ToolError):  # the first claim reports it
-        _warn_about_grants(client, projects or ())
 
 
 def log_stop(running: int, grace_seconds: float) -> None:
@@ -113,18 +110,6 @@ def log_stop(running: int, grace_seconds: float) -> None:
         grace_seconds,
         running,
     )
-
-
-def _warn_about_grants(client: Client, projects: Collection[str]) -> None:
-    grants = client.grants()
-    principal = quote(client.principal)
-    advice = "see 'shampoo principal grant --help'"
-    if not grants:
-        lifecycle_log.warning("principal %s has no grants and will get no jobs; %s", principal, advice)
-    elif "*" not in grants:
-        for project in sorted(set(projects).difference(grants)):
-            message = "principal %s has no grant for project %s and will get none of its jobs; %s"
-            lifecycle_log.warning(message, principal, quote(project), advice)
 
 
 def describe_lease(lease: Lease) -> RunningJob:

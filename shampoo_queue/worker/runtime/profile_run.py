@@ -29,9 +29,10 @@ from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.state.machine import Settings, WorkerStateMachine
 from shampoo_queue.worker.state.shared import SharedSlots
 from shampoo_queue.worker.state.shutdown import Phase
-from shampoo_queue.worker.telemetry import log_start
+from shampoo_queue.worker.telemetry import lifecycle_log, log_start, quote
 
 HEARTBEAT_SECONDS = 10.0
+GRANT_CHECK_SECONDS = 25.0  # so with every third heartbeat
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,13 +79,14 @@ class ProfileRun:
         if not shampoo.remote:
             shampoo.default_principal.expect([*(options.projects or ()), *(each["project"] for each in declared)])
         self.calls = QueueCalls(self._client, self.machine, label, post, before_claim=self._store_schedules)
-        self.heartbeat = PeriodicThread("heartbeat", HEARTBEAT_SECONDS, self._send_heartbeat, self._end_heartbeats)
+        self.heartbeat = PeriodicThread("heartbeat", HEARTBEAT_SECONDS, self._tick, self._end_heartbeats)
         self._on_lost = partial(post, self.machine.jobs.lost)
+        self._grants: set[str] | None = None  # at the latest check
+        self._check_grants_at = now() + GRANT_CHECK_SECONDS
 
     def start(self) -> None:
         """Start the threads."""
-        slots = self.machine.slots
-        self.calls.start(partial(log_start, self._shampoo, self._client, slots.handlers, slots.projects, slots.total))
+        self.calls.start(self._announce)
         self.heartbeat.start()
 
     def create_job(self, lease: Lease) -> Job:
@@ -95,6 +97,40 @@ class ProfileRun:
         """Return `Stats.responsive` for this profile."""
         has_stopped = self.machine.shutdown.phase is Phase.STOPPED  # others may still be in their grace period
         return has_stopped or self.calls.outage.active or now() < self.machine.polling.overdue_at
+
+    def _announce(self) -> None:
+        slots = self.machine.slots
+        log_start(self._shampoo, self._client, slots.handlers, slots.projects, slots.total)
+        self._check_grants()
+
+    def _tick(self) -> None:
+        self._send_heartbeat()
+        if now() >= self._check_grants_at:
+            self._check_grants()
+
+    def _check_grants(self) -> None:
+        """Warn once of each missing grant. Claims do not reveal one: they find nothing, as on an empty queue."""
+        self._check_grants_at = now() + GRANT_CHECK_SECONDS
+        try:
+            grants = set(self._client.grants())
+        except ShampooError:  # left to claims to report
+            return
+        principal = self._client.principal
+        projects = self.machine.slots.projects
+        if self._grants is None and not (grants or projects):
+            remedy = self._suggest(["principal", "grant"], [principal, self._shampoo.project])
+            lifecycle_log.warning("principal %s has no grants and may not claim jobs; %s", quote(principal), remedy)
+        for project in sorted(_find_lost_grants(projects, self._grants, grants)):
+            message = "principal %s has no grant for project %s and may not claim its jobs; %s"
+            remedy = self._suggest(["principal", "grant"], [principal, project])
+            lifecycle_log.warning(message, quote(principal), quote(project), remedy)
+        self._grants = grants
+
+    def _suggest(self, subcommand: list[str], arguments: list[str]) -> str:
+        if self._shampoo.remote:
+            command = shlex.join(["shampoo", *subcommand, "--profile", self._shampoo.profile, *arguments])
+            return f"with direct access to Redis, run: {command}"
+        return f"to allow that, run: {self._shampoo.default_principal.format_command(subcommand, arguments)}"
 
     def _store_schedules(self) -> None:
         """Make the first pass before the first claim. Raises `Denied` if a schedule could not be stored."""
@@ -111,11 +147,7 @@ class ProfileRun:
 
     def _explain_denial(self, project: str, schedule: str) -> str:
         principal = self._client.principal
-        if self._shampoo.remote:
-            options = ["--profile", self._shampoo.profile, "--as", principal, "--project", project]
-            remedy = f"with direct access to Redis, run: shampoo init {shlex.join(options)}"
-        else:
-            remedy = f"to allow that, run: {self._shampoo.default_principal.format_init(principal, project)}"
+        remedy = self._suggest(["init"], ["--as", principal, "--project", project])
         return (
             f"this worker's code has the schedule {schedule!r}, but principal {principal!r} may not create jobs in "
             f"project {project!r}; {remedy}"
@@ -137,3 +169,18 @@ class ProfileRun:
     def _end_heartbeats(self) -> None:
         with suppress(ShampooError):
             self._client.execute(remove_worker(self._client.caller, self.machine.polling.waiter))
+
+
+def _find_lost_grants(projects: Iterable[str] | None, previous: set[str] | None, current: set[str]) -> set[str]:
+    """Return the grants that a worker newly lacks. ``previous`` is None at the first check.
+
+    A worker that names no projects serves all that its grants cover, so it misses any grant that it had.
+    """
+    if "*" in current:
+        return set()
+    if projects is None:
+        return (previous or set()) - current
+    missing = set(projects) - current
+    if previous is None or "*" in previous:
+        return missing
+    return missing & previous

@@ -28,7 +28,7 @@ def proxy(harness: Harness) -> Iterator[Proxy]:
     harness.client.claim_many(1)  # loads the script, so that a planned fault does not hit a NOSCRIPT reply
     with (
         # Its query would take the fault meant for the first claim.
-        patch("shampoo_queue.worker.runtime.profile_run.log_start"),
+        patch("shampoo_queue.worker.runtime.profile_run.ProfileRun._check_grants"),
         Proxy(harness.queue.connection_options["path"]) as proxy,
         Shampoo.connect(proxy.url, profile=harness.queue.profile, retry_seconds=0) as harness.shampoo,
     ):
