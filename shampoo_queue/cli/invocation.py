@@ -55,6 +55,7 @@ class Invocation:
     durability_error: NotDurable | None = None
     failed: bool = False  # the latest result reported a failure
     calls_tool: bool = False  # an invalid argument is then the tool's error, not a usage error
+    has_noted_server: bool = False
 
     @property
     def environment(self) -> Environment:
@@ -70,6 +71,16 @@ class Invocation:
         if self.url is not None:
             return self.url
         return read_url(self.url_file)
+
+    def note_nothing_found(self) -> None:
+        """Say where the command looked if nobody chose the server. The jobs may be on one that only `App` names."""
+        from shampoo_queue.client.environment import has_url
+        from shampoo_queue.transport.embedded import default_path
+
+        if self.has_noted_server or self.url or self.url_file or has_url():
+            return
+        self.has_noted_server = True
+        streams.log(f"note: looked in the embedded queue at {default_path()}; for another, use --url or SHAMPOO_URL")
 
 
 def current() -> Invocation:

@@ -61,6 +61,8 @@ def emit(
         if not committed:
             raise
         streams.log(f"warning: cannot write to stdout: {error}; the result was {json.dumps(result)}")
+    if result.get("count") == 0:
+        current().note_nothing_found()
 
 
 def emit_list(name: str, entries: Sequence[Mapping[str, Any]], view: Iterable[Any] | None = None) -> None:

@@ -8,6 +8,7 @@ import logging
 import os
 import sys
 import traceback
+from http import HTTPStatus
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
@@ -194,6 +195,8 @@ def _report(error: BaseException, invocation: Invocation, logged_errors: list[st
         case _:
             status, line = _describe_failure(error, invocation, logged_errors)
             streams.log(line)
+            if getattr(error, "http_status", None) in (HTTPStatus.NOT_FOUND, HTTPStatus.UNAUTHORIZED):
+                invocation.note_nothing_found()  # no such entry, or no such principal
             return status
 
 

@@ -14,7 +14,7 @@ from typing import TypeVar
 import click
 
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.invocation import SharedOption, current, setting_option
+from shampoo_queue.cli.invocation import Invocation, SharedOption, current, setting_option
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, NotDurable
@@ -61,14 +61,15 @@ def export_connection() -> None:
 def inspect() -> Shampoo:
     """Connect, and warn if the profile is unused."""
     queue = connect()
-    warn_if_unused(queue)
+    warn_if_unused(queue, current())
     return queue
 
 
-def warn_if_unused(queue: Shampoo) -> None:
+def warn_if_unused(queue: Shampoo, invocation: Invocation) -> None:
     """Warn about a profile without events: a mistyped name would look like a healthy, empty queue."""
     if not queue.ops.profile_exists():
         streams.log(f"warning: profile {queue.profile} has no events yet")
+        invocation.note_nothing_found()
 
 
 def caller_options(default_holder: str = "HOST/PID") -> list[click.Parameter]:

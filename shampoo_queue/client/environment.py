@@ -62,6 +62,11 @@ def read_url(url_file: str | None = None) -> str:
     return read_secret(path, "SHAMPOO_URL_FILE")
 
 
+def has_url() -> bool:
+    """Return whether a variable names the server."""
+    return bool(_read_variable("url_file") or _read_variable("url"))
+
+
 def read_token() -> str | None:
     """Return the token from SHAMPOO_TOKEN_FILE or SHAMPOO_TOKEN, in that order."""
     path = _read_variable("token_file")

@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 import pytest
 
+from shampoo_queue import Shampoo
 from tests.cli.helpers import add_jobs
 from tests.support import servers
 from tests.support.cli import Cli
@@ -229,3 +230,33 @@ def test_wrong_password_error_names_the_host(cli: Cli, unsafe: Server) -> None:
     assert result.error == "3 unavailable"
     assert f"127.0.0.1:{unsafe.port}" in result.err
     assert "password" in result.err
+
+
+def test_command_that_finds_nothing_names_the_embedded_queue_unless_it_was_chosen(cli: Cli, tmp_path: Path) -> None:
+    env = {"SHAMPOO_URL": None, "SHAMPOO_PROFILE": None, "XDG_DATA_HOME": str(tmp_path)}
+    folder = tmp_path / "shampoo_queue"
+    note = f"looked in the embedded queue at {folder}"
+    missing = "00000000-0000-4000-8000-000000000000"
+    commands = [
+        *("failures", "status", "who", "doctor", "export jobs", "job list", "job list --all", "job retry --kind k"),
+        *("lane list", "schedule list", "schedule remove nightly", "explain --claim default"),
+        *(
+            "call job_claim",
+            "call job_list",
+            "call lane_list --meta",
+            "call queue_status",
+            "call job_claim --as nobody",
+        ),
+        *(f"{command} {missing}" for command in ("job show", "job cancel", "lane show", "explain", "history")),
+    ]
+    with Shampoo.connect(f"embedded://{folder}") as shampoo:
+        assert cli.run("failures", env=env).err.count(note) == 1
+        shampoo.client().grants()  # the profile now has events
+        for command in commands:
+            result = cli.run(*command.split(), env=env)
+            assert result.err.count(note) == 1, (command, result.err)
+        assert cli.run("failures", "--url", "embedded://", env=env).err == ""
+        assert cli.run("failures", env=env | {"SHAMPOO_URL": "embedded://"}).err == ""
+        shampoo.client().job_create(kind="k", payload="")
+        for command in ("status", "job list", "job list --all", "export jobs", "call job_list", "call queue_status"):
+            assert cli.run(*command.split(), env=env).err == "", command

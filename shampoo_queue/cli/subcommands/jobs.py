@@ -287,6 +287,8 @@ def _confirm(queue: Shampoo, action: str, where: triage.JobFilter, yes: bool) ->
     """Select the jobs and ask to confirm their number. Jobs that match only later are not included."""
     with progress() as report:
         selection = queue.execute(triage.select_jobs(queue.operator, action, where, report=report))
+    if not selection.events:
+        current().note_nothing_found()
     if where.cause and not selection.events and is_interactive():
         streams.log("'job run-now' takes the retrying jobs of a cause, and 'job retry' the failed and exhausted ones")
     if selection.events and not yes:
@@ -371,9 +373,11 @@ def _print_listing(
         raise click.UsageError("--all cannot be combined with --limit.")
     entries: list[Mapping[str, Any]] = []
     limit = limit or DEFAULT_LIMIT
+    found = 0
     while len(entries) < limit:  # A stream collects no entries, so it continues to the end.
         page_size = PAGE_SIZE if stream else min(limit - len(entries), PAGE_SIZE)
         page = fetch(limit=page_size, cursor=cursor, **filters)
+        found += len(page.entries)
         for entry in page.entries:
             if stream:
                 streams.write_json(entry)
@@ -386,6 +390,8 @@ def _print_listing(
         tables = (describe(rows, page.now) for rows in [entries] if rows)
         view = chain(tables, [render.pluralize(len(entries), noun)])
         emit({f"{noun}s": entries, "count": len(entries), "cursor": cursor}, view)
+    if not found:
+        current().note_nothing_found()
     if cursor and is_interactive():
         streams.log(f"more: --cursor {cursor}")
 
@@ -481,6 +487,7 @@ def explain(job_id: str | None, principal: str | None, kind: str | None, holder:
     else:
         claim = inspect().ops.explain_claim(principal, kind, holder)
         emit(asdict(claim), [*_describe_verdict(claim), "", *_describe_claim(claim)])
+        current().note_nothing_found()  # it is asked because a claim found nothing
 
 
 def _describe_verdict(result: JobExplanation | ClaimExplanation) -> Iterator[RenderableType]:

@@ -114,6 +114,8 @@ def _scan(
     if resume:
         with files.file_errors(resume):
             Path(resume).unlink(missing_ok=True)
+    if not (state.found or state.repaired):
+        current().note_nothing_found()
     return state
 
 
@@ -148,16 +150,20 @@ def export(part: str, out: str | None, resume: str | None, after: str | None) ->
     if path:
         file = files.open_lines(path, exist_ok=bool(resume), sync=False)
     queue = connect()  # first, so that a failed connection leaves no empty file to block the next attempt
+    exported = 0
     with file as (write, last_cursor), progress() as report:
         for name, start in _plan_export(part, last_cursor or after):
             end = queue.execute(measure_history(queue.profile))["newest"]
             for lines in filter(None, admin.export_pages(queue, f"{name}:{start}")):
                 write(lines)
+                exported += len(lines)
                 for state in (line["gap"] for line in lines if "gap" in line):
                     streams.log(f"gap: {state} jobs were deleted before they were exported")
                     current().failed = True
                 _, position = parse_cursor(lines[-1]["cursor"])
                 report(name, position - start, end - start)
+    if not exported:
+        current().note_nothing_found()
 
 
 def _plan_export(part: str, cursor: str | None) -> list[tuple[str, int]]:
@@ -214,7 +220,7 @@ def upgrade() -> None:
             for label, count in upgrade_steps(queue):
                 report(label, count, 0)
     else:
-        warn_if_unused(queue)
+        warn_if_unused(queue, current())
     emit({"profile": queue.profile, "schema": SCHEMA, "upgraded": is_outdated}, committed=True)
 
 

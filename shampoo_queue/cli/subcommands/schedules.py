@@ -73,6 +73,7 @@ def schedule_remove(name: str) -> None:
     """
     queue = connect()
     if not queue.execute(schedules.delete_schedule(_scope(queue), name, queue.project)):
+        current().note_nothing_found()
         raise InvalidArgument(f"project {queue.project!r} has no schedule {name!r}: see 'shampoo schedule list'")
     if name.startswith(schedules.CODE_PREFIX):
         streams.log("warning: a worker that still has this schedule in its code will add it again")

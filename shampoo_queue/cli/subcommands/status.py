@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -17,7 +18,7 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.invocation import Command, ExitStatus
+from shampoo_queue.cli.invocation import Command, ExitStatus, Invocation, current
 from shampoo_queue.cli.output import emit, is_interactive, retry_during_outage
 from shampoo_queue.cli.profiles import call_each, select_profiles
 from shampoo_queue.cli.render import MAX_ROWS, STATE_COLORS, format_bytes, format_duration, format_project
@@ -41,7 +42,7 @@ def status() -> int:
     """
     queues = select_profiles()
     url = queues[0].url
-    futures = call_each(_read_status, queues)
+    futures = call_each(partial(_read_status, invocation=current()), queues)
     if len(queues) == 1:
         snapshot = futures[0].result()
         emit(_as_json(snapshot, url), _overview(snapshot, url, MAX_ROWS))
@@ -63,9 +64,12 @@ def status() -> int:
     return ExitStatus.UNAVAILABLE if problems else ExitStatus.OK
 
 
-def _read_status(queue: Shampoo) -> Status:
-    warn_if_unused(queue)
-    return queue.ops.status()
+def _read_status(queue: Shampoo, invocation: Invocation) -> Status:
+    warn_if_unused(queue, invocation)
+    snapshot = queue.ops.status()
+    if not any(snapshot.jobs.values()):
+        invocation.note_nothing_found()
+    return snapshot
 
 
 @click.command(cls=Command)

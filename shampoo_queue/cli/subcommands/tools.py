@@ -26,6 +26,9 @@ METAVARS = {"string": "TEXT", "integer": "NUMBER", "number": "NUMBER", "boolean"
 # JSON escaping can turn one payload byte into six.
 MAX_ARGS_BYTES = 8 * contract.limit("payload")
 
+# For each tool that searches, the field that is empty or false if it finds nothing.
+_FOUND_FIELDS = {"job_claim": "claimed", "job_list": "jobs", "lane_list": "lanes", "queue_status": "kinds"}
+
 
 @click.command(cls=Command)
 @click.argument("name", metavar="[TOOL]", required=False)
@@ -159,6 +162,8 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
             error.message += f"; the call may have succeeded: retry with --request-id '{error.request_id}'"
         raise
     _print_result(result, committed=tool.writes)
+    if tool.name in _FOUND_FIELDS and not result[_FOUND_FIELDS[tool.name]]:
+        invocation.note_nothing_found()
 
 
 def _print_result(result: ToolResult, *, committed: bool) -> None:
