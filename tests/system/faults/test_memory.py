@@ -77,6 +77,8 @@ def test_full_server_drains_and_pruning_frees_memory(
     scenario = open_scenario(server.url)
     queue, worker, clock = scenario.queue, scenario.worker, scenario.queue.stop_clock()
     scenario.load_scripts()
+    # The defaults would shrink with the server, and leave little to prune.
+    set_retention(queue, keep_jobs=None, keep_jobs_bytes=None, keep_history=None)
     job: dict[str, Any] = JOB | {"payload": "x" * payload_bytes}
     limit = used_memory(server) + headroom
     created = set()
