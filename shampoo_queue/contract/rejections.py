@@ -18,8 +18,9 @@ REJECTIONS = {
     "OOM": Rejection(
         "memory",
         "it is out of memory",
-        "to free some, let workers finish the backlog or run `shampoo job cancel --kind KIND --status queued`, "
-        "then `shampoo settings keep_jobs=N keep_failed=N` with lower limits, and `shampoo prune`",
+        "to free some, lower the limits with `shampoo settings keep_jobs=N keep_failed=N keep_history=N`, run "
+        "`shampoo prune`, and let workers finish the backlog; as a last resort, drop work with "
+        "`shampoo job cancel --kind KIND --status queued` (or retrying), and run `shampoo prune` again",
     ),
     "MISCONF": Rejection(
         "disk",

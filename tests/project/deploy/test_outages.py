@@ -154,7 +154,8 @@ def test_commands_in_the_error_empty_a_full_server(server: Server, queue: Queue)
             client.job_create(kind="k", project="p")
         for command in re.findall(r"`shampoo (.*?)`", str(raised.value)):
             confirmation = ["--yes"] if "cancel" in command else []
-            cli.done(*command.replace("=N", "=0").split(), *confirmation)
+            with_limits = command.replace("keep_history=N", "keep_history=1").replace("=N", "=0")
+            cli.done(*with_limits.split(), *confirmation)
         assert not any(cli.done("status")["jobs"].values())
 
 
