@@ -96,7 +96,7 @@ local function show_workers(ctx)
     local client_id, heartbeat = unpack(rows[n])
     local worker = Heartbeats.decode(heartbeat)
     if worker then
-      local slots = worker.running .. ' of ' .. worker.concurrency .. ' slots busy'
+      local slots = worker.running .. ' of ' .. worker.concurrency .. ' slots busy at its last heartbeat'
       show(ctx, '  ' .. worker.holder .. ' as ' .. client_id, slots .. ', serves ' .. worker.spec)
     end
   end

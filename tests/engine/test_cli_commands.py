@@ -170,7 +170,7 @@ def test_status_lists_workers_while_they_are_live(terminal: Terminal, clock: Clo
     client = terminal.queue.shampoo.client("c", holder="h")
     for number in range(23):
         client.execute(send_heartbeat(client.caller, str(number), ["k"], 4, 3))
-    worker = '  h as c: 3 of 4 slots busy, serves {"kinds": ["k"]}'
+    worker = '  h as c: 3 of 4 slots busy at its last heartbeat, serves {"kinds": ["k"]}'
     assert terminal.run("status", role="read")[1:-2] == ["live workers: 23", *[worker] * 20, "  not shown: 3"]
     clock.advance(30)
     assert terminal.run("status")[1:-2] == ["live workers: 0"]
