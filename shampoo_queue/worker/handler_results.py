@@ -70,7 +70,7 @@ class HandlerResult(NamedTuple):
     @classmethod
     def failure(cls, action: Literal["retry", "fail"], error_type: str, reason: str, stack: str = "") -> HandlerResult:
         """Describe a failure that is not an exception in the handler."""
-        return cls(action, reason=reason, cause=AttemptError(error_type, reason, stack))
+        return cls(action, reason=reason, traceback_text=stack, cause=AttemptError(error_type, reason, stack))
 
     @classmethod
     def timed_out(cls, handler: Handler, stack: str = "") -> HandlerResult:
@@ -84,7 +84,7 @@ class HandlerResult(NamedTuple):
         if isinstance(error, Decision):
             cause = error.error
             reason = _safe_str(error.reason)
-            origin = error.__cause__  # as in `raise Fail(...) from error`; the log then has its traceback
+            origin = error.__cause__  # as in `raise Fail(...) from error`
             handled = find_handled_error(error)
             if handled is not None:
                 origin = handled
@@ -92,10 +92,12 @@ class HandlerResult(NamedTuple):
                 reason = _summarize(cause)
             elif not cause and error.action != "defer":
                 cause = _describe(error)
+            # The log gets each traceback, but not a detail that the handler gave, such as a webhook's response.
+            has_traceback = origin is not None or not error.error
             return cls(
                 error.action,
                 error=origin,
-                traceback_text=cause.detail if cause and origin else "",
+                traceback_text=cause.detail if cause and has_traceback else "",
                 reason=reason,
                 delay_seconds=error.delay_seconds,
                 group=error.group,

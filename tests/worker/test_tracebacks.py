@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from shampoo_queue.worker import Fail, Job, Release, Worker
-from tests.worker.helpers import Harness
+from tests.worker.handlers import Gate
+from tests.worker.helpers import Harness, WorkerClock, make_worker
 
 Call = Callable[[], None]
 
@@ -110,3 +111,37 @@ def test_bare_decision_shows_the_handled_exception(harness: Harness, decision: t
     harness.burst(worker)
     own_errors = {"from None": decision.__name__, "with reason": f"{decision.__name__}: busy"}
     assert harness.job(job_id).last_error == own_errors.get(form, "ConnectionError: refused")
+
+
+@pytest.mark.parametrize("form", ["plain", "while handling", "from None", "from error"])
+def test_log_has_the_traceback_that_a_decision_stores(
+    harness: Harness, caplog: pytest.LogCaptureFixture, form: str
+) -> None:
+    worker = Worker()
+
+    @worker.handles("k", attempts=1)
+    def handle(job: Job) -> None:
+        try:
+            throw(Release("busy") if form == "plain" else ConnectionError("refused"))
+        except ConnectionError as error:
+            if form == "while handling":
+                throw(Release("busy"))
+            raise Release("busy") from (error if form == "from error" else None)
+
+    job_id = harness.create()
+    harness.burst(worker)
+    for text in (harness.job(job_id).errors[-1].detail, caplog.text):
+        assert "in handle\n" in text
+        assert ("ConnectionError: refused" in text) == (form in ("while handling", "from error"))
+
+
+def test_log_has_the_stack_at_a_time_limit(
+    harness: Harness, caplog: pytest.LogCaptureFixture, gate: Gate, worker_clock: WorkerClock
+) -> None:
+    job_id = harness.create("wait", gate.path)
+    with harness.run(make_worker(attempts=1, time_limit=60)):
+        gate.await_arrival()
+        worker_clock.advance(60)
+        stack = harness.wait(job_id).errors[-1].detail
+    assert "in _block\n" in stack
+    assert stack in caplog.text
