@@ -85,7 +85,7 @@ class HandlerResult(NamedTuple):
             cause = error.error
             reason = _safe_str(error.reason)
             origin = error.__cause__  # as in `raise Fail(...) from error`
-            handled = find_handled_error(error)
+            handled = _find_handled_error(error)
             if handled is not None:
                 origin = handled
                 cause = replace(_describe(handled), detail=_describe(error).detail)
@@ -157,7 +157,7 @@ class HandlerResult(NamedTuple):
 _COMPLETE = HandlerResult("complete")
 
 
-def find_handled_error(decision: Decision) -> BaseException | None:
+def _find_handled_error(decision: Decision) -> BaseException | None:
     """Return the exception that a `Fail` or `Release` without a reason or an error stands for, if there is one.
 
     For ``except OSError: raise Release()`` it is the `OSError`, also if middleware turns that into a bare `Fail`.
@@ -166,12 +166,24 @@ def find_handled_error(decision: Decision) -> BaseException | None:
     seen = set()  # causes can form a cycle
     while error is not None and _is_bare(error) and id(error) not in seen:
         seen.add(id(error))
-        error = error.__cause__ if error.__suppress_context__ else error.__context__
+        error = error.__cause__ if error.__suppress_context__ else _find_context(error)
     return None if error is decision else error
 
 
+def _find_context(error: BaseException) -> BaseException | None:
+    """Return the exception that the job was handling, but not one in whose ``except`` block the whole worker runs."""
+    context = error.__context__
+    if context is None:
+        return None
+    own_frames = {frame for frame, _ in traceback.walk_tb(error.__traceback__)}
+    context_frames = {frame for frame, _ in traceback.walk_tb(context.__traceback__)}
+    return context if own_frames & context_frames else None
+
+
 def _is_bare(error: BaseException) -> bool:
-    return isinstance(error, Fail | Release) and not error.error and not _safe_str(error.reason)
+    if not isinstance(error, Fail | Release) or error.error:
+        return False
+    return not _safe_str(error.reason) and not _safe_str(error)  # a subclass may have a message without a reason
 
 
 def _summarize(cause: AttemptError) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -145,3 +146,37 @@ def test_log_has_the_stack_at_a_time_limit(
         stack = harness.wait(job_id).errors[-1].detail
     assert "in _block\n" in stack
     assert stack in caplog.text
+
+
+def test_bare_decision_ignores_an_exception_from_outside_the_job(harness: Harness) -> None:
+    worker = Worker()
+
+    @worker.handles("k")
+    async def handle(job: Job) -> None:
+        raise Fail
+
+    job_id = harness.create()
+    try:
+        throw(ImportError("no uvloop"))
+    except ImportError:
+        asyncio.run(worker.arun(harness.shampoo, "w", burst=True))
+    assert harness.job(job_id).last_error == "Fail"
+
+
+def test_decision_with_a_message_of_its_own_is_not_bare(harness: Harness) -> None:
+    worker = Worker()
+
+    class Declined(Fail):
+        def __str__(self) -> str:
+            return "the card was declined"
+
+    @worker.handles("k")
+    def handle(job: Job) -> None:
+        try:
+            throw(ValueError("card 4242"))
+        except ValueError as error:
+            raise Declined from error
+
+    job_id = harness.create()
+    harness.burst(worker)
+    assert harness.job(job_id).last_error == "Declined: the card was declined"
