@@ -92,8 +92,10 @@ class HandlerResult(NamedTuple):
                 reason = _summarize(cause)
             elif not cause and error.action != "defer":
                 cause = _describe(error)
+            elif cause and not isinstance(cause, AttemptError):  # as in `Fail(error=exception)`
+                cause = _describe(cause)
             # The log gets each traceback, but not a detail that the handler gave, such as a webhook's response.
-            has_traceback = origin is not None or not error.error
+            has_traceback = origin is not None or cause is not error.error
             return cls(
                 error.action,
                 error=origin,

@@ -180,3 +180,19 @@ def test_decision_with_a_message_of_its_own_is_not_bare(harness: Harness) -> Non
     job_id = harness.create()
     harness.burst(worker)
     assert harness.job(job_id).last_error == "Declined: the card was declined"
+
+
+def test_exception_can_stand_in_for_an_attempt_error(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
+    worker = Worker()
+
+    @worker.handles("k")
+    def handle(job: Job) -> None:
+        try:
+            throw(ConnectionError("refused"))
+        except ConnectionError as error:
+            raise Fail(error=error) from error  # type: ignore[arg-type]
+
+    job_id = harness.create()
+    harness.burst(worker)
+    assert harness.job(job_id).last_error == "ConnectionError: refused"
+    assert "in handle\n" in caplog.text
