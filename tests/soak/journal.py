@@ -68,7 +68,7 @@ class Journal:
             yield call
 
     def _record_call(self, call: object) -> int | None:
-        if not isinstance(call, ScriptCall) or call.script not in DECODERS:
+        if not isinstance(call, ScriptCall) or call.is_probe or call.script not in DECODERS:
             return None
         call_id = next(self._ids)
         self._write("call", call_id, (call.script, tuple(call.arguments)))
