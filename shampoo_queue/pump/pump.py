@@ -1,7 +1,7 @@
 """The pump: a `Worker` with a single handler that sends each job as an HTTP request.
 
-Each host has a concurrency group. A job's first claim moves it there without using an attempt, and the queue hands it
-out again once the host has a free slot. Jobs therefore wait in Redis, and the limit holds across all pumps.
+Every delivery is sent from a concurrency group, so jobs wait in Redis, and the limit holds across all pumps. If its
+creator gave it none, its first claim moves it to the group of its host, without using an attempt.
 """
 
 from __future__ import annotations
@@ -39,7 +39,8 @@ class Pump:
         signer: Signs the requests. By default they are unsigned.
         sender: Sends the requests. By default it reaches only public addresses.
         kind: The job kind to claim.
-        per_host: Maximum number of requests in flight per project and host, across all pumps.
+        per_host: Maximum number of requests in flight per project and host, across all pumps. A job that was created
+            with a group counts against that group instead, whose limit is capped at this number.
         concurrency: Maximum number of requests in flight in this pump.
         lease_seconds: How long a crashed pump keeps its jobs and their slots. Leases are renewed during a request.
         retry_schedule: Minimum seconds before each retry. The job fails after the last, or when it has used its
@@ -94,10 +95,10 @@ class Pump:
             delivery = parse(job.payload)
         except BadPayload as error:
             raise Fail(f"payload: {error}") from None
-        group = f"host:{canonical_origin(delivery.origin).authority}"
-        # The job's creator can choose any group and limit, so every claim is checked.
-        if job.group != group or not self._accept_limit(job):
-            raise Defer(group=group, group_limit=self._per_host)
+        host_group = f"host:{canonical_origin(delivery.origin).authority}"
+        # The job's creator can choose any limit, so every claim is checked.
+        if not job.group or not self._accept_limit(job, host_group):
+            raise Defer(group=job.group or host_group, group_limit=self._per_host)
         try:
             signature = self._signer.headers(job.project, job.job_id, delivery.body)
         except MissingSecret:
@@ -114,14 +115,15 @@ class Pump:
             raise self._retry_or_fail(job, result)
         return result.text
 
-    def _accept_limit(self, job: Job) -> bool:
+    def _accept_limit(self, job: Job, host_group: str) -> bool:
         """Return whether to send the job under the limit it was claimed with, instead of giving it this pump's.
 
-        A lower limit is raised only once, so that pumps with different settings do not pass a job back and forth.
+        A lower limit is raised only in the host's group. That happens once, so that pumps with different settings do
+        not pass a job back and forth.
         """
         if (job.group_limit or 0) >= self._per_host:
             return job.group_limit == self._per_host
-        if job.job_id in self._raised:
+        if job.group != host_group or job.job_id in self._raised:
             return True
         if len(self._raised) >= MAX_TRACKED_JOBS:
             self._raised.pop()
@@ -132,15 +134,15 @@ class Pump:
         error = AttemptError("DeliveryError", result.text, result.body, result.status, result.duration_ms)
         if result.outcome == "failed":
             return Fail(result.text, error=error)
-        host_delay = 0.0
+        group_delay = 0.0
         if result.status in OVERLOAD_STATUSES:
-            host_delay = result.retry_after_seconds
+            group_delay = result.retry_after_seconds
         elif result.status is None and self._in_flight >= self._concurrency // 2:
             # Free slots go to the oldest jobs, so without a pause unresponsive hosts would crowd out healthy ones.
-            host_delay = result.duration_ms / 1000 * UNRESPONSIVE_PAUSE_FACTOR
+            group_delay = result.duration_ms / 1000 * UNRESPONSIVE_PAUSE_FACTOR
         if job.attempts > len(self._retry_schedule):
-            return Fail(f"no attempts left: {result.text}", error=error, group_delay_seconds=host_delay)
+            return Fail(f"no attempts left: {result.text}", error=error, group_delay_seconds=group_delay)
         delay = max(self._retry_schedule[job.attempts - 1], result.retry_after_seconds)
         # Jitter only lengthens the delay, so Retry-After is always honored.
         delay *= uniform(1.0, 1.25)
-        return Release(result.text, delay_seconds=delay, error=error, group_delay_seconds=host_delay)
+        return Release(result.text, delay_seconds=delay, error=error, group_delay_seconds=group_delay)

@@ -115,3 +115,8 @@ class Producer:
 
     def events(self, job_id: str) -> list[Any]:
         return self.queue.shampoo.history(job_id, limit=1000)
+
+
+def enqueue(producer: Producer, uri: str, count: int = 1, **options: Any) -> list[str]:
+    job: dict[str, Any] = {"kind": "delivery", "project": "p", "payload": json.dumps({"uri": uri})} | options
+    return [producer.client.enqueue(**job).job_id for _ in range(count)]

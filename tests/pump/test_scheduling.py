@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import threading
 import time
 from collections.abc import Iterator
@@ -15,15 +14,10 @@ from shampoo_queue.operations.jobs.batch_base import MAX_JOBS_PER_SCRIPT
 from shampoo_queue.pump import Pump, Sender
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.state import machine
-from tests.pump.helpers import LOOPBACK, Producer, resolve_to_loopback, respond_when, run_pump
+from tests.pump.helpers import LOOPBACK, Producer, enqueue, resolve_to_loopback, respond_when, run_pump
 from tests.pump.sink import Sink, after, hang, raw, status
 from tests.support.queue import Queue
 from tests.support.servers import wait_until
-
-
-def enqueue(producer: Producer, uri: str, count: int = 1, **options: Any) -> list[str]:
-    job: dict[str, Any] = {"kind": "delivery", "project": "p", "payload": json.dumps({"uri": uri})} | options
-    return [producer.client.enqueue(**job).job_id for _ in range(count)]
 
 
 def group_of(sink: Sink) -> str:
@@ -106,14 +100,52 @@ def test_all_forms_of_a_host_share_a_group(queue: Queue, producer: Producer, uri
     assert group and group.startswith("host:")
 
 
-@pytest.mark.parametrize("group, limit", [("mine", 3), (None, 100), (None, 1)], ids=["other", "higher", "lower"])
-def test_per_host_replaces_the_group_and_limit_of_a_backlog(
-    queue: Queue, producer: Producer, sink: Sink, group: str | None, limit: int
-) -> None:
+@pytest.mark.parametrize("limit", [100, 1], ids=["higher", "lower"])
+def test_per_host_replaces_the_limit_of_a_hosts_group(queue: Queue, producer: Producer, sink: Sink, limit: int) -> None:
     uri = sink.on("/", hang)
-    jobs = enqueue(producer, uri, 8, group=group or group_of(sink), group_limit=limit) + enqueue(producer, uri)
+    jobs = enqueue(producer, uri, 8, group=group_of(sink), group_limit=limit) + enqueue(producer, uri)
     with run_pump(queue, per_host=3):
         wait_until_full(queue, sink, jobs, 3)
+
+
+@pytest.mark.parametrize("limit, in_flight", [(1, 1), (100, 3)], ids=["lower", "higher"])
+def test_creators_group_is_kept_and_its_limit_is_capped(
+    queue: Queue, producer: Producer, sink: Sink, limit: int, in_flight: int
+) -> None:
+    jobs = enqueue(producer, sink.on("/", hang), 8, group="mine", group_limit=limit)
+    with run_pump(queue, per_host=3):
+        wait_until_full(queue, sink, jobs, in_flight)
+    assert {producer.client.job(job_id).group for job_id in jobs} == {"mine"}
+
+
+@pytest.mark.parametrize("limit", [1, 4])
+def test_delivery_with_a_group_is_claimed_once(queue: Queue, producer: Producer, sink: Sink, limit: int) -> None:
+    (job_id,) = enqueue(producer, sink.uri(), group="mine", group_limit=limit)
+    Pump(sender=Sender(allowed=LOOPBACK)).run(queue.shampoo, "w", burst=True)
+    assert queue.events(job_id) == ["job.created", "job.claimed", "job.completed"]
+
+
+@pytest.mark.parametrize("code", [429, 503])
+def test_retry_after_spares_the_other_groups_of_a_host(queue: Queue, producer: Producer, sink: Sink, code: int) -> None:
+    enqueue(producer, sink.on("/ann", status(code, ["Retry-After: 600"])), group="ann", group_limit=4)
+    Pump(sender=Sender(allowed=LOOPBACK)).run(queue.shampoo, "w", burst=True)
+    for group, reason in [("ann", "group_delayed"), ("bob", "claimable"), (group_of(sink), "claimable")]:
+        (job_id,) = enqueue(producer, sink.uri(), group=group)
+        assert queue.shampoo.ops.explain(job_id).reason == reason
+
+
+@pytest.mark.parametrize("chained, order", [(False, [0, 1, 0]), (True, [0, 0, 1])], ids=["group", "after_any"])
+def test_only_a_dependency_keeps_the_order_through_a_retry(
+    queue: Queue, producer: Producer, sink: Sink, chained: bool, order: list[int]
+) -> None:
+    clock = queue.stop_clock()
+    uri = sink.on("/", 500, 200)
+    jobs = enqueue(producer, uri, group="mine")
+    jobs += enqueue(producer, uri, group="mine", after_any=jobs if chained else None)
+    for _ in range(2):
+        Pump(sender=Sender(allowed=LOOPBACK)).run(queue.shampoo, "w", burst=True)
+        clock.advance(10)
+    assert [jobs.index(request.job_id) for request in sink.requests] == order
 
 
 def test_limit_that_another_pump_lowers_again_is_accepted(queue: Queue, producer: Producer, sink: Sink) -> None:

@@ -150,7 +150,7 @@ def _exit_stuck() -> None:
     help="Allow deliveries to this private network. Repeatable or comma-separated.",
 )
 @click.option("--secrets", metavar="FILE", envvar="SHAMPOO_PUMP_SECRETS", show_envvar=True, help="Signing secrets.")
-@click.option("--per-host", default=4, help="Parallel deliveries per project and host, across all pumps.")
+@click.option("--per-host", default=4, help="Parallel deliveries per project and host or group, across all pumps.")
 @click.option("--concurrency", type=click.IntRange(1, 10_000), default=1000, help="Parallel deliveries in total.")
 @click.option(
     "--retry-schedule",
