@@ -58,7 +58,7 @@ class DeliveryResult:
     text: str  # the `result_ref` if completed, otherwise the reason
     status: int | None = None  # the HTTP status, or None if the receiver did not respond
     body: str = ""  # the first 1 KiB of the response body
-    retry_after_seconds: float = 0.0  # the minimum delay requested by the receiver
+    retry_after_seconds: float | None = None  # the minimum delay, if the receiver requested one
     duration_ms: int = 0
 
 
@@ -197,16 +197,16 @@ class Sender:
         return DeliveryResult("retry", reason)
 
 
-def parse_retry_after(value: str) -> float:
-    """Return a ``Retry-After`` value in seconds, capped at one hour; 0 if it is invalid."""
+def parse_retry_after(value: str) -> float | None:
+    """Return a ``Retry-After`` value in seconds, capped at one hour; None if it is invalid."""
     value = value.strip()
-    if re.fullmatch("[0-9]+", value):
+    if re.fullmatch(r"[0-9]+(\.[0-9]+)?", value):  # not standard, but some services send "2.0"
         # The receiver controls the length, so parse only a prefix.
         return min(float(value[:20]), MAX_RETRY_AFTER_SECONDS)
     try:
         seconds = calendar.timegm(parsedate_to_datetime(value).utctimetuple()) - time.time()  # no zone means UTC
     except (ValueError, OverflowError, OSError):
-        return 0.0
+        return None
     return min(max(seconds, 0.0), MAX_RETRY_AFTER_SECONDS)
 
 

@@ -9,17 +9,19 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import Any
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import AttemptError, limit
-from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.pump.deliver import DeliveryResult, Sender
 from shampoo_queue.pump.network import canonical_origin
 from shampoo_queue.pump.payload import BadPayload, parse
 from shampoo_queue.pump.signing import MissingSecret, Signer
 from shampoo_queue.util.jitter import uniform
 from shampoo_queue.worker import Defer, Fail, Job, Release, Stats, Worker
+from shampoo_queue.worker.job import DeferInPlace
 
 # A job with the default five attempts uses the first four delays, 13 hours in all. One with eight uses all: 73 hours.
 DEFAULT_RETRY_SCHEDULE = (5, 300, 3_600, 43_200, 43_200, 86_400, 86_400)
@@ -27,6 +29,8 @@ MAX_RETRIES = limit("max_attempts") - 1
 MAX_RETRY_SECONDS = 30 * 86_400
 MAX_TRACKED_JOBS = 20_000
 OVERLOAD_STATUSES = (429, 503)
+RATE_LIMIT_GRACE = timedelta(hours=24)
+MIN_RATE_LIMIT_SECONDS = 1.0
 UNRESPONSIVE_PAUSE_FACTOR = 4
 
 log = logging.getLogger("shampoo_queue.pump")
@@ -44,7 +48,8 @@ class Pump:
         concurrency: Maximum number of requests in flight in this pump.
         lease_seconds: How long a crashed pump keeps its jobs and their slots. Leases are renewed during a request.
         retry_schedule: Minimum seconds before each retry. The job fails after the last, or when it has used its
-            `max_attempts`. By default 5 s, 5 min, 1 h, 12 h, 12 h, 24 h and 24 h.
+            `max_attempts`. By default 5 s, 5 min, 1 h, 12 h, 12 h, 24 h and 24 h. In a job's first 24 hours, a 429
+            with ``Retry-After`` uses no attempt and waits as long as that header says.
 
     Raises:
         ConfigurationError: An argument is invalid.
@@ -93,8 +98,8 @@ class Pump:
         """Deliver a job and return its ``result_ref``. Raises `Defer`, `Release` or `Fail` otherwise."""
         try:
             delivery = parse(job.payload)
-        except BadPayload as error:
-            raise Fail(f"payload: {error}") from None
+        except BadPayload as problem:
+            raise Fail(f"payload: {problem}") from None
         host_group = f"host:{canonical_origin(delivery.origin).authority}"
         # The job's creator can choose any limit, so every claim is checked.
         if not job.group or not self._accept_limit(job, host_group):
@@ -111,9 +116,12 @@ class Pump:
             result = await self._sender.send(delivery, headers, lambda: not job.lost)
         finally:
             self._in_flight -= 1
-        if result.outcome != "completed":
-            raise self._retry_or_fail(job, result)
-        return result.text
+        if result.outcome == "completed":
+            return result.text
+        error = AttemptError("DeliveryError", result.text, result.body, result.status, result.duration_ms)
+        if result.status == 429 and result.retry_after_seconds is not None and await _is_within_grace(job):
+            raise _defer_for_rate_limit(job, host_group, result.retry_after_seconds, error)
+        raise self._retry_or_fail(job, result, error)
 
     def _accept_limit(self, job: Job, host_group: str) -> bool:
         """Return whether to send the job under the limit it was claimed with, instead of giving it this pump's.
@@ -130,19 +138,37 @@ class Pump:
         self._raised.add(job.job_id)
         return False
 
-    def _retry_or_fail(self, job: Job, result: DeliveryResult) -> Release | Fail:
-        error = AttemptError("DeliveryError", result.text, result.body, result.status, result.duration_ms)
+    def _retry_or_fail(self, job: Job, result: DeliveryResult, error: AttemptError) -> Release | Fail:
         if result.outcome == "failed":
             return Fail(result.text, error=error)
+        retry_after = result.retry_after_seconds or 0.0
         group_delay = 0.0
         if result.status in OVERLOAD_STATUSES:
-            group_delay = result.retry_after_seconds
+            group_delay = retry_after
         elif result.status is None and self._in_flight >= self._concurrency // 2:
             # Free slots go to the oldest jobs, so without a pause unresponsive hosts would crowd out healthy ones.
             group_delay = result.duration_ms / 1000 * UNRESPONSIVE_PAUSE_FACTOR
         if job.attempts > len(self._retry_schedule):
             return Fail(f"no attempts left: {result.text}", error=error, group_delay_seconds=group_delay)
-        delay = max(self._retry_schedule[job.attempts - 1], result.retry_after_seconds)
+        delay = max(self._retry_schedule[job.attempts - 1], retry_after)
         # Jitter only lengthens the delay, so Retry-After is always honored.
         delay *= uniform(1.0, 1.25)
         return Release(result.text, delay_seconds=delay, error=error, group_delay_seconds=group_delay)
+
+
+async def _is_within_grace(job: Job) -> bool:
+    """Return whether the job was claimed within `RATE_LIMIT_GRACE` of its creation, by the server's clock."""
+    try:
+        info = await asyncio.to_thread(job.client.job, job.job_id)
+    except Unavailable:
+        return True  # an outage must not cost an attempt, and the next refusal checks again
+    return info.changed_at - info.created_at < RATE_LIMIT_GRACE
+
+
+def _defer_for_rate_limit(job: Job, host_group: str, retry_after_seconds: float, error: AttemptError) -> Defer:
+    delay = max(retry_after_seconds, MIN_RATE_LIMIT_SECONDS)
+    reason = f"{error.message}, the receiver asked to wait {delay:.0f} s"
+    if job.group != host_group and job.group_limit == 1:  # its creator relies on the order
+        return DeferInPlace(reason, error=error, group_delay_seconds=delay)
+    # Any other job goes to the back, so that a URL that is always refused cannot keep a slot from the rest.
+    return Defer(reason, delay_seconds=delay, error=error, group_delay_seconds=delay)

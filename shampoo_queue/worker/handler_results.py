@@ -13,7 +13,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.arguments import encode_json
 from shampoo_queue.operations.jobs.outcomes import COMPLETE, RESULT_NOT_STORED, JobOutcome, check_result
 from shampoo_queue.worker.handlers import RETRY_ALL, Handler, RetryFilter, backoff_seconds
-from shampoo_queue.worker.job import Decision, Fail, Release, Result
+from shampoo_queue.worker.job import Decision, DeferInPlace, Fail, Release, Result
 
 
 class Unstored(NamedTuple):
@@ -42,6 +42,7 @@ class HandlerResult(NamedTuple):
     group_delay_seconds: float = 0.0
     cause: AttemptError | None = None
     retryable: bool = True
+    keep_place: bool = False
 
     @classmethod
     def from_value(cls, value: object) -> HandlerResult:
@@ -106,6 +107,7 @@ class HandlerResult(NamedTuple):
                 group_limit=error.group_limit,
                 group_delay_seconds=error.group_delay_seconds,
                 cause=cause,
+                keep_place=isinstance(error, DeferInPlace),
             )
         cause = _describe(error)
         return cls(
@@ -137,6 +139,7 @@ class HandlerResult(NamedTuple):
                 self.group_limit,
                 self.group_delay_seconds,
                 error=self.cause,
+                keep_place=self.keep_place,
             )
         has_attempts_left = claim.total_attempts < min(handler.attempts, claim.meta.max_attempts)
         if self.action != "fail" and self.retryable and has_attempts_left:

@@ -136,6 +136,10 @@ class Defer(Decision):
         self.group_limit = group_limit
 
 
+class DeferInPlace(Defer):
+    """A `Defer` that returns the job to the front of its line, as `JobOutcome.keep_place` does."""
+
+
 def find_decision(group: BaseExceptionGroup[BaseException]) -> Decision | None:
     """Return the decision that an exception group stands for, such as one from an `asyncio.TaskGroup`.
 

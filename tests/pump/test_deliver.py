@@ -45,27 +45,28 @@ def test_status_determines_the_outcome(outcome: Any, codes: list[int], sink: Sin
     [
         ("120", 120),
         ("0", 0),
-        ("-5", 0),
-        ("+5", 0),
-        ("1.5", 0),
+        ("-5", None),
+        ("+5", None),
+        ("1.5", 1.5),
         ("1000000000000", 3600),
         pytest.param("9" * 90_000, 3600, id="huge"),
         (" 7 ", 7),
-        ("", 0),
-        ("soon", 0),
-        ("٣", 0),
+        ("", None),
+        ("soon", None),
+        ("٣", None),
         ("Wed, 21 Oct 2015 07:28:00 GMT", 0),
         ("Wed, 21 Oct 2999 07:28:00 GMT", 3600),
-        ("Wed, 99 Oct 2999 07:28:00 GMT", 0),
-        ("Wed, 21 Oct 99999999999 07:28:00 GMT", 0),
+        ("Wed, 99 Oct 2999 07:28:00 GMT", None),
+        ("Wed, 21 Oct 99999999999 07:28:00 GMT", None),
     ],
 )
-def test_retry_after_is_capped_and_invalid_values_are_ignored(value: str, seconds: float) -> None:
+def test_retry_after_is_capped_and_invalid_values_are_ignored(value: str, seconds: float | None) -> None:
     assert parse_retry_after(value) == seconds
 
 
 def test_retry_after_may_be_a_date() -> None:
-    assert 800 < parse_retry_after(formatdate(time.time() + 900, usegmt=True)) <= 900
+    seconds = parse_retry_after(formatdate(time.time() + 900, usegmt=True))
+    assert seconds and 800 < seconds <= 900
 
 
 def test_retry_after_date_without_a_zone_is_utc() -> None:
@@ -74,7 +75,7 @@ def test_retry_after_date_without_a_zone_is_utc() -> None:
         time.tzset()
         seconds = parse_retry_after(time.asctime(time.gmtime(time.time() + 900)))
     time.tzset()
-    assert 800 < seconds <= 900
+    assert seconds and 800 < seconds <= 900
 
 
 BAD_RESPONSES: dict[str, tuple[Behavior, str]] = {

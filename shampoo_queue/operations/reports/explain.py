@@ -159,8 +159,8 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
     if "group_delayed" in other_reasons:
         message += " " + JOB_REASONS["group_delayed"]
     is_deferred = reply.last_event == b"job.deferred"
-    if reason == "delayed" and is_deferred and job.last_error:
-        message += " It was deferred, for a reason that `shampoo history` shows."
+    if reason in ("delayed", "group_delayed") and is_deferred and job.last_error:
+        message += f" It was deferred: {job.last_error!r}."  # repr escapes a worker's control characters
     if reply.unserved_jobs:
         message += " " + _UNSERVED
     return JobExplanation(
