@@ -9,6 +9,7 @@ import os
 import sys
 import time
 from datetime import datetime
+from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
 import aiohttp
@@ -33,20 +34,27 @@ BODY = "." * 100
 
 
 def measure_pump(options: Options) -> Table:
-    """Deliver a backlog to a receiver that responds at once, and to one that takes 100 ms."""
-    receivers = {"immediate receiver": (20_000, 0.0), "100 ms receiver": (6_400, 0.1)}
+    """Deliver a backlog to a receiver that responds at once, and to one that takes 100 ms.
+
+    Jobs that are created with a group are claimed once, and the others twice.
+    """
+    cases: dict[str, tuple[int, float, dict[str, Any]]] = {
+        "immediate receiver": (20_000, 0.0, {}),
+        "immediate, own group": (20_000, 0.0, {"group": "endpoint", "group_limit": PER_HOST}),
+        "100 ms receiver": (6_400, 0.1, {}),
+    }
     return {
-        name: median_row([_measure(options, options.scaled(jobs), delay) for _ in range(options.rounds)])
-        for name, (jobs, delay) in receivers.items()
+        name: median_row([_measure(options, options.scaled(jobs), delay, job_options) for _ in range(options.rounds)])
+        for name, (jobs, delay, job_options) in cases.items()
     }
 
 
-def _measure(options: Options, jobs: int, delay_seconds: float) -> Row:
+def _measure(options: Options, jobs: int, delay_seconds: float, job_options: dict[str, Any]) -> Row:
     port = find_free_port()
     uri = f"http://{HOST}:{port}/"
     with Process([sys.executable, "-m", "benchmarks.receiver", str(port), str(delay_seconds)]) as receiver:
         receiver.wait_for(lambda: is_listening(port))
-        row = _run_pump(options, uri, jobs)
+        row = _run_pump(options, uri, jobs, job_options)
         _require_deliveries(uri, jobs)
         if delay_seconds:
             return row | {"share of limit": row["pump/s"] * delay_seconds / PER_HOST}
@@ -55,11 +63,12 @@ def _measure(options: Options, jobs: int, delay_seconds: float) -> Row:
         return row | {"share of bare": row["pump/s"] / row["bare/s"]}
 
 
-def _run_pump(options: Options, uri: str, jobs: int) -> Row:
-    """Time signed deliveries of plain jobs, from the first claim to the last completion. CPU time includes startup."""
+def _run_pump(options: Options, uri: str, jobs: int, job_options: dict[str, Any]) -> Row:
+    """Time signed deliveries, from the first claim to the last completion. CPU time includes startup."""
     with run_server(options.server) as server, connect(server) as queue:
         add_principals(queue)
-        Workload(queue).bulk_create(jobs, kind="delivery", payload=json.dumps({"uri": uri, "body": BODY}))
+        payload = json.dumps({"uri": uri, "body": BODY})
+        Workload(queue).bulk_create(jobs, kind="delivery", payload=payload, **job_options)
         last_created = queue.ops.jobs(limit=1).entries[0].last_event
         secrets = server.directory / "secrets.json"
         secrets.write_text(json.dumps({"*": base64.b64encode(os.urandom(32)).decode()}))
