@@ -48,12 +48,12 @@ def serve(script: str, port: int) -> Iterator[None]:
 def test_webhook_guide() -> None:
     page, port = "docs/how-to/webhooks.md", free_port()
     blocks = find_blocks(page, "sh") + find_blocks(page, "python")
-    start_receiver, sender, receiver, program = (block.replace("9000", str(port)) for block in blocks)
+    start_receiver, sender, receiver, *programs = (block.replace("9000", str(port)) for block in blocks)
     Path("receiver.py").write_text(receiver)
     with serve(start_receiver, port):
-        subprocess.run([sys.executable, "-c", program], check=True)
+        subprocess.run([sys.executable, "-c", "\n".join(programs)], check=True)
         run(sender)
-    assert sorted(re.findall(r"order (\d+) shipped", Path("server.log").read_text())) == ["17", "18"]
+    assert sorted(re.findall(r"order (\d+) shipped", Path("server.log").read_text())) == ["17", "18", "19", "20"]
 
 
 def test_readme_webhook() -> None:
