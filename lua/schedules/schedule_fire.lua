@@ -1,4 +1,5 @@
 -- Creates the job for a due tick, with the rights of the schedule's owner. Deletes a long-abandoned schedule instead.
+-- If a job holds the unique key, the tick creates none. If that job waits for a retry, the tick makes it due now.
 -- Flags:     none
 -- Arguments: schedule ID, the version and tick that the caller read, the first tick after now, job ID
 -- Reply:     effect, the job's ID if one was created
@@ -9,10 +10,12 @@ local Auth = require('lib.auth')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
 local Options = require('engine.store.options')
+local Records = require('engine.store.records')
 local Schedules = require('engine.lifecycle.schedules')
 local Script = require('entry.script')
 local Transitions = require('engine.lifecycle.transitions')
 local Unique = require('engine.store.unique')
+local Views = require('engine.views.views')
 local int = require('lib.codec').int
 
 return Script.scoped(
@@ -42,7 +45,11 @@ return Script.scoped(
       and options.unique_key
       and Unique.holder(ctx, schedule.project, schedule.kind, options.unique_key)
     -- An expression that was replaced while a tick fired can point at that tick again.
-    local created = schedule.next_at > schedule.last_at
+    local is_new_tick = schedule.next_at > schedule.last_at
+    if is_new_tick and duplicate and Views.job(ctx, duplicate).status == 'retrying' then
+      Transitions.expedite(ctx, Records.read(ctx, duplicate))
+    end
+    local created = is_new_tick
       and not duplicate
       and Transitions.create(ctx, job_id, schedule.project, schedule.kind, schedule.payload, options)
     redis.call('HSET', schedule.key, 'next_at', int(tonumber(next_tick)), 'last_at', ctx.now_text)

@@ -115,6 +115,38 @@ def test_unique_key_skips_ticks(clock: Clock, owner: Client) -> None:
     assert fire(owner) == 0
 
 
+@pytest.mark.parametrize("options", [{}, {"group": "g"}, {"ttl_seconds": 7200}])
+def test_tick_ends_the_backoff_of_its_predecessor(
+    queue: Queue, clock: Clock, owner: Client, options: dict[str, Any]
+) -> None:
+    owner.add_schedule("s", **OLD, unique_key="one", **options)
+    worker = queue.principal("w", "p")
+    clock.advance(60)
+    fire(worker)
+    first = worker.job_claim()
+    worker.release(first, delay_seconds=900)
+    clock.advance(59)
+    assert (fire(worker), worker.job_claim().claimed) == (0, False)
+    clock.advance(1)
+    assert fire(worker) == 0
+    retry = worker.job_claim()
+    assert (retry.job_id, retry.attempts) == (first.job_id, 2)
+    (event,) = (event for event in queue.shampoo.history() if event["event"] == "job.expedited")
+    assert (event["actor"], event["holder"]) == ("c", "schedule/s")
+
+
+def test_tick_leaves_a_running_or_deferred_predecessor_alone(clock: Clock, owner: Client) -> None:
+    owner.add_schedule("s", **OLD, unique_key="one")
+    clock.advance(60)
+    fire(owner)
+    claim = owner.job_claim()
+    clock.advance(60)
+    assert (fire(owner), owner.job_claim().claimed) == (0, False)
+    owner.defer(claim, delay_seconds=900)
+    clock.advance(60)
+    assert (fire(owner), owner.job_claim().claimed) == (0, False)
+
+
 def test_schedules_follow_the_grants(queue: Queue, worker: Client) -> None:
     stranger = queue.principal("x", "other", conductor=True)
     assert stranger.schedules() == []

@@ -85,7 +85,7 @@ class Event(NamedTuple):
 
     @property
     def is_tick(self) -> bool:
-        """Whether a schedule created the job."""
+        """Whether a schedule created the job, or made its retry due."""
         return self.holder.startswith("schedule/")
 
 

@@ -19,7 +19,7 @@ from tests.soak.model import ACCEPTED, ACTIONS_WITHOUT_EVENT, UNKNOWN, Call
 from tests.soak.workload import ROLES, SCHEDULE
 
 MIN_RETRY_DELAY_NS = 10_000_000  # the library never resends a call sooner
-IMPLIED_ACTIONS = {"job.created": "create", DELETED: "delete"}
+IMPLIED_ACTIONS = {"job.created": "create", "job.expedited": "expedite", DELETED: "delete"}
 
 
 class ServerClock:

@@ -21,6 +21,7 @@ EVENT_OF_ACTION = {
     "release": "released",
     "defer": "deferred",
     "requeue": "requeued",
+    "expedite": "expedited",
     "completed": "completed",
     "failed": "failed",
     "cancel": "failed",
@@ -100,6 +101,8 @@ def check_job_lifecycle(phases: list[Phase], repeated: RepeatedTimes) -> Iterato
         event = after.event
         if before.state == "finished" and (before.event.name, event.name) != ("job.failed", "job.requeued"):
             yield f"{event.name} after {before.event.name}"
+        if event.name == "job.expedited" and before.event.name != "job.released":
+            yield f"a tick made the job due after {before.event.name}"
         if event.defers_suspect and expiries < SUSPECT_EXPIRIES:
             yield f"deferred as a suspect after {expiries} of {SUSPECT_EXPIRIES} expired leases"
         if after.state != "claimed":

@@ -125,6 +125,8 @@ def _apply(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None]:
         return _claim(job, call, now)
     if call.action == "cancel":
         return ("job_already_terminal", job) if job.state in TERMINAL_STATES else _finish(job, "failed", now)
+    if call.action == "expedite":
+        return _enqueue(job, call, now, job.attempts) if now < job.due_at else ("not waiting", job)
     if call.action == "requeue":
         return _requeue(job, call, now)
     return _use_claim(job, call, now)

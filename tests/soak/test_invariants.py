@@ -39,6 +39,7 @@ VIOLATIONS = {
     "fence 1999 is not above 2000": RELEASED.claim(4_000, "w2", 2, fence=1_999),
     "attempt 3 follows attempt 1": RELEASED.claim(4_000, "w2", 3),
     "job.claimed after job.completed": COMPLETED.claim(20_000, "w2", 2),
+    "a tick made the job due after job.claimed": CLAIMED.call(3_000, "c1", "expedite"),
     UNFINISHED: RELEASED,
 }
 
@@ -51,6 +52,11 @@ def test_lifecycle_violation_is_reported(message: str) -> None:
 def test_valid_lifecycle_passes() -> None:
     timeline = RENEWED.claim(21_000, "w2", 2).call(22_000, "w2", "release").claim(22_000, "w1", 3)
     assert check_history(build_job_history(job=timeline.call(23_000, "w1", "completed"))).violations == []
+
+
+def test_tick_may_end_a_backoff() -> None:
+    timeline = RELEASED.amend(argument=60_000).call(4_000, "c1", "expedite").claim(5_000, "w1", 2)
+    assert find_messages(build_job_history(job=timeline)) == {UNFINISHED}
 
 
 def test_defer_and_requeue_return_attempts() -> None:

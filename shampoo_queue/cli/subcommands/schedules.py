@@ -38,7 +38,7 @@ def schedule_add(name: str, **options: Any) -> None:
     """Add or replace a schedule.
 
     Running workers, pumps and servers create its jobs, for as long as the principal may call job_create. With
-    --unique-key, a tick is skipped while an unfinished job has that key.
+    --unique-key, a tick creates no job while an unfinished one has that key, but ends its wait for a retry.
     """
     for option in SCHEDULE_OPTIONS:
         if options[option] is not None:

@@ -126,7 +126,9 @@ class Harness:
         def predict(actual: Any) -> Any:
             job_ids = [] if isinstance(actual, str) else actual
             fired = {(client.job(job_id).project, ops.job(job_id, payload=True).payload): job_id for job_id in job_ids}
-            return self._predict(client_id, "fire_schedules", {"fired": fired})
+            events = read_history(self.queue.shampoo, len(self.model.events))
+            order = [(event.get("project", ""), event.get("holder", "").removeprefix("schedule/")) for event in events]
+            return self._predict(client_id, "fire_schedules", {"fired": fired, "order": order})
 
         return self._check(
             f"{client_id} fire_schedules", lambda: client.execute(fire_schedules(client.caller))["job_ids"], predict

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from tests.system.model.jobs import Jobs
+from tests.system.model.order import Job
 from tests.system.model.registry import Fields, require
 
 
@@ -41,12 +42,12 @@ class Schedules(Jobs):
         return removed is not None and self._record_change("profile.unscheduled", fields)
 
     def fire_schedules(self, fields: Fields) -> list[str]:
-        """Return the new jobs. ``fired`` has the queue's job IDs by schedule, in the order that it chose."""
+        """Return the new jobs. ``fired`` has the queue's job IDs by schedule, and ``order`` the order it chose."""
         fired, job_ids = fields["fired"], []
         due = [
             key for key, each in self.schedules.items() if each.next_at <= self.now and self.principal.covers(key[0])
         ]
-        for project, name in sorted(due, key=[*fired, *due].index):
+        for project, name in sorted(due, key=[*fields["order"], *due].index):
             schedule = self.schedules[project, name]
             if not self._may_create(schedule.owner, project):
                 self.coverage["tick without rights"] += 1
@@ -54,12 +55,20 @@ class Schedules(Jobs):
             self.client_id, self.principal = schedule.owner, self.principals[schedule.owner]
             self.new_id, self.options = fired.get((project, name), f"missing {project} {name}"), {}
             if schedule.next_at > schedule.last_at:  # a tick never fires again after the clock has stepped back
-                duplicate = "duplicate" in self.job_create(schedule.fields | {"payload": name})
+                result = self.job_create(schedule.fields | {"payload": name})
+                duplicate = "duplicate" in result
+                self._end_backoff(self.jobs[result["job_id"]])
                 job_ids += [] if duplicate else [self.new_id]
                 self.coverage["tick finds its key taken" if duplicate else "tick"] += 1
                 self.coverage["missed ticks"] += self.now >= schedule.next_at + schedule.fields["period"] * 1000
             schedule.next_at, schedule.last_at = self._next_tick(schedule.fields), self.now
         return job_ids
+
+    def _end_backoff(self, job: Job) -> None:
+        if job.status == "retrying":
+            self.coverage["tick ends a backoff"] += 1
+            self._enqueue(job, {})
+            self._record_job_event(job, "job.expedited", "queued")
 
     def _next_tick(self, fields: Fields) -> int:
         period_ms: int = fields["period"] * 1000

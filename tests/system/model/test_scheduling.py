@@ -48,6 +48,21 @@ def test_short_run_of_combined_features_matches_the_model(queue: Queue) -> None:
     workload.harness.compare_state()
 
 
+def test_tick_that_ends_a_backoff_matches_the_model(queue: Queue) -> None:
+    workload = SchedulingWorkload(queue, project_count=1)
+    harness = workload.harness
+    schedule = {"project": workload.projects[0], "period": 1}
+    harness.call_method("conductor", "add_schedule", schedule | {"name": "a", "kind": "a", "unique_key": "u"})
+    harness.call_method("conductor", "add_schedule", schedule | {"name": "b", "kind": "b"})
+    for _ in range(2):
+        harness.advance(1000)
+        harness.fire_schedules("star")
+        job = harness.model.jobs[harness.call("star", "job_claim", {"kind": "a"})["job_id"]]
+        harness.call_method("star", "job_release", {"job_id": job.job_id, "delay": 60_000}, job.fence)
+    harness.compare_state()
+    assert harness.model.coverage["tick ends a backoff"] == 1
+
+
 @pytest.mark.integration
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 10))])
 def test_combined_features_match_the_model(queue: Queue, seed: int) -> None:
