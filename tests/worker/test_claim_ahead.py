@@ -161,6 +161,65 @@ def test_worker_does_not_claim_while_large_results_pile_up() -> None:
     assert 0 < max(claims_at) <= 2
 
 
+# Order
+
+
+def with_claim_behind_the_line(count: int) -> tuple[Driver, Lease, list[str]]:
+    """Like `with_waiting_jobs`, at 0.01 s and with another claim in flight."""
+    driver = Driver(one_slot())
+    run_jobs(driver, 300, 0.0)
+    waiting = [claim() for _ in range(count)]
+    (first,) = driver.start(claim(), claim(), *waiting)
+    driver.advance(0.01)
+    driver.finish(first)
+    (running,) = driver.take(Start)[0].leases
+    running.begin(driver.now)
+    return driver, running, [job.job_id for job in waiting]
+
+
+def test_whole_line_goes_back_with_an_overdue_job() -> None:
+    driver, _, waiting = with_claim_behind_the_line(3)
+    younger = claim()
+    driver.reply(younger)
+    driver.advance(0.495)
+    assert sent_back(driver) == [*waiting, younger.job_id]
+
+
+@pytest.mark.parametrize("count", [3, 60], ids=["before the return", "after the return"])
+def test_jobs_of_a_claim_in_flight_follow_the_line_back(count: int) -> None:
+    driver, running, _ = with_claim_behind_the_line(count)
+    (in_flight,) = driver.take(FinishAndClaim)
+    driver.advance(0.495)
+    for command in driver.take(FinishAndClaim):
+        driver.answer(command)
+    driver.finish(running)
+    younger = claim()
+    driver.answer(in_flight, younger)
+    assert not driver.take(Start)
+    last = driver.reply(claim()).outcomes[-1]
+    assert (last.claim, last.keep_place) == (younger, True)
+    assert driver.take(Start)
+
+
+def test_no_claim_is_sent_beside_jobs_on_their_way_back() -> None:
+    driver, running, _ = with_waiting_jobs(3)
+    driver.advance(0.5)
+    (returning,) = driver.take(FinishAndClaim)
+    driver.finish(running)
+    assert not driver.take(FinishAndClaim)
+    driver.answer(returning)
+    assert driver.reply().spec
+
+
+def test_line_that_needs_two_calls_is_back_before_the_next_claim() -> None:
+    driver, running, _ = with_claim_behind_the_line(90)
+    driver.reply(*(claim() for _ in range(30)))
+    driver.now += 1
+    driver.finish(running)
+    assert driver.reply().spec is None
+    assert driver.reply().spec
+
+
 # Two calls
 
 

@@ -88,13 +88,11 @@ class WaitingLine:
             return None
         return self._take_first(min(ready).lease.handler)
 
-    def take_overdue(self, at: float) -> list[Lease]:
-        """Remove and return the jobs whose deadline is at this time or earlier."""
-        overdue = []
-        for handler, queue in list(self._queues.items()):
-            while queue and queue[0].deadline <= at:
-                overdue.append(self._take_first(handler))
-        return overdue
+    def take_all(self) -> list[Lease]:
+        """Remove and return every job."""
+        leases = [entry.lease for queue in self._queues.values() for entry in queue]
+        self._queues.clear()
+        return leases
 
     def _take_first(self, handler: Handler) -> Lease:
         queue = self._queues[handler]

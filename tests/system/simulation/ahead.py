@@ -93,3 +93,18 @@ def check_place(claimed: Job, returned: Iterable[Job], now: int) -> None:
         is_before = job.number < claimed.number and job.plan.priority >= claimed.plan.priority
         if is_rival and is_before and job.ready_at <= now and not job.is_overdue(now):
             raise Violation(f"{job} has lost its place to {claimed}")
+
+
+def check_order(worker: Worker, started: Job, jobs: Iterable[Job], faulty_until: int) -> None:
+    """Check that a worker with one slot starts no job before an older one that it has claimed ahead."""
+    if all(usage.limit > 1 for usage in worker.slots[started.plan.kind]):
+        return
+    for job in jobs:
+        if job.number >= started.number or job.state != "queued" or not job.claims:
+            continue
+        claim = job.claims[-1]
+        is_waiting = claim.holder == worker.name and claim.is_ahead and not claim.has_started
+        is_rival = (job.plan.project, job.plan.kind) == (started.plan.project, started.plan.kind)
+        is_before = job.plan.priority >= started.plan.priority and not (job.plan.delay_ms or job.parent)
+        if is_waiting and is_rival and is_before and faulty_until < claim.lease.start:
+            raise Violation(f"{started} starts out of order, before {job}")

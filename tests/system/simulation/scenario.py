@@ -106,6 +106,7 @@ class Scenario:
         if self._chance(0.04):
             self._add_crowd()
         self._add_short_jobs()
+        self._add_single_slot()
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
@@ -360,6 +361,20 @@ class Scenario:
         self.arrivals.append((at, jobs))
         for name in random.sample(["stop", "crash", "cancel", "lost request", "lost reply"], random.randint(0, 2)):
             self.incidents.append((at + random.randrange(50, 400), f"{name} of short"))
+
+    def _add_single_slot(self) -> None:
+        """Add a worker with one slot, and runs that end just as the jobs behind them go back."""
+        random = Random(self.arrivals[0][0] * 5231 + 3)  # its own, as in `_add_ttls`
+        if random.random() >= 0.1:
+            return
+        self.kinds["serial"] = Kind("serial", attempts=5, time_limit=None)
+        self.projects = [*self.projects, "serial"]
+        handlers = {"serial": Handler("serial", _thread_handler, concurrency=1)}
+        self.deployments.append(Deployment("serial", ["serial"], None, handlers, None, False, replicas=1))
+        jobs = [JobPlan("serial", "serial", random.randrange(1, 4)) for _ in range(300)]
+        for job in jobs[60::70]:
+            job.duration_ms = random.randrange(440, 510)
+        self.arrivals.append((random.randrange(4000, 20_000), jobs))
 
     def _add_ttls(self) -> None:
         """Draw from a generator of their own, which leaves the seeds that have found bugs without any."""
