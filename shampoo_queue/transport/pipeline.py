@@ -13,7 +13,14 @@ from redis.exceptions import ReadOnlyError, ResponseError
 
 from shampoo_queue.storage.steps import Effect
 from shampoo_queue.transport.durability import DurabilityCheck
-from shampoo_queue.transport.retry import ERROR_REPLIES, TRANSIENT_ERRORS, Call, error_code, is_rejection
+from shampoo_queue.transport.retry import (
+    ERROR_REPLIES,
+    TRANSIENT_ERRORS,
+    Call,
+    clarify_connect_error,
+    error_code,
+    is_rejection,
+)
 from shampoo_queue.transport.rollback import RollbackDetector
 from shampoo_queue.transport.topology import Endpoint
 from shampoo_queue.util.clock import now
@@ -97,6 +104,8 @@ class Pipeline:
         """Fail every call that has no confirmed reply yet."""
         if self._producing:  # The error ended `more`, whose remaining calls would silently go missing.
             raise error
+        if not self.connected:
+            error = clarify_connect_error(error)
         for call in (*self._unconfirmed, *self._awaiting):
             call.resolve(error)
         self._unconfirmed.clear()

@@ -64,6 +64,10 @@ class ClientClosedError(RedisError):
     """The client was closed while an operation was running."""
 
 
+class NotAdmittedError(exceptions.ConnectionError):
+    """The server closed a new connection. The message follows "queue unavailable: "."""
+
+
 # redis-py strips the code from the errors it has a class for.
 _CODES_BY_CLASS: dict[type[BaseException], str] = {
     exceptions.BusyLoadingError: "LOADING",
@@ -105,6 +109,16 @@ def error_code(error: BaseException) -> str:
     if match:
         return str(match.lastgroup)
     return _CODES_BY_CLASS.get(type(error)) or str(error).partition(" ")[0]
+
+
+def clarify_connect_error(error: Exception) -> Exception:
+    """Return a `NotAdmittedError` if the server closed a new connection, or else the same error."""
+    if "max number of clients" in str(error):
+        return NotAdmittedError("it has reached maxclients; close other connections, or raise that limit")
+    # A full server hangs up without reading. If a write then fails, redis-py discards the server's message.
+    if re.search("Broken pipe|reset by peer|closed by server|Connection lost", str(error)):
+        return NotAdmittedError("it closed the new connection; check its maxclients limit, then any proxy or TLS setup")
+    return error
 
 
 def advise_on_schema(schema: int, profile: str = "NAME") -> str:
@@ -224,6 +238,8 @@ def _explain(error: BaseException) -> str:
         return f"{str(error).removeprefix('SCHEMA ')}: {advise_on_schema(int(stored))}"
     if code in _REASONS:
         return _REASONS[code]
+    if isinstance(error, NotAdmittedError):
+        return str(error)
     if isinstance(error, exceptions.TimeoutError):
         return "the request timed out"
     return "the connection failed"
