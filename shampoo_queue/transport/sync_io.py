@@ -6,6 +6,8 @@ import math
 import os
 from collections.abc import Callable
 from concurrent.futures import Future, wait
+from contextlib import suppress
+from threading import Timer
 from typing import Any
 
 from redis.exceptions import RedisError
@@ -18,6 +20,10 @@ from shampoo_queue.transport.pipeline import Pipeline
 from shampoo_queue.transport.topology import GET_CONNECTION_ARGS, Endpoint, Pools, start_thread
 from shampoo_queue.util.clock import now
 
+KEPT_CONNECTIONS = 4  # for each server, however long they are idle
+IDLE_SECONDS = 3.0  # then any further connection is closed
+SWEEP_SECONDS = 1.0
+
 
 class SyncTransport(RedisTransport):
     """Run operations on blocking connections. Safe to share between threads and across a fork."""
@@ -26,8 +32,12 @@ class SyncTransport(RedisTransport):
         super().__init__(target, profile, retry_seconds, level)
         self._pools = Pools()
         self._pid = os.getpid()
+        self._idle_since: dict[Any, float] = {}  # by connection
+        self._sweeper: Timer | None = None
 
     async def close(self) -> None:
+        if sweeper := self._sweeper:
+            sweeper.cancel()
         for pool in self._pools.owned():
             pool.disconnect()
         self.route.close()
@@ -53,6 +63,8 @@ class SyncTransport(RedisTransport):
 
         if self._pid != os.getpid():  # the inherited sockets belong to the parent
             self._pools.idle.clear()
+            self._idle_since.clear()
+            self._sweeper = None
             self._pid = os.getpid()
         connection: Any = None
         try:
@@ -67,9 +79,34 @@ class SyncTransport(RedisTransport):
                 if not pipeline.reusable:
                     connection.disconnect()
                 if pipeline.reusable and pipeline.endpoint.route.may_cache_connections:
+                    self._idle_since[connection] = now()
                     self._pools.idle[pipeline.endpoint].append(connection)
+                    self._schedule_sweep(pipeline.endpoint)
                 else:
                     self._pools[pipeline.endpoint].release(connection)
+
+    def _schedule_sweep(self, endpoint: Endpoint) -> None:
+        """Start a timer if there are spare connections, because no call may follow a burst."""
+        if self._sweeper or len(self._pools.idle[endpoint]) <= KEPT_CONNECTIONS:
+            return
+        sweeper = self._sweeper = Timer(SWEEP_SECONDS, self._sweep)
+        sweeper.daemon = True
+        try:
+            sweeper.start()
+        except RuntimeError:  # the interpreter is exiting, or out of threads
+            self._sweeper = None
+
+    def _sweep(self) -> None:
+        """Close the spare connections that no call has needed lately. Calls take those at the end of the list."""
+        self._sweeper = None
+        for endpoint, idle in list(self._pools.idle.items()):
+            for connection in idle[:-KEPT_CONNECTIONS]:
+                if now() >= self._idle_since[connection] + IDLE_SECONDS:
+                    with suppress(ValueError):  # a call has just taken it
+                        idle.remove(connection)
+                        connection.disconnect()
+                        self._pools[endpoint].release(connection)
+            self._schedule_sweep(endpoint)
 
     async def _connect(self, pipeline: Pipeline) -> Any:
         if not self.route.may_cache_connections:
