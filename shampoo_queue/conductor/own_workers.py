@@ -37,7 +37,8 @@ class OwnWorkers:
         self._checkouts = Checkouts.configure(str(directory / "checkouts"), [plan.repo])
         code = Settings(plan.commands.code, time_limit, commits=True, usage_limit=plan.commands.usage_limit)
         review = Settings(plan.commands.review or "", time_limit, usage_limit=plan.commands.usage_limit)
-        self._check = Settings(plan.commands.check or "", time_limit, is_in_checkout=True)
+        # Two runs of a test suite may need the same database or port.
+        self._check = Settings(plan.commands.check or "", time_limit, is_in_checkout=True, concurrency=1)
         self._check_kind = next((task.check for task in plan.tasks if task.check), None)
         commands = {task.code: code for task in plan.tasks}
         commands |= {task.review: review for task in plan.tasks if task.review}

@@ -57,6 +57,7 @@ class Settings:
         commits: Whether the worker commits what the command has changed in its checkout.
         usage_limit: A regular expression for the line with which it reports that its model's usage limit is reached.
         is_in_checkout: Whether its program may be one of the checkout's files, so that it cannot be looked up earlier.
+        concurrency: How many of its jobs run at once. By default, they can fill the worker.
     """
 
     command: str
@@ -65,6 +66,7 @@ class Settings:
     commits: bool = False
     usage_limit: str = ""
     is_in_checkout: bool = False
+    concurrency: int | None = None
 
 
 def build_worker(commands: Mapping[str, Settings], checkouts: Checkouts | None, **options: Any) -> Worker:
@@ -79,7 +81,8 @@ def build_worker(commands: Mapping[str, Settings], checkouts: Checkouts | None, 
         if checkouts and not settings.is_in_checkout:
             encoded[kind]["command"] = resolve_program(settings.command)
         backstop = settings.time_limit and settings.time_limit + BACKSTOP_SECONDS
-        worker.handles(kind, runs_in="process", time_limit=backstop, **options)(handle)
+        kind_options = options | {"concurrency": settings.concurrency or options["concurrency"]}
+        worker.handles(kind, runs_in="process", time_limit=backstop, **kind_options)(handle)
     os.environ[SETTINGS_VARIABLE] = json.dumps({"commands": encoded, "checkouts": checkouts and asdict(checkouts)})
     return worker
 

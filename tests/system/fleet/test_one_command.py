@@ -163,3 +163,19 @@ def test_check_imports_the_checkout_despite_an_editable_install(shell: Shell) ->
     terminal = shell.start(f"{COMMAND} --code 'echo WORKS=0 > src/shop.py' --check {check}", PYTHONPATH=import_path)
     assert terminal.process.wait() == 1 and "no rounds left: The check failed" in terminal.output
     assert "the check creates report.xml" in terminal.output
+
+
+def test_checks_run_one_at_a_time_beside_the_agents(shell: Shell) -> None:
+    (shell.repo / "search.toml").write_text(f'{ONE_TASK}\nb = {{ prompt = "B." }}\nc = {{ prompt = "C." }}')
+    # The first check of a task lasts until the gate opens. A check beside it would need a second clone.
+    gate = shell.folder / "gate"
+    clones = shell.folder / "clones"
+    check = f"pwd >> {clones}; until [ $SHAMPOO_JOB_ID = base -o -e {gate} ]; do sleep 0.1; done"
+    terminal = shell.start(f"{COMMAND} --check {shlex.quote(check)}")
+    wait_until(
+        lambda: len({line["task"] for line in terminal.steps[1:] if line["step"] == "check"}) == 3, "all are coded", 90
+    )
+    wait_for_step(terminal, "check", "running")
+    gate.touch()
+    assert terminal.process.wait() == 0
+    assert len(set(clones.read_text().splitlines())) == 1
