@@ -84,9 +84,14 @@ class Conductor:
                 )
 
     @property
-    def is_new(self) -> bool:
-        """Whether no task had a lane when the queue was last read."""
-        return not any(map(self._reader.lanes_of, self.plan.tasks))
+    def is_finished(self) -> bool:
+        """Whether every task was merged when the queue was last read."""
+        return all(lanes and lanes[-1].merge_state == "merged" for lanes in map(self._reader.lanes_of, self.plan.tasks))
+
+    @property
+    def start_branch(self) -> str:
+        """The branch that tasks start from: the target, or the base until that exists."""
+        return self.plan.target if self._repository.find_tip(self.plan.target) else self.plan.base
 
     def start(self) -> None:
         """Create the target if it is missing. Raises `ConfigurationError`."""

@@ -118,7 +118,8 @@ def _run_with_workers(conductor: Conductor, queue: Shampoo, project: str, option
     )
     _announce(plan.commands)
     # Before the target is created, so that the next run starts from the repaired base.
-    if conductor.is_new and workers.has_check and not options["allow_failing_base"] and not _check_base(workers):
+    needs_check = workers.has_check and not conductor.is_finished and not options["allow_failing_base"]
+    if needs_check and not _check_base(workers, conductor.start_branch):
         return ExitStatus.FAILED
     conductor.start()
 
@@ -151,13 +152,13 @@ def _announce(commands: Commands) -> None:
     )
 
 
-def _check_base(workers: OwnWorkers) -> bool:
-    streams.log("Running the check once before any task starts.")
+def _check_base(workers: OwnWorkers, branch: str) -> bool:
+    streams.log("Running the check once before any agent starts.")
     if workers.check_base():
         return True
     streams.log(
-        "error: the check fails before any task has changed anything; its output is above.",
-        "It runs in a new checkout, which has only committed files. Fix the command, or commit a fix.",
+        f"error: the check fails on {branch}, so no agent was started; its output is above.",
+        f"Its checkout has only committed files. Fix the command or its environment, or commit a fix to {branch}.",
         "If the plan is meant to repair the check, add --allow-failing-base.",
     )
     return False

@@ -148,7 +148,7 @@ def test_changed_check_runs_for_a_task_that_passed_the_old_one(shell: Shell) -> 
     first.process.send_signal(signal.SIGTERM)
     first.process.wait()
 
-    wait_for_step(shell.start(f"{command} false"), "stuck", "The check failed")
+    wait_for_step(shell.start(f"{command} 'test ! -e a'"), "stuck", "The check failed")
 
 
 def test_check_imports_the_checkout_despite_an_editable_install(shell: Shell) -> None:
@@ -179,3 +179,14 @@ def test_checks_run_one_at_a_time_beside_the_agents(shell: Shell) -> None:
     gate.touch()
     assert terminal.process.wait() == 0
     assert len(set(clones.read_text().splitlines())) == 1
+
+
+def test_every_start_with_work_left_runs_the_check_first(shell: Shell) -> None:
+    assert shell.start(COMMAND).process.wait() == 0
+    write_program(shell.bin / "pytest", "#!/bin/sh\nexit 127\n")
+    assert shell.start(COMMAND).process.wait() == 0
+
+    (shell.repo / "search.toml").write_text(f'rounds = 1\n{ONE_TASK}\nb = {{ prompt = "Do b." }}')
+    stopped = shell.start(COMMAND)
+    assert stopped.process.wait() == 1
+    assert stopped.steps[1:] == [] and "the check fails on search" in stopped.output
