@@ -34,6 +34,7 @@ from shampoo_queue.contract import limit
 MAX_LANES = limit("list_max")  # `lane_list` has no cursor
 ATTEMPTS = {"code": 3, "check": 2, "review": 3}
 MAX_RUNS_PER_TIP = 2  # a check or review that always commits would otherwise run for ever
+SHORT_COMMIT_CHARS = 12
 BAD_ENDINGS = {"failed": "failed", "exhausted": "has no attempts left", "damaged": "is damaged"}
 STATUS_WORDS = {"claimed": "running", "delayed": "deferred until", "retrying": "retrying at"}
 CHECKOUT_ERRORS = ("CheckoutRefused", "CheckoutFailed", "PushFailed")  # these say nothing about the commit
@@ -324,7 +325,11 @@ def run_review(context: Context) -> Decision | None:
         return _report_rejection(lane)
     if context.task.review is None:
         remedy = f"shampoo call lane_review --lane-id {lane.lane_id} --decision approve  # or request-changes"
-        return Decision("review", f"waiting for a person to review {context.plan.branch(context.task)}", remedy=remedy)
+        diff = f"git diff {context.branch.base[:SHORT_COMMIT_CHARS]} {context.branch.tip[:SHORT_COMMIT_CHARS]}"
+        if not context.plan.repo.startswith("/"):
+            diff = f"git fetch && {diff}"
+        detail = f"waiting for a person to review {context.plan.branch(context.task)}: {diff}"
+        return Decision("review", detail, remedy=remedy)
     job = _find_job_on_tip(context, "review", context.task.review)
     if not job:
         return _enqueue_on_tip(context, "review", context.task.review)

@@ -314,6 +314,7 @@ def test_a_manual_review_creates_no_job() -> None:
     decision = decide_one(lane(*SUBMITTED, jobs=(PASSED,), review_state="pending"), task=replace(A, review=None))
     assert (decision.step, decision.writes) == ("review", ())
     assert "shampoo call lane_review --lane-id L --decision approve" in str(decision.remedy)
+    assert decision.detail.endswith("git diff TARGET TIP")
 
 
 def test_a_rejection_by_a_person_needs_a_note_from_after_the_submission() -> None:
