@@ -16,7 +16,7 @@ from shampoo_queue.conductor.plan import Plan
 from shampoo_queue.conductor.reader import log
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.results import LaneRecord
-from shampoo_queue.shell.checkouts import Checkouts
+from shampoo_queue.shell.checkouts import CHECK_LABEL, Checkouts
 from shampoo_queue.shell.handler import Settings, build_environment, build_worker
 from shampoo_queue.shell.inspection import SHELL
 from shampoo_queue.util.process_tree import list_descendants, send_signal
@@ -60,7 +60,7 @@ class OwnWorkers:
         location = {"repo": self._plan.repo, "branch": self._plan.target, "base_ref": self._plan.base}
         lane = LaneRecord.model_construct(None, **dict.fromkeys(LaneRecord.model_fields, "") | location)
         try:
-            with self._checkouts.open(job, lane, build_environment(job, lane)) as clone:
+            with self._checkouts.open(job, lane, build_environment(job, lane), label=CHECK_LABEL) as clone:
                 if not self._run_check(clone.directory, clone.environment):
                     return False
                 new_files = ", ".join(clone.list_new_files())

@@ -41,6 +41,9 @@ BRANCHES_REFSPEC = "+refs/heads/*:refs/remotes/origin/*"
 SHA256_ID_CHARS = 64
 SUBMODULE_MODE = "160000"
 MAX_LISTED_FILES = 10
+CODE_LABEL = "code"
+CHECK_LABEL = "check"
+DEPENDENCY_FOLDERS = ("node_modules", ".venv", "venv", ".tox", ".nox", "Pods")
 
 
 @dataclass(frozen=True)
@@ -66,11 +69,12 @@ class Checkouts:
 
     @contextmanager
     def open(
-        self, job: Job, lane: LaneRecord | None, environment: Mapping[str, str], *, resume: bool = False
+        self, job: Job, lane: LaneRecord | None, environment: Mapping[str, str], *, label: str | None = None
     ) -> Iterator[Clone]:
         """Yield a clean clone at the tip of the lane's branch, which no other job uses meanwhile.
 
-        With ``resume``, it also has the changes of this job's previous attempt, if that ran in this folder.
+        With the ``label`` of a code job or a check, its only ignored files are installed dependencies.
+        A code job also gets the changes of its previous attempt, if that ran in this folder.
 
         Raises:
             Fail: The lane lacks a repository or branch, or a name is invalid.
@@ -86,8 +90,8 @@ class Checkouts:
         with _hold_slot(Path(self.folder, _folder_name(job, repo)), job) as directory:
             clone = Clone(directory, repo, job, lane, environment)
             try:
-                clone.prepare()
-                if resume:
+                clone.prepare(keep_ignored=label not in (CODE_LABEL, CHECK_LABEL))
+                if label == CODE_LABEL:  # any other job must see exactly the commit that it reports
                     clone.resume()
             except (GitError, OSError) as error:
                 raise _use_attempt(job, "CheckoutFailed", "could not check out the lane", error) from None
@@ -123,7 +127,7 @@ class Clone:
         self._git = Git(directory, environment=self.environment | {"GIT_DEFAULT_REF_FORMAT": "files"})
         self._start = ""
 
-    def prepare(self) -> None:
+    def prepare(self, *, keep_ignored: bool) -> None:
         """Save what the last job left, and check out the lane. A damaged clone is replaced. Raises `GitError`."""
         self._remove_metadata()
         source, self._start = self._find_start()
@@ -137,10 +141,10 @@ class Clone:
                 raise
             self._replace()
             self._fetch(source)
-        if not self._try_locally(self._check_out):
+        if not self._try_locally(lambda: self._check_out(keep_ignored)):
             self._replace()
             self._fetch(source)
-            self._check_out()
+            self._check_out(keep_ignored)
 
     def resume(self) -> None:
         """Apply the changes of the job's previous attempt, and have those of this one kept. Raises `GitError`."""
@@ -259,7 +263,7 @@ class Clone:
         refspecs = (f"+{source}:{PUBLISHED_REF}", BRANCHES_REFSPEC, "+refs/tags/*:refs/tags/*")
         self._git.run("fetch", "--quiet", "--prune", "--update-shallow", "--", self._repo, *refspecs)
 
-    def _check_out(self) -> None:
+    def _check_out(self, keep_ignored: bool) -> None:
         git = self._git
         self._start = git.run("rev-parse", "--verify", f"{PUBLISHED_REF}^{{commit}}")
         git.run("checkout", "--quiet", "--force", "--detach", self._start)
@@ -269,6 +273,9 @@ class Clone:
             git.run("update-ref", "--no-deref", "--stdin", stdin=f"{deletions}\n")
         git.run("checkout", "--quiet", "-b", self._lane.branch)
         git.run("clean", "--quiet", "--force", "--force", "-d")
+        if not keep_ignored:  # the build output of another commit could make a check pass
+            kept = [f"--exclude={name}" for name in DEPENDENCY_FOLDERS]
+            git.run("clean", "--quiet", "--force", "--force", "-d", "-x", *kept)
         self._empty_submodules()
 
     def _empty_submodules(self) -> None:

@@ -25,7 +25,7 @@ from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
 from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.contract.text import strip_colors
-from shampoo_queue.shell.checkouts import Checkouts, Clone
+from shampoo_queue.shell.checkouts import CHECK_LABEL, Checkouts, Clone
 from shampoo_queue.shell.inspection import SHELL, check_command, resolve_program
 from shampoo_queue.shell.pipes import Run, supervise
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
@@ -35,8 +35,6 @@ from shampoo_queue.worker.worker import Worker
 
 SETTINGS_VARIABLE = "_SHAMPOO_EXEC"  # passes the `Settings` to the handler processes
 PRIVATE_PREFIXES = ("SHAMPOO_", "_SHAMPOO_", "REDISCLI_AUTH", "CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")
-RESUMED_LABEL = "code"  # any other job, such as a check, must see exactly the commit that it reports
-CHECK_LABEL = "check"
 NOT_RUNNABLE_STATUSES = (126, 127)
 DEFER_SECONDS = 10.0
 TEMPFAIL_SECONDS = 300.0
@@ -97,7 +95,7 @@ def handle(job: Job) -> Result:
         if not shared["checkouts"]:
             return _run(settings, job, environment)
         checkouts = Checkouts(**shared["checkouts"])
-        with checkouts.open(job, info.lane, environment, resume=info.label == RESUMED_LABEL) as clone:
+        with checkouts.open(job, info.lane, environment, label=info.label) as clone:
             result = _run(settings, job, clone.environment, clone.directory)
             commit = clone.publish(commit=settings.commits)
             if info.label == CHECK_LABEL:

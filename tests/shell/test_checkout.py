@@ -130,6 +130,18 @@ def test_next_job_keeps_ignored_files_but_no_leftovers_or_locks(harness: Harness
     assert refs() == {"refs/heads/main"}
 
 
+@pytest.mark.direct_only
+@pytest.mark.parametrize("label", ["code", "check"])
+def test_code_and_check_jobs_keep_only_installed_dependencies(harness: Harness, label: str) -> None:
+    Path(".gitignore").write_text("cache\nnode_modules\n.venv\n")
+    git("commit", "-qam", "ignore")
+    folders = ".venv web/node_modules/cache web/cache cache"
+    enqueue(harness, f"git init -q cache; for each in {folders}; do mkdir -p $each; touch $each/old; done", label=label)
+    second = enqueue(harness, "find . -name old", label=label)
+    burst(harness)
+    assert set(outputs(harness, second)[0].split()) == {"./.venv/old", "./web/node_modules/cache/old"}
+
+
 @pytest.mark.parametrize(("label", "files"), [("code", "draft\nfile\nwork"), ("check", "file")])
 @pytest.mark.parametrize("is_clone_reused", [False, True])
 def test_retried_code_job_starts_from_its_own_changes(
