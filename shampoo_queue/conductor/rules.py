@@ -30,6 +30,7 @@ from shampoo_queue.conductor.decisions import (
 from shampoo_queue.conductor.plan import MAX_ROUNDS, Plan, Task
 from shampoo_queue.conductor.state import Branch, Job, Lane, Snapshot, TaskState
 from shampoo_queue.contract import limit
+from shampoo_queue.shell.uncommitted import read_paths
 
 MAX_LANES = limit("list_max")  # `lane_list` has no cursor
 ATTEMPTS = {"code": 3, "check": 2, "review": 3}
@@ -247,7 +248,7 @@ def _take_result(context: Context, job: Job) -> Decision:
 
 
 def run_check(context: Context) -> Decision | None:
-    """Rule 6: the tip must change something, be free of conflict markers and pass the check."""
+    """Rule 6: the tip must change something, be free of conflict markers, pass the check and have all the work."""
     lane = context.lane
     branch = context.branch
     if branch.is_empty:
@@ -258,17 +259,25 @@ def run_check(context: Context) -> Decision | None:
         merge = MergeTarget(branch.tip, context.snapshot.target)
         return Decision("check", f"merging {context.plan.target} into its branch", (merge,))
     if context.task.check is None:
-        return None
+        return _report_uncommitted(lane, "")
     job = _find_job_on_tip(context, "check", context.task.check)
     if not job:
         return _enqueue_on_tip(context, "check", context.task.check)
     if job.status == "completed":
-        return None
+        return _report_uncommitted(lane, job.output)
     if job.status != "failed" or job.cancelled or job.error_type in CHECKOUT_ERRORS:
         return _wait_for_job("check", job)
     if job.error_type in LIMIT_ERRORS:
         return _problem(lane, f"The check was stopped: {job.last_error}.", texts.keep_end(job.output))
     return _problem(lane, "The check failed.", texts.keep_end(job.output))
+
+
+def _report_uncommitted(lane: Lane, check_output: str) -> Decision | None:
+    """After the submission, the check may create other files than it did for the agent, as the target has moved."""
+    lost = sorted(read_paths(lane.list_notes("answer")[-1].text) - read_paths(check_output))
+    if not lost or lane.submitted:
+        return None
+    return _problem(lane, f"The commit lacks files, such as {lost[0]}", "\n".join([texts.UNCOMMITTED, *lost]))
 
 
 def _report_empty(context: Context) -> Decision:

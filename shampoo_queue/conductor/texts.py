@@ -23,6 +23,11 @@ DIFF_CUT = "\n\n[The rest is left out. To see it, run the command in the first l
 
 DO_TASK = "Do the task, and fix every problem and conflict in the notes that follow the last answer."
 DRAFT = "If there are uncommitted changes, they are from an interrupted attempt at this task, so continue from them."
+CLEAN_UP = "Delete the ignored files that you create, except for dependencies, caches and the check's own output."
+UNCOMMITTED = (
+    "The paths below were ignored, uncommitted or in a nested repository, so they are gone. If the task needs one, "
+    "write it again where Git tracks it: change .gitignore, or leave out the nested .git. Do not leave the others."
+)
 SUMMARIZE = "End with a short summary of what you did."
 REVIEW = (
     "Review commit {tip}, without changing anything. Its changes are: git diff {base} {tip}\n"
@@ -34,7 +39,7 @@ REVIEW = (
 INSTRUCTIONS = {
     "code": (
         f"{DO_TASK} Work in a checkout of the branch. {DRAFT} "
-        f"Commit your work, and do not move any branch of the repository. {SUMMARIZE}\n"
+        f"Commit your work, and do not move any branch of the repository. {CLEAN_UP} {SUMMARIZE}\n"
         "If no worker made the checkout for you, push your commit to refs/shampoo/{lane_id}/<commit>, and complete "
         "the job with the commit's full ID as its result_ref."
     ),
@@ -75,7 +80,7 @@ def _instruct_own_worker(commands: Commands, task: Task, step: str, branch: Bran
     lines = [DO_TASK, DRAFT, "Do not commit: all the files that Git does not ignore are committed for you."]
     if task.check:
         lines.append(f"This command must pass afterwards: {commands.check}")
-    return "\n".join([*lines, SUMMARIZE])
+    return "\n".join([*lines, CLEAN_UP, SUMMARIZE])
 
 
 def _format_latest_notes(lane: Lane) -> list[str]:

@@ -21,7 +21,7 @@ from pathlib import Path
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.results import LaneRecord
-from shampoo_queue.shell import drafts
+from shampoo_queue.shell import drafts, uncommitted
 from shampoo_queue.transport.embedded import default_path
 from shampoo_queue.util.git import Git, GitError, check_branch, check_ref, check_repo, is_commit_id, without_location
 from shampoo_queue.util.jitter import uniform
@@ -39,11 +39,9 @@ LEFTOVERS_REF = "refs/shampoo/leftovers"  # its reflog keeps earlier leftovers u
 KEPT_IN_GIT_DIRECTORY = ("HEAD", "index", "objects", "refs", "packed-refs", "logs", "shallow", "lfs", "modules")
 BRANCHES_REFSPEC = "+refs/heads/*:refs/remotes/origin/*"
 SHA256_ID_CHARS = 64
-SUBMODULE_MODE = "160000"
 MAX_LISTED_FILES = 10
 CODE_LABEL = "code"
 CHECK_LABEL = "check"
-DEPENDENCY_FOLDERS = ("node_modules", ".venv", "venv", ".tox", ".nox", "Pods")
 
 
 @dataclass(frozen=True)
@@ -158,19 +156,24 @@ class Clone:
         drafts.mark(self.directory, self._job.job_id, self._start)
         patch.unlink(missing_ok=True)
 
-    def publish(self, *, commit: bool = False) -> str:
+    def publish(self, *, commit: bool, is_for_plan: bool) -> tuple[str, str]:
         """Return the ID of HEAD, after pushing it to a ref of its own if it has moved. Raises `Release`.
 
         With ``commit``, any uncommitted changes are committed first.
+        The second value is empty or, with ``is_for_plan``, names the files that HEAD lacks.
         """
         try:
             self._remove_metadata()
             self._initialize()
             if commit:
-                self._git.run("add", "--all")
+                self._git.call("add", "--all", "--ignore-errors")  # what Git cannot add is reported below
                 self._git.run(
                     "commit", "--quiet", "--allow-empty", "--no-gpg-sign", f"--message=Job {self._job.job_id}"
                 )
+            left_out = ""
+            if is_for_plan:
+                uncommitted.revert_local_submodules(self._git, self._start)
+                left_out = uncommitted.describe(self._git)
             head = self._git.run("rev-parse", "--verify", "HEAD^{commit}")
             if head != self._start:
                 self._push(head)
@@ -178,7 +181,7 @@ class Clone:
             drafts.unmark(self.directory)
         except (GitError, OSError) as error:
             raise _use_attempt(self._job, "PushFailed", "could not push the command's commits", error) from None
-        return head
+        return head, left_out
 
     def describe_edits(self) -> str:
         """Return why a check that has changed tracked files does not count, or "" if it has not. Raises `GitError`."""
@@ -274,17 +277,15 @@ class Clone:
         git.run("checkout", "--quiet", "-b", self._lane.branch)
         git.run("clean", "--quiet", "--force", "--force", "-d")
         if not keep_ignored:  # the build output of another commit could make a check pass
-            kept = [f"--exclude={name}" for name in DEPENDENCY_FOLDERS]
+            kept = [f"--exclude={name}" for name in uncommitted.DEPENDENCY_FOLDERS]
             git.run("clean", "--quiet", "--force", "--force", "-d", "-x", *kept)
         self._empty_submodules()
 
     def _empty_submodules(self) -> None:
         """Git leaves them as they are. If an earlier job had moved one, `git add -A` would commit that in this job."""
-        for entry in self._git.run("ls-files", "--stage", "-z").split("\0"):
-            if entry.startswith(SUBMODULE_MODE):
-                path = self.directory / entry.partition("\t")[2]
-                _remove(path)
-                path.mkdir()
+        for name in uncommitted.list_submodules(self._git):
+            _remove(self.directory / name)
+            (self.directory / name).mkdir()
 
     def _push(self, commit: str) -> None:
         self._git.run("config", "--file=.git/config", "--unset", "remote.origin.pushurl")

@@ -25,7 +25,8 @@ from shampoo_queue.contract import AttemptError, limit
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
 from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.contract.text import strip_colors
-from shampoo_queue.shell.checkouts import CHECK_LABEL, Checkouts, Clone
+from shampoo_queue.operations.plans import parse_branch
+from shampoo_queue.shell.checkouts import CHECK_LABEL, CODE_LABEL, Checkouts, Clone
 from shampoo_queue.shell.inspection import SHELL, check_command, resolve_program
 from shampoo_queue.shell.pipes import Run, supervise
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
@@ -93,14 +94,15 @@ def handle(job: Job) -> Result:
         info = _connect(job.profile).job(job.job_id)
         environment = build_environment(job, info.lane)
         if not shared["checkouts"]:
-            return _run(settings, job, environment)
+            return _encode_result(_run(settings, job, environment))
         checkouts = Checkouts(**shared["checkouts"])
         with checkouts.open(job, info.lane, environment, label=info.label) as clone:
-            result = _run(settings, job, clone.environment, clone.directory)
-            commit = clone.publish(commit=settings.commits)
+            stdout = _run(settings, job, clone.environment, clone.directory)
+            is_for_plan = info.label in (CODE_LABEL, CHECK_LABEL) and bool(info.lane and parse_branch(info.lane.branch))
+            commit, left_out = clone.publish(commit=settings.commits, is_for_plan=is_for_plan)
             if info.label == CHECK_LABEL:
                 _fail_if_edited(clone, job)
-            return Result(result.json_text, result_ref=commit)
+            return Result(_encode_result(stdout + left_out.encode()).json_text, result_ref=commit)
     except (ShampooError, OSError) as error:
         cause = AttemptError("NotStarted", str(error))
         raise Defer(f"not started: {error}", delay_seconds=DEFER_SECONDS, error=cause) from None
@@ -185,7 +187,7 @@ def _to_variables(entity: str, fields: dict[str, Any]) -> dict[str, str]:
     return variables
 
 
-def _run(settings: Settings, job: Job, environment: dict[str, str], directory: Path | None = None) -> Result:
+def _run(settings: Settings, job: Job, environment: dict[str, str], directory: Path | None = None) -> bytearray:
     pipe = subprocess.PIPE
     arguments = [SHELL, "-c", settings.command]
     with subprocess.Popen(arguments, cwd=directory, env=environment, stdin=pipe, stdout=pipe, stderr=pipe) as process:
@@ -195,7 +197,7 @@ def _run(settings: Settings, job: Job, environment: dict[str, str], directory: P
     if settings.usage_limit:
         _defer_at_usage_limit(run, settings.usage_limit)
     _raise_unless_succeeded(run, job)
-    return _encode_result(run.output.stdout)
+    return run.output.stdout
 
 
 def _encode_result(stdout: bytearray) -> Result:

@@ -1,0 +1,57 @@
+"""Work that would be missing from a clone of the target goes back to the agent."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.system.fleet.helpers import Shell, write_program
+
+pytestmark = pytest.mark.integration
+
+CONDUCT = "shampoo conduct ../search.toml --code agent --review 'echo APPROVED'"
+LOSSES = {
+    "src/build/": "mkdir -p src/build; touch src/build/steps.py",
+    "app settings.local": "touch 'app settings.local'",
+    "fresh/": "git init -q fresh; touch fresh/code",
+    "nested/": "git init -q nested; touch nested/code; git -C nested add code; git -C nested commit -qm Code",
+    "cloned/": 'git clone -q "$LIBRARY" cloned; git add cloned; git commit -qm Clone',
+    "unfetched": "touch unfetched/code",
+    "edited": "git submodule update --init edited; touch edited/code",
+    "moved": "git submodule update --init moved; git -C moved commit -q --allow-empty -m Local",
+}
+
+
+@pytest.fixture(autouse=True)
+def _create_repository(shell: Shell) -> None:
+    shell.environment["LIBRARY"] = str(shell.folder / "library")
+    (shell.repo / ".gitignore").write_text("build/\n*.local\n__pycache__\nnode_modules\n")
+    (shell.folder / "search.toml").write_text('repo = "repo"\nrounds = 2\n[tasks]\na = { prompt = "Do a." }')
+    shell.run("""
+        git config --global protocol.file.allow always
+        git init -q "$LIBRARY"; git -C "$LIBRARY" commit -q --allow-empty -m Start
+        git init -q
+        for name in unfetched edited moved; do git submodule add -q "$LIBRARY" $name; done
+        git add -A; git commit -qm Start
+    """)
+
+
+@pytest.mark.parametrize("options", ["", "--check 'mkdir build; touch build/out'"], ids=["unchecked", "checked"])
+def test_agent_is_told_what_git_has_left_out(shell: Shell, options: str) -> None:
+    second_round = "if [ -e prompt ]; then cat > prompt; mkdir nested; touch nested/code; exit; fi"
+    write_program(shell.bin / "agent", "\n".join(["#!/bin/sh -e", second_round, "touch prompt", *LOSSES.values()]))
+    assert shell.start(f"{CONDUCT} {options}").process.wait() == 0
+
+    problem = shell.run("git show search:prompt").partition("## problem:1")[2]
+    assert set(LOSSES) <= set(problem.splitlines())
+    assert shell.run("git diff --name-only main search").split() == ["nested/code", "prompt"]
+
+
+def test_generated_files_and_published_submodules_cost_no_round(shell: Shell) -> None:
+    script = """#!/bin/sh -e
+        git submodule add -q "$LIBRARY" added
+        for name in build src/__pycache__ node_modules; do mkdir -p $name; touch $name/out; done
+    """
+    write_program(shell.bin / "agent", script)
+    terminal = shell.start(f"{CONDUCT} --check 'mkdir -p build; touch build/out'")
+    assert terminal.process.wait() == 0 and terminal.steps[-1]["round"] == 1
+    assert shell.run("git diff --name-only main search").split() == [".gitmodules", "added"]
