@@ -73,15 +73,18 @@ class Conductor:
         has_target = bool(self._repository.find_tip(plan.target))
         for task in plan.tasks:
             lanes = self._reader.lanes_of(task)
-            if any(note.key == "task" and note.text != task.prompt for lane in lanes for note in lane.notes):
+            if self._is_edited(task) and any(lane.has_started for lane in lanes):
                 raise ConfigurationError(
-                    f"task {task.name!r}: prompt has changed since its lane was created. Restore it, and add a note "
+                    f"task {task.name!r}: prompt has changed since an agent began it. Restore it, and add a note "
                     f"instead: shampoo call lane_note --lane-id {lanes[-1].lane_id} --text TEXT"
                 )
             if not has_target and any(lane.merge_state == "merged" for lane in lanes):
                 raise ConfigurationError(
                     f"target: the branch {plan.target!r} is missing, but {task.name} was merged there; {RESTORE_TARGET}"
                 )
+
+    def _is_edited(self, task: Task) -> bool:
+        return any(lane.prompt not in (None, task.prompt) for lane in self._reader.lanes_of(task)[:1])
 
     @property
     def is_finished(self) -> bool:
@@ -94,7 +97,7 @@ class Conductor:
         return self.plan.target if self._repository.find_tip(self.plan.target) else self.plan.base
 
     def start(self) -> None:
-        """Create the target if it is missing. Raises `ConfigurationError`."""
+        """Create the target if it is missing, and take up edited prompts. Raises `ConfigurationError`."""
         plan = self.plan
         base = self._repository.find_tip(plan.base)
         target = self._repository.find_tip(plan.target)
@@ -108,6 +111,8 @@ class Conductor:
                 self._repository.create_target(base)
             except GitError as error:
                 raise ConfigurationError(f"target: cannot create {plan.target!r}: {error}") from None
+        if any(map(self._is_edited, plan.tasks)):
+            self.apply(self.decide())  # before the conductor's own workers can claim a job with the old prompt
 
     def run(self, report: Callable[[Decisions], None]) -> Decisions:
         """Work until every task is merged or stuck, and return the last decisions. Outages are waited out."""

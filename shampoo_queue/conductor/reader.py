@@ -146,6 +146,7 @@ class Reader:
             last_error=" ".join(strip_colors(info.last_error or "").split()),
             due_at=info.due_at and info.due_at.astimezone(),
             is_old=self._is_first_read and info.status == "completed",
+            was_claimed=bool(info.fence),
         )
 
     def _add_outcome(self, job: Job) -> Job:

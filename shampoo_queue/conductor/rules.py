@@ -144,8 +144,8 @@ def start_lane(context: Context) -> Decision | None:
         return None
     if len(context.state.lanes) > 1:
         return _finish_replacement(context.state.lanes[-2], lane)
-    if not lane.find_note("task"):
-        return Decision("start", "noting the task", (AddNote(lane.lane_id, "task", context.task.prompt),))
+    if lane.prompt != context.task.prompt:
+        return _note_prompt(context)
     waiting = _wait_for_dependencies(context)
     if waiting:
         return waiting
@@ -215,6 +215,8 @@ def run_code(context: Context) -> Decision | None:
         return _add_lane(context, "replacing its approved lane, which needs more work", lane.lane_id)
     if lane.review_state == "pending":
         return Decision("review", "requesting changes", (Review(lane.lane_id, "request-changes"),))
+    if lane.prompt not in (None, context.task.prompt):
+        return _note_prompt(context)
     jobs = _find_jobs(lane, "code", context.task.code)
     if not jobs:
         return _start_code(context)
@@ -389,6 +391,14 @@ def _add_lane(context: Context, detail: str, depends_on: str | None) -> Decision
             f"the quorum has {MAX_LANES} lanes", "move the remaining tasks to a new plan with the same target"
         )
     return Decision("start", detail, (CreateLane(depends_on),))
+
+
+def _note_prompt(context: Context) -> Decision:
+    """A job with the old prompt is replaced first, because after the note nothing shows that it is outdated."""
+    lane = context.lane
+    key = f"task:{len(lane.notes) + 1}" if lane.prompt else "task"
+    replacement = _enqueue(context, "code", context.task.code).writes if lane.jobs else ()
+    return Decision("start", "noting the task", (*replacement, AddNote(lane.lane_id, key, context.task.prompt)))
 
 
 def _wait_for_dependencies(context: Context) -> Decision | None:

@@ -24,6 +24,7 @@ class Job:
         due_at: When it is due, if it is deferred or retrying.
         is_old: Whether it had completed before this conductor started. A person may have repaired the workers since,
             so such a job does not count towards `rules.MAX_RUNS_PER_TIP`.
+        was_claimed: Whether a worker has ever had it.
     """
 
     job_id: str
@@ -38,6 +39,7 @@ class Job:
     error_type: str = ""
     due_at: datetime | None = None
     is_old: bool = False
+    was_claimed: bool = False
 
     @property
     def tip(self) -> str:
@@ -62,6 +64,16 @@ class Lane:
     changed_at: str = ""
     notes: tuple[Note, ...] = ()
     jobs: tuple[Job, ...] = ()
+
+    @property
+    def prompt(self) -> str | None:
+        """The prompt that was noted last. The first has the key `task`, and an edited one `task:<n>`."""
+        return next((note.text for note in reversed(self.notes) if note.key.partition(":")[0] == "task"), None)
+
+    @property
+    def has_started(self) -> bool:
+        """Whether an agent has been given the prompt."""
+        return bool(self.list_notes("answer")) or any(job.was_claimed for job in self.jobs)
 
     @property
     def problems(self) -> list[Note]:

@@ -322,6 +322,29 @@ def test_a_restart_picks_up_new_tasks_and_rejects_a_changed_prompt(scene: Scene)
     assert scene.finish() == {"a": "merged", "b": "merged"}
 
 
+@pytest.mark.parametrize("task", ["b a", "b"], ids=["waits for a task", "waits for a worker"])
+def test_a_prompt_can_be_edited_until_a_worker_claims_its_job(scene: Scene, task: str) -> None:
+    scene.set_plan("a", task)
+    text = scene.plan.read_text()
+    with scene.open() as conductor:
+        while conductor.apply(conductor.decide()):
+            pass
+    for prompt in ("Write less.", "Write b.", "Write more."):
+        scene.plan.write_text(text.replace("Write b.", prompt))
+        with scene.open():
+            pass
+    scene.run_jobs()  # the conductor's own workers start before its loop
+
+    scene.plan.write_text(text.replace("Write a.", "Too late."))
+    with pytest.raises(ConfigurationError, match="task 'a': prompt has changed"):
+        scene.finish()
+    scene.plan.write_text(text.replace("Write b.", "Write more."))
+    assert scene.finish() == scene.finish() == {"a": "merged", "b": "merged"}
+    assert scene.runs.count(("b", "code")) == 1
+    payload = scene.payloads[scene.runs.index(("b", "code"))]
+    assert "Write more." in payload and "Write b." not in payload
+
+
 def test_an_outage_of_the_git_server_is_reported_once_and_waited_out(
     scene: Scene, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

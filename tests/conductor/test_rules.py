@@ -31,7 +31,7 @@ from shampoo_queue.conductor.state import Branch, Job, Lane, Snapshot, TaskState
 from shampoo_queue.contract.results import Note
 
 A = Task("a", "Do a.")
-B = Task("b", "Do b.")
+B = replace(A, name="b")
 B_AFTER_A = replace(B, after=("a",))
 BRANCH = Branch("TIP", "TARGET")
 ANSWERED = ("task", "answer:0")
@@ -51,7 +51,8 @@ def lane(*notes: str, lane_id: str = "L", state: str = "in_progress", **fields: 
     built = []
     for number, note in enumerate(notes, 1):
         key, _, text = note.partition("=")
-        built.append(Note(number=number, author="ann", at="", key=key, text=text or "text"))
+        default = A.prompt if key == "task" else "text"
+        built.append(Note(number=number, author="ann", at="", key=key, text=text or default))
     return Lane(lane_id, state, notes=tuple(built), **fields)
 
 
