@@ -80,7 +80,7 @@ def build_worker(commands: Mapping[str, Settings], checkouts: Checkouts | None, 
         if checkouts and not settings.is_in_checkout:
             encoded[kind]["command"] = resolve_program(settings.command)
         backstop = settings.time_limit and settings.time_limit + BACKSTOP_SECONDS
-        kind_options = options | {"concurrency": settings.concurrency or options["concurrency"]}
+        kind_options: dict[str, Any] = options | {"concurrency": settings.concurrency or options["concurrency"]}
         worker.handles(kind, runs_in="process", time_limit=backstop, **kind_options)(handle)
     os.environ[SETTINGS_VARIABLE] = json.dumps({"commands": encoded, "checkouts": checkouts and asdict(checkouts)})
     return worker
