@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 import re
+import runpy
 import shlex
 import subprocess
 import sys
@@ -16,6 +18,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from sqlalchemy import event
 
 from scripts.generate import ROOT
 from shampoo_queue import Client, Shampoo
@@ -131,9 +134,26 @@ def import_example(name: str, source: str, monkeypatch: pytest.MonkeyPatch) -> M
 
 def test_testing_guide(monkeypatch: pytest.MonkeyPatch) -> None:
     import_example("shop", find_blocks("docs/how-to/app.md", "python")[0], monkeypatch)
-    for source in find_blocks("docs/how-to/testing.md", "python"):
+    first, _accounts, _test_accounts, *others = find_blocks("docs/how-to/testing.md", "python")
+    for source in [first, *others]:
         (name,) = re.findall(r"def (test_\w+)", source)
         getattr(import_example(name, source, monkeypatch), name)()
+
+
+def test_sqlalchemy_recipe_keeps_each_connection_on_one_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DATABASE_URL", "sqlite+aiosqlite:///missing/production.db")
+    monkeypatch.setenv("TEST_DATABASE_URL", "sqlite+aiosqlite:///test.db")
+    _, accounts, test_accounts, *_ = find_blocks("docs/how-to/testing.md", "python")
+    import_example("accounts", accounts, monkeypatch)
+    example = import_example("test_accounts", test_accounts, monkeypatch)
+
+    def require_the_first_loop(_connection: Any, record: Any, _proxy: Any) -> None:
+        """Make aiosqlite as strict as asyncpg, which would need a database server."""
+        loop = asyncio.get_running_loop()
+        assert record.info.setdefault("loop", loop) is loop, "attached to a different loop"
+
+    event.listen(example.Session().get_bind(), "checkout", require_the_first_loop)
+    example.test_users_are_counted()
 
 
 @pytest.mark.parametrize(("guide", "name"), [("app", "shop"), ("celery-and-rq", "billing")])
@@ -144,10 +164,37 @@ def test_application_guide(guide: str, name: str, monkeypatch: pytest.MonkeyPatc
 
 
 def test_defaults_and_request_id_examples(monkeypatch: pytest.MonkeyPatch) -> None:
-    _, _, defaults, orders, usage = find_blocks("docs/how-to/app.md", "python")
+    _, _, defaults, orders, usage, *_ = find_blocks("docs/how-to/app.md", "python")
     import_example("billing", defaults, monkeypatch)
     import_example("orders", orders, monkeypatch)
     exec(usage, {})
+
+
+def test_flask_jobs_run_in_the_newest_application(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("REDIS_URL", "redis://unused.invalid")
+    *_, jobs, website, _worker = find_blocks("docs/how-to/app.md", "python")
+    app = import_example("jobs", jobs, monkeypatch).app
+    Path("website.py").write_text(website)
+    create_app = runpy.run_path("website.py")["create_app"]
+    with app.testing():
+        for greeting in ("Hi", "Welcome"):
+            response = create_app({"GREETING": greeting}).test_client().post("/greet/Ada")
+            assert app.handle(response.json["job_id"]).result() == f"{greeting}, Ada"
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("decorator", ["@app.job", "@app.job(runs_in='process')"])
+def test_flask_worker_calls_the_factory(decorator: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    url = "embedded://./flask-data"
+    monkeypatch.setenv("REDIS_URL", url)
+    *_, jobs, website, worker = find_blocks("docs/how-to/app.md", "python")
+    Path("jobs.py").write_text(jobs.replace("@app.job", decorator))
+    Path("website.py").write_text(website)
+    Path("worker.py").write_text(worker)
+    with Shampoo.connect(url) as queue:
+        job_id = queue.client().enqueue(kind="greet", payload={"name": "Ada"}).job_id
+        subprocess.run([sys.executable, "-m", "shampoo_queue.cli", "work", "worker:app", "--burst"], check=True)
+        assert queue.ops.job(job_id).result == '"Hello, Ada"'
 
 
 @pytest.mark.parametrize("guide", ["schedules", "workers"])
