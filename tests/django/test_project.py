@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -25,6 +26,9 @@ pytestmark = [pytest.mark.extras, pytest.mark.integration]
 PAGE = "docs/how-to/django.md"
 SETTINGS, TASKS, ENQUEUE, ON_COMMIT, SQLITE, TASK_OPTIONS, OPTIONS, _WAGTAIL = (
     block.replace("django.tasks", API_NAME) for block in find_blocks(PAGE, "python")
+)
+_, _, EAGER_BACKEND, EAGER_SETTINGS, ALWAYS_EAGER, CONTEXT_TASK, CONTEXT_CALLS, PROGRESS_TASK, PROGRESS_VIEW = (
+    block.replace("django.tasks", API_NAME) for block in find_blocks("docs/how-to/celery-and-rq.md", "python")
 )
 
 DATABASE_TASKS = """
@@ -90,6 +94,61 @@ def test_guide() -> None:
         assert "mysite.tasks.add" in page
         assert re.search(r">Result</h2>.*\n.*>5</pre>", page)
         run("-m", "shampoo_queue.cli", *schedule)
+
+
+DELAYED_EXPORT = """
+from datetime import timedelta
+from django.utils import timezone
+from mysite.tasks import export
+
+print(export.using(run_after=timezone.now() + timedelta(seconds=60), queue_name="reports").enqueue().status)
+"""
+
+
+def test_eager_backend_runs_a_delayed_task_that_reports_progress() -> None:
+    append("mysite/backends.py", EAGER_BACKEND)
+    append("mysite/settings.py", EAGER_SETTINGS + ALWAYS_EAGER)
+    append("mysite/tasks.py", PROGRESS_TASK)
+    assert run("manage.py", "shell", "--command", DELAYED_EXPORT).split()[-1] == "SUCCESSFUL"
+
+
+def test_task_that_takes_a_context_runs_without_a_worker() -> None:
+    append("mysite/backends.py", EAGER_BACKEND)
+    append("mysite/settings.py", EAGER_SETTINGS)
+    append("mysite/tasks.py", CONTEXT_TASK)
+    run("manage.py", "shell", "--command", CONTEXT_CALLS)  # the example has the assertions
+
+
+PROGRESS_URL = """
+from mysite.views import progress
+
+urlpatterns.append(path("progress/<result_id>", progress))
+"""
+
+WATCHED_EXPORT = """
+from django.test import Client
+from tests.support.servers import wait_until
+
+@task
+def export_and_watch():
+    browser = Client(SERVER_NAME="localhost")
+    url = f"/progress/{current_job().job_id}"
+    before = browser.get(url).json()
+    export.call()
+    wait_until(lambda: browser.get(url).json() != before, "the progress arrives", timeout=60)
+    return [before, browser.get(url).json(), browser.get("/progress/unknown").status_code]
+"""
+
+
+def test_view_shows_the_progress_of_a_running_task() -> None:
+    append("mysite/tasks.py", PROGRESS_TASK + WATCHED_EXPORT)
+    append("mysite/views.py", PROGRESS_VIEW)
+    append("mysite/urls.py", PROGRESS_URL)
+    with Shampoo.connect() as queue:
+        job = queue.client().enqueue(kind="django:default", payload={"task": "mysite.tasks.export_and_watch"})
+        run("manage.py", "shampoo_work", "--burst")
+        responses = json.loads(str(queue.ops.job(job.job_id).result))
+    assert responses == [{"status": "claimed", "fraction": None}, {"status": "claimed", "fraction": 0.5}, 404]
 
 
 def test_supervised_handler_processes_finish_on_sigterm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
