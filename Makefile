@@ -104,7 +104,7 @@ check: $(VENV)/.dev ## check formatting, lint, types, import layers and generate
 	stylua --check lua tests
 	$(BIN)/python -m scripts.check_lua
 
-generate: $(VENV)/.dev ## regenerate the ACL files and the snapshot of the stable API
+generate: $(VENV)/.dev ## regenerate the ACL files, the reference tables and the snapshot of the stable API
 	$(BIN)/python -m scripts.generate
 
 docs: $(VENV)/.docs ## build the documentation site into build/site

@@ -54,9 +54,6 @@ plugins:
             # The methods of Client, Registry and Ops are created at import time, so static analysis cannot see them.
             force_inspection: true
 
-hooks:
-  - scripts/docs_tables.py
-
 markdown_extensions:
   - admonition
   - attr_list

@@ -1,10 +1,9 @@
-"""MkDocs hook that replaces each `<!-- table: NAME -->` with a table built from the code."""
+"""Build the tables of the reference pages from the code. `make generate` writes them into the pages."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-import re
 import tempfile
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
@@ -18,10 +17,20 @@ from shampoo_queue.operations.reports import explain
 from shampoo_queue.server import metrics, openapi
 from shampoo_queue.storage import keys
 
+MARKER = "<!-- generated: "
+_END = "<!-- end -->"
 
-def on_page_markdown(markdown: str, **_context: object) -> str:
-    """Expand the markers on one page. An unknown name raises `KeyError`, which fails the build."""
-    return re.sub(r"<!-- table: (\S+) -->", lambda marker: TABLES[marker[1]](), markdown)
+
+def fill_tables(page: str) -> str:
+    """Return a page with the current table between each `<!-- generated: NAME -->` and the next `<!-- end -->`."""
+    filled, *sections = page.split(MARKER)
+    for section in sections:
+        name, _, rest = section.partition(" -->")
+        _old_table, end, prose = rest.partition(_END)
+        if not end:
+            raise ValueError(f"add {_END} after the table {name}")
+        filled += f"{MARKER}{name} -->\n\n{TABLES[name]()}\n\n{_END}{prose}"
+    return filled
 
 
 def _render_table(header: list[str], rows: Iterable[Iterable[object]]) -> str:
@@ -130,7 +139,7 @@ def _render_metrics() -> str:
 TABLES: dict[str, Callable[[], str]] = {
     "tools": lambda: "\n\n".join(map(_render_tool, contract.TOOLS)),
     "extensions": lambda: "\n\n".join(map(_render_tool, contract.EXTENSIONS)),
-    "common-errors": lambda: _quote(*contract.COMMON_ERRORS),
+    "common-errors": lambda: f"**Errors of every tool:** {_quote(*contract.COMMON_ERRORS)}",
     "tool-errors": lambda: _render_errors(errors.TOOL_ERRORS),
     "operator-errors": lambda: _render_errors(errors.OPERATOR_ERRORS),
     "request-errors": lambda: _render_errors(errors.REQUEST_ERRORS),

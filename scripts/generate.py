@@ -1,4 +1,4 @@
-"""Write the generated files: the Redis ACLs and the snapshot of the stable API."""
+"""Write the generated files: the Redis ACLs, the tables of the reference pages and the snapshot of the stable API."""
 
 from __future__ import annotations
 
@@ -18,9 +18,17 @@ def render_acl_files() -> dict[Path, str]:
     return {ROOT / "deploy" / "redis" / name: text for name, text in acl.rules().items()}
 
 
+def render_pages() -> dict[Path, str]:
+    """Return the contents of each page that has generated tables."""
+    from scripts import docs_tables  # it needs the extras, and tests that run without them import this module
+
+    pages = {path: path.read_text("utf-8") for path in sorted(ROOT.glob("docs/**/*.md"))}
+    return {path: docs_tables.fill_tables(text) for path, text in pages.items() if docs_tables.MARKER in text}
+
+
 def render_files() -> dict[Path, str]:
     """Return the contents of each generated file."""
-    return render_acl_files() | {API_SNAPSHOT: api_snapshot.render()}
+    return render_acl_files() | render_pages() | {API_SNAPSHOT: api_snapshot.render()}
 
 
 def update(files: dict[Path, str], check: bool) -> list[Path]:

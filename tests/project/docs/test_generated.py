@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts import generate
+from scripts import docs_tables, generate
 
 
 def test_check_reports_a_stale_file_without_rewriting_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -20,6 +20,20 @@ def test_check_reports_a_stale_file_without_rewriting_it(tmp_path: Path, monkeyp
     assert (generate.main(["--check"]), path.read_text()) == (1, "stale")
     assert (generate.main([]), path.read_text()) == (0, "current")
     assert generate.main(["--check"]) == 0
+
+
+def test_a_table_is_replaced_and_the_text_around_it_is_kept() -> None:
+    page = docs_tables.fill_tables("Before\n<!-- generated: limits -->\nOutdated\n<!-- end -->\nAfter")
+
+    assert page.startswith("Before\n<!-- generated: limits -->\n\n| Limit |")
+    assert page.endswith("|\n\n<!-- end -->\nAfter")
+    assert "Outdated" not in page
+    assert docs_tables.fill_tables(page) == page
+
+
+def test_a_table_without_an_end_is_rejected() -> None:
+    with pytest.raises(ValueError, match="after the table limits"):
+        docs_tables.fill_tables("<!-- generated: limits -->\nProse\n<!-- generated: events -->\n<!-- end -->")
 
 
 @pytest.mark.slow

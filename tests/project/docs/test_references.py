@@ -51,6 +51,18 @@ def test_files_exist(page: str) -> None:
         assert ((ROOT / page).parent / link).exists()
 
 
+def test_pages_that_the_readme_links_to_need_no_site_build() -> None:
+    linked = re.findall(r"\]\(([\w./-]+\.md)[#)]", PAGES["README.md"])
+    assert "docs/reference/tools.md" in linked
+    filled_section = re.compile(r"<!-- \w+: \S+ -->\s*([^<\s].*?)<!-- end -->", re.DOTALL)
+    # Any other comment is a placeholder. The rest are MkDocs's directives, admonitions, tabs, snippets and attributes.
+    site_only = re.compile(r"<!--.*|^ *(?::::|!!!|\?\?\?\+?|===|--8<--) .*|\{(?::| ?[.#])[^{}\n]+\}", re.MULTILINE)
+    for page in ("README.md", *linked):
+        text = filled_section.sub(r"\1", (ROOT / page).read_text("utf-8"))
+        prose = re.sub(r"```.*?```|`[^`]+`", "code", text, flags=re.DOTALL)
+        assert site_only.findall(prose) == [], page
+
+
 def test_every_environment_variable_is_documented() -> None:
     source = "".join(path.read_text("utf-8") for path in (ROOT / "shampoo_queue").rglob("*.py"))
     variable = re.compile(r"\bSHAMPOO_[A-Z_]+")
