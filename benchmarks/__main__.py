@@ -48,7 +48,8 @@ def main(argv: list[str] | None = None) -> None:
         for name in [args.benchmark] if args.benchmark else BENCHMARKS:
             conditions = report.describe_run(options)
             table = BENCHMARKS[name](options)
-            print(f"## {name}\n\n{format_table(table)}\n\n{conditions}\n", flush=True)
+            print(f"## {name}\n\n{format_table(table)}\n")
+            print(f"Results of {conditions.environment} {conditions.settings}\n", flush=True)
             if args.publish:
                 report.publish(name, table, conditions)
     except BenchmarkError as error:

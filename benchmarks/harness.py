@@ -205,7 +205,8 @@ def format_table(table: Table) -> str:
 
 
 def format_number(value: float | None) -> str:
-    """Format a measurement for a table or chart."""
+    """Format a measurement to three significant digits, because further digits differ from run to run."""
     if value is None:
         return "-"
-    return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
+    rounded = float(f"{value:.3g}")
+    return f"{rounded:,.0f}" if abs(rounded) >= 100 else f"{rounded:g}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import platform
 import re
@@ -14,8 +15,17 @@ from typing import NamedTuple
 
 from benchmarks.harness import Options, Table, format_number, format_table, run_server
 from benchmarks.queues import HERE, QUEUES
+from shampoo_queue import __version__
 
 DOCS = HERE.parent / "docs"
+MEMORY_TOLERANCE = 0.02  # our setups share a row if their memory differs by less than this
+
+
+class Conditions(NamedTuple):
+    """How a benchmark was run."""
+
+    environment: str  # the commit and the machine, which the page states once
+    settings: str  # what differs between benchmarks, and follows each table
 
 
 class Metric(NamedTuple):
@@ -53,21 +63,31 @@ text { font: 13px Helvetica, Arial, sans-serif; fill: #1f2328 } .title { font-si
 """
 
 
-def describe_run(options: Options) -> str:
+def describe_run(options: Options) -> Conditions:
     """Return the date, commit, versions and machine of a run that is about to start."""
     commit = _read_output("git", "rev-parse", "--short", "HEAD") or "unknown"
     changes = _read_output("git", "status", "--porcelain", "shampoo_queue", "lua", "benchmarks")
     with run_server(options.server) as server:
-        return (
-            f"Measured on {date.today()} at commit `{commit}`{' with local changes' if changes else ''}: "
-            f"{server.version}, Python {platform.python_version()}, {platform.system()} on {os.cpu_count()} cores, "
-            f"initial load {os.getloadavg()[0]:.1f}, `--scale {options.scale:g} --rounds {options.rounds}`."
+        environment = (
+            f"version {__version__} at commit `{commit}`{' with local changes' if changes else ''}, on {date.today()}, "
+            f"with {server.version}, Python {platform.python_version()} "
+            f"and {platform.system()} on {os.cpu_count()} cores."
         )
+    load = os.getloadavg()[0]
+    settings = f"Run with `--scale {options.scale:g} --rounds {options.rounds}`, at an initial load of {load:.1f}."
+    return Conditions(environment, settings)
 
 
-def publish(benchmark: str, table: Table, conditions: str) -> None:
-    """Replace the text between the benchmark's markers, if the page has them."""
+def publish(benchmark: str, table: Table, conditions: Conditions) -> None:
+    """Replace the text between the benchmark's markers, if the page has them, and record where it was measured."""
+    path = DOCS / "performance.md"
+    page = path.read_text("utf-8")
+    if f"<!-- results: {benchmark} -->" not in page:
+        return
+    if benchmark == "memory":
+        table = _summarize_memory(table)
     results = format_table(table)
+    settings = conditions.settings
     if benchmark == "peers":
         charted = {name: row for name, row in table.items() if QUEUES[name].charted}
         (DOCS / "images" / "benchmarks.svg").write_text("\n".join(_draw_chart(charted)) + "\n", "utf-8")
@@ -76,10 +96,42 @@ def publish(benchmark: str, table: Table, conditions: str) -> None:
         }
         results = f"{format_table(rows)}\n\n{_list_losses(table)}"
         if "bullmq" in table:
-            conditions += f" BullMQ ran on Node {_read_output('node', '--version')}."
-    page = DOCS / "performance.md"
-    section = re.compile(f"(?<=<!-- results: {benchmark} -->).*?(?=<!-- end -->)", re.DOTALL)
-    page.write_text(section.sub(f"\n\n{results}\n\n{conditions}\n\n", page.read_text("utf-8")), "utf-8")
+            settings += f" BullMQ ran on Node {_read_output('node', '--version')}."
+    page = _replace_section(page, benchmark, f"{results}\n\n{settings}")
+    environments = _read_environments(page) | {benchmark: conditions.environment}
+    page = _replace_section(page, "environment", _list_environments(environments))
+    path.write_text(page, "utf-8")
+
+
+def _replace_section(page: str, name: str, text: str) -> str:
+    return re.sub(f"(?<=<!-- results: {name} -->).*?(?=<!-- end -->)", f"\n\n{text}\n\n", page, flags=re.DOTALL)
+
+
+def _read_environments(page: str) -> dict[str, str]:
+    """Return each benchmark's environment, from the lines that `_list_environments` wrote."""
+    lines = re.findall(r"^Results of (.+) \(Benchmarks: (.+)\.\)$", page, re.MULTILINE)
+    return {benchmark: environment for environment, names in lines for benchmark in names.split(", ")}
+
+
+def _list_environments(environments: dict[str, str]) -> str:
+    """State each environment once. A benchmark that was not repeated stays under its old commit."""
+    groups: dict[str, list[str]] = {}
+    for benchmark, environment in sorted(environments.items()):
+        groups.setdefault(environment, []).append(benchmark)
+    return "\n\n".join(f"Results of {each} (Benchmarks: {', '.join(names)}.)" for each, names in groups.items())
+
+
+def _summarize_memory(table: Table) -> Table:
+    """Round to whole bytes. One of our setups gets its own row only if it differs from the default one."""
+    default = table["shampoo"]
+    rows = {QUEUES["shampoo"].title: default}
+    for name, row in table.items():
+        queue = QUEUES[name]
+        if queue.requirements:
+            rows[queue.title] = row
+        elif not all(math.isclose(row[column], default[column], rel_tol=MEMORY_TOLERANCE) for column in row):
+            rows[f"{queue.title}, {queue.setup}"] = row
+    return {label: {column: round(size) for column, size in row.items()} for label, row in rows.items()}
 
 
 def _list_losses(table: Table) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from pathlib import Path
 from xml.etree import ElementTree
@@ -43,18 +44,49 @@ def test_benchmark_prints_a_table(benchmark: str, queue: str, column: str, capsy
     assert float(last_row[headings.index(column)].replace(",", "")) > 0
 
 
-def test_publishing_replaces_results_and_names_faster_peers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    page = Path(shutil.copy(report.DOCS / "performance.md", tmp_path))
+@pytest.fixture
+def page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A copy of the page, to which results are published."""
+    copy = Path(shutil.copy(report.DOCS / "performance.md", tmp_path))
     (tmp_path / "images").mkdir()
     monkeypatch.setattr(report, "DOCS", tmp_path)
+    return copy
+
+
+def test_publishing_replaces_results_and_names_faster_peers(page: Path, tmp_path: Path) -> None:
     row = {"create/s": 100.0, "drain/s": 100.0, "p50 ms": 1.0}
     table = dict.fromkeys(QUEUES, row) | {"shampoo": row | {"bulk create/s": 1234}, "huey": row | {"p50 ms": 0.5}}
-    for conditions in ("First run.", "Second run."):
-        report.publish("peers", table, conditions)
+    for settings in ("First run.", "Second run."):
+        report.publish("peers", table, report.Conditions("commit A.", settings))
     text = page.read_text("utf-8")
     assert (text.count("First run."), text.count("Second run.")) == (0, 1)
     assert "latency:** Huey (2.00 times as fast)\n" in text
-    assert {"Docket", "1,234"} <= set(ElementTree.parse(tmp_path / "images/benchmarks.svg").getroot().itertext())
+    assert {"Docket", "1,230"} <= set(ElementTree.parse(tmp_path / "images/benchmarks.svg").getroot().itertext())
+
+
+def test_each_commit_is_stated_once_with_the_benchmarks_that_ran_on_it(page: Path) -> None:
+    def publish(benchmark: str, commit: str) -> list[str]:
+        report.publish(benchmark, {"threads": {"ratio": 1}}, report.Conditions(f"commit {commit}.", ""))
+        return re.findall(r"commit [AB]\..*", page.read_text("utf-8"))
+
+    assert publish("latency", "A") == []  # it has no table of its own
+    publish("http", "A")
+    assert publish("typed", "B") == ["commit A. (Benchmarks: http.)", "commit B. (Benchmarks: typed.)"]
+    assert publish("http", "B") == ["commit B. (Benchmarks: http, typed.)"]
+
+
+def test_memory_is_published_in_whole_bytes_and_our_equal_setups_share_a_row(page: Path) -> None:
+    sizes = {"shampoo": 915.2, "shampoo-raw": 907, "shampoo-async": 1312, "rq": 915, "celery": 0.0364, "huey": -0.2}
+    report.publish("memory", {name: {"bytes": size} for name, size in sizes.items()}, report.Conditions("A.", ""))
+
+    rows = dict(re.findall(r"^\| +([^|]+) \| +(-?[\d.,]+) \|$", page.read_text("utf-8"), re.MULTILINE))
+    assert rows == {
+        "shampoo_queue": "915",
+        "shampoo_queue, 200 tasks": "1,310",
+        "RQ": "915",
+        "Celery": "0",
+        "Huey": "0",
+    }
 
 
 def test_broken_peer_fails_the_benchmark(monkeypatch: pytest.MonkeyPatch) -> None:
