@@ -8,30 +8,48 @@ on:
 permissions:
   contents: read
 
-jobs:
-  test:
-    runs-on: ubuntu-latest
-    timeout-minutes: 20
-    steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.11"
-      - run: make demo
-      - run: make test COVERAGE=1
-      - run: make coverage
+env:
+  LAST_RELEASE: d783abfb9e32007c962c6af9a45d2ca40eef8b36 # 1.1.0
 
-  integration:
+jobs:
+  # The steps are in .ci/run, so that they are the same here and on any Debian machine.
+  checks:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 60
     container:
       image: python:3.11-bookworm # Debian 12 ships Redis 7.0, the oldest supported version
       options: --init
     steps:
       - uses: actions/checkout@v4
-      - run: apt-get update && apt-get install -y --no-install-recommends redis-server lua-check chromium nginx-light prometheus npm
-      - run: npm install -g "$(sed -n 's/^STYLUA = //p' Makefile)"
-      - run: make check
-      - run: make docs
-      - run: make test-integration
-      - run: make wheel
+      - name: Let Git read the checkout, which belongs to a user outside the container
+        run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: bash .ci/run
+
+  versions:
+    name: ${{ matrix.target }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { target: test-newest, python: "3.14" }
+          - { target: test-lowest, python: "3.11" }
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make ${{ matrix.target }}
+
+  upgrade:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the test checks out the last release
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: make test-upgrade FROM="$LAST_RELEASE"
