@@ -123,6 +123,7 @@ async def _scrape_sample() -> str:
             await queue.registry.add_principal("docs", conductor=True, grants=[""])
             await queue.client("docs").job_create(kind="sample")
             await queue.client("docs").job_claim()
+            await queue.client("docs").job_create(kind="unserved")
             return (await collector.render({queue.profile: queue})).decode()
 
 
