@@ -2,11 +2,13 @@
 
 from shampoo_queue.client.clients import AsyncClient, AsyncOps, AsyncRegistry, Client, Ops, Registry
 from shampoo_queue.client.connection import AsyncShampoo, Shampoo
-from shampoo_queue.operations.manage.controls import BulkResult
+from shampoo_queue.operations.manage.controls import ActiveControls, BulkResult, PausedNames
 from shampoo_queue.operations.manage.registry import IssuedToken, Principal, Quorum, Task, Token
+from shampoo_queue.operations.queries.records import LaneDetails, LaneNote, LaneSummary
 from shampoo_queue.operations.queries.triage import FailureGroup, Failures
 
 __all__ = [
+    "ActiveControls",
     "AsyncClient",
     "AsyncOps",
     "AsyncRegistry",
@@ -16,7 +18,11 @@ __all__ = [
     "FailureGroup",
     "Failures",
     "IssuedToken",
+    "LaneDetails",
+    "LaneNote",
+    "LaneSummary",
     "Ops",
+    "PausedNames",
     "Principal",
     "Quorum",
     "Registry",

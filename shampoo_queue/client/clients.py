@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar, cast
 
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
 from shampoo_queue.contract.states import JobStatus
@@ -129,9 +129,10 @@ class AsyncClient(_ClientMethods[AsyncExecute], Async):
 class _Queries(ProfileOperations):
     """The queries whose public form differs from their operation."""
 
-    def lane(self, lane_id: str, *, notes_after: int = 0) -> Operation[dict[str, Any]]:
+    def lane(self, lane_id: str, *, notes_after: int = 0) -> Operation[records.LaneDetails]:
         """Return a lane, with `note_count` and `notes` as in `Client.lane`. Raises `UnknownLane` if it is missing."""
-        return records.get_lane(self._operator, lane_id, notes_after=notes_after)
+        lane = yield from records.get_lane(self._operator, lane_id, notes_after=notes_after)
+        return cast(records.LaneDetails, lane)
 
     def failures(
         self, *, status: JobStatus | None = None, kind: str | None = None, project: str | None = None

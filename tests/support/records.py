@@ -12,4 +12,4 @@ def read_job(shampoo: Shampoo, job_id: str) -> dict[str, Any]:
 
 def read_lane(shampoo: Shampoo, lane_id: str) -> dict[str, Any]:
     """Return a lane's fields."""
-    return shampoo.ops.lane(lane_id)
+    return dict(shampoo.ops.lane(lane_id))

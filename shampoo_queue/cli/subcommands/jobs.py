@@ -353,7 +353,7 @@ def lane_show(lane_id: str) -> None:
 def _read_lane(queue: Shampoo, lane_id: str, *, notes_after: int) -> dict[str, Any]:
     if queue.remote:
         return queue.client().lane(lane_id, notes_after=notes_after).model_dump(mode="json")
-    return queue.ops.lane(lane_id, notes_after=notes_after)
+    return dict(queue.ops.lane(lane_id, notes_after=notes_after))
 
 
 def _to_json(job: contract.JobInfo) -> dict[str, Any]:

@@ -6,7 +6,9 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Literal, get_args
+from typing import Literal, get_args
+
+from typing_extensions import TypedDict
 
 from shampoo_queue import contract
 from shampoo_queue.contract import errors
@@ -23,7 +25,6 @@ from shampoo_queue.storage.steps import Command, Operation
 
 PauseTarget = Literal["kind", "principal", "holder", "project"]
 
-_TARGETS_BESIDES_KIND = ("principal", "holder", "project")
 MAX_CONCURRENCY = 1_000_000
 
 _MAX_BULK_SIZE = 1_000
@@ -37,6 +38,28 @@ class BulkResult:
 
     succeeded: tuple[str, ...]
     rejected: tuple[tuple[str, str], ...]
+
+
+class PausedNames(TypedDict):
+    """The principals, holders and projects whose claims are paused."""
+
+    principals: list[str]
+    holders: list[str]
+    projects: list[str]
+
+
+class ActiveControls(TypedDict):
+    """The controls in effect, as `Ops.controls` returns them.
+
+    Attributes:
+        limited_kinds: The concurrency limit of each kind that has one and is not paused.
+        rate_limits: The rate limit of each kind that has one, such as `10/s`.
+    """
+
+    paused_kinds: list[str]
+    limited_kinds: dict[str, int]
+    rate_limits: dict[str, str]
+    drained: PausedNames
 
 
 class ProfileOperations:
@@ -58,19 +81,17 @@ class ProfileOperations:
 class Controls(ProfileOperations):
     """The controls for jobs, kinds, projects, principals, holders and the profile."""
 
-    def controls(self) -> Operation[dict[str, Any]]:
-        """Return the controls in effect, with names sorted.
-
-        ``paused_kinds`` is a list. ``limited_kinds`` (without the paused ones) and ``rate_limits`` map kinds to their
-        limits. ``drained`` has the paused ``principals``, ``holders`` and ``projects``.
-        """
+    def controls(self) -> Operation[ActiveControls]:
+        """Return the controls in effect, with names sorted."""
         limits = yield from self._read_hash("limits")
         paused = [field.partition(":") for field in (yield from self._read_hash("drained"))]
         holders = yield from run_query(self._operator, "holder_list")
         paused += [("holder", ":", holder) for holder in sorted(map(decode_text, holders))]
-        paused_names = {
-            f"{target}s": [name for each, _, name in paused if each == target] for target in _TARGETS_BESIDES_KIND
-        }
+        paused_names = PausedNames(
+            principals=[name for target, _, name in paused if target == "principal"],
+            holders=[name for target, _, name in paused if target == "holder"],
+            projects=[name for target, _, name in paused if target == "project"],
+        )
         return {
             "paused_kinds": [kind for kind, limit in limits.items() if limit == _PAUSED],
             "limited_kinds": {kind: decode_int(limit) for kind, limit in limits.items() if limit != _PAUSED},

@@ -18,7 +18,9 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Generic, TypeVar, get_args
+from typing import Any, Generic, TypeVar, cast, get_args
+
+from typing_extensions import TypedDict
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import InvalidArgument, UnknownLane
@@ -104,6 +106,44 @@ class ClaimList:
     claims: tuple[JobInfo, ...]
     more: bool
     now: str
+
+
+class LaneSummary(TypedDict):
+    """A lane in a page of `Ops.lanes`. Times are in ISO 8601, and unset fields are empty strings."""
+
+    lane_id: str
+    quorum_id: str
+    project: str
+    state: str
+    review_state: str
+    merge_state: str
+    assignee: str
+    task_id: str
+    result_commit: str
+    created_at: str
+    changed_at: str
+    branch: str
+
+
+class LaneNote(TypedDict):
+    """A note in `LaneDetails`: a dict with the fields of `Note`."""
+
+    number: int
+    author: str
+    at: str
+    key: str
+    text: str
+
+
+class LaneDetails(LaneSummary):
+    """A lane as `Ops.lane` returns it. ``note_count`` counts all its notes, and ``notes`` has up to 128 KiB of them."""
+
+    depends_on: str
+    repo: str
+    base_ref: str
+    worktree: str
+    note_count: int
+    notes: list[LaneNote]
 
 
 def run_query(scope: Scope, script: str, *arguments: str) -> Operation[Any]:
@@ -406,7 +446,7 @@ def list_lanes(
     assignee: str | None = None,
     limit: int = 100,
     cursor: str | None = None,
-) -> Operation[Page[dict[str, str]]]:
+) -> Operation[Page[LaneSummary]]:
     """Return one page of lanes with their branches, newest first. Filters and paging work as for jobs."""
     _check_choice("state", state, contract.LANE_STATES)
     where = check_filters(quorum_id=quorum_id, project=project, state=state, assignee=assignee)
@@ -417,9 +457,9 @@ def list_lanes(
         else:
             filters += ("", "")
 
-    def read(cursor: str, _count: int) -> Operation[_Batch[dict[str, str]]]:
+    def read(cursor: str, _count: int) -> Operation[_Batch[LaneSummary]]:
         now, rows = yield from run_query(operator, "lane_list", *filters, str(_MAX_PAGE_SIZE), cursor)
-        lanes = {decode_text(position): decode_listed_lane(row) for *row, position in rows}
+        lanes = {decode_text(position): cast(LaneSummary, decode_listed_lane(row)) for *row, position in rows}
         cursor = list(lanes)[-1] if len(rows) == _MAX_PAGE_SIZE else ""
         return now, cursor, {position: lane for position, lane in lanes.items() if assignee in (None, lane["assignee"])}
 

@@ -72,7 +72,7 @@ def test_pause_blocks_new_claims_but_lets_running_jobs_finish(
     assert [claim_id(worker), claim_id(worker)] == [first, second]
     assert queue.shampoo.ops.pause(what, name) is True
     assert queue.shampoo.ops.pause(what, name) is False
-    assert queue.shampoo.ops.controls()["drained"][f"{what}s"] == [name]
+    assert queue.shampoo.ops.controls()["drained"].get(f"{what}s") == [name]
     assert claim_id(worker) is None
     worker.job_complete(job_id=first, outcome="completed")
     worker.job_release(job_id=second)

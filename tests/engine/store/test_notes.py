@@ -1,8 +1,10 @@
 """Notes on lanes: who may write and read them, keys, limits, paging and expiry."""
 
 import pytest
+from pydantic import TypeAdapter
 
 from shampoo_queue import Client
+from shampoo_queue.client import LaneDetails, LaneSummary
 from shampoo_queue.contract.errors import Denied, InvalidArgument, LimitReached, RequestIdReused, UnknownLane
 from tests.contract.helpers import MISSING
 from tests.support.queue import Clock, Queue
@@ -24,6 +26,16 @@ def member(queue: Queue) -> Client:
 def lane_id(boss: Client, member: Client) -> str:
     quorum = boss.quorum_open("a", [member.principal])
     return boss.lane_create(quorum_id=quorum.quorum_id).lane_id
+
+
+def test_an_operators_lanes_and_notes_match_their_declared_types(queue: Queue, boss: Client, lane_id: str) -> None:
+    boss.lane_note(lane_id=lane_id, text="done")
+    details = queue.shampoo.ops.lane(lane_id)
+    (summary,) = queue.shampoo.ops.lanes().entries
+
+    # Validation rejects a missing key and drops an undeclared one.
+    assert TypeAdapter(LaneDetails).validate_python(details, strict=True) == details
+    assert TypeAdapter(LaneSummary).validate_python(summary, strict=True) == summary
 
 
 def test_notes_are_read_oldest_first_and_change_nothing_else(

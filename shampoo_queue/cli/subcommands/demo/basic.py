@@ -130,7 +130,7 @@ def _run(queue: Shampoo, url: str, files: list[Path], workers: int) -> dict[str,
             report("checking results", len(stored), len(files))
     if finished:
         _merge_lane(queue, lane_id, names[0], stored)
-    stored[lane_id] = queue.ops.lane(lane_id)
+    stored[lane_id] = dict(queue.ops.lane(lane_id))
     return check_results(expected, stored, list(iter_events(queue)), orphaned)
 
 
