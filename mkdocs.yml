@@ -44,7 +44,7 @@ plugins:
             docstring_options:
               warn_missing_types: false
             extensions: [scripts/docs_signatures.py]
-            filters: ["!^_"]
+            filters: ["!^_", "!^model_config$"]
             heading_level: 3
             members_order: source
             show_root_full_path: false

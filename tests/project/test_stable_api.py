@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from scripts import api_snapshot, generate
+from shampoo_queue import client, contract
 
 
 def test_signatures_match_the_snapshot() -> None:
@@ -17,3 +18,10 @@ def test_reference_lists_the_stable_modules() -> None:
     assert sorted(re.findall(r"^\| `(shampoo_queue[\w.]*)` \|", page, re.MULTILINE)) == sorted(
         api_snapshot.STABLE_MODULES
     )
+
+
+def test_reference_includes_every_exported_record() -> None:
+    page = (generate.ROOT / "docs" / "reference" / "python-api.md").read_text("utf-8")
+    exported = api_snapshot._exported_names(client) + api_snapshot._exported_names(contract)
+    documented = re.findall(r"^::: .*\.(\w+)$", page, re.MULTILINE)
+    assert {name.removeprefix("Async") for name in exported} <= set(documented)

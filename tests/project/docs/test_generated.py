@@ -46,6 +46,9 @@ def test_site_contains_the_generated_reference(tmp_path: Path) -> None:
         ("python-api", "Client.job_claim"),
         ("python-api", "Ops.retry"),
         ("python-api", "Worker.handles"),
+        ("python-api", "errors.JobFailed"),
+        ("python-api", "contract.JobClaimResult"),
+        ("python-api", "list[LaneNote]"),  # the type of a field that no docstring lists
         ("cli", "shampoo job retry"),
         ("cli", "--lease-seconds"),
         ("tools", "assignee_client_id"),
