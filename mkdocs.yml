@@ -57,7 +57,6 @@ plugins:
 markdown_extensions:
   - admonition
   - attr_list
-  - mkdocs-click
   - tables
   - toc:
       permalink: true

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import inspect
 import tempfile
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
+import click
 from prometheus_client.parser import text_string_to_metric_families
 
 from shampoo_queue import AsyncShampoo, admin, contract, errors
+from shampoo_queue.cli.root import shampoo
 from shampoo_queue.contract.states import JOB_REASONS
 from shampoo_queue.operations.manage import settings
 from shampoo_queue.operations.reports import explain
@@ -114,6 +116,18 @@ def _render_headers() -> str:
     return _render_table(["Header", "Meaning"], [(_quote(header["name"]), header["description"]) for header in headers])
 
 
+def _render_commands(command: click.Command, name: str, parent: click.Context | None = None) -> Iterator[str]:
+    """Yield the help of a command and of its subcommands, at a width that does not depend on the terminal."""
+    context = click.Context(command, parent, name, terminal_width=100, **command.context_settings)
+    heading = "###" if parent else "##"
+    yield f"{heading} {context.command_path}\n\n```text\n{command.get_help(context)}\n```"
+    if isinstance(command, click.Group):
+        for subname in command.list_commands(context):
+            subcommand = command.get_command(context, subname)
+            if subcommand and not subcommand.hidden:
+                yield from _render_commands(subcommand, subname, context)
+
+
 async def _scrape_sample() -> str:
     """Scrape a temporary queue. Label names appear only in metrics that have a sample."""
     collector = metrics.Metrics()
@@ -140,6 +154,7 @@ def _render_metrics() -> str:
 TABLES: dict[str, Callable[[], str]] = {
     "tools": lambda: "\n\n".join(map(_render_tool, contract.TOOLS)),
     "extensions": lambda: "\n\n".join(map(_render_tool, contract.EXTENSIONS)),
+    "commands": lambda: "\n\n".join(_render_commands(shampoo, "shampoo")),
     "common-errors": lambda: f"**Errors of every tool:** {_quote(*contract.COMMON_ERRORS)}",
     "tool-errors": lambda: _render_errors(errors.TOOL_ERRORS),
     "operator-errors": lambda: _render_errors(errors.OPERATOR_ERRORS),
