@@ -23,7 +23,7 @@ from tests.support.servers import Cluster, Server, wait_until
 
 pytestmark = pytest.mark.integration
 
-OPTIONAL_PERMISSIONS = {"config|get", "function|load"}
+OPTIONAL_PERMISSIONS = {"acl|dryrun", "config|get", "function|load"}
 
 
 class Installation:
