@@ -199,7 +199,7 @@ class DefaultPrincipal:
             project = self.project
         problem = "lacks the role or grant" if isinstance(error, Denied) else "is unknown or disabled"
         command = self.format_command(["init"], ["--as", self.name, "--project", project])
-        hint = f"principal {safe_name(self.name)} {problem}; to set it up, run: {command}"
+        hint = f"principal {safe_name(self.name)} {problem} on {self.transport.url}; to set it up, run: {command}"
         error.message = f"{error.base_message}: {hint}"
         error.args = (error.message,)
 

@@ -21,10 +21,11 @@ from shampoo_queue.cli.invocation import Command, current
 from shampoo_queue.cli.output import exit_now
 from shampoo_queue.cli.shared_options import caller_options, connect, raise_open_file_limit, require_extra
 from shampoo_queue.client.environment import DEFAULT_NAME, LOCAL_SCHEMES, REMOTE_SCHEMES, read_token
-from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.contract import safe_name
+from shampoo_queue.contract.errors import ConfigurationError, Unauthenticated
 from shampoo_queue.server.safe_logging import log
 from shampoo_queue.server.sign_in_link import SignInLink
-from shampoo_queue.transport.urls import is_loopback
+from shampoo_queue.transport.urls import is_loopback, redacted
 
 if TYPE_CHECKING:  # the server's dependencies are optional and slow to import
     from shampoo_queue.server.auth import Verifier
@@ -205,4 +206,20 @@ def mcp(with_extensions: bool) -> None:
         server = stdio.serve_local(
             service, token=token, client_id=client_id or "", profile=environment.profile, holder=environment.holder
         )
-    asyncio.run(server)
+    try:
+        asyncio.run(server)
+    except Unauthenticated:
+        if token:
+            advice = "check --url, or get a new one with 'shampoo token issue'"
+            raise Unauthenticated(f"{redacted(url)} does not accept the token; {advice}") from None
+        raise Unauthenticated(_advise_on_principal(client_id or "", environment.profile, url)) from None
+
+
+def _advise_on_principal(name: str, profile: str, url: str) -> str:
+    """Say where a principal was looked for. MCP clients often omit the user's environment, and so SHAMPOO_URL."""
+    server = redacted(url)
+    command = shlex.join(["shampoo", "init", "--url", server, "--profile", profile, "--as", name, "--worker-only"])
+    return (
+        f"principal {safe_name(name)} is unknown or disabled in profile {profile} on {server}; "
+        f"for another queue, pass --url or --profile; to set it up on this one, run: {command}"
+    )

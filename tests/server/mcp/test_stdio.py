@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import json
+import shlex
 import signal
 import subprocess
 import sys
@@ -139,6 +140,24 @@ def test_startup_errors_do_not_reveal_the_token(server: RunningServer, queue: Qu
         result = Cli(queue).run("mcp", *options, env={"SHAMPOO_TOKEN": token})
         assert (result.status, result.out) == (status, b""), options
         assert revoked not in result.err
+
+
+def test_rejected_principal_is_named_with_the_server_and_a_remedy_that_works(queue: Queue) -> None:
+    cli = Cli(queue)
+    result = cli.run("mcp", "--as", "worker-1")
+    assert result.error == "1 unauthenticated"
+    assert f"'worker-1' is unknown or disabled in profile {queue.shampoo.profile} on {queue.shampoo.url};" in result.err
+    assert "--url" in result.err
+    assert cli.run(*shlex.split(result.err.partition("run: shampoo ")[2])).status == 0
+    assert cli.run("call", "job_claim", "--as", "worker-1").status == 0
+
+
+def test_rejected_token_names_the_server_and_the_remedy(server: RunningServer, queue: Queue, worker: str) -> None:
+    revoked = revoke(queue, worker)
+    for url in (queue.engine.url, server.url):
+        result = Cli(queue).run("mcp", "--url", url, env={"SHAMPOO_TOKEN": revoked})
+        assert f"{url} does not accept the token" in result.err
+        assert "shampoo token issue" in result.err
 
 
 def test_help_does_not_import_the_server_dependencies() -> None:
