@@ -32,8 +32,9 @@ end
 
 -- Returns the claim spec for the jobs ahead, once the free slots have been filled. Returns nil if there can be none.
 --
--- A kind is passed once its `free` is used up. That is right only if the kinds behind it take no slot from it, as with
--- 8 reports and 8 emails in 16 threads. Any other kind stays open, so that its next job stops the claim.
+-- The claim skips a kind whose `free` is used up. That is safe if the kinds do not compete for slots, as with 8 reports
+-- and 8 emails in 16 threads. A kind that does compete gets an infinite `free`, so that the claim stops at its next job
+-- instead of letting other kinds overtake it.
 function Ahead.build_spec(spec, claimed)
   local is_contested = competes_for_slots(spec)
   local free = {}
@@ -62,7 +63,8 @@ function Ahead.build_spec(spec, claimed)
 end
 
 -- Returns how many jobs a project may take in its turn: 1 in its first, then 2, 4 and so on, up to `share`.
--- With whole shares, A would get 50 jobs before the claim stops at B, and B only the one free slot after that.
+-- Suppose that project B's next job may not wait. With a full share at once, project A would get 50 jobs before the
+-- claim stops at that job, and B would get only the next free slot.
 function Ahead.limit_share(rotation, project, share)
   rotation.next_shares = rotation.next_shares or {}
   local limit = rotation.next_shares[project] or 1

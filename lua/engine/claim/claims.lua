@@ -184,7 +184,7 @@ local function serve_kind(ctx, batch, rotation, project, share)
   if is_other_kind or not is_empty then
     Rotations.move_to_back(ctx, rotation.kind, project)
   end
-  -- It has used a slot of the other kind's limit, so the next of those goes to another project.
+  -- The project has used a slot of another kind's limit, so that kind's next slot goes to another project.
   if is_other_kind and Controls.is_limited(ctx, kind) then
     Rotations.move_out_of_turn(ctx, batch, kind, project)
   end
@@ -238,7 +238,8 @@ local function take_turns(ctx, batch)
   return true
 end
 
--- Goes on beyond the free slots. This leaves `more` as it is, which tells whether another claim could fill a slot.
+-- Claims the jobs that will wait in the worker for a slot (see ahead.lua). It leaves `batch.more` unchanged, because
+-- that says whether another claim could fill a free slot.
 local function take_ahead(ctx, batch)
   local spec = Ahead.build_spec(batch.spec, #batch.claims)
   if not spec then

@@ -279,7 +279,8 @@ local function lease_from_groups(ctx, batch, queue, entries, count, max_score)
     local wakeups = queue.wakeups
     Groups.remove(ctx, queue, group.name, group.taken)
     if group.taken[1] then
-      -- Each lease has used up its wake-up. If the marker's removal took another, a different job would go without.
+      -- Each leased job has already lowered the number of workers to wake. Removing the group's marker must not lower
+      -- it again, or no worker would be woken for some other job.
       queue.wakeups = math.max(wakeups, queue.wakeups)
       Reservations.served(Groups.line(ctx, queue.project, group.name), queue)
     end

@@ -54,8 +54,8 @@ local function kinds_with_work(ctx, spec, kinds)
   return found
 end
 
--- Returns the rotations to merge. A claim of any kind also opens those of the limited kinds, which decide who gets a
--- slot at the limit, and lead to the parked projects.
+-- Returns the rotations to merge. A claim of any kind also opens the rotation of each kind that has a limit. Those
+-- decide who gets the limit's next slot, and reach the projects that have only such kinds (see Queues.park).
 function Rotations.open(ctx, batch)
   local kinds = batch.spec.kinds
   if batch.is_any_kind and ctx.controls then
@@ -190,7 +190,8 @@ function Rotations.move_to_back(ctx, kind, project)
   call('ZADD', ctx.prefix .. 'rotation:' .. kind, 'XX', int(position), project)
 end
 
--- The same outside the project's turn in that kind. The page that the claim has read is then out of date.
+-- Moves a project to the back of a kind's rotation after it got that kind's jobs in another kind's turn. The entries
+-- that the claim has already read from the rotation are then out of date.
 function Rotations.move_out_of_turn(ctx, batch, kind, project)
   Rotations.move_to_back(ctx, kind, project)
   for _, rotation in ipairs(batch.rotations) do

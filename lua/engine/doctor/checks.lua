@@ -62,7 +62,7 @@ function Checks.key(ctx, name, expected_type, lifetime)
   end
 end
 
--- The flags and bounds that let other scripts skip commands.
+-- Checks the fields of the profile that summarize other keys. For example, `limited` must be set if `limits` exists.
 function Checks.profile(ctx)
   local key = ctx.profile_key
   local profile = read_hash(ctx.profile_key)
@@ -118,7 +118,7 @@ local function check_rotation(ctx, kind, project, has_work, may_be_parked)
   end
 end
 
--- The indexes that lead claims, timers and limits to a queue.
+-- Checks the indexes through which claims, timers and limits find a queue.
 function Checks.queue(ctx, project, kind)
   local queue = Queues.get(ctx, project, kind)
   local kinds = ctx.prefix .. 'kinds:' .. project
@@ -224,7 +224,8 @@ function Checks.record(ctx, family, id)
   Checks.queue(ctx, record.project, record.kind)
 end
 
--- An index entry is implied by its record. An unusable record keeps its entries, but in quarantine not its group slot.
+-- Checks that an index entry matches its record. A corrupt record keeps its entries, except that a quarantined job
+-- loses its slot in its group.
 function Checks.entry(ctx, family, id, name, index_type, member)
   if name == 'damaged' then
     return Checks.record(ctx, family, id)

@@ -79,7 +79,7 @@ function Findings.expect_bound(ctx, collection, key, member, value)
   end
 end
 
--- Expects new entries to go behind a position (see queues.lua).
+-- Expects the profile's `offset` to be so high that new jobs are queued behind this position (see queues.lua).
 function Findings.expect_position(ctx, position)
   local offset = position - Events.newest(ctx)
   if ctx.offset >= offset then

@@ -45,7 +45,8 @@ local function wait_for_retried(ctx, job, ended_id)
   job.blocked_by = blocked_by -- tells Index.remove where the job is
 end
 
--- Returns whether the job still needs this parent to complete.
+-- Applies a parent's end to one dependent, which fails, is unblocked or keeps waiting for its other parents. Returns
+-- whether the dependent still needs this parent to complete.
 local function visit(ctx, job_id, parent_id, status)
   local job = Records.read(ctx, job_id)
   local parents = ' ' .. (job and job.blocked_by or '')
@@ -88,7 +89,8 @@ local function visit_dependents(ctx, entry, ended_at, count)
   return #job_ids
 end
 
--- Runs one step, if any is pending. Call it only between state changes, and never in a call that is rejected.
+-- Fails a bounded number of overdue jobs, and then releases or fails a bounded number of the dependents of ended jobs.
+-- Call it only between state changes, and never in a call that is rejected.
 function Cascade.step(ctx)
   if ctx.next_deadline <= ctx.now then
     Timers.promote(ctx)
@@ -114,7 +116,8 @@ function Cascade.step(ctx)
   Index.flush(ctx)
 end
 
--- Like Timers.promote, followed by a step.
+-- Does a bounded part of the work that has become due: queues the jobs whose delay or lease has ended, fails overdue
+-- jobs, and releases or fails dependents. Returns how many delays and leases it ended, or nil if it checked none.
 function Cascade.advance(ctx)
   if ctx.next_due > ctx.now and ctx.next_deadline > ctx.now then
     return

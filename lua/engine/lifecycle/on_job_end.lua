@@ -1,4 +1,5 @@
--- Lets optional features react when a job ends. Only `extended` jobs get here, so plain jobs pay nothing.
+-- Lets optional features react when a job ends. Only jobs that have optional fields get here (see `extended` in
+-- records.lua), so plain jobs pay nothing.
 local Dependencies = require('engine.store.dependencies')
 local ResultWaiters = require('engine.scheduling.result_waiters')
 local Unique = require('engine.store.unique')

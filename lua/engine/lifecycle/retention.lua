@@ -99,7 +99,7 @@ function Retention.excess(ctx, profile, state)
   }
 end
 
--- Decides about the oldest job that is left. Returns false if it is within the limits.
+-- Adds the oldest remaining job to the selection, to be deleted or held. Returns false if the limits allow it to stay.
 local function select_job(ctx, selection, excess, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
   local reply =
@@ -132,12 +132,13 @@ local function select_job(ctx, selection, excess, job_id)
   return true
 end
 
--- Looks at up to `budget` of an index's oldest jobs, without writing. `count` of them leave the index, and `excess`
--- falls by as much.
+-- Selects up to `budget` of an index's oldest jobs, without writing. The result's `count` says how many must leave the
+-- index. They are subtracted from `excess`, the amount by which the limits are exceeded.
 local function select_oldest(ctx, state, index, excess, budget)
   local selection = { state = state, count = 0, to_delete = {}, to_hold = {} }
   repeat
-    -- How many are too many is known only for the limit on their number. For the others, the pages double.
+    -- The limit on the number of jobs says how many to read. The limits on size and age do not, so each read takes
+    -- about twice as many as the last.
     local last = min(budget - 1, selection.count + max(excess.jobs, selection.count))
     for _, job_id in ipairs(call('ZRANGE', Finished.key(ctx, index), int(selection.count), int(last))) do
       if not select_job(ctx, selection, excess, job_id) then
@@ -248,7 +249,7 @@ end
 -- Each state gets half of the budget, and completed jobs also what the failed ones leave.
 -- Returns how many jobs it deleted, and whether a state used up its budget.
 local function delete_jobs(ctx, profile, budget)
-  -- The call's own changes are written by now.
+  -- The call has already written its buffered changes. Forget its queues, so that they are not flushed again.
   ctx.queues = nil
   ctx.last_queue = nil
   ctx.check_timer_wakeups = nil

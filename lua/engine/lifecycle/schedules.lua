@@ -69,7 +69,7 @@ function Schedules.status(ctx, schedule)
   return problem and 'quota_exceeded' or 'active'
 end
 
--- Returns the effect.
+-- Deletes a schedule. Returns 'written', or 'unchanged' if it did not exist.
 function Schedules.remove(ctx, schedule)
   if call('ZREM', ctx.prefix .. 'schedules', schedule.id) + call('DEL', schedule.key) == 0 then
     return 'unchanged'

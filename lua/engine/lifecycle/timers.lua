@@ -1,4 +1,5 @@
--- Promotion of due jobs and expired leases. It runs before every enqueue and claim, so no daemon is needed.
+-- Promotion: when a job's delay or lease ends, the job moves back to its queue, if it has attempts left. This runs
+-- before every enqueue and claim, so no daemon is needed.
 --
 -- `timers` scores each queue by a lower bound of its earliest timer, and the profile's `next_due` is a lower bound of
 -- those, so the check normally costs no command. Promotion renames the job's `due_at` or `lease_until` to `ready_at`,
@@ -27,7 +28,7 @@ local function find_due(ctx)
   local names = call('ZRANGE', ctx.prefix .. 'timers', '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, MAX_PROMOTED)
   for _, name in ipairs(names) do
     local queue = Queues.get(ctx, Codec.split(name))
-    -- Malformed; it would stay due forever.
+    -- Remove a malformed queue name, which would otherwise stay due forever.
     if queue.name ~= name then
       call('ZREM', ctx.prefix .. 'timers', name)
     end
@@ -106,7 +107,8 @@ local function reschedule(ctx, queue)
   call('ZADD', key, at, queue.name)
 end
 
--- The idle workers for a kind are woken after the call (see index.lua), which may take the slots itself.
+-- Checks the groups and kinds again whose slots may have become free with time (see slot_timers.lua). A kind's idle
+-- workers are woken only at the end of the call (see index.lua), because the caller may take the slots itself.
 local function run_slot_timers(ctx)
   ctx.kinds_to_wake = {}
   for _, slot_timer in ipairs(SlotTimers.pop_due(ctx)) do
@@ -123,7 +125,8 @@ function Timers.pending(ctx)
   return ctx.next_due <= ctx.now or ctx.next_deadline <= ctx.now
 end
 
--- Promotes one bounded batch, at most once per call. Returns its size, or nil if nothing was checked.
+-- Queues up to MAX_PROMOTED jobs whose delay or lease has ended, at most once per call. Returns how many timers it
+-- handled, or nil if it checked none.
 function Timers.promote(ctx)
   if ctx.next_due > ctx.now or ctx.promoted then
     return

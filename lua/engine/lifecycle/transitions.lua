@@ -90,7 +90,7 @@ local function index_with_options(ctx, queue, job, event, options)
     options.group_limit = options.group_limit or 1
   end
   store_options(job, options)
-  -- A claim reads these three only from a job that has `attempts`.
+  -- A claim reads `start_by`, `trace` and `max_attempts` only if the job has the field `attempts`, so set that too.
   if options.ttl_ms then
     job.start_by = int(math.max(ctx.now, options.due_at or 0) + options.ttl_ms)
     set_optional(job, 'attempts', '0', 'start_by', job.start_by)
@@ -269,7 +269,8 @@ function Transitions.release(ctx, job, options)
   Metrics.add(Queues.get(ctx, job.project, job.kind), 'released', ms)
 end
 
--- The empty field stays, so that `shampoo doctor` still expects `extended`.
+-- Empties `start_by` instead of deleting it. The job is marked as `extended`, which `shampoo doctor` accepts only while
+-- it has an optional field.
 local function remove_deadline(job)
   if not job.start_by then
     return

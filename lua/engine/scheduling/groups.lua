@@ -81,7 +81,7 @@ function Groups.head(ctx, queue, group)
   return job_id, score, job_id and Groups.used_slots(ctx, queue.project, group) < limit
 end
 
--- Returns how many slots to keep for another kind's jobs that are ahead of `score`.
+-- Returns how many slots to keep for the jobs of a rival, another kind in the same group, that are ahead of `score`.
 local function slots_for_rival(ctx, line, rival, group, used, score)
   local key = Groups.queue_key(ctx, rival, group)
   local job_id, _, limit = Groups.peek(ctx, key, 0)
@@ -130,15 +130,17 @@ function Groups.has_slot(ctx, queue, group, used, score, limit)
   return slots > 0
 end
 
--- No script runs when the lease of a cancelled job ends.
+-- A job that is cancelled while it runs can keep its slot until its lease ends. No script runs at that moment, so this
+-- sets a timer to check the group again.
 local function set_timer_for_stopping(ctx, project, group)
   local key = Groups.key(ctx, 'group_stopping', project, group)
   local ends_at = call('ZRANGE', key, '(' .. ctx.now_text, '+inf', 'BYSCORE', 'LIMIT', 0, 1, 'WITHSCORES')[2]
   SlotTimers.add(ctx, 'group', escape(project) .. ':' .. group, tonumber(ends_at))
 end
 
--- Sets the profile's `group_waits_until`, which makes plain claims subscribe for the next one to two days. They cannot
--- tell that a group has refused them, because they never see its jobs.
+-- Records in `group_waits_until` that a job has had to wait for its group. For the next one to two days, every caller
+-- of job_claim then counts as a live worker, for which a slot can be reserved. The claim cannot tell by itself that it
+-- needs this, because it never sees the jobs of a full group.
 local function note_waiting_job(ctx)
   if (ctx.group_waits_until or 0) > ctx.now + DAY_MS then
     return
@@ -233,7 +235,8 @@ function Groups.remove(ctx, queue, group, job_ids)
   Groups.update_marker(ctx, queue, group)
 end
 
--- Markers of the group's other kinds stay in their queues. The claim that meets one checks it again.
+-- Records that these jobs use slots of the group. If it is now full, the markers of its other kinds still stay in their
+-- queues: a claim that reaches one checks for a free slot again.
 function Groups.take_slots(ctx, project, group, job_ids)
   local fields = {}
   for n, job_id in ipairs(job_ids) do

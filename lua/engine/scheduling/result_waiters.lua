@@ -18,7 +18,8 @@ function ResultWaiters.add(job, listener)
   return true
 end
 
--- Notifies and removes the watchers. The empty field stays, so that `shampoo doctor` still expects `extended`.
+-- Notifies and removes the watchers. Their field is emptied instead of deleted: the job is marked as `extended`, which
+-- `shampoo doctor` accepts only while it has an optional field.
 function ResultWaiters.notify(ctx, job)
   for listener in job.watchers:gmatch('%S+') do
     IdleWorkers.notify(ctx, listener, job.id)

@@ -29,7 +29,8 @@ local function is_awaited(ctx, queue)
   return Subscriptions.has_idle_worker(ctx, queue)
 end
 
--- Each of these returns a queue that an idle worker awaits, among those that a timer concerns.
+-- A timer belongs to a queue, a kind or a group. For each of these, a function below returns one of its queues whose
+-- jobs an idle worker could take, if there is one.
 
 local function awaited_queue(ctx, name)
   local queue = Queues.get(ctx, Codec.split(name))

@@ -52,7 +52,7 @@ local function remove_tracebacks(entries)
   end
 end
 
--- Stores the error of the current attempt. Returns the job's growth; see Counters.resize.
+-- Stores the error of the current attempt. Returns by how many bytes the job has grown, as text for its event.
 function Failures.add(ctx, queue, job, encoded)
   local key = Failures.key(ctx, job.id)
   local entries, old_bytes = Failures.read(ctx, job.id)

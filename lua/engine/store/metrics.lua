@@ -219,7 +219,8 @@ function Metrics.flush(ctx, queue)
   pcall(empty_if_full, ctx)
 end
 
--- To a scraper this is a counter reset. Only kinds that are still in use come back.
+-- Deletes the totals once they have more than MAX_FIELDS fields, so that unused kinds do not pile up. Prometheus sees a
+-- counter reset, after which only the kinds that are still in use come back.
 function Metrics.bound(ctx)
   local key = ctx.prefix .. 'metrics'
   if (tonumber(try_call('HLEN', key)) or 0) <= MAX_FIELDS then

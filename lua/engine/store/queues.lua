@@ -68,7 +68,7 @@ function Queues.get(ctx, project, kind)
       ctx.queues = { queue }
     end
   end
-  -- Most calls use one queue, and never need it by name.
+  -- Index the queues by name only once a call uses a second one. Most calls use just one.
   if last then
     queues[last.name] = last
   end

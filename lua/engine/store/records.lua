@@ -114,7 +114,8 @@ function Records.has_attempts_left(job)
   return to_count(job.attempts) < Records.attempt_limit(job.max_attempts, job.refunded)
 end
 
--- Whether an error that is reported now adds to `refunded`. After its lease it does not: the job may be exhausted.
+-- Whether an error that is reported now adds to `refunded`, and so does not count toward the limit of 5. An error that
+-- comes after the lease has expired does count, because the job may already be exhausted.
 function Records.refunds_error(ctx, job)
   return to_count(job.max_attempts) > Limits.attempts and Records.has_live_lease(ctx, job)
 end

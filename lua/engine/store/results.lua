@@ -10,12 +10,13 @@ function Results.key(ctx, job_id)
   return ctx.prefix .. 'result:' .. job_id
 end
 
--- Jobs may finish on a full server, but large results would then grow it until the operating system kills it.
+-- Whether the server has memory for a result. Jobs may finish on a full server, so without this check large results
+-- would grow it until the operating system kills it.
 function Results.fits(ctx, result)
   return #result <= Limits.error or not Memory.is_above(ctx, MAX_MEMORY_RATIO)
 end
 
--- Returns the job's growth; see Counters.resize.
+-- Stores a result. Returns by how many bytes the job has grown, as text for its event.
 function Results.store(ctx, queue, job, result)
   redis.call('SET', Results.key(ctx, job.id), result)
   return Counters.resize(queue, job, #result)

@@ -32,7 +32,8 @@ local function freeing_lease(leases, excess)
   return leases[excess + 1]
 end
 
--- `running` still includes the expired leases that have not been promoted.
+-- Checks a kind's concurrency limit. Expired leases do not count, although `running:<kind>` includes them until
+-- timers.lua has queued their jobs again.
 local function kind_full(ctx, kind)
   local excess = -Controls.free_slots(ctx, kind)
   local leases = {}

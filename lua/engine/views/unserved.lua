@@ -86,7 +86,7 @@ function Unserved.count(ctx, queue)
     return 0
   end
   local _, due, grouped = Stats.count(ctx, queue)
-  -- No group is open.
+  -- Every due job waits for its group, so a worker could not claim any.
   if due <= grouped and call('ZCARD', Queues.key(ctx, 'ready', queue)) == 0 then
     return 0
   end
