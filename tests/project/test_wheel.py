@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from scripts.generate import ROOT
-from tests.project.docs.pages import PAGES, find_blocks, find_commands
+from tests.project.docs.pages import PAGES, find_blocks, find_commands, find_printed
 from tests.server.ui.driver import TIMEOUT_SECONDS, start_driver
 from tests.support.programs import require
 from tests.support.servers import Server, wait_until
@@ -45,7 +45,10 @@ def install(extras: str = "", *others: str) -> dict[str, str]:
 
 def test_readme_example_runs_without_extras() -> None:
     environment = install()
-    module, program, *_ = find_blocks("README.md", "python")
+    core, module, program = find_blocks("README.md", "python")
+    assert subprocess.check_output(["python", "-c", core], env=environment, text=True) == find_printed(core)
+    for example in find_blocks("docs/tutorial-tools.md", "python"):
+        subprocess.run(["python", "-c", example], env=environment, check=True)
     command, *_ = re.findall(r"`(shampoo work .*?)`", PAGES["README.md"])
     Path("tasks.py").write_text(module)
     Path("main.py").write_text(program.replace("timeout=10", "timeout=90"))  # for a busy machine

@@ -19,6 +19,11 @@ def find_blocks(page: str, language: str) -> list[str]:
     return re.findall(rf"^```{language}\b[^\n]*\n(.*?)^```$", PAGES[page], re.DOTALL | re.MULTILINE)
 
 
+def find_printed(program: str) -> str:
+    """Return the output that the comments after a program's `print` calls promise."""
+    return "".join(re.findall(r"print\(.*\)  # (.*\n)", program))
+
+
 def find_commands(page: str, program: str) -> list[list[str]]:
     """Return the arguments of each line in a page's shell blocks that runs `program`."""
     script = "".join(find_blocks(page, "sh")).replace("\\\n", " ")

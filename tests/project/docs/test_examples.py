@@ -22,8 +22,9 @@ from sqlalchemy import event
 
 from scripts.generate import ROOT
 from shampoo_queue import Client, Shampoo
+from shampoo_queue.contract import TOOLS
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
-from tests.project.docs.pages import find_blocks, find_commands
+from tests.project.docs.pages import find_blocks, find_commands, find_printed
 from tests.support.cli import Cli, plain
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
@@ -71,6 +72,22 @@ def test_tutorial(queue: Queue) -> None:
         for name, value in re.findall(r"^(job|lane|quorum|fence)(?:_id|:) +(\S+)", output, re.MULTILINE):
             placeholders[name.upper()] = value
     assert queue.events(placeholders["LANE"])[-1] == "lane.merged"
+
+
+def test_tutorial_programs_run_twice(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
+    page = "docs/tutorial-tools.md"
+    _worker, *programs = find_blocks(page, "python")
+    examples = list(zip(programs, find_blocks(page, "text"), strict=True))
+    for program, output in examples * 2:
+        import_example("example", program, monkeypatch)
+        assert re.fullmatch(re.escape(output).replace("…", '[^"]+'), capfd.readouterr().out)
+
+
+@pytest.mark.parametrize(("language", "call"), [("console", "shampoo call {} "), ("python", ".{}(")])
+def test_tutorial_calls_all_nine_tools(language: str, call: str) -> None:
+    examples = "".join(find_blocks("docs/tutorial-tools.md", language))
+    assert [tool.name for tool in TOOLS if call.format(tool.name) not in examples] == []
 
 
 @pytest.mark.parametrize(
@@ -208,9 +225,17 @@ def test_sentry_guide_quotes_the_tested_example() -> None:
     assert source in (ROOT / "examples" / "sentry_app.py").read_text("utf-8")
 
 
+def test_readme_core_example_runs_twice(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
+    program = find_blocks("README.md", "python")[0]
+    for _ in range(2):
+        import_example("example", program, monkeypatch)
+        assert capfd.readouterr() == (find_printed(program), "")
+
+
 def test_readme_example_enqueues_before_the_worker_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
-    module, program = find_blocks("README.md", "python")
+    _core, module, program = find_blocks("README.md", "python")
     Path("tasks.py").write_text(module)
     command = [sys.executable, "-W", "error", "-c", program.replace("timeout=10", "timeout=90")]
     with (

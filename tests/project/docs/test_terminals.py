@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from scripts.generate import ROOT
-from tests.project.docs.pages import find_blocks
+from tests.project.docs.pages import PAGES, find_blocks, find_commands, find_printed
 from tests.support.programs import require
-from tests.support.servers import free_port, is_listening, wait_until
+from tests.support.servers import Server, free_port, is_listening, wait_until
 
 pytestmark = pytest.mark.integration
 
@@ -54,6 +54,30 @@ def test_webhook_guide() -> None:
         subprocess.run([sys.executable, "-c", "\n".join(programs)], check=True)
         run(sender)
     assert sorted(re.findall(r"order (\d+) shipped", Path("server.log").read_text())) == ["17", "18", "19", "20"]
+
+
+def test_readme_runs_twice_on_one_redis(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    core, tasks, caller = find_blocks("README.md", "python")
+    init, work = re.findall(r"`(shampoo (?:init|work).*?)`", PAGES["README.md"])[:2]
+    Path("core.py").write_text(core)
+    Path("tasks.py").write_text(tasks)
+    Path("caller.py").write_text(caller.replace("timeout=10", "timeout=90"))  # for a busy machine
+    with Server(require("redis-server"), tmp_path / "redis") as redis:
+        monkeypatch.setenv("SHAMPOO_URL", redis.url)
+        for _ in range(2):
+            assert run("python core.py") == find_printed(core)
+            run(init)
+            with subprocess.Popen(work.split()) as worker:
+                try:
+                    assert run("python caller.py") == find_printed(caller)
+                finally:
+                    worker.terminate()
+        status, commands = (
+            subprocess.check_output([require("redis-cli"), "-u", redis.url, *arguments], text=True)
+            for arguments in find_commands("README.md", "redis-cli")
+        )
+    assert "greet in shop: 0 queued, 2 completed" in status
+    assert {"explain", "retry", "cancel", "pause"} <= set(commands.split())
 
 
 def test_readme_webhook() -> None:
