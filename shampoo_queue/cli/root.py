@@ -21,6 +21,12 @@ from shampoo_queue.cli import streams
 from shampoo_queue.cli.invocation import ExitStatus, Group, Invocation, global_options
 from shampoo_queue.version import __version__
 
+# The tools' fixed messages that only repeat their code. Commands other than `call` print these instead.
+_EXPLANATIONS = {
+    "unauthenticated": "the token is invalid, or the principal is unknown or disabled; check --url and --profile",
+    "unknown_lane": "there is no such lane, or you may not see it; check the ID and the profile",
+}
+
 
 class Entry(NamedTuple):
     """A command, described well enough to list it without importing its module."""
@@ -218,8 +224,11 @@ def _describe_failure(error: BaseException, invocation: Invocation, logged_error
             return ExitStatus.USAGE, f"invalid_argument: {error.detail}"
         case Unavailable(__notes__=notes):  # a failure to connect, with the address and the cause
             return ExitStatus.UNAVAILABLE, f"unavailable: {_join_lines(notes[0])}"
+        case CallError() if error.message in _EXPLANATIONS and not invocation.calls_tool:
+            return ExitStatus.FAILED, f"{error.code}: {_EXPLANATIONS[error.message]}"
         case CallError():
-            line = ": ".join([error.code, error.message, *logged_errors])
+            message = error.message if invocation.calls_tool else error.message.removeprefix(f"{error.code}: ")
+            line = ": ".join([error.code, message, *logged_errors])
             if error.code == "unavailable":
                 return ExitStatus.UNAVAILABLE, line
             return ExitStatus.FAILED, line

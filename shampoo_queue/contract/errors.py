@@ -57,8 +57,11 @@ class CallError(ShampooError):
     # Maps the keyword that a script can add after the code to an explanation. A keyword may depend only on the
     # caller and on entries that it can see.
     details: ClassVar[dict[str, str]] = {}
+    # Explains a message that would only repeat the code. It lists all causes, so that it reveals no hidden entry.
+    _default_detail: ClassVar[str] = ""
 
     def __init__(self, detail: str = "", *, request_id: str | None = None, outcome_unknown: bool = False) -> None:
+        detail = detail or self._default_detail
         self.message = f"{self.base_message}: {detail}" if detail else self.base_message
         self.request_id = request_id
         self.outcome_unknown = outcome_unknown
@@ -264,6 +267,8 @@ class OperatorError(CallError):
 class UnknownPrincipal(OperatorError, code="unknown_principal", message="unknown principal", http=404):
     """No principal has this name."""
 
+    _default_detail = "name one from 'shampoo principal list', or first run 'shampoo init'"
+
 
 class PrincipalExists(
     OperatorError, code="principal_exists", message="principal already exists with a different role or grants"
@@ -276,9 +281,13 @@ class PrincipalExists(
 class UnknownQuorum(OperatorError, code="unknown_quorum", message="unknown quorum", http=404):
     """The quorum is missing or outside the caller's grants."""
 
+    _default_detail = "it is missing or outside your grants; check the ID and the profile"
+
 
 class UnknownTask(OperatorError, code="unknown_task", message="unknown task", http=404):
     """No task has this id, or it was closed and cannot be added again."""
+
+    _default_detail = "it is missing or closed; see 'shampoo task list'"
 
 
 class JobNotRetryable(OperatorError, code="job_not_retryable", message="job is neither exhausted nor failed"):
@@ -300,6 +309,7 @@ class UniqueKeyInUse(OperatorError, code="unique_key_in_use", message="another u
 class LimitReached(OperatorError, code="limit_reached", message="limit reached"):
     """A fixed limit was reached, such as 1,000 grants per principal or participants per quorum."""
 
+    _default_detail = "there is no room for another grant, participant or pause; remove one first"
     details: ClassVar[dict[str, str]] = {
         "kinds": "too many kinds are limited or paused; resume one, or remove its limits",
         "notes": "a lane holds 200 notes, of which the last 100 are for conductors; continue in a new lane",
@@ -308,6 +318,8 @@ class LimitReached(OperatorError, code="limit_reached", message="limit reached")
 
 class UnknownToken(OperatorError, code="unknown_token", message="unknown token", http=404):
     """No token has this id."""
+
+    _default_detail = "pass an ID from 'shampoo token list'"
 
 
 class TokenNotLive(OperatorError, code="token_not_live", message="token is revoked or expired"):
@@ -321,13 +333,19 @@ class RequestError(CallError):
 class BadRequest(RequestError, code="bad_request", message="bad request", http=400):
     """The body is not a JSON object, or a header is malformed."""
 
+    _default_detail = "the body or a header is malformed"
+
 
 class NotFound(RequestError, code="not_found", message="not found", http=404):
     """There is no such route."""
 
+    _default_detail = "there is nothing at this path"
+
 
 class MethodNotAllowed(RequestError, code="method_not_allowed", message="method not allowed", http=405):
     """The route does not support this method."""
+
+    _default_detail = "use a method from the Allow header"
 
 
 class TooLarge(RequestError, code="too_large", message="too large", http=413):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from shampoo_queue.contract.errors import ERRORS_BY_CODE
+from shampoo_queue.contract.errors import ERRORS_BY_CODE, TOOL_ERRORS
 from shampoo_queue.contract.states import MergeOutcome
 from tests.contract.helpers import MISSING, PROJECT, create_lane, quorum_with, rejected
 from tests.support.queue import Clock, Queue
@@ -103,8 +103,16 @@ def create_replaced_job(queue: Queue) -> str:
 def test_every_error_has_its_message_and_writes_nothing(queue: Queue, clock: Clock) -> None:
     for code, call in failing_calls(queue, clock).items():
         error = rejected(queue, code, call)
-        details = {f": {detail}" for detail in ERRORS_BY_CODE[code].details.values()} or {""}
-        assert error.message in {ERRORS_BY_CODE[code].base_message + detail for detail in details}
+        error_type = ERRORS_BY_CODE[code]
+        messages = {f"{error_type.base_message}: {detail}" for detail in error_type.details.values()}
+        assert error.message in (messages or {error_type().message})
+
+
+def test_only_a_fixed_message_may_repeat_its_code(queue: Queue, clock: Clock) -> None:
+    for code, call in failing_calls(queue, clock).items():
+        message = rejected(queue, code, call).message
+        if code not in TOOL_ERRORS:  # the specification fixes phrases such as "job not found"
+            assert message != code.replace("_", " ")
 
 
 def test_denial_names_the_missing_right(queue: Queue) -> None:

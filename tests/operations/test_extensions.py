@@ -268,6 +268,6 @@ def test_quorums_and_retries_need_a_conductor_with_an_explicit_grant(queue: Queu
             with pytest.raises(errors.Denied):
                 method(argument)
     for hidden in (quorum_id, str(uuid.uuid4()), "malformed"):
-        with pytest.raises(errors.UnknownQuorum, match=r"^unknown quorum$"):
+        with pytest.raises(errors.UnknownQuorum, match=f"^{errors.UnknownQuorum()}$"):
             foreign.quorum_set_participant(hidden, "foreign")
     assert queue.contents() == before

@@ -21,7 +21,7 @@ from shampoo_queue.cli.invocation import Command, Group, current
 from shampoo_queue.cli.output import emit, is_interactive, progress, retry_during_outage
 from shampoo_queue.cli.render import format_project, format_relative
 from shampoo_queue.cli.shared_options import connect, inspect
-from shampoo_queue.contract.errors import InvalidArgument, JobNotRetryable, ShampooError, UnknownLane
+from shampoo_queue.contract.errors import InvalidArgument, JobNotRetryable, ShampooError
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.contract.text import parse_id_prefix
@@ -337,11 +337,7 @@ def lane_show(lane_id: str) -> None:
     It also works with a token.
     """
     queue = connect()
-    try:
-        record = _read_lane(queue, lane_id, notes_after=0)
-    except UnknownLane as error:  # its message, which the tools must keep, only repeats its code
-        error.message = "there is no such lane, or you may not see it; check the ID and the profile"
-        raise
+    record = _read_lane(queue, lane_id, notes_after=0)
     while len(record["notes"]) < record["note_count"]:
         page = _read_lane(queue, lane_id, notes_after=len(record["notes"]))
         if not page["notes"]:  # they have just expired

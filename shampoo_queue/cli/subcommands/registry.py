@@ -167,7 +167,7 @@ def token_issue(principal: str, scope: TokenScope, expires: int | None) -> None:
             raise
         queue.execute(queue.default_principal.set_up())
         if DEFAULT_NAME not in (each.name for each in queue.registry.principals()):
-            raise UnknownPrincipal("name one from 'shampoo principal list', or first run 'shampoo init'") from None
+            raise
         issued = issue()
     _print_token(queue, issued)
 
