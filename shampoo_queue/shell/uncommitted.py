@@ -6,8 +6,9 @@ if both have left `build/`, it is generated, but if only the agent has, it may b
 
 from __future__ import annotations
 
-import re
+from fnmatch import fnmatchcase
 from itertools import takewhile
+from pathlib import Path
 
 from shampoo_queue.util.git import Git
 
@@ -15,8 +16,13 @@ PREFIX = "Ignored or not committed, so not kept: "
 SUBMODULE_MODE = "160000"
 DEPENDENCY_FOLDERS = ("node_modules", ".venv", "venv", ".tox", ".nox", "Pods")
 # An agent also runs tools that the check does not. What those leave is recognized by its name.
-OUTPUT_FOLDERS = ("dist/", "target/", "coverage/", "htmlcov/")
-TOOL_FILE = re.compile(r"__pycache__|\..*cache|\.(coverage|hypothesis|DS_Store)|.*\.(pyc|log|egg-info|tsbuildinfo)")
+TOOL_FILES = (
+    *("__pycache__", "*.pyc", "*.egg-info", ".hypothesis", ".coverage", ".coverage.*", "coverage.xml"),
+    *("*.tsbuildinfo", ".next", "next-env.d.ts", ".nuxt", ".svelte-kit", ".turbo", ".nx", ".nyc_output", ".husky"),
+    *(".*cache", "*.log", ".DS_Store", ".gradle", ".aider*"),
+)
+OUTPUT_FOLDERS = ("dist", "target", "coverage", "htmlcov")
+PACKAGE_FILES = ("package.json", "pyproject.toml", "Cargo.toml", "pom.xml")
 
 
 def list_submodules(git: Git) -> list[str]:
@@ -50,13 +56,24 @@ def describe(git: Git) -> str:
         names = [child.name for child in (git.directory / path).glob("*")]
         if names and ".git" not in names:  # Git does not look into a submodule that was never fetched
             paths.append(path)
-    return "".join("\n" + PREFIX + path.replace("\n", " ") for path in paths if not _is_generated(path))
+    lost = [path for path in paths if not _is_generated(git.directory, path)]
+    return "".join("\n" + PREFIX + path.replace("\n", " ") for path in lost)
 
 
-def _is_generated(path: str) -> bool:
-    if path.startswith(OUTPUT_FOLDERS):
-        return True
-    return any(name in DEPENDENCY_FOLDERS or TOOL_FILE.fullmatch(name) for name in path.split("/"))
+def _is_generated(root: Path, path: str) -> bool:
+    """An output folder counts only at the top of the repository or of a package: `src/target/` may be source code."""
+    folder = root
+    for name in path.split("/"):
+        if name in DEPENDENCY_FOLDERS or any(fnmatchcase(name, pattern) for pattern in TOOL_FILES):
+            return True
+        if name in OUTPUT_FOLDERS and (folder == root or _is_package(folder)):
+            return True
+        folder /= name
+    return False
+
+
+def _is_package(folder: Path) -> bool:
+    return any((folder / name).exists() for name in PACKAGE_FILES)
 
 
 def read_paths(output: str) -> set[str]:

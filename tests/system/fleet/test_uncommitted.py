@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from shampoo_queue.shell.uncommitted import describe, read_paths
+from shampoo_queue.util.git import Git
 from tests.system.fleet.helpers import Shell, write_program
 
 pytestmark = pytest.mark.integration
@@ -55,3 +57,17 @@ def test_generated_files_and_published_submodules_cost_no_round(shell: Shell) ->
     terminal = shell.start(f"{CONDUCT} --check 'mkdir -p build; touch build/out'")
     assert terminal.process.wait() == 0 and terminal.steps[-1]["round"] == 1
     assert shell.run("git diff --name-only main search").split() == [".gitmodules", "added"]
+
+
+def test_output_of_each_package_and_state_of_tools_are_not_lost_work(shell: Shell) -> None:
+    generated = [
+        *("web/dist/a.js", "web/coverage/a", "web/.next/a", "web/next-env.d.ts", "core/target/a", "api/htmlcov/a"),
+        *(".turbo/a", ".husky/_/a", "coverage.xml", ".coverage.host.17", ".aider.chat.history.md"),
+    ]
+    work = ["web/.env.example", "web/src/target/a.js"]
+    for name in [*generated, *work, "web/package.json", "core/Cargo.toml", "api/pyproject.toml"]:
+        (shell.repo / name).parent.mkdir(parents=True, exist_ok=True)
+        (shell.repo / name).touch()
+    (shell.repo / ".gitignore").write_text("\n".join([*generated, *work, "dist/"]))
+    shell.run("git add -A; git commit -qm Packages")
+    assert read_paths(describe(Git(shell.repo))) == set(work)
