@@ -276,7 +276,7 @@ def run_check(context: Context) -> Decision | None:
 
 def _report_uncommitted(lane: Lane, check_output: str) -> Decision | None:
     """After the submission, the check may create other files than it did for the agent, as the target has moved."""
-    lost = sorted(read_paths(lane.list_notes("answer")[-1].text) - read_paths(check_output))
+    lost = sorted(lane.left_out - read_paths(check_output))
     if not lost or lane.submitted:
         return None
     return _problem(lane, f"The commit lacks files, such as {lost[0]}", "\n".join([texts.UNCOMMITTED, *lost]))

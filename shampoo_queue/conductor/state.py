@@ -8,6 +8,7 @@ from datetime import datetime
 
 from shampoo_queue.contract.results import Note
 from shampoo_queue.contract.states import JobStatus
+from shampoo_queue.shell.uncommitted import read_paths
 from shampoo_queue.storage.codec import decode_int
 
 
@@ -74,6 +75,12 @@ class Lane:
     def has_started(self) -> bool:
         """Whether an agent has been given the prompt."""
         return bool(self.list_notes("answer")) or any(job.was_claimed for job in self.jobs)
+
+    @property
+    def left_out(self) -> set[str]:
+        """The paths that the last code job had in its checkout, but not in its commit."""
+        answers = self.list_notes("answer")
+        return read_paths(answers[-1].text) if answers else set()
 
     @property
     def problems(self) -> list[Note]:

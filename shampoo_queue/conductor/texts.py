@@ -28,6 +28,7 @@ UNCOMMITTED = (
     "The paths below were ignored, uncommitted or in a nested repository, so they are gone. If the task needs one, "
     "write it again where Git tracks it: change .gitignore, or leave out the nested .git. Do not leave the others."
 )
+RESTORE = "The last answer ends with paths that are gone. If the task needs one, write it again where Git tracks it."
 SUMMARIZE = "End with a short summary of what you did."
 REVIEW = (
     "Review commit {tip}, without changing anything. Its changes are: git diff {base} {tip}\n"
@@ -69,6 +70,8 @@ def build_payload(plan: Plan, task: Task, lane: Lane, step: str, branch: Branch)
     if notes:
         parts += ["# Notes, oldest first", *notes]
     parts += ["# Instruction", instruction]
+    if step == "code" and lane.left_out:  # a failed check or a conflict sends it back before rule 6 names these
+        parts.append(RESTORE)
     return "\n\n".join(parts) + "\n"
 
 

@@ -29,6 +29,7 @@ from shampoo_queue.conductor.plan import Plan, Task
 from shampoo_queue.conductor.rules import decide
 from shampoo_queue.conductor.state import Branch, Job, Lane, Snapshot, TaskState
 from shampoo_queue.contract.results import Note
+from shampoo_queue.shell.uncommitted import PREFIX
 
 A = Task("a", "Do a.")
 B = replace(A, name="b")
@@ -170,6 +171,13 @@ def test_a_code_job_gets_the_task_the_latest_notes_and_last_the_instruction() ->
     expected = ["/repo", "lanes/plan/a", "Do a.", "Use tabs.", "It is slow.", "# Instruction"]
     assert sorted(expected, key=job.payload.index) == expected
     assert job.payload.count("x" * 16_384) == 3 and "forgotten" not in job.payload
+
+
+@pytest.mark.parametrize("setback", ["problem:1=The check failed.", "conflict:1"])
+def test_an_agent_that_is_sent_back_for_another_reason_is_asked_for_lost_files_too(setback: str) -> None:
+    for answer, is_asked in (("Done.", False), (f"Done.\n{PREFIX}src/build/", True)):
+        job = enqueued(decide_one(lane("task", f"answer:0={answer}", setback)))
+        assert ("write it again where Git tracks it" in job.payload) == is_asked
 
 
 def test_a_code_result_is_merged_before_the_end_of_its_output_is_noted() -> None:
