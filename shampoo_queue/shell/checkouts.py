@@ -276,10 +276,22 @@ class Clone:
             git.run("update-ref", "--no-deref", "--stdin", stdin=f"{deletions}\n")
         git.run("checkout", "--quiet", "-b", self._lane.branch)
         git.run("clean", "--quiet", "--force", "--force", "-d")
-        if not keep_ignored:  # the build output of another commit could make a check pass
-            kept = [f"--exclude={name}" for name in uncommitted.DEPENDENCY_FOLDERS]
-            git.run("clean", "--quiet", "--force", "--force", "-d", "-x", *kept)
+        if not keep_ignored:
+            self._remove_build_output()
         self._empty_submodules()
+
+    def _remove_build_output(self) -> None:
+        """The output of another commit could make a check pass.
+
+        An editable install in `.venv` may need some of it, such as `_version.py`. uv builds that again only if
+        `pyproject.toml` has a new timestamp.
+        """
+        kept = [f"--exclude={name}" for name in uncommitted.DEPENDENCY_FOLDERS]
+        self._git.run("clean", "--quiet", "--force", "--force", "-d", "-x", *kept)
+        for name in self._git.run("ls-files", "-z").split("\0"):
+            if os.path.basename(name) == "pyproject.toml":
+                os.utime(self.directory / name, follow_symlinks=False)
+        self._git.call("update-index", "--refresh")  # or `resume` could not apply a change to those files
 
     def _empty_submodules(self) -> None:
         """Git leaves them as they are. If an earlier job had moved one, `git add -A` would commit that in this job."""

@@ -142,6 +142,18 @@ def test_code_and_check_jobs_keep_only_installed_dependencies(harness: Harness, 
     assert set(outputs(harness, second)[0].split()) == {"./.venv/old", "./web/node_modules/cache/old"}
 
 
+@pytest.mark.direct_only
+def test_kept_environment_looks_outdated_once_the_output_of_its_install_is_removed(harness: Harness) -> None:
+    Path("api").mkdir()
+    Path("api/pyproject.toml").write_text("[project]")
+    git("add", "api")
+    git("commit", "-qm", "package")
+    enqueue(harness, "touch -t 200001010000 api/pyproject.toml", label="check")
+    second = enqueue(harness, "git diff-files --name-only; find api -type f -mtime -1", label="check")
+    burst(harness)
+    assert outputs(harness, second) == ["api/pyproject.toml"]
+
+
 @pytest.mark.parametrize(("label", "files"), [("code", "draft\nfile\nwork"), ("check", "file")])
 @pytest.mark.parametrize("is_clone_reused", [False, True])
 def test_retried_code_job_starts_from_its_own_changes(
