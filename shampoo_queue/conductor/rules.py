@@ -275,7 +275,10 @@ def run_check(context: Context) -> Decision | None:
 
 
 def _report_uncommitted(lane: Lane, check_output: str) -> Decision | None:
-    """After the submission, the check may create other files than it did for the agent, as the target has moved."""
+    """Send the task back if the agent left paths outside its commit that the check does not create too.
+
+    A submitted lane is not compared again: its target has moved, so the check may now create other files.
+    """
     lost = sorted(lane.left_out - read_paths(check_output))
     if not lost or lane.submitted:
         return None
