@@ -23,6 +23,7 @@ from shampoo_queue.version import __version__
 
 # The tools' fixed messages that only repeat their code. Commands other than `call` print these instead.
 _EXPLANATIONS = {
+    "job not found": "there is no such job, it was deleted, or you may not see it; check the ID and the profile",
     "unauthenticated": "the token is invalid, or the principal is unknown or disabled; check --url and --profile",
     "unknown_lane": "there is no such lane, or you may not see it; check the ID and the profile",
 }
@@ -227,7 +228,11 @@ def _describe_failure(error: BaseException, invocation: Invocation, logged_error
         case CallError() if error.message in _EXPLANATIONS and not invocation.calls_tool:
             return ExitStatus.FAILED, f"{error.code}: {_EXPLANATIONS[error.message]}"
         case CallError():
-            message = error.message if invocation.calls_tool else error.message.removeprefix(f"{error.code}: ")
+            message = error.message
+            summary, _, detail = message.partition(": ")
+            is_fixed = invocation.calls_tool or error.code == "unknown_tool"
+            if detail and summary.replace(" ", "_") == error.code and not is_fixed:
+                message = detail  # the line starts with the code already
             line = ": ".join([error.code, message, *logged_errors])
             if error.code == "unavailable":
                 return ExitStatus.UNAVAILABLE, line

@@ -214,6 +214,12 @@ def test_lane_show_says_what_is_wrong_with_an_id(cli: Cli) -> None:
     assert cli.run("call", "lane_get", "--as", "c", "--lane-id", lane_id).err == "unknown_lane: unknown_lane\n"
 
 
+def test_missing_entry_is_explained_without_repeating_the_code(cli: Cli) -> None:
+    job_id = "00000000-0000-4000-8000-000000000000"
+    assert cli.run("job", "show", job_id).err.startswith("job_not_found: there is no such job")
+    assert cli.run("token", "issue", "nobody").err.startswith("unknown_principal: name one from")
+
+
 def test_cancel_and_requeue_one_job(cli: Cli) -> None:
     job_id = add_jobs(cli)[0]
     assert cli.run("job", "retry", job_id).error == "1 job_not_retryable"
