@@ -20,7 +20,7 @@ from shampoo_queue.cli.hosting.log_setup import log_options, log_to_stderr
 from shampoo_queue.cli.invocation import Command, current
 from shampoo_queue.cli.output import exit_now
 from shampoo_queue.cli.shared_options import caller_options, connect, raise_open_file_limit, require_extra
-from shampoo_queue.client.environment import DEFAULT_NAME, LOCAL_SCHEMES, REMOTE_SCHEMES, read_token
+from shampoo_queue.client.environment import DEFAULT_NAME, LOCAL_SCHEMES, REMOTE_SCHEMES, Environment, read_token
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, Unauthenticated
 from shampoo_queue.server.safe_logging import log
@@ -212,13 +212,16 @@ def mcp(with_extensions: bool) -> None:
         if token:
             advice = "check --url, or get a new one with 'shampoo token issue'"
             raise Unauthenticated(f"{redacted(url)} does not accept the token; {advice}") from None
-        raise Unauthenticated(_advise_on_principal(client_id or "", environment.profile, url)) from None
+        raise Unauthenticated(_advise_on_principal(client_id or "", environment, url)) from None
 
 
-def _advise_on_principal(name: str, profile: str, url: str) -> str:
+def _advise_on_principal(name: str, environment: Environment, url: str) -> str:
     """Say where a principal was looked for. MCP clients often omit the user's environment, and so SHAMPOO_URL."""
     server = redacted(url)
-    command = shlex.join(["shampoo", "init", "--url", server, "--profile", profile, "--as", name, "--worker-only"])
+    profile = environment.profile
+    project = DEFAULT_NAME if environment.project is None else environment.project
+    rights = ["--as", name, "--project", project, "--worker-only"]
+    command = shlex.join(["shampoo", "init", "--url", server, "--profile", profile, *rights])
     return (
         f"principal {safe_name(name)} is unknown or disabled in profile {profile} on {server}; "
         f"for another queue, pass --url or --profile; to set it up on this one, run: {command}"

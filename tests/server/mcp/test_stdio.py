@@ -144,12 +144,12 @@ def test_startup_errors_do_not_reveal_the_token(server: RunningServer, queue: Qu
 
 def test_rejected_principal_is_named_with_the_server_and_a_remedy_that_works(queue: Queue) -> None:
     cli = Cli(queue)
-    result = cli.run("mcp", "--as", "worker-1")
+    result = cli.run("mcp", "--as", "worker-1", env={"SHAMPOO_PROJECT": "shop"})
     assert result.error == "1 unauthenticated"
     assert f"'worker-1' is unknown or disabled in profile {queue.shampoo.profile} on {queue.shampoo.url};" in result.err
     assert "--url" in result.err
     assert cli.run(*shlex.split(result.err.partition("run: shampoo ")[2])).status == 0
-    assert cli.run("call", "job_claim", "--as", "worker-1").status == 0
+    assert list(queue.shampoo.client("worker-1").grants()) == ["shop"]
 
 
 def test_rejected_token_names_the_server_and_the_remedy(server: RunningServer, queue: Queue, worker: str) -> None:
