@@ -29,8 +29,8 @@ local function is_awaited(ctx, queue)
   return Subscriptions.has_idle_worker(ctx, queue)
 end
 
--- A timer belongs to a queue, a kind or a group. For each of these, a function below returns one of its queues whose
--- jobs an idle worker could take, if there is one.
+-- A timer belongs to a queue, a kind or a group. The `awaited_*` functions take the name of that owner. They return a
+-- queue of the owner for which a worker is idle, or a false value if no worker would take the timer's job.
 
 local function awaited_queue(ctx, name)
   local queue = Queues.get(ctx, Codec.split(name))
