@@ -158,16 +158,25 @@ def check_concurrency_limits(history: History, timeline: list[Phase]) -> Iterato
 
 
 def check_priorities(history: History, timeline: list[Phase]) -> Iterator[tuple[str, str]]:
-    """Yield a job ID and a message for each claim that passed over a higher priority in its project and kind."""
+    """Yield a job ID and a message for each claim that passed over a higher priority in its project and kind.
+
+    A call that leaves a suspect to another worker goes on claiming, so it alone may pass that suspect.
+    """
     queues: dict[tuple[str, str], dict[int, set[str]]] = defaultdict(lambda: defaultdict(set))
+    suspects_by_request: dict[str, set[str]] = defaultdict(set)
     for phase in timeline:
         job_id, priority = phase.event.entity_id, phase.options.priority
         queue = queues[history.jobs[job_id].project, history.jobs[job_id].kind]
         queue[priority].discard(job_id)
+        suspects = suspects_by_request[phase.event.request_id]
+        if phase.event.defers_suspect:
+            suspects.add(job_id)
         if phase.state == "queued" and not phase.until and _waits_only_for_time(phase):
             queue[priority].add(job_id)
-        elif phase.state == "claimed" and any(waiting for other, waiting in queue.items() if other > priority):
-            yield job_id, "claimed ahead of a job with a higher priority"
+        elif phase.state == "claimed":
+            passed_over = (waiting - suspects for other, waiting in queue.items() if other > priority)
+            if any(passed_over):
+                yield job_id, "claimed ahead of a job with a higher priority"
 
 
 def _waits_only_for_time(phase: Phase) -> bool:

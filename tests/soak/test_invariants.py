@@ -187,6 +187,19 @@ def test_priority(priority: int) -> None:
     assert ("claimed ahead of a job with a higher priority" in messages) == (priority > 0)
 
 
+@pytest.mark.parametrize(
+    ("reason", "is_same_call", "may_pass"),
+    [(SUSPECT_REASON, True, True), (SUSPECT_REASON, False, False), ("not started", True, False)],
+)
+def test_only_the_call_that_deferred_a_suspect_may_pass_it(reason: str, is_same_call: bool, may_pass: bool) -> None:
+    urgent = create(priority=1).claim(1_998, "w1", 1).call(1_999, "w1", "defer")
+    history = build_job_history(urgent=urgent, claimed=CLAIMED)
+    request_id = history.jobs["claimed"].events[-1].request_id if is_same_call else "another call"
+    events = history.jobs["urgent"].events
+    events[-1] = events[-1]._replace(reason=reason, request_id=request_id)
+    assert ("claimed ahead of a job with a higher priority" in find_messages(history)) != may_pass
+
+
 @pytest.mark.parametrize("reached, messages", [(2_500, set()), (2_499, {"claimed 1 ms before it was due"})])
 def test_clock_step_excuses_a_claim_only_if_the_job_had_become_due(reached: int, messages: set[str]) -> None:
     history = build_job_history(job=create(run_at_ms=2_500).claim(2_000, "w1", 1))
