@@ -15,7 +15,9 @@ from random import Random
 
 import psutil
 import pytest
+import redis
 
+from shampoo_queue import Shampoo
 from shampoo_queue.contract import JobCreateResult
 from tests.pump.helpers import Producer
 from tests.pump.sink import Request, Sink, status
@@ -76,6 +78,17 @@ class PumpProcess:
 
     def memory_mib(self) -> float:
         return float(psutil.Process(self.process.pid).memory_info().rss) / 2**20
+
+
+@pytest.fixture
+def queue(queue: Queue) -> Queue:
+    """The audit after the test reads 20,000 jobs in one script, which can outlast the default timeout of 5 seconds."""
+    route = queue.shampoo.transport.route
+    pool = route.create_pool(route.node)
+    pool.connection_kwargs["socket_timeout"] = 120
+    queue.shampoo.close()
+    queue.shampoo = Shampoo.connect(redis.Redis(connection_pool=pool), profile=queue.profile, operator="operator")
+    return queue
 
 
 @pytest.fixture
