@@ -232,6 +232,9 @@ def _check_tls(options: dict[str, Any]) -> None:
 
 def redacted(url: str) -> str:
     """Return a URL with its credentials masked, and every option value that is not known to be harmless."""
+    if "@" in url.partition("?")[2]:
+        # The secret can be on either side of this @, as in redis://:a?b@host and redis://host?password=a@b.
+        return re.sub(r"(//|\?).*", r"\1***", url, count=1, flags=re.DOTALL)
     location, separator, query = re.sub(r"//.*@", "//***@", url, count=1, flags=re.DOTALL).partition("?")
     if not separator:
         return location

@@ -18,6 +18,7 @@ from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.signing import Signer
 from shampoo_queue.transport.topology import resolve_route
 from shampoo_queue.transport.urls import SCHEMES, redacted
+from shampoo_queue.util.masking import mask_credentials
 from tests.server.helpers import CREATE, issue_token
 from tests.support.cli import Cli
 from tests.support.interfaces import MCP_2025, MCP_2026, Http, encode_mcp_call, spawn_server
@@ -42,6 +43,22 @@ def test_malformed_url_does_not_reveal_its_password(scheme: str, user: str, host
             resolve_route(url, "default")
         except ConfigurationError as error:
             assert SECRET not in str(error)  # noqa: PT017 (success is fine too)
+
+
+@pytest.mark.parametrize("character", "@/:?#;")
+@pytest.mark.parametrize(
+    "template",
+    [
+        "redis://:{}@host/0",
+        "redis://host:6379/0?password={}",
+        "unix:///run/redis.sock?password={}&db=1",
+        "redis+sentinel://:other@host/service?sentinel_password={}",
+    ],
+)
+def test_password_is_masked_on_both_sides_of_a_reserved_character(template: str, character: str) -> None:
+    url = template.format(f"{SECRET}{character}{SECRET}")
+    assert SECRET not in redacted(url)
+    assert SECRET not in mask_credentials(url)
 
 
 @deterministic
