@@ -154,7 +154,7 @@ class Sender:
                 result = self._classify_error(error, exchange)
                 closed = not (exchange.received_bytes or exchange.lease_expired or isinstance(error, TimeoutError))
             finally:
-                exchange.finish()
+                await exchange.finish()
             if not (closed and exchange.reused):
                 break
         result.duration_ms = round((clock() - started) * 1000)

@@ -42,10 +42,14 @@ class Exchange(aiohttp.Payload):
                 raise ConnectionAbortedError
             await writer.write(self._body[start : start + CHUNK_BYTES])
 
-    def finish(self) -> None:
-        """Mark the connection as idle, unless the next request already has it."""
+    async def finish(self) -> None:
+        """Mark the connection as idle or let it close, unless the next request already has it."""
         if self.guard and self.guard.exchange is self:
             self.guard.set_idle()
+            if self.guard.is_closing():
+                # asyncio closes the socket in the loop's next turn. If the job ended before that, another pump could
+                # take its slot while the receiver still sees this request.
+                await asyncio.sleep(0)
 
 
 class GuardedConnector(aiohttp.TCPConnector):
@@ -83,6 +87,9 @@ class _Guard(asyncio.Protocol):
         self._tls = transport.get_extra_info("ssl_object") is not None
         self._http = cast("asyncio.Protocol", transport.get_protocol())
         transport.set_protocol(self)
+
+    def is_closing(self) -> bool:
+        return self._transport.is_closing()
 
     def set_idle(self) -> None:
         self.exchange = None

@@ -9,17 +9,19 @@ import subprocess
 import time
 import tracemalloc
 import zlib
+from contextlib import suppress
 from email.utils import formatdate
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from shampoo_queue.pump.deliver import DeliveryResult, parse_retry_after
+from shampoo_queue.pump.deliver import DeliveryResult, Sender, parse_retry_after
 from shampoo_queue.version import __version__
-from tests.pump.helpers import resolve_to_loopback, send
+from tests.pump.helpers import LOOPBACK, resolve_to_loopback, send, send_with
 from tests.pump.sink import Behavior, Request, Sink, after, closed_port, endless, hang, raw, status
 from tests.support.programs import require
+from tests.support.servers import wait_until
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
@@ -255,6 +257,19 @@ def test_https_is_tunneled_through_the_proxy_without_its_credentials(certificate
         assert send("https://localhost/", proxy=proxy, ca_file=ca_file, resolve=resolve_to_loopback).status == 200
     seen = [(request.method, "proxy-authorization" in request.headers) for request in sink.requests]
     assert seen == [("CONNECT", True), ("POST", False)]
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_abandoned_request_is_closed_before_its_slot_is_free(sink: Sink, is_cancelled: bool) -> None:
+    async def main() -> None:
+        async with Sender(allowed=LOOPBACK, timeout_seconds=200 if is_cancelled else 1) as sender:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(1 if is_cancelled else None):
+                    await send_with(sender, sink.on("/", hang))
+            # This wait blocks the event loop, which therefore cannot close the socket any more.
+            wait_until(lambda: sink.connections == 1 and not sink.open_connections, "the connection is closed")
+
+    asyncio.run(main())
 
 
 def test_hanging_tls_handshake_times_out(sink: Sink) -> None:
