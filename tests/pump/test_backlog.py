@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import selectors
 import signal
 import subprocess
 import time
@@ -30,6 +31,15 @@ SIGNALS = [signal.SIGKILL, signal.SIGTERM, signal.SIGTERM] * 5
 MAX_GROWTH_MIB = 10
 
 
+def is_connected(writer: asyncio.StreamWriter) -> bool:
+    """Ask the kernel whether the client still waits. A busy event loop may see the next request before a disconnect."""
+    if writer.is_closing():
+        return False
+    with selectors.DefaultSelector() as selector:
+        selector.register(writer.get_extra_info("socket"), selectors.EVENT_READ)
+        return not selector.select(0)  # the request has been read, so only a disconnect makes the socket readable
+
+
 class Host:
     """A receiver that counts simultaneous requests. Without ``seconds`` it accepts them and never responds."""
 
@@ -37,15 +47,17 @@ class Host:
         self.jobs, self._seconds = jobs, seconds
         self.sink = stack.enter_context(Sink(keep_alive=seconds is not None))
         self.uri = self.sink.on("/", self._respond)
-        self.active = self.peak = 0
+        self.peak = 0
+        self._waiting: set[asyncio.StreamWriter] = set()
 
     async def _respond(self, request: Request, writer: asyncio.StreamWriter) -> None:
-        self.active += 1
-        self.peak = max(self.peak, self.active)
+        self._waiting.add(writer)
+        if len(self._waiting) > self.peak:
+            self.peak = max(self.peak, sum(map(is_connected, self._waiting)))
         try:
             await asyncio.sleep(self._seconds or 3600)
         finally:
-            self.active -= 1
+            self._waiting.remove(writer)
         await status(200)(request, writer)
 
 
