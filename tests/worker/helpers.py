@@ -10,7 +10,9 @@ from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 import pytest
@@ -183,6 +185,19 @@ class Harness:
         """Return how many scripts the server has run."""
         stats = self.queue.command("INFO", "commandstats")
         return sum(map(int, re.findall(rb"cmdstat_(?:evalsha|fcall):calls=(\d+)", stats)))
+
+    def script_calls_per_job(self, *, concurrency: int) -> float:
+        """Run the waiting jobs of kind ``k``, and return how many scripts the server runs from one job to the next.
+
+        This is a median, which leaves out the worker's start and stop, and calls on a timer such as heartbeats.
+        The worker does not claim ahead, because how many calls that saves depends on the machine's speed.
+        """
+        totals = []
+        worker = Worker(concurrency=concurrency)
+        worker.handles("k")(lambda _job: totals.append(self.script_calls()))
+        with self.run(worker, burst=True, claim_ahead=False) as run:
+            assert run.join().completed == len(totals)
+        return median(after - before for before, after in pairwise(totals))
 
     def await_idle(self) -> None:
         """Wait until a worker is blocked in a long poll."""

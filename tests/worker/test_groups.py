@@ -40,9 +40,7 @@ def test_invalid_deferral_is_rejected_in_the_handler(arguments: dict[str, Any]) 
 
 def test_freed_slot_is_reused_in_the_same_round_trip(harness: Harness) -> None:
     harness.conductor.create_many([{"kind": "k", "project": "p", "payload": "[]", "group": "g"}] * 40)
-    before = harness.script_calls()
-    assert harness.burst(make_worker()).completed == 40
-    assert harness.script_calls() - before < 60
+    assert harness.script_calls_per_job(concurrency=8) == 1
 
 
 @pytest.mark.parametrize("exception", [Release, Fail, Defer])

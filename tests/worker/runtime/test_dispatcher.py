@@ -51,9 +51,7 @@ def test_every_job_runs_exactly_once(harness: Harness, count: int) -> None:
 
 def test_result_and_next_claim_share_one_script_call(harness: Harness) -> None:
     harness.create_many(40)
-    before = harness.script_calls()
-    assert harness.burst(make_worker(concurrency=1)).completed == 40
-    assert harness.script_calls() - before < 60
+    assert harness.script_calls_per_job(concurrency=1) == 1
 
 
 def test_kind_and_worker_concurrency_limits_leave_other_jobs_unclaimed(harness: Harness, gate: Gate) -> None:
