@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     )
     from shampoo_queue.operations.jobs.outcomes import JobOutcome
     from shampoo_queue.operations.queries.history import Event
-    from shampoo_queue.worker import Defer, Fail, Job, Release, Worker, current_job
+    from shampoo_queue.worker import Defer, Fail, Job, Lost, Release, Worker, current_job
 else:
     # Each name is imported on first use, so that a program loads only the parts that it needs.
     _SUBMODULES = {"contract": "contract", "errors": "contract.errors"}
@@ -46,6 +46,7 @@ else:
         "JobHandle": "app",
         "JobInfo": "contract",
         "JobOutcome": "operations.jobs.outcomes",
+        "Lost": "worker",
         "Meta": "contract",
         "NotDurable": "contract.errors",
         "OperatorError": "contract.errors",
@@ -92,6 +93,7 @@ __all__ = [
     "JobHandle",
     "JobInfo",
     "JobOutcome",
+    "Lost",
     "Meta",
     "NotDurable",
     "OperatorError",

@@ -22,6 +22,7 @@ from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.operations.jobs.outcomes import check_result
 from shampoo_queue.worker import Fail, Result
 from shampoo_queue.worker.handler_results import Unstored
+from shampoo_queue.worker.job import mark_implicit
 
 _UNKNOWN_NAME_ERRORS = ("extra_forbidden", "unexpected_keyword_argument")
 _NOT_AN_OBJECT_ERRORS = ("json_invalid", "dict_type")
@@ -208,7 +209,8 @@ class Codec:
             return None
         if inspect.iscoroutine(value):
             value.close()
-            raise Fail(f"{self._name} returned a coroutine: await it, and use async def in the job's decorators too")
+            advice = "await it, and use async def in the job's decorators too"
+            raise mark_implicit(Fail(f"{self._name} returned a coroutine: {advice}"))
         if "return" not in formats.hints:
             return self._encode_unannotated(value)
         try:
@@ -217,7 +219,7 @@ class Codec:
             else:
                 text = formats.result.encode(value, lambda received: check_same(value, received, "return value", hint))
         except Exception as error:
-            raise Fail(f"invalid result of {self._name}: {_describe(error, 'return value')}") from None
+            raise mark_implicit(Fail(f"invalid result of {self._name}: {_describe(error, 'return value')}")) from None
         return None if text == "null" else Result(text)
 
     def _encode_unannotated(self, value: object) -> Result | Unstored:

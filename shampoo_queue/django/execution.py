@@ -31,6 +31,7 @@ from shampoo_queue.django.policies import list_cron_tasks, pick
 from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, Handler, RetryFilter, backoff_seconds
 from shampoo_queue.worker.invoke import call_unwrapping
+from shampoo_queue.worker.job import mark_implicit
 
 DEFAULT_QUEUE = "default"
 UNAVAILABLE_DELAY_SECONDS = 1.0
@@ -176,10 +177,10 @@ def run_task(job: Job) -> Result:
         attempts = min(options.get("max_attempts", 1 + backend.config.retries), job.max_attempts)
         if job.attempts < attempts and _build_filter(options).allows(type(error)):
             delay = backoff_seconds(options.get("backoff", DEFAULT_BACKOFF), job.attempts)
-            raise Release(reason, delay_seconds=delay, error=cause) from error
+            raise mark_implicit(Release(reason, delay_seconds=delay, error=cause)) from error
         update_result(result, status=api.TaskResultStatus.FAILED, errors=[*result.errors, decode_error(cause, api)])
         _remember(backend, job, _Ending(result, error))
-        raise Fail(reason, error=cause) from error
+        raise mark_implicit(Fail(reason, error=cause)) from error
     update_result(result, status=api.TaskResultStatus.SUCCESSFUL, _return_value=json.loads(value_json))
     _remember(backend, job, _Ending(result, None))
     return Result(value_json)
@@ -202,7 +203,8 @@ def _remember(backend: ShampooBackend, job: Job, ending: _Ending) -> None:
         return
     update_result(ending.result, finished_at=timezone.now())
     _endings[job] = ending
-    if job.lost:  # its hook may have run already
+    # A lost job's hook may have run already. Reading `job.lost` would count as the task having been stopped.
+    if job._lease_handle.is_lost():  # noqa: SLF001
         _forget(job)
 
 

@@ -21,7 +21,7 @@ from shampoo_queue.pump.payload import BadPayload, parse
 from shampoo_queue.pump.signing import MissingSecret, Signer
 from shampoo_queue.util.jitter import uniform
 from shampoo_queue.worker import Defer, Fail, Job, Release, Stats, Worker
-from shampoo_queue.worker.job import DeferInPlace
+from shampoo_queue.worker.job import DeferInPlace, mark_implicit
 
 # A job with the default five attempts uses the first four delays, 13 hours in all. One with eight uses all: 73 hours.
 DEFAULT_RETRY_SCHEDULE = (5, 300, 3_600, 43_200, 43_200, 86_400, 86_400)
@@ -121,7 +121,7 @@ class Pump:
         error = AttemptError("DeliveryError", result.text, result.body, result.status, result.duration_ms)
         if result.status == 429 and result.retry_after_seconds is not None and await _is_within_grace(job):
             raise _defer_for_rate_limit(job, host_group, result.retry_after_seconds, error)
-        raise self._retry_or_fail(job, result, error)
+        raise mark_implicit(self._retry_or_fail(job, result, error))
 
     def _accept_limit(self, job: Job, host_group: str) -> bool:
         """Return whether to send the job under the limit it was claimed with, instead of giving it this pump's.

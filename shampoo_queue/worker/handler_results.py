@@ -43,6 +43,7 @@ class HandlerResult(NamedTuple):
     cause: AttemptError | None = None
     retryable: bool = True
     keep_place: bool = False
+    is_explicit: bool = False  # whether the application raised `Fail`, `Release` or `Defer`
 
     @classmethod
     def from_value(cls, value: object) -> HandlerResult:
@@ -108,6 +109,7 @@ class HandlerResult(NamedTuple):
                 group_delay_seconds=error.group_delay_seconds,
                 cause=cause,
                 keep_place=isinstance(error, DeferInPlace),
+                is_explicit=error._is_explicit,  # noqa: SLF001
             )
         cause = _describe(error)
         return cls(

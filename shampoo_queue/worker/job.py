@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal, TypeVar
 
 from shampoo_queue.client import Client
 from shampoo_queue.contract import AttemptError, JobClaimResult, Progress, limit
@@ -40,6 +40,7 @@ class Decision(Exception):
     error: AttemptError | None = None
     group: str | None = None
     group_limit: int | None = None
+    _is_explicit = True  # see `mark_implicit`
 
     def __init__(
         self,
@@ -56,6 +57,18 @@ class Decision(Exception):
         self.delay_seconds = _check_delay("delay_seconds", delay_seconds)
         self.error = error
         self.group_delay_seconds = _check_delay("group_delay_seconds", group_delay_seconds)
+
+
+DecisionT = TypeVar("DecisionT", bound=Decision)
+
+
+def mark_implicit(decision: DecisionT) -> DecisionT:
+    """Mark a decision that only translates a return value or an error, such as the `Fail` for an invalid result.
+
+    Unlike one that the application raised, it does not end a job that a shutdown has stopped.
+    """
+    decision._is_explicit = False  # noqa: SLF001
+    return decision
 
 
 def _check_delay(name: str, delay: Duration) -> float:
@@ -177,6 +190,9 @@ class LeaseHandle:
     def is_lost(self) -> bool:
         return False
 
+    def note_stop_seen(self) -> None:
+        return
+
     @property
     def client(self) -> Client:
         raise RuntimeError("job.client is available only in thread and async handlers: use Shampoo.connect() instead")
@@ -262,8 +278,14 @@ class Job:
 
     @property
     def lost(self) -> bool:
-        """Whether the handler should stop. This does not call Redis, so it is cheap to poll."""
-        return self._lease_handle.is_lost()
+        """Whether the handler should stop. This does not call Redis, so it is cheap to poll.
+
+        Once the handler has seen it true, returning no longer completes the job.
+        """
+        is_lost = self._lease_handle.is_lost()
+        if is_lost:
+            self._lease_handle.note_stop_seen()
+        return is_lost
 
     def progress(self, fraction: float, message: str = "") -> None:
         """Report how much is done, from 0 to 1, with a message that is truncated to 512 characters.

@@ -69,6 +69,9 @@ class WorkerLeaseHandle(LeaseHandle):
             self._lose(EXPIRED)
         return bool(self._lease.stop_reason)
 
+    def note_stop_seen(self) -> None:
+        self._lease.saw_stop = True
+
     def report(self, progress: Progress) -> None:
         self._lease.progress = progress
 
@@ -85,6 +88,7 @@ class WorkerLeaseHandle(LeaseHandle):
     def _renew_now(self) -> None:
         lease = self._lease
         if lease.stop_reason or lease.settled:
+            self.note_stop_seen()
             raise Lost(lease.stop_reason or "the job has ended")
         sent_at = now()
         try:
@@ -97,6 +101,7 @@ class WorkerLeaseHandle(LeaseHandle):
         else:
             lease.extend(sent_at)
         if lease.stop_reason:
+            self.note_stop_seen()
             raise Lost(lease.stop_reason)
 
     def _lose(self, reason: str) -> None:

@@ -75,18 +75,6 @@ def test_stop_before_run_applies_to_the_next_run_only(harness: Harness) -> None:
     assert harness.burst(worker).completed == 1
 
 
-def test_handler_that_returns_after_the_interrupt_completes_its_job(harness: Harness) -> None:
-    worker = Worker()
-
-    @worker.handles("k")
-    def handle(job: Job) -> None:
-        worker.stop(now=True)
-        wait_until(lambda: job.lost, "the handler is interrupted")
-
-    harness.create()
-    assert harness.burst(worker).completed == 1
-
-
 def test_stuck_thread_is_abandoned_and_its_job_deferred(
     harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -29,10 +29,13 @@ class TaskPool(Pool):
     def interrupt(self, lease: Lease) -> None:
         if not lease.started:  # `Lease.begin` stops it
             return
-        task = lease.task
-        if task:
-            with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(task.cancel)
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._cancel, lease)
+
+    def _cancel(self, lease: Lease) -> None:
+        if lease.task:  # otherwise the handler has finished undisturbed
+            lease.saw_stop = True
+            lease.task.cancel()
 
     def _create_tasks(self, leases: Sequence[Lease]) -> None:
         for lease in leases:

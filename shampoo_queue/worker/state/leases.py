@@ -60,6 +60,7 @@ class Lease:
         self.stop_reason = ""  # why the handler must stop
         self.revoked = False  # whether the job was taken away before its lease ran out, usually by a cancellation
         self.interrupted_by_shutdown = False
+        self.saw_stop = False  # whether the handler has learned that it must stop
         self.outcome_unknown = False  # whether the result was sent, but no reply arrived
         self.rejections = 0  # how often a proxy has rejected a request that carried the outcome
         # For the driver:

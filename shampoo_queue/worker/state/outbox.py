@@ -64,10 +64,10 @@ class Outbox:
     def add(self, lease: Lease, result: HandlerResult) -> None:
         """Queue a handler's result.
 
-        A handler that raises after a shutdown has interrupted it is not at fault, so its job is deferred and keeps the
-        attempt. But a job that allows only 1 attempt must not start twice: if it has started, it fails.
+        A job that a shutdown has stopped is not at fault, so it is deferred and keeps the attempt. But a job that
+        allows only 1 attempt must not start twice: if it has started, it fails.
         """
-        if lease.interrupted_by_shutdown and result.action == "retry":
+        if _was_stopped_by_shutdown(lease, result):
             if not lease.started or min(lease.policy.attempts, lease.claim.meta.max_attempts) > 1:
                 self.defer(lease, SHUTDOWN_REASON)
                 return
@@ -201,6 +201,16 @@ class Outbox:
         self.report_lost(lease, reason)
         if not isinstance(error, OUTCOME_ERRORS):
             self._emit(Log(logging.ERROR, f"the result of job {lease.claim.job_id} was rejected: {error.message}"))
+
+
+def _was_stopped_by_shutdown(lease: Lease, result: HandlerResult) -> bool:
+    """Return whether a shutdown has kept a handler from finishing.
+
+    A handler that sees `job.lost` and returns has not finished. One that returns without having looked has.
+    """
+    if not lease.interrupted_by_shutdown or result.is_explicit:
+        return False
+    return lease.saw_stop or result.action == "retry"
 
 
 def was_rejected(batch: Sequence[Pending]) -> bool:

@@ -11,6 +11,7 @@ from typing import Any
 from shampoo_queue import Defer, current_job
 from shampoo_queue.django.compat import NEWEST_API
 from tests.django.helpers import api
+from tests.worker import reactions
 
 calls: list[Any] = []
 
@@ -65,6 +66,11 @@ def outlast_the_lease(cancel: bool = False) -> None:
         NEWEST_API.backends["default"].client.cancel(job.job_id)
     while not job.lost:
         job.check()
+
+
+@api.task
+def react(reaction: str) -> int:
+    return reactions.react(reaction)
 
 
 @api.task(queue_name="mail", priority=7)

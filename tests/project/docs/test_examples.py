@@ -21,7 +21,7 @@ import pytest
 from sqlalchemy import event
 
 from scripts.generate import ROOT
-from shampoo_queue import Client, Shampoo
+from shampoo_queue import Client, Job, Lost, Shampoo
 from shampoo_queue.contract import TOOLS
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from tests.project.docs.pages import find_blocks, find_commands, find_printed
@@ -218,6 +218,20 @@ def test_flask_worker_calls_the_factory(decorator: str, monkeypatch: pytest.Monk
 def test_definitions_are_accepted(guide: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for source in find_blocks(f"docs/how-to/{guide}.md", "python"):
         import_example("example", source, monkeypatch)
+
+
+def test_long_job_cleans_up_and_resumes(monkeypatch: pytest.MonkeyPatch) -> None:
+    (source,) = (block for block in find_blocks("docs/how-to/workers.md", "python") if "def import_files" in block)
+    import_files = import_example("imports", source, monkeypatch).import_files
+    library = Path("library")
+    library.mkdir()
+    for name in "abc":
+        Path(name).touch()
+    with patch.object(Job, "progress", side_effect=[None, Lost]), pytest.raises(Lost):
+        import_files(["a", "b", "missing", "c"], "library")
+    assert {path.name for path in library.iterdir()} == {"a"}
+    import_files(["a", "b", "missing", "c"], "library")
+    assert {path.name for path in library.iterdir()} == {"a", "b", "c"}
 
 
 def test_sentry_guide_quotes_the_tested_example() -> None:
