@@ -22,7 +22,7 @@ from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.operations.jobs.outcomes import check_result
 from shampoo_queue.worker import Fail, Result
 from shampoo_queue.worker.handler_results import Unstored
-from shampoo_queue.worker.job import mark_implicit
+from shampoo_queue.worker.job import Decision, mark_implicit
 
 _UNKNOWN_NAME_ERRORS = ("extra_forbidden", "unexpected_keyword_argument")
 _NOT_AN_OBJECT_ERRORS = ("json_invalid", "dict_type")
@@ -211,6 +211,9 @@ class Codec:
             value.close()
             advice = "await it, and use async def in the job's decorators too"
             raise mark_implicit(Fail(f"{self._name} returned a coroutine: {advice}"))
+        returned = value if isinstance(value, type) else type(value)
+        if issubclass(returned, Decision):
+            raise mark_implicit(Fail(f"{self._name} returned {returned.__name__}: raise it instead"))
         if "return" not in formats.hints:
             return self._encode_unannotated(value)
         try:

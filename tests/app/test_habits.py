@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import App, ShampooError
+from shampoo_queue import App, Defer, Fail, Release, ShampooError
 from shampoo_queue.app.loading import load_worker
 from shampoo_queue.contract.errors import ConfigurationError, JobFailed
 from tests.support.cli import Cli
@@ -92,3 +92,16 @@ def test_app_without_jobs_is_told_to_import_them(queue: Queue) -> None:
         pytest.raises(ConfigurationError, match="import"),
     ):
         app.run(burst=True)
+
+
+@pytest.mark.parametrize("annotations", [{}, {"return": None}, {"return": Any}], ids=str)
+@pytest.mark.parametrize("decision", [Release(), Defer(), Fail(), Release], ids=repr)
+def test_returned_decision_fails_the_job(app: App, decision: object, annotations: dict[str, Any]) -> None:
+    def charge() -> object:
+        return decision
+
+    charge.__annotations__ = annotations
+    handle = app.job(charge).enqueue()
+    app.run(burst=True)
+    with pytest.raises(JobFailed, match=r"charge returned \w+: raise it instead"):
+        handle.result(timeout=0)
