@@ -12,7 +12,7 @@ const POLL_SECONDS = 5;
 const REQUEST_SECONDS = POLL_SECONDS + 10;
 const RETRY_DELAYS_SECONDS = [5, 30, 180, 900];
 
-/** Your code. It returns the job's result, and should stop when `signal` is aborted. */
+/** Your code. It returns the job's result, and should stop when `signal` is aborted. The job then goes back. */
 async function handle(payload, signal) {
   const { name, seconds = 0 } = JSON.parse(payload);
   if (!name) throw new TypeError("the payload has no name");
@@ -80,13 +80,41 @@ async function keepLease(job, attempt) {
 
 /** Run the handler, and return the tool and the arguments that report its outcome (rules 5 and 7). */
 async function runHandler(job, signal) {
+  const watched = watch(signal);
   try {
-    return ["job_finish", { outcome: "completed", result: await handle(job.payload, signal) }];
+    const result = await handle(job.payload, watched.signal);
+    if (watched.wasUsed) signal.throwIfAborted(); // it may have returned halfway
+    return ["job_finish", { outcome: "completed", result }];
   } catch (error) {
-    if (signal.aborted) return ["job_defer", { reason: signal.reason.message }];
+    if (signal.aborted) return giveBack(job, signal.reason);
     const delay = RETRY_DELAYS_SECONDS[job.attempt - 1] ?? RETRY_DELAYS_SECONDS.at(-1);
     return ["job_finish", { outcome: "released", error: describe(error), delay_seconds: delay }];
   }
+}
+
+/** Copy a signal, and note whether the copy is used. A handler that ignores it cannot have stopped early. */
+function watch(source) {
+  const copy = new AbortController();
+  source.addEventListener("abort", () => copy.abort(source.reason));
+  if (source.aborted) copy.abort(source.reason);
+  const watched = { signal: copy.signal, wasUsed: false };
+  for (const name of ["aborted", "reason", "throwIfAborted", "addEventListener"]) {
+    Object.defineProperty(copy.signal, name, {
+      get() {
+        watched.wasUsed = true;
+        return Reflect.get(AbortSignal.prototype, name, this);
+      },
+    });
+  }
+  return watched;
+}
+
+/** Return the call for a job that was stopped. One with a single attempt must not start twice (rule 7). */
+async function giveBack(job, reason) {
+  const options = { signal: AbortSignal.timeout(LEASE_SECONDS * 1000) };
+  const { result } = await call("job_get", { job_id: job.id.job_id }, options);
+  if (result.max_attempts === 1) return ["job_finish", { outcome: "failed", error: describe(reason) }];
+  return ["job_defer", { reason: reason.message }];
 }
 
 /** JavaScript can throw any value. */
@@ -115,8 +143,8 @@ async function run(job, graceOver) {
   if (graceOver.aborted) interrupt();
   keepLease(job, attempt);
   console.error(`job ${job.id.job_id} started`);
-  const [tool, outcome] = await runHandler(job, attempt.signal);
   try {
+    const [tool, outcome] = await runHandler(job, attempt.signal);
     console.error(`job ${job.id.job_id} ${await report(job, tool, outcome)}`);
   } catch (error) {
     console.error(`job ${job.id.job_id} lost: ${error.message}`); // it was cancelled, or another worker has it

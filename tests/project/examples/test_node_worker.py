@@ -22,15 +22,20 @@ from tests.system.interop import clients
 pytestmark = pytest.mark.integration
 
 TIMEOUT = 60
+WORK = "await sleep(seconds * 1000, undefined, { signal });"  # what the example's handler does
 
 
 class NodeWorker:
-    def __init__(self, port: int, token: str, log: Path, lease_seconds: int) -> None:
+    def __init__(self, port: int, token: str, log: Path, lease_seconds: int, work: str) -> None:
         settings = {"SHAMPOO_URL": f"http://{HOST}:{port}", "SHAMPOO_TOKEN": token}
         settings |= {"LEASE_SECONDS": str(lease_seconds), "GRACE_SECONDS": "0.1"}
         self._log = log
+        source = (ROOT / "examples/worker.mjs").read_text("utf-8")
+        assert WORK in source
+        program = log.with_suffix(".mjs")
+        program.write_text(source.replace(WORK, work), "utf-8")
         with log.open("w") as file:
-            self.process = subprocess.Popen([clients.node(), ROOT / "examples/worker.mjs"], env=settings, stderr=file)
+            self.process = subprocess.Popen([clients.node(), program], env=settings, stderr=file)
 
     def await_line(self, text: str) -> None:
         wait_until(lambda: text in self._log.read_text(), f"the worker logs {text!r}", TIMEOUT)
@@ -50,8 +55,8 @@ def start(queue: Queue, tmp_path: Path) -> Iterator[Start]:
     queue.principal("node", "")
     token = queue.shampoo.registry.issue_token("node").token
 
-    def start_worker(lease_seconds: int = 3) -> NodeWorker:
-        worker = NodeWorker(server.port, token, tmp_path / f"{uuid.uuid4()}.log", lease_seconds)
+    def start_worker(lease_seconds: int = 3, work: str = WORK) -> NodeWorker:
+        worker = NodeWorker(server.port, token, tmp_path / f"{uuid.uuid4()}.log", lease_seconds, work)
         stack.callback(worker.process.wait)
         stack.callback(worker.process.kill)
         return worker
@@ -122,11 +127,23 @@ def test_cancellation_stops_the_handler(client: Client, start: Start) -> None:
     assert client.wait(greet(client, seconds=0), timeout=TIMEOUT).status == "completed"
 
 
-def test_shutdown_returns_the_job_with_its_attempt(client: Client, start: Start) -> None:
-    job_id = greet(client, seconds=600)
-    worker = start(lease_seconds=60)
+@pytest.mark.parametrize(
+    ("work", "max_attempts", "expected"),
+    [
+        (WORK, 5, ("queued", 0)),
+        (WORK, 1, ("failed", 1)),
+        ("while (!signal.aborted) await sleep(10);", 5, ("queued", 0)),
+        ("await new Promise((resolve) => (signal.onabort = resolve));", 5, ("queued", 0)),
+        ("await sleep(600_000, undefined, { signal }).catch(() => {});", 5, ("queued", 0)),
+        ("while (!graceOver.signal.aborted) await sleep(10);", 5, ("completed", 1)),
+    ],
+    ids=["throws", "only attempt", "polls", "listens", "swallows", "does not notice"],
+)
+def test_shutdown(client: Client, start: Start, work: str, max_attempts: int, expected: tuple[str, int]) -> None:
+    job_id = client.enqueue(kind="greet", payload={"name": "Ada", "seconds": 600}, max_attempts=max_attempts).job_id
+    worker = start(lease_seconds=60, work=work)
     worker.await_line("started")
     worker.process.terminate()
 
     assert worker.process.wait(TIMEOUT) == 0
-    assert (client.job(job_id).status, client.job(job_id).attempts) == ("queued", 0)
+    assert (client.job(job_id).status, client.job(job_id).attempts) == expected
