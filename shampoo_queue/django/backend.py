@@ -29,6 +29,8 @@ DEFAULT_ALIAS = "default"
 KIND_PREFIX = "django"
 
 log = logging.getLogger("shampoo_queue.django")
+# With Django's default logging and `DEBUG = False`, only this logger mails `ADMINS`, and only ours reaches stderr.
+django_log = logging.getLogger("django.tasks")
 
 
 class ShampooBackend(BaseTaskBackend):
@@ -143,7 +145,8 @@ class ShampooBackend(BaseTaskBackend):
         try:
             self._create(job)
         except Exception:
-            log.exception("could not enqueue task %s (%s) after its commit", result.task.module_path, result.id)
+            for logger in (log, django_log):
+                logger.exception("could not enqueue task %s (%s) after its commit", result.task.module_path, result.id)
         else:
             api_of(result.task).signals.task_enqueued.send_robust(type(self), task_result=result)
 

@@ -26,6 +26,7 @@ def _django() -> Iterator[None]:
         },
         INSTALLED_APPS=["shampoo_queue.django", "tests.django.shop"],
         LOGGING_CONFIG=None,
+        SECRET_KEY="test",
         TASKS=backends(),
     )
     django.setup()

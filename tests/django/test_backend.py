@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import sys
 import time
@@ -14,6 +15,7 @@ from unittest.mock import patch
 import pytest
 from django.db import transaction
 from django.test import override_settings
+from django.utils.log import AdminEmailHandler
 
 from shampoo_queue import JobFailed
 from shampoo_queue.contract.errors import InvalidArgument
@@ -244,6 +246,19 @@ def test_failure_after_the_commit_names_each_task(site: Site, caplog: pytest.Log
     assert errors == [
         f"could not enqueue task {each.task.module_path} ({each.id}) after its commit" for each in results
     ]
+
+
+def test_failure_after_the_commit_reaches_the_admins(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logging.getLogger("django"), "handlers", [AdminEmailHandler()])  # as by default
+    site.queue.shampoo.registry.revoke("web", "shop")
+    with (
+        override_settings(ADMINS=["ada@example.com"]),
+        patch("django.core.mail.mail_admins") as mail_admins,
+        transaction.atomic(),
+    ):
+        result = site.tasks.echo.enqueue()
+    (mail,) = mail_admins.call_args_list
+    assert result.id in mail.args[0]
 
 
 def test_enqueue_on_commit_can_be_turned_off(site: Site) -> None:
