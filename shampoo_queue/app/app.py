@@ -232,6 +232,7 @@ class App:
 
     def run(self, *, kinds: Sequence[str] = (), **options: Unpack[RunSettings]) -> Stats:
         """Run a worker in this process, for some `kinds` or all. See `Worker.run` for options, such as `burst`."""
+        self.connection.warns_of_missing_url = False
         return self.worker.only(kinds).run(self.queue, **options)
 
     def testing(self) -> AbstractContextManager[InlineWorker]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
+import logging
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
@@ -17,18 +18,21 @@ from uuid import UUID
 from shampoo_queue.app.deployment import UnknownArgumentPolicy
 from shampoo_queue.app.json_format import Codec, UnknownArgument
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
-from shampoo_queue.client.environment import Environment, job_profile
+from shampoo_queue.client.environment import Environment, has_url, job_profile
 from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, ToolError
 from shampoo_queue.contract.habits import explain_missing
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import encode_job_options
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
+from shampoo_queue.transport.embedded import EmbeddedServer, default_path
 from shampoo_queue.transport.topology import memory_servers
 from shampoo_queue.worker import Job, Worker
 from shampoo_queue.worker.handlers import ExecutionOptions
 from shampoo_queue.worker.inline import InlineWorker
 from shampoo_queue.worker.invoke import ensure_current_job
+
+log = logging.getLogger("shampoo_queue")
 
 Queue = TypeVar("Queue", bound=Shampoo | AsyncShampoo)
 
@@ -62,6 +66,7 @@ class LazyConnection:
         self.settings = settings  # the fields of `Environment` that the app was given
         self.inline: InlineWorker | None = None  # runs the jobs during `App.testing`
         self.enqueue_hooks = EnqueueHooks()
+        self.warns_of_missing_url = True  # until it has, or the app runs a worker
         # Each queue with its default client, by class and `job_profile`.
         self._opened: dict[tuple[type, str | None], tuple[Any, Any]] = {}
 
@@ -81,6 +86,7 @@ class LazyConnection:
         opened = self._opened.get(key)
         if opened:
             return opened
+        self._warn_of_missing_url()
         queue = factory(self.url, environment or Environment.read(**self.settings))
         queue.enqueue_hooks = self.enqueue_hooks
         # Threads may race here, and the first one wins. A lock could be inherited by a fork while it is held.
@@ -88,6 +94,19 @@ class LazyConnection:
         if opened[0] is not queue:
             _close(queue)
         return opened
+
+    def _warn_of_missing_url(self) -> None:
+        """A worker keeps the embedded server running. If none does, the workers are probably on another server."""
+        if self.url is not None or has_url():
+            return
+        server = EmbeddedServer(default_path())
+        if not server.is_running() and self.warns_of_missing_url:
+            self.warns_of_missing_url = False
+            log.warning(
+                "SHAMPOO_URL is not set, so jobs go to the embedded queue at %s, where no worker is running: "
+                "set it to the URL that your workers use, or to embedded:// if you mean this queue",
+                server.path,
+            )
 
     def close(self) -> None:
         """Disconnect until the next use."""

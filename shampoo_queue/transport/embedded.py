@@ -60,6 +60,10 @@ class EmbeddedServer:
         self.socket_path = _choose_socket_path(self.path)
         self._closed = False
 
+    def is_running(self) -> bool:
+        """Return whether some process has started the server."""
+        return sys.platform != "win32" and bool(_ping(self.socket_path))
+
     def ensure(self, timeout: float = 30.0) -> None:
         """Attach to the running server, or start it.
 
