@@ -19,6 +19,9 @@ local SLACK_JOBS = 500
 local SLACK_EVENTS = 1000
 local SLACK_BYTES = 8 * 2 ^ 20
 local SLACK_SECONDS = 3600
+-- A busy profile hovers around the share of `maxmemory` at which it deletes. These margins keep the report steady.
+local MARGIN_ABOVE = 0.15
+local MARGIN_BELOW = 0.05
 
 local function check(overruns, setting, excess, slack)
   if excess > slack then
@@ -54,11 +57,17 @@ local function check_history(ctx, overruns, profile)
   check(overruns, 'keep_history_seconds', age_seconds - profile.keep_history_seconds, SLACK_SECONDS)
 end
 
+-- Whether completed jobs beyond the default minimum are being deleted for lack of room.
+local function is_out_of_room(ctx)
+  local profile = Retention.read(ctx, -MARGIN_BELOW)
+  return profile.completed_pruned and Retention.excess(ctx, profile, 'completed').jobs >= 0
+end
+
 local function covered_ms(ctx, completed)
-  if completed.jobs < 0 then
+  if completed.jobs < 0 and not is_out_of_room(ctx) then
     return -1
   end
-  local oldest_kept_at = finished_at(ctx, 'completed', completed.jobs)
+  local oldest_kept_at = finished_at(ctx, 'completed', math.max(0, completed.jobs))
   return oldest_kept_at and math.max(0, ctx.now - oldest_kept_at) or -1
 end
 
@@ -66,7 +75,7 @@ return Script.query(function(ctx)
   if not ctx.operator then
     return nil, 'DENIED'
   end
-  local profile = Retention.read(ctx)
+  local profile = Retention.read(ctx, MARGIN_ABOVE)
   local overruns = {}
   local completed = Retention.excess(ctx, profile, 'completed')
   check_jobs(ctx, overruns, 'keep_jobs', 'completed', completed)

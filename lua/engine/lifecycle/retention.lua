@@ -1,7 +1,10 @@
 -- Applies the retention limits in bounded steps, so that no other process has to keep up with the writers.
 --
--- A step is due for every hundredth event, for a worker's heartbeat, and for a finished job of 8 KiB or more (one per
--- 64 KiB). script.lua runs the steps after the call's own writes.
+-- A step is due for every hundredth event, for a worker's heartbeat, and for large jobs that are created or finish
+-- (see finished.lua). script.lua runs the steps after the call's own writes.
+--
+-- If `maxmemory` is known, the default counts are minimums. With 256 MiB, 2,500 failed jobs stay in any case, and up to
+-- 100,000 while Redis is at most 60% full.
 --
 -- The oldest jobs go first, except that failed jobs that never ran go before all other failed jobs. With `keep_failed`
 -- at 10,000, a parent that fails 10,500 dependents stays, and the first 501 of those are deleted.
@@ -20,6 +23,7 @@ local Finished = require('engine.store.finished')
 local History = require('lib.history')
 local IdleWorkers = require('engine.scheduling.idle_workers')
 local Index = require('engine.lifecycle.index')
+local Limits = require('limits')
 local Logs = require('engine.store.logs')
 local Memory = require('lib.memory')
 local Metrics = require('engine.store.metrics')
@@ -35,6 +39,7 @@ local min = math.min
 local max = math.max
 local JOBS_PER_STEP = 200
 local MAX_JOBS_PER_CALL = 600
+local MAX_FAILED_PER_CALL = 500 -- of those, so that completed jobs always get a turn
 local EVENTS_BY_AGE = 1000 -- trimmed per call because of their age
 local MAX_ERROR_BYTES = 300
 local SETTINGS = {
@@ -60,13 +65,16 @@ local FIELDS = {
   unpack(SETTINGS),
 }
 local SETTING_OF = { completed = 'keep_jobs', failed = 'keep_failed' }
+-- The share of `maxmemory` above which only the minimum stays. Completed jobs give way before failed ones.
+local ROOM = { keep_jobs = 0.5, keep_failed = 0.6 }
 local Retention = {}
 
 -- The indexes that share each state's limits, in the order in which they are emptied.
 Retention.INDEXES = { completed = { 'completed' }, failed = { 'never_ran', 'failed' } }
 
 -- Returns the profile's FIELDS by name. Settings are numbers, and infinite if they are turned off.
-function Retention.read(ctx)
+-- `margin` is added to the shares in ROOM.
+function Retention.read(ctx, margin)
   local values = call('HMGET', ctx.profile_key, unpack(FIELDS))
   local profile = {}
   for n, name in ipairs(FIELDS) do
@@ -75,6 +83,8 @@ function Retention.read(ctx)
   for _, name in ipairs(SETTINGS) do
     if profile[name] then
       profile[name] = NUMBER[profile[name]] or math.huge
+    elseif ROOM[name] and Memory.is_within(ctx, ROOM[name] + margin) then
+      profile[name] = Limits.keep_with_room
     else
       profile[name] = Memory.default_limit(ctx, name)
     end
@@ -253,9 +263,11 @@ local function delete_jobs(ctx, profile, budget)
   ctx.queues = nil
   ctx.last_queue = nil
   ctx.check_timer_wakeups = nil
-  local failed_seen, failed_deleted = apply_limits(ctx, profile, 'failed', budget / 2)
+  local failed_budget = min(MAX_FAILED_PER_CALL, budget / 2)
+  local failed_seen, failed_deleted = apply_limits(ctx, profile, 'failed', failed_budget)
   Index.flush(ctx)
-  local completed_seen, completed_deleted = apply_limits(ctx, profile, 'completed', budget - failed_seen)
+  local completed_budget = min(MAX_JOBS_PER_CALL, budget) - failed_seen
+  local completed_seen, completed_deleted = apply_limits(ctx, profile, 'completed', completed_budget)
   Index.flush(ctx)
   for _, queue in ipairs(ctx.queues or {}) do
     if Index.is_empty(ctx, queue) then
@@ -269,7 +281,7 @@ local function delete_jobs(ctx, profile, budget)
   if ctx.has_idle_workers and ctx.check_timer_wakeups then
     IdleWorkers.assign_timer_wakeups(ctx)
   end
-  return deleted, failed_seen == budget / 2 or failed_seen + completed_seen == budget
+  return deleted, failed_seen == failed_budget or completed_seen == completed_budget
 end
 
 -- Returns how many events it deleted. The newest always stays, because it holds the count.
@@ -300,11 +312,11 @@ end
 
 -- Runs the work of a number of steps. Returns the jobs and events deleted, and whether more may be over the limits.
 local function run(ctx, steps)
-  local profile = Retention.read(ctx)
+  local profile = Retention.read(ctx, 0)
   if (tonumber(profile.hold_until) or 0) > ctx.now then
     return { jobs = 0, events = 0, suspended = true }
   end
-  local jobs, more_jobs = delete_jobs(ctx, profile, min(MAX_JOBS_PER_CALL, JOBS_PER_STEP * steps))
+  local jobs, more_jobs = delete_jobs(ctx, profile, JOBS_PER_STEP * steps)
   local events = trim_history(ctx, profile)
   trim_journal(ctx)
   Metrics.bound(ctx)

@@ -149,6 +149,7 @@ function Transitions.create(ctx, job_id, project, kind, payload, options)
     'created_at', ctx.now_text
   )
   Counters.stored(queue, 1, #payload)
+  Finished.make_room(ctx, #payload, event)
   Index.list(queue, event, job_id)
   if not options then
     Queues.push(queue, job_id, event + ctx.offset) -- the event makes this position new, so `offset` need not rise

@@ -18,6 +18,7 @@ local int = Codec.int
 -- A large job asks for retention steps of its own, because hundreds of small ones may have to go to make room for it.
 local LARGE_JOB_BYTES = 8192
 local BYTES_PER_STEP = 65536
+local SMALL_JOB_BYTES = 512 -- up to this size, the step of every hundredth event makes enough room
 local Finished = {}
 
 function Finished.key(ctx, index)
@@ -120,6 +121,10 @@ local function release_parents(ctx, job)
   end
 end
 
+local function request_steps(ctx, bytes)
+  ctx.steps_due = (ctx.steps_due or 0) + math.ceil(bytes / BYTES_PER_STEP)
+end
+
 -- Indexes a job that has finished with this event. A completed one is buffered until `flush`.
 function Finished.add(ctx, queue, job, state, event)
   if state == 'failed' then
@@ -138,7 +143,19 @@ function Finished.add(ctx, queue, job, state, event)
     release_parents(ctx, job)
   end
   if job.bytes >= LARGE_JOB_BYTES then
-    ctx.steps_due = (ctx.steps_due or 0) + math.ceil(job.bytes / BYTES_PER_STEP)
+    request_steps(ctx, job.bytes)
+  end
+end
+
+-- Has finished jobs give way to a new one, with a step per 64 KiB of payloads. The number of the job's event spreads
+-- the steps without a counter: among jobs of 4 KiB, every 16th asks for one.
+function Finished.make_room(ctx, bytes, event)
+  if bytes <= SMALL_JOB_BYTES then
+    return
+  end
+  local jobs_per_step = math.max(1, math.floor(BYTES_PER_STEP / bytes))
+  if event % jobs_per_step == 0 then
+    request_steps(ctx, bytes)
   end
 end
 

@@ -202,7 +202,9 @@ def settings(project: str | None, assignments: tuple[str, ...]) -> None:
     VALUE is an integer, 'none' for no limit, or empty to restore the default. Nothing changes unless every assignment
     is valid. Quotas apply from the next call, and retention limits gradually, or at once with 'shampoo prune'.
 
-    The default counts and sizes of retention shrink in proportion if Redis has a maxmemory under 1 GiB.
+    The default counts and sizes of retention shrink in proportion if Redis has a maxmemory under 1 GiB. With any
+    maxmemory, the default keep_jobs and keep_failed are minimums: up to 100,000 completed jobs stay while Redis is at
+    most 50% full, and as many failed ones up to 60%.
     """
     changes = _parse_assignments(assignments, for_project=project is not None)
     queue = connect()

@@ -62,6 +62,7 @@ _DAY = 86_400
 _MAX_COUNT = 10**9
 _MAX_BYTES = 2**40
 _MAX_SECONDS = 3_650 * _DAY
+_MINIMUM = "with maxmemory, the default is a minimum"
 
 SETTINGS = {
     setting.name: setting
@@ -70,10 +71,10 @@ SETTINGS = {
         Setting("max_jobs", "jobs", None, _MAX_COUNT, "unfinished jobs allowed per project"),
         Setting("max_bytes", "bytes", None, _MAX_BYTES, "total payload size of unfinished jobs per project"),
         Setting("keep_jobs_seconds", "seconds", limit("keep_jobs_seconds"), _MAX_SECONDS, "age of completed jobs"),
-        Setting("keep_jobs", "jobs", limit("keep_jobs"), _MAX_COUNT, "how many completed jobs to keep"),
+        Setting("keep_jobs", "jobs", limit("keep_jobs"), _MAX_COUNT, f"completed jobs to keep; {_MINIMUM}"),
         Setting("keep_jobs_bytes", "bytes", limit("keep_jobs_bytes"), _MAX_BYTES, "total size of completed jobs"),
         Setting("keep_failed_seconds", "seconds", limit("keep_failed_seconds"), _MAX_SECONDS, "age of failed jobs"),
-        Setting("keep_failed", "jobs", limit("keep_failed"), _MAX_COUNT, "how many failed jobs to keep"),
+        Setting("keep_failed", "jobs", limit("keep_failed"), _MAX_COUNT, f"failed jobs to keep; {_MINIMUM}"),
         Setting("keep_failed_bytes", "bytes", limit("keep_failed_bytes"), _MAX_BYTES, "total size of failed jobs"),
         Setting("keep_history_seconds", "seconds", limit("keep_history_seconds"), _MAX_SECONDS, "age of job events"),
         Setting("keep_history", "events", limit("keep_history"), _MAX_COUNT, "how many events to keep", minimum=1),
@@ -112,6 +113,7 @@ class Settings(ProfileOperations):
         """Return the profile's settings by name, or the quotas in effect for one project.
 
         The default counts and sizes of retention are those in effect: they shrink with a ``maxmemory`` under 1 GiB.
+        With any ``maxmemory``, the default ``keep_jobs`` and ``keep_failed`` are minimums.
         """
         stored = yield from self._read_hash("profile")
         if project is not None:

@@ -334,7 +334,7 @@ def test_work_per_call_is_bounded_after_lowering_a_limit(queue: Queue, jobs: Job
     assert count_finished(queue) == 1_000
     trigger_step(jobs)
     assert count_finished(queue) == 800
-    jobs.create(kind="large", payload="x" * 65_536)
+    jobs.create(kind="large")
     jobs.worker.complete(jobs.worker.job_claim(kind="large"), result="x" * 200_000)  # four steps are due
     assert count_finished(queue) == 801 - 600
     assert prune_jobs(queue) == 191

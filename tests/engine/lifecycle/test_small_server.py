@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import AttemptError, JobOutcome, admin
+from shampoo_queue.contract.states import CompletionOutcome
 from tests.support.cli import Cli
 from tests.support.queue import Engine, Queue
 from tests.support.retention import JobFactory, prune_jobs, set_retention, stored_job_ids
@@ -36,6 +37,66 @@ def limits(queue: Queue) -> dict[str, int | None]:
     return {name: setting.value for name, setting in queue.shampoo.ops.settings().items() if name in DEFAULTS}
 
 
+def set_share_used(queue: Queue, share: float) -> None:
+    """Add or remove unrelated data, until the server uses this share of its memory."""
+    fill = """
+    redis.call('DEL', 'filler')
+    while tonumber(redis.call('INFO', 'memory'):match('used_memory:(%d+)')) < tonumber(ARGV[1]) do
+      redis.call('RPUSH', 'filler', string.rep('x', 30000))
+    end
+    """
+    queue.command("CONFIG", "SET", "lazyfree-lazy-user-del", "no")
+    queue.command("EVAL", fill, 0, int(share * 16 * MIB))
+
+
+def finish_in_bulk(jobs: JobFactory, count: int, outcome: CompletionOutcome) -> None:
+    for _ in range(count // 100):
+        jobs.conductor.create_many([{"kind": "k", "project": "p"}] * 100)
+        jobs.worker.finish_many(JobOutcome(claim, outcome) for claim in jobs.worker.claim_many(100))
+
+
+def count_finished(queue: Queue) -> tuple[int, int]:
+    counts = queue.shampoo.ops.status().jobs
+    return counts["completed"], counts["failed"]
+
+
+def test_jobs_beyond_the_minimum_stay_while_there_is_room(unaudited: Queue) -> None:
+    jobs = JobFactory(unaudited)
+    finish_in_bulk(jobs, 700, "failed")
+    finish_in_bulk(jobs, 2_100, "completed")
+    assert not unaudited.shampoo.ops.status().retention["keep_jobs_too_low"]
+    for share, kept in [(0.47, (2_100, 700)), (0.57, (1_563, 700)), (0.67, (1_563, 157))]:
+        set_share_used(unaudited, share)
+        assert not unaudited.shampoo.ops.status().retention["over_limits"]
+        prune_jobs(unaudited)
+        assert count_finished(unaudited) == kept
+    assert admin.doctor(unaudited.shampoo) == []
+
+
+def test_count_that_was_set_is_a_maximum(queue: Queue) -> None:
+    set_retention(queue, keep_failed=157)
+    finish_in_bulk(JobFactory(queue), 200, "failed")
+    prune_jobs(queue)
+    assert count_finished(queue) == (0, 157)
+
+
+def test_status_warns_if_the_room_covers_less_than_a_minute(unaudited: Queue) -> None:
+    unaudited.stop_clock()
+    set_share_used(unaudited, 0.35)
+    finish_in_bulk(JobFactory(unaudited), 4_000, "completed")
+    assert unaudited.shampoo.ops.status().retention["keep_jobs_too_low"]
+
+
+@pytest.mark.parametrize(("size", "batch"), [(4_000, 1), (40_000, 1), (40_000, 25)])
+def test_jobs_beyond_the_minimum_give_way_to_new_work(unaudited: Queue, size: int, batch: int) -> None:
+    jobs = JobFactory(unaudited)
+    finish_in_bulk(jobs, 1_100, "failed")
+    set_share_used(unaudited, 0.6)
+    for _ in range(2_000_000 // size // batch):
+        jobs.conductor.create_many([{"kind": "k", "project": "p", "payload": "x" * size}] * batch)
+    assert count_finished(unaudited) == (0, 157)
+
+
 def test_counts_and_sizes_shrink_but_ages_do_not(queue: Queue) -> None:
     assert limits(queue) == DEFAULTS | {
         "keep_jobs": 1_563,
@@ -54,6 +115,7 @@ def test_defaults_stay_if_maxmemory_is_unset_large_or_hidden(queue: Queue, comma
 
 
 def test_only_a_default_limit_shrinks(queue: Queue) -> None:
+    set_share_used(queue, 0.7)
     set_retention(queue, keep_failed=10_000)
     JobFactory(queue).finish(200, "failed")
     prune_jobs(queue)
