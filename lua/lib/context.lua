@@ -61,7 +61,8 @@
 --   repair, findings, fixed   whether to apply fixes, what was found, and whether anything was fixed
 -- commands.lua
 --   lines                 the output of a redis-cli command
---   entries_read          how many index entries cli/oldest.lua has read
+-- oldest.lua
+--   entries_read          how many index entries it has read
 local Clock = require('lib.clock')
 local Codec = require('lib.codec')
 local Limits = require('limits')
