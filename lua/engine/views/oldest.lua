@@ -1,6 +1,6 @@
 -- Finds the jobs to look at first in a stuck queue: those that have waited and run the longest.
 --
--- No index has either order, so this compares up to MAX_READ entries of each index that it reads. It adds their number
+-- No index has either order, so this compares a bounded number of entries of each index. It adds their number
 -- to `ctx.entries_read`, by which the caller bounds its work.
 local Codec = require('lib.codec')
 local Groups = require('engine.scheduling.groups')
@@ -9,6 +9,7 @@ local Stats = require('engine.views.stats')
 local Views = require('engine.views.views')
 
 local MAX_READ = 1000
+local MAX_SLOTS = 20000 -- per project
 local Oldest = {}
 
 local function read(ctx, ...)
@@ -32,20 +33,58 @@ local function earliest(ctx, job_ids, field)
   return found
 end
 
--- No index lists the groups with waiting jobs, but each has a marker, a running job, a delay or a slot timer.
+-- A hash has no ranks, but HRANDFIELD returns all of its fields in their stored order if it is asked for as many.
+local function add_running_groups(ctx, entries, index, first, last)
+  local job_ids = read(ctx, 'HRANDFIELD', index.key, MAX_SLOTS)
+  for _, group in ipairs(redis.call('HMGET', index.key, unpack(job_ids, first + 1, last + 1))) do
+    table.insert(entries, { project = index.project, group = group })
+  end
+end
+
+local function add_timed_groups(ctx, entries, index, first, last)
+  for _, member in ipairs(read(ctx, 'ZRANGE', index.key, first, last)) do
+    local entry = {}
+    if member:sub(1, #index.prefix) == index.prefix then
+      entry.project, entry.group = Codec.split(member:sub(#index.prefix + 1))
+    end
+    table.insert(entries, entry)
+  end
+end
+
+-- No index lists the full or delayed groups, but each has a running job, a delay or a slot timer. This reads those
+-- indexes as one list, and returns up to `count` entries from `offset` on, each with its `project` and `group`.
+-- The caller must skip the entries that are not of its projects. A group can appear more than once.
+function Oldest.list_groups(ctx, projects, offset, count)
+  local entries = {}
+  local function take(add, index, size)
+    local last = math.min(size, offset + count - #entries) - 1
+    if offset <= last then
+      add(ctx, entries, index, offset, last)
+    end
+    offset = math.max(0, offset - size)
+  end
+  for _, project in ipairs(projects) do
+    local key = Groups.slots_key(ctx, project)
+    take(add_running_groups, { key = key, project = project }, math.min(MAX_SLOTS, redis.call('HLEN', key)))
+  end
+  local timers = ctx.prefix .. 'rechecks'
+  take(add_timed_groups, { key = timers, prefix = 'group ' }, redis.call('ZCARD', timers))
+  local delays = ctx.prefix .. 'group_delays'
+  take(add_timed_groups, { key = delays, prefix = '' }, redis.call('ZCARD', delays))
+  return entries
+end
+
+-- Returns the groups in which a queue may have waiting jobs. Those that are neither full nor delayed have a marker.
 local function find_groups(ctx, queue)
   local groups = {}
-  local slots = read(ctx, 'HRANDFIELD', Groups.slots_key(ctx, queue.project), MAX_READ, 'WITHVALUES')
-  for n = 2, #slots, 2 do
-    groups[slots[n]] = true
+  for _, entry in ipairs(Oldest.list_groups(ctx, { queue.project }, 0, 2 * MAX_READ)) do
+    if entry.project == queue.project then
+      groups[entry.group] = true
+    end
   end
-  local name = Codec.escape(queue.project) .. ':'
-  local prefixes = { ['ready:' .. queue.name] = Groups.MARKER, group_delays = name, rechecks = 'group ' .. name }
-  for index, prefix in pairs(prefixes) do
-    for _, entry in ipairs(read(ctx, 'ZRANGE', ctx.prefix .. index, 0, MAX_READ - 1)) do
-      if entry:sub(1, #prefix) == prefix then
-        groups[entry:sub(#prefix + 1)] = true
-      end
+  for _, entry in ipairs(read(ctx, 'ZRANGE', Queues.key(ctx, 'ready', queue), 0, MAX_READ - 1)) do
+    if entry:sub(1, 1) == Groups.MARKER then
+      groups[entry:sub(2)] = true
     end
   end
   return groups

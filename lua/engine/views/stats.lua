@@ -50,17 +50,17 @@ function Stats.oldest_ready(ctx, queue, key)
   local job_id
   local below = '+inf'
   for _ = 1, MAX_PRIORITIES do
-    local last = tonumber(call('ZRANGE', key, below, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, 1, 'WITHSCORES')[2])
+    local last = tonumber(call('ZRANGE', key, below, '-inf', 'BYSCORE', 'REV', 'LIMIT', '0', '1', 'WITHSCORES')[2])
     if not last then
       break
     end
     local start = Codec.int(last - last % Queues.PRIORITY_STEP)
-    local entry = call('ZRANGE', key, start, '+inf', 'BYSCORE', 'LIMIT', 0, 1)[1]
-    local job = Views.job(ctx, entry and Stats.resolve(ctx, queue, entry) or '')
-    local ready_at = job and tonumber(job.ready_at)
+    local entry = call('ZRANGE', key, start, '+inf', 'BYSCORE', 'LIMIT', '0', '1')[1]
+    local first_id = entry and Stats.resolve(ctx, queue, entry)
+    local ready_at = first_id and Views.ready_at(ctx, first_id)
     if ready_at and ready_at < oldest then
       oldest = ready_at
-      job_id = job.id
+      job_id = first_id
     end
     below = '(' .. start
   end
@@ -103,6 +103,7 @@ function Stats.count(ctx, queue)
     ready_at < math.huge and ready_at or 0,
     project_jobs,
     project_bytes,
+    grouped,
   },
     due,
     grouped

@@ -69,6 +69,19 @@ local function derive_status(ctx, job)
   return job.retrying and 'retrying' or 'delayed'
 end
 
+local function derive_ready_at(job)
+  return job.lease_until or job.due_at or job.ready_at or job.changed_at or job.created_at
+end
+
+-- Returns only the `ready_at` of `Views.job`, as a number and at a fraction of the cost. It checks no grant.
+function Views.ready_at(ctx, job_id)
+  local key = ctx.prefix .. 'job:' .. job_id
+  local job = {}
+  job.lease_until, job.due_at, job.ready_at, job.changed_at, job.created_at =
+    unpack(redis.pcall('HMGET', key, 'lease_until', 'due_at', 'ready_at', 'changed_at', 'created_at'))
+  return tonumber(derive_ready_at(job))
+end
+
 -- Returns a job, or nil if it is missing or outside the caller's grants; both cases run the same commands. Besides
 -- FIELDS, which are false if unset, it has `status` and `ready_at`, the time from which it is or was claimable.
 function Views.job(ctx, job_id)
@@ -83,7 +96,7 @@ function Views.job(ctx, job_id)
   job.status = derive_status(ctx, job)
   job.changed_at = job.changed_at or job.created_at
   job.max_attempts = job.max_attempts or tostring(Limits.attempts)
-  job.ready_at = job.lease_until or job.due_at or job.ready_at or job.changed_at
+  job.ready_at = derive_ready_at(job)
   job.lease_until = job.state == 'claimed' and job.ready_at
   job.due_at = (job.status == 'delayed' or job.status == 'retrying' or job.status == 'blocked') and job.due_at
   return job

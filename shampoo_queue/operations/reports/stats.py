@@ -34,6 +34,8 @@ from shampoo_queue.version import __version__
 
 UNFINISHED_STATUSES = ("queued", "delayed", "retrying", "blocked", "claimed", "expired", "exhausted")
 
+_MAX_GROUP_PAGES = 40  # of 500 groups each, so that a scrape ends in time
+_PROJECTS_PER_CALL = 1_000
 _MAX_ROWS = 1_000
 _MEMORY_SAMPLE_SIZE = 20
 _QUOTAS = ("payload_max", "max_jobs", "max_bytes")
@@ -102,6 +104,7 @@ class QueueCounts(NamedTuple):
     ready_at_ms: int  # When the oldest job became claimable or the next one will; 0 for neither.
     project_jobs: int
     project_bytes: int
+    grouped: int  # How many of the due jobs wait in groups.
 
     @classmethod
     def parse(cls, row: Sequence[Any]) -> QueueCounts:
@@ -113,21 +116,25 @@ class QueueCounts(NamedTuple):
 def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatusResult]:
     """Count the jobs in up to 5,000 combinations of project and kind, or with ``thorough`` in all.
 
-    The cost does not depend on the number of jobs or events.
+    The cost does not depend on the number of jobs or events, only on that of the full and delayed groups.
     """
-    by_kind: dict[str, list[QueueCounts]] = defaultdict(list)
-    by_project: dict[str, list[QueueCounts]] = defaultdict(list)
+    counted: dict[tuple[str, str], QueueCounts] = {}
     controls: dict[str, dict[str, Any]] = {}
     cursor = b""
     for pages_read in itertools.count(1):
         now, cursor, damaged, rows = yield from run_query(scope, "queue_status", decode_text(cursor))
         for row, limit, paused, _, rate in rows:
             queue = QueueCounts.parse(row)
-            by_kind[queue.kind].append(queue)
-            by_project[queue.project].append(queue)
+            counted[queue.project, queue.kind] = queue
             controls[queue.kind] = {"limit": limit or None, "rate": decode_text(rate) or None, "paused": bool(paused)}
         if not cursor or (pages_read == MAX_QUEUE_PAGES and not thorough):
             break
+    yield from _add_group_waits(scope, counted, thorough)
+    by_kind: dict[str, list[QueueCounts]] = defaultdict(list)
+    by_project: dict[str, list[QueueCounts]] = defaultdict(list)
+    for queue in counted.values():
+        by_kind[queue.kind].append(queue)
+        by_project[queue.project].append(queue)
     kinds = [_sum_counts(queues, int(now), kind=kind, **controls[kind]) for kind, queues in sorted(by_kind.items())]
     projects = [
         _sum_counts(queues, int(now), project=project, jobs=queues[0].project_jobs, bytes=queues[0].project_bytes)
@@ -136,11 +143,27 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatus
     return QueueStatusResult(
         kinds=sorted(kinds, key=count_unfinished, reverse=True),
         projects=sorted(projects, key=count_unfinished, reverse=True),
-        total=_sum_counts([queue for queues in by_kind.values() for queue in queues], int(now)),
+        total=_sum_counts(list(counted.values()), int(now)),
         partial=bool(cursor),
         damaged=None if damaged < 0 else damaged,
         now=decode_timestamp(now),
     )
+
+
+def _add_group_waits(scope: Scope, queues: dict[tuple[str, str], QueueCounts], thorough: bool) -> Operation[None]:
+    """Make each queue's ``ready_at_ms`` include its jobs in full and delayed groups."""
+    projects = sorted({queue.project for queue in queues.values() if queue.grouped})
+    for start in range(0, len(projects), _PROJECTS_PER_CALL):
+        batch = projects[start : start + _PROJECTS_PER_CALL]
+        offset = 0
+        for pages_read in itertools.count(1):
+            offset, rows = yield from run_query(scope, "group_waits", str(offset), *batch)
+            for project, kind, ready_at_ms in rows:
+                queue = queues.get((decode_text(project), decode_text(kind)))
+                if queue and (not queue.ready_at_ms or ready_at_ms < queue.ready_at_ms):
+                    queues[queue.project, queue.kind] = queue._replace(ready_at_ms=ready_at_ms)
+            if not offset or (pages_read == _MAX_GROUP_PAGES and not thorough):
+                break
 
 
 @remote("queue.has_due_jobs.v1", "queue_status", kinds=list)

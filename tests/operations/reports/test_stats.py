@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from shampoo_queue import JobOutcome
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.manage.controls import PauseTarget
 from shampoo_queue.operations.reports.stats import count_jobs
@@ -109,6 +110,47 @@ def test_oldest_job_is_found_behind_higher_priorities(queue: Queue, clock: Clock
         conductor.enqueue(kind="k", project="a", priority=priority)
         clock.advance(1)
     assert queue.shampoo.execute(count_jobs(PROJECT_A)).total["oldest_seconds"] == 5
+
+
+def block_groups(queue: Queue, count: int, cause: str, *, project: str = "a", kind: str = "k") -> None:
+    """Leave a job waiting in each of some new groups, which are ``full``, ``delayed`` or ``stopping``."""
+    client = queue.principal(f"for {project}", project, conductor=True)
+    jobs = [{"kind": kind, "project": project, "group": f"{kind}:{n}"} for n in range(count)]
+    client.create_many(jobs * 2)
+    claims = client.claim_many(count, kind=kind)
+    assert len(claims) == count
+    if cause == "delayed":
+        client.finish_many(JobOutcome(claim, "failed", group_delay_seconds=600) for claim in claims)
+    elif cause == "stopping":
+        for claim in claims:
+            client.cancel(claim.job_id)
+
+
+@pytest.mark.parametrize("cause", ["full", "delayed", "stopping"])
+def test_oldest_job_may_wait_for_its_group(queue: Queue, clock: Clock, cause: str) -> None:
+    block_groups(queue, 1, cause, project="a:b")
+    clock.advance(30)
+    assert queue.shampoo.ops.status().oldest_seconds == 30
+
+
+def test_oldest_job_is_found_behind_a_higher_priority_in_its_group(queue: Queue, clock: Clock) -> None:
+    client = queue.principal("c", "a", conductor=True)
+    for group, priority in [("g", 0), ("h", 0), ("g", 0), ("h", 0), ("g", 1)]:
+        client.enqueue(kind="k", project="a", group=group, priority=priority)
+        client.job_claim()
+        clock.advance(1)
+    assert queue.shampoo.ops.status().oldest_seconds == 3
+
+
+@pytest.mark.parametrize("cause", ["full", "delayed"])
+def test_many_groups_do_not_hide_the_wait_of_another_queue(unaudited: Queue, cause: str) -> None:
+    clock = unaudited.stop_clock()
+    for count, project, kind in [(1_200, "a", "k"), (1, "a", "l"), (1, "b", "m")]:
+        block_groups(unaudited, count, cause, project=project, kind=kind)
+        clock.advance(10)
+    status = unaudited.shampoo.ops.status()
+    assert {row["kind"]: row["oldest_seconds"] for row in status.kinds} == {"k": 30, "l": 20, "m": 10}
+    assert status.jobs["queued"] == 1_202
 
 
 @pytest.mark.parametrize("field", ["project", "kind"])
