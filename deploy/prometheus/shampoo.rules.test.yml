@@ -56,6 +56,44 @@ tests:
             exp_annotations:
               summary: "25% of k attempts in p fail"
 
+  - name: a batch that fails at once fires, but single and steady failures do not
+    interval: 1m
+    input_series:
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="batch", outcome="completed"}', values: "9x40" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="batch", outcome="failed"}', values: "0x20 1000x19" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="new", outcome="completed"}', values: "_x21 0x19" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="new", outcome="failed"}', values: "_x21 1000x19" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="busy-batch", outcome="completed"}', values: "0+60000x40" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="busy-batch", outcome="failed"}', values: "0+60x20 5260+60x19" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="single", outcome="completed"}', values: "9x40" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="single", outcome="failed"}', values: "0x20 1x19" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="busy", outcome="completed"}', values: "0+60000x40" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="busy", outcome="failed"}', values: "0+60x40" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="morning", outcome="completed"}', values: "0x20 0+60000x19" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="morning", outcome="failed"}', values: "0x20 0+60x19" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="steady", outcome="completed"}', values: "0+6000x40" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="steady", outcome="failed"}', values: "0+120x40" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="unscraped", outcome="completed"}', values: "9x5 _x15 9x19" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="unscraped", outcome="failed"}', values: "500x5 _x15 500x19" }
+    alert_rule_test:
+      - { eval_time: 20m, alertname: ShampooManyJobsFailed }
+      - eval_time: 23m
+        alertname: ShampooManyJobsFailed
+        exp_alerts:
+          - exp_labels: { severity: warning, profile: p, kind: batch }
+            exp_annotations:
+              summary: "Many batch jobs in p have just failed for good"
+              description: "Pause the kind, and run `shampoo failures`. Retry the jobs before retention deletes them."
+          - exp_labels: { severity: warning, profile: p, kind: new }
+            exp_annotations:
+              summary: "Many new jobs in p have just failed for good"
+              description: "Pause the kind, and run `shampoo failures`. Retry the jobs before retention deletes them."
+          - exp_labels: { severity: warning, profile: p, kind: busy-batch }
+            exp_annotations:
+              summary: "Many busy-batch jobs in p have just failed for good"
+              description: "Pause the kind, and run `shampoo failures`. Retry the jobs before retention deletes them."
+      - { eval_time: 30m, alertname: ShampooManyJobsFailed }
+
   - name: token scrapes fail during a Redis outage
     interval: 1m
     input_series:

@@ -56,6 +56,28 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of {{ $labels.kind }} attempts in {{ $labels.profile }} fail"
 
+      # A batch can fail too quickly for ShampooJobsFailing. This fires at once for 20 failed jobs in five minutes,
+      # unless they are under 0.3% of the completed ones, or under three times those of the five minutes before.
+      # increase() misses a counter's first sample, so also match a new kind of which over a tenth has failed.
+      - alert: ShampooManyJobsFailed
+        expr: >-
+          (
+            max by (profile, kind) (shampoo_job_outcomes_total{outcome="failed"}) >= 20
+            unless on (profile, kind) last_over_time(shampoo_job_outcomes_total{outcome="failed"}[1d] offset 5m)
+            unless max by (profile, kind) (shampoo_job_outcomes_total{outcome="failed"})
+              < 0.1 * max by (profile, kind) (shampoo_job_outcomes_total{outcome="completed"})
+          ) or (
+            max by (profile, kind) (increase(shampoo_job_outcomes_total{outcome="failed"}[5m])) >= 20
+            unless max by (profile, kind) (increase(shampoo_job_outcomes_total{outcome="failed"}[5m]))
+              < 0.003 * max by (profile, kind) (increase(shampoo_job_outcomes_total{outcome="completed"}[5m]))
+            unless max by (profile, kind) (increase(shampoo_job_outcomes_total{outcome="failed"}[5m]))
+              < 3 * max by (profile, kind) (increase(shampoo_job_outcomes_total{outcome="failed"}[5m] offset 5m))
+          )
+        labels: { severity: warning }
+        annotations:
+          summary: "Many {{ $labels.kind }} jobs in {{ $labels.profile }} have just failed for good"
+          description: "Pause the kind, and run `shampoo failures`. Retry the jobs before retention deletes them."
+
       - alert: ShampooJobsExhausted
         expr: max by (profile, kind) (shampoo_jobs{status="exhausted"}) > 0
         for: 1m
