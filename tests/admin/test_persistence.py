@@ -17,7 +17,7 @@ pytestmark = pytest.mark.integration
 
 @pytest.mark.parametrize("rights", ["", "+config|get", "+config|get -info"])
 def test_advice_on_the_append_only_file_outlasts_a_crash(tmp_path: Path, rights: str) -> None:
-    server = Server(require("redis-server"), tmp_path, "--save", "3600 1")
+    server = Server(require("redis-server"), tmp_path, "--save", "3600 1", "--maxmemory", "1gb")
     with server, closing(open_queue(server.url)) as queue:
         job_id = queue.shampoo.client().enqueue(kind="k").job_id
         url = create_user(server, "operator", f"{read_rule('operator', queue.profile)} {rights}")
@@ -41,7 +41,9 @@ def test_advice_on_the_default_user_outlasts_a_restart(tmp_path: Path, rule: str
     admin = "user admin on >secret ~* &* +@all"
     users = tmp_path / "users.acl"
     users.write_text(f"{admin}\nuser default {rule}\n")
-    server = Server(require("redis-server"), tmp_path, "--appendonly", "yes", "--aclfile", str(users))
+    server = Server(
+        require("redis-server"), tmp_path, "--appendonly", "yes", "--aclfile", str(users), "--maxmemory", "1gb"
+    )
     server.username = "admin"
     server.password = "secret"
     with server, closing(open_queue(f"redis://admin:secret@{server.host}:{server.port}")) as queue:

@@ -20,7 +20,8 @@ from shampoo_queue.cli import files, render, streams
 from shampoo_queue.cli.invocation import Command, Group, current
 from shampoo_queue.cli.output import emit, emit_list, is_interactive, progress
 from shampoo_queue.cli.shared_options import connect, warn_if_unused
-from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.client.environment import LOCAL_SCHEMES
+from shampoo_queue.contract.errors import InvalidArgument, advise_on_setting
 from shampoo_queue.operations.manage.retention import Retention, find_oversized_limits
 from shampoo_queue.operations.reports.probes import find_rejection
 from shampoo_queue.operations.reports.stats import measure_history, read_info
@@ -60,15 +61,21 @@ def doctor(repair: bool, dry_run: bool, history_only: bool, resume: str | None) 
     state = _scan(queue, admin.ScanState("doctor"), resume, repair=repair, show_fixes=dry_run)
     if repair and not state.found:
         queue.ops.expire()
-    _warn_of_oversized_limits(queue)
+    _warn_of_memory_limits(queue)
     if state.inconclusive:
         streams.log("some checks were inconclusive, because of pruning, a server restart or busy groups: run it again")
     summary = {name: getattr(state, name) for name in ("found", "repaired", "unrepairable", "inconclusive", "passes")}
     emit(summary, committed=repair, failed=bool(state.found))
 
 
-def _warn_of_oversized_limits(queue: Shampoo) -> None:
-    max_bytes = decode_int(queue.execute(read_info("memory")).get("maxmemory", ""))
+def _warn_of_memory_limits(queue: Shampoo) -> None:
+    reported = queue.execute(read_info("memory")).get("maxmemory", "")
+    if reported == "0" and not queue.url.startswith(LOCAL_SCHEMES):
+        streams.log(
+            "warning: Redis has no maxmemory, so finished jobs alone can take 800 MiB, and no alert watches memory: "
+            f"with a size that fits its machine or container, {advise_on_setting('maxmemory 1gb')}"
+        )
+    max_bytes = decode_int(reported)
     if not max_bytes:
         return
     names = find_oversized_limits(queue.ops.settings(), max_bytes)

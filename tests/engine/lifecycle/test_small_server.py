@@ -198,6 +198,17 @@ def test_doctor_warns_of_limits_that_do_not_fit(
         assert "do not fit" not in Cli(queue).run("doctor").err
 
 
+def test_doctor_warns_of_a_server_without_maxmemory(queue: Queue, tmp_path: Path) -> None:
+    assert "no maxmemory" not in Cli(queue).run("doctor").err
+    assert "no maxmemory" not in Cli(queue).run("doctor", "--url", f"embedded://{tmp_path}/embedded").err
+    queue.command("CONFIG", "SET", "maxmemory", 0)
+    result = Cli(queue).run("doctor")
+    assert result.status == 0
+    assert "no maxmemory" in result.err
+    queue.command("ACL", "SETUSER", "default", "-info")
+    assert "no maxmemory" not in Cli(queue).run("doctor").err
+
+
 @pytest.mark.parametrize("detail", ["frame\n" * 700, "<p>Bad gateway</p>" * 40], ids=["traceback", "response"])
 def test_details_are_not_stored_while_three_quarters_are_used(queue: Queue, detail: str) -> None:
     jobs = JobFactory(queue)
