@@ -62,6 +62,20 @@ def test_missed_ticks_collapse_and_survive_adding_again(clock: Clock, owner: Cli
     assert [fire(worker), fire(worker)] == [1, 0]
 
 
+def test_removing_a_schedule_repairs_it_after_the_clock_was_set_back(clock: Clock, owner: Client) -> None:
+    owner.add_schedule("s", **OLD)
+    fire(owner, OLD)
+    clock.advance(86_400)
+    assert fire(owner, OLD) == 2
+    clock.advance(-86_400)
+    for name in ("s", "code:k"):
+        assert owner.remove_schedule(name, project="p")
+    owner.add_schedule("s", **OLD)
+    fire(owner, OLD)
+    clock.advance(60)
+    assert fire(owner, OLD) == 2
+
+
 def test_stale_early_or_foreign_call_changes_nothing(queue: Queue, clock: Clock, worker: Client) -> None:
     version, tick = queue.command("HGET", queue.key("schedule", "p", "s"), "version").decode(), clock.now + 60_000
     assert fire_raw(worker, version, tick, tick + 60_000) == b"unchanged"

@@ -10,9 +10,11 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+import yaml  # type: ignore[import-untyped]
 
 from shampoo_queue.operations.calls.remote import OPERATIONS
 from tests.project.deploy.helpers import DEPLOY, read_yaml, run, spawn
+from tests.project.docs.pages import find_blocks
 from tests.server.helpers import issue_token, scrape
 from tests.support.http_server import RunningServer
 from tests.support.programs import require
@@ -105,6 +107,26 @@ def test_every_alert_has_passing_firing_and_silent_cases() -> None:
     (suite,) = read_yaml("prometheus/shampoo.rules.test.yml")
     cases = {(case["alertname"], "exp_alerts" in case) for test in suite["tests"] for case in test["alert_rule_test"]}
     assert cases == {(alert["alert"], fires) for alert in ALERTS for fires in (True, False)}
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("hourly_totals", "fires"),
+    [("1x27 2x72", False), ("1x9 2x90", True), ("_x100", True)],
+    ids=["weekend", "stopped", "missing"],
+)
+def test_guide_alerts_on_a_stopped_schedule(tmp_path: Path, hourly_totals: str, fires: bool) -> None:
+    (rules,) = find_blocks("docs/how-to/schedules.md", "yaml")
+    (tmp_path / "rules.yml").write_text(json.dumps({"groups": [{"name": "guide", "rules": yaml.safe_load(rules)}]}))
+    series = 'shampoo_job_outcomes_total{profile="default", kind="report", outcome="completed"}'
+    test = {
+        "interval": "1h",
+        "input_series": [{"series": series, "values": hourly_totals}],
+        "alert_rule_test": [{"eval_time": "100h", "alertname": "ReportNotCompleted", "exp_alerts": [{}] * fires}],
+    }
+    suite = {"rule_files": ["rules.yml"], "evaluation_interval": "1h", "tests": [test]}
+    (tmp_path / "test.yml").write_text(json.dumps(suite))
+    run(require("promtool"), "test", "rules", "test.yml", cwd=tmp_path)
 
 
 def write_config(directory: Path, source: str, token: str, port: int = 8080) -> Path:
