@@ -1,11 +1,15 @@
 -- Caches of pure functions. Parsing or formatting a number costs a third of a command, and calls repeat the same few.
 local MAX_ENTRIES = 256
+local MAX_KEY_BYTES = 1024 -- more than any valid name; no `maxmemory` bounds the memory of scripts
 local Memo = {}
 
 -- Returns a table in which `[key]` is `compute(key)`. It outlives the call, so `compute` must depend on the key alone.
 function Memo.new(compute)
   local size = 0
   local function fill(cache, key)
+    if type(key) == 'string' and #key > MAX_KEY_BYTES then
+      return compute(key)
+    end
     if size == MAX_ENTRIES then
       for cached in pairs(cache) do
         cache[cached] = nil

@@ -89,7 +89,7 @@ def next_tick(cron: str, timezone: str, after_ms: int) -> int:
     """Return the first tick after a time, in Unix milliseconds. Raises `InvalidArgument` if there is none."""
     try:
         zone = ZoneInfo(timezone)
-    except (KeyError, ValueError, OSError):
+    except (KeyError, ValueError, OSError, TypeError, ImportError):  # it imports the name's folders from `tzdata`
         raise InvalidArgument(f"unknown time zone {safe_name(timezone)}: use a name such as Europe/Berlin") from None
     try:
         return _find_tick(cron, zone, after_ms // 1000) * 1000

@@ -55,11 +55,14 @@ class ClaimSpec:
         return 0 in (self.free or ()) or (bool(self.pooled) and self.pool_free == 0)
 
     def check(self) -> None:
-        """Raise `InvalidArgument` if a name is invalid. The script checks the numbers."""
+        """Raise `InvalidArgument` if a name or the length of a list is invalid. The script checks the numbers."""
         if self.kinds != (ANY_KIND,):
             check_kinds(self.kinds)
         if self.projects is not None:
             check_projects(self.projects)
+        for numbers in (self.lease_seconds, self.free, self.ahead):
+            if numbers is not None and len(numbers) != len(self.kinds):
+                raise InvalidArgument("invalid claim spec: lease_seconds, free and ahead need one number per kind")
 
     def encode(self, waiter: str | None = None, cursor: str = "") -> ScriptArgs:
         """Return the script arguments. With a `waiter`, a claim that leaves room registers it to be woken."""

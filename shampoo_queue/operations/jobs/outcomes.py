@@ -174,6 +174,8 @@ def _stop_options(meta: Meta) -> Fields:
         return {}
     if not (is_unicode(meta.project) and is_unicode(meta.group)):
         raise InvalidArgument("the claim's project and group must be text")
+    if len(meta.project) > limit("project") or len(meta.group) > limit("group"):
+        raise InvalidArgument("the claim's project or group is too long: pass the claim as it was returned")
     if not meta.project:
         return {"group": meta.group}
     return {"project": meta.project, "group": meta.group}

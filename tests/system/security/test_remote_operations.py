@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import inspect
 import json
+import re
 from collections.abc import Iterator
 from itertools import count, permutations
 from typing import Any
 
 import pytest
 
+from shampoo_queue.contract import BY_NAME, argument_schema
+from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.remote import OPERATIONS
+from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
+from shampoo_queue.operations.reports.stats import read_info
 from tests.contract.helpers import MISSING
 from tests.server.helpers import issue_token, revoke
 from tests.support.audit import TEMPORARY_FAMILIES
@@ -27,6 +33,19 @@ READS = {
     "schedule.list.v1",
 }
 HOSTILE_VALUES: list[Any] = [None, True, -1, 10**30, 1e300, "", "\ud800", "a\t\n\0 ;,", "x" * 5000, [[]], {"\ud800": 1}]
+
+# Arguments that may be too long without an error. docs/reference/http.md says what becomes of them.
+SHORTENED = re.compile(
+    r"""
+    (job_id | lane_id | quorum_id | after\[] | after_any\[])$       # matches no record
+    | ^lane_(list | set_state)\.(project | state)$                 # matches no project or state
+    | (reason | message | error\.type | error\.detail)$             # is truncated
+    | waiter$                                                       # is hashed
+    | (v1 | claim | claims\[] | reports\[]\[])\.<key>$              # is ignored
+    | ^(worker\.heartbeat | queue\.has_due_jobs).*\[]$              # names no kind or project
+    """,
+    re.VERBOSE,
+)
 
 _numbers = count(1)
 
@@ -59,15 +78,15 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
         "batch.claim.v1": {"count": 1, "kind": "k", "lease_seconds": 60},
         "job.claim.v1": {"demand": kinds, "waiter": "w"},
         "request.close.v1": {"undo_claim": True},
-        "job.create.v1": {"arguments": job, "options": options, "request_id": None},
+        "job.create.v1": {"arguments": job, "options": options, "request_id": None, "id_seed": ""},
         "batch.create.v1": {"new_jobs": [job | options]},
         "worker.exchange.v1": {"outcomes": [stopped, released], "demand": spec, "waiter": "w", "cursor": "1"},
         "job.finish.v1": {"item": completed},
         "batch.finish_and_claim.v1": {"outcomes": [deferred], "count": 1, "kind": "k", "lease_seconds": 60},
         "batch.finish.v1": {"outcomes": [released]},
         "schedule.fire.v1": {"declared": [schedule], "replace": True},
-        "job.get.v1": {"job_id": job_id},
-        "lane.get.v1": {"lane_id": lane_id},
+        "job.get.v1": {"job_id": job_id, "payload": False},
+        "lane.get.v1": {"lane_id": lane_id, "notes_after": 0},
         "queue.has_due_jobs.v1": {"kinds": ["k"], "projects": [project]},
         "grant.list.v1": {},
         "schedule.list.v1": {},
@@ -76,7 +95,13 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
         "batch.renew.v1": {"claims": [claim], "lease_seconds": 60},
         "batch.progress.v1": {"reports": [[claim, {"fraction": 0.5, "message": "m"}]]},
         "job.release.v1": {"item": released},
-        "worker.heartbeat.v1": {"worker_id": "w", "kinds": ["k"], "concurrency": 1, "running": 0},
+        "worker.heartbeat.v1": {
+            "worker_id": "w",
+            "kinds": ["k"],
+            "concurrency": 1,
+            "running": 0,
+            "projects": [project],
+        },
         "waiter.remove.v1": {"waiter": "other", "interrupt": True},
         "waiter.wait.v1": {"waiter": "w", "timeout": 0.01},
         "log.append.v1": {"claim": claim, "sequence": 1, "text": "x"},
@@ -101,6 +126,76 @@ def mutate(value: Any) -> Iterator[Any]:
     elif isinstance(value, list):
         for n, part in enumerate(value):
             yield from ([*value[:n], changed, *value[n + 1 :]] for changed in mutate(part))
+
+
+def oversize(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield copies of a document in which one string, list or key is too long, each with the path of that part."""
+    if value is None or isinstance(value, str):
+        yield path, (value or "") + "1" * 1_100_000
+    elif isinstance(value, list):
+        yield path, value * max(501, 50_000 // len(json.dumps(value)))  # within the limit on a body's structure
+        for n, part in enumerate(value):
+            yield from ((where, [*value[:n], long, *value[n + 1 :]]) for where, long in oversize(part, f"{path}[]"))
+    elif isinstance(value, dict):
+        yield f"{path}.<key>", value | {"x" * 200_000: 1}
+        for key, part in value.items():
+            yield from ((where, value | {key: long}) for where, long in oversize(part, f"{path}.{key}"))
+
+
+def list_oversized_bodies(name: str) -> Iterator[tuple[str, Any]]:
+    """Oversize each argument of an operation, or of a tool that ``tool.call.v1`` runs."""
+    if name in OPERATIONS:
+        arguments = build_requests()[name]
+        _caller, *parameters = inspect.signature(OPERATIONS[name].function).parameters
+        assert arguments.keys() == set(parameters)
+        yield from oversize({"arguments": arguments, "principal": "boss", "holder": "h", "trace": "a=b"})
+        return
+    tool = BY_NAME[name]
+    for argument, schema in argument_schema(tool).get("properties", {}).items():
+        sample = [MISSING] if schema.get("type") == "array" else ""
+        for path, long in oversize(sample, f".{argument}"):
+            yield path, {"arguments": {"name": name, "arguments": {**tool.example, argument: long}}}
+
+
+@pytest.mark.parametrize("name", [*OPERATIONS, *BY_NAME])
+def test_oversized_argument_never_reaches_redis(server: RunningServer, queue: Queue, name: str) -> None:
+    def count_received_bytes() -> int:
+        return int(queue.shampoo.execute(read_info("stats"))["total_net_input_bytes"])
+
+    token = issue_token(queue, "boss", conductor=True)
+    operation = name if name in OPERATIONS else "tool.call.v1"
+    problems = []
+    for path, body in list_oversized_bodies(name):
+        before = count_received_bytes()
+        response = post(server, token, operation, **body)
+        if count_received_bytes() - before > 12_000:
+            problems.append(f"{path} reached Redis")
+        if response.status >= 500 or b'"internal"' in response.body:
+            problems.append(f"{path} got no clear answer")
+        is_rejected = re.search(rb'"(invalid_\w+|unauthenticated|unknown_tool)"', response.body)
+        if not is_rejected and not SHORTENED.search(name + path):
+            problems.append(f"{path} was accepted")
+    assert not problems, "\n".join(problems)
+
+
+def test_scripts_do_not_cache_long_text(queue: Queue) -> None:
+    def read_lua_bytes() -> int:
+        return int(queue.shampoo.execute(read_info("memory"))["used_memory_vm_total"])
+
+    caller = queue.principal("w", "p").caller
+    before = read_lua_bytes()
+    for number in range(1, 200):
+        arguments = ClaimSpec.for_kind(1, "k", 30).encode(cursor=str(number) + "0" * 300_000)
+        with pytest.raises(InvalidArgument):
+            queue.shampoo.execute(caller.run_script("finish_and_claim", *arguments))
+    assert read_lua_bytes() - before < 25_000_000
+
+
+@pytest.mark.parametrize("timezone", ["__init__/x", "Europe/__init__/x", "__init__.py", "Europe", "a/" * 60 + "a"])
+def test_odd_time_zone_is_unknown(server: RunningServer, queue: Queue, timezone: str) -> None:
+    request = build_requests()["schedule.set.v1"]
+    request["arguments"]["timezone"] = timezone
+    assert b"unknown time zone" in post(server, issue_token(queue, "boss"), "schedule.set.v1", request).body
 
 
 def test_every_operation_checks_the_token_and_its_scope(server: RunningServer, queue: Queue) -> None:
