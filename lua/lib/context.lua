@@ -39,6 +39,8 @@
 -- idle_workers.lua
 --   has_idle_workers      false if it is certain that there are none
 --   wake_budget           how many more idle workers this call may wake, or pass over
+-- subscriptions.lua
+--   searched_bytes        how much this call has read in search of idle workers
 -- timer_wakeups.lua
 --   check_timer_wakeups   any module sets it after a change to the timers or to the idle workers; index.lua then makes
 --                         sure that someone polls for the next timer

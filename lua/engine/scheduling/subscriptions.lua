@@ -20,13 +20,26 @@ local Expiring = require('lib.expiring')
 local call = redis.call
 local concat = table.concat
 local sha1 = redis.sha1hex
+local TEXT = Codec.TEXT
 local TTL_MS = 30000
 local REFRESH_MS = 10000
-local MAX_LISTS = 1000
+local LISTS_PER_PAGE = 16
+-- What one call may read in search of idle workers. One that it misses finds the job at its next poll.
+-- This is enough to try each of 50 kinds on 200 workers, even if the kinds have the longest names.
+local SEARCH_BYTES = 64 * 2 ^ 20
+local BYTES_PER_ENTRY = 500 -- what an entry or a command costs besides its text
 local IDS_PER_COMMAND = 1000
 local ANY_PROJECT = { '*' }
 local HAS_SUSPECT = '\n' -- no kind contains this character
 local Subscriptions = {}
+
+local function charge(ctx, bytes)
+  ctx.searched_bytes = (ctx.searched_bytes or 0) + bytes
+end
+
+local function may_search(ctx)
+  return (ctx.searched_bytes or 0) < SEARCH_BYTES
+end
 
 local function is_fresh(ctx, key)
   local age = ctx.now - (tonumber(call('GET', key)) or -math.huge)
@@ -41,7 +54,7 @@ function Subscriptions.renew(ctx, spec)
   if is_fresh(ctx, key) then
     return id
   end
-  call('SET', key, ctx.now_text, 'PX', Codec.TEXT[TTL_MS])
+  call('SET', key, ctx.now_text, 'PX', TEXT[TTL_MS])
   for _, kind in ipairs(spec.kinds) do
     Expiring.add(ctx, ctx.prefix .. 'kind_subscribers:' .. kind, id, ctx.now + TTL_MS, TTL_MS)
   end
@@ -77,6 +90,7 @@ end
 local function add_matches(ctx, ids, kind, project_key)
   local kind_key = ctx.prefix .. 'kind_subscribers:' .. kind
   local entries = call('ZINTER', '2', kind_key, project_key, 'AGGREGATE', 'MIN', 'WITHSCORES')
+  charge(ctx, #entries * BYTES_PER_ENTRY)
   for n = #entries, 2, -2 do -- the newest first
     if tonumber(entries[n]) > ctx.now then
       ids[#ids + 1] = entries[n - 1]
@@ -117,23 +131,55 @@ function Subscriptions.has_live_worker(ctx, queue)
   return false
 end
 
+-- Returns a page of the names of a subscription's lists, the newest first.
+local function read_lists(ctx, id, offset)
+  local key = ctx.prefix .. 'idle:' .. id
+  local page = call('ZRANGE', key, '+inf', ctx.now_text, 'BYSCORE', 'REV', 'LIMIT', TEXT[offset], TEXT[LISTS_PER_PAGE])
+  charge(ctx, BYTES_PER_ENTRY)
+  for _, full_kinds in ipairs(page) do
+    charge(ctx, BYTES_PER_ENTRY + #full_kinds)
+  end
+  return page
+end
+
 -- Returns an iterator over the keys of the lists whose idle workers have a free slot for a queue's jobs.
 -- With `is_suspect`, it leaves out the idle workers that already run a suspect.
 function Subscriptions.idle_lists(ctx, queue, is_suspect)
-  local ids = find(ctx, queue)
+  local ids = may_search(ctx) and find(ctx, queue) or {}
   local needle = '\t' .. queue.kind .. '\t'
   local position = 0
-  local lists = {}
+  local page = {}
+  local is_last_page = true
+  -- The caller may empty a list that it gets, which moves the later ones up. So a page starts after those that were
+  -- skipped, and may repeat one that was returned.
+  local skipped, returned
+
+  local function turn_page()
+    if is_last_page then
+      position = position + 1
+      skipped = 0
+      returned = {}
+    end
+    if not (ids[position] and may_search(ctx)) then
+      return false
+    end
+    page = read_lists(ctx, ids[position], skipped)
+    is_last_page = #page < LISTS_PER_PAGE
+    return true
+  end
+
+  local function has_slot(full_kinds)
+    return not (full_kinds:find(needle, 1, true) or is_suspect and full_kinds:find(HAS_SUSPECT))
+  end
+
   return function()
-    while lists[1] or ids[position + 1] do
-      local full_kinds = table.remove(lists)
-      if not full_kinds then
-        position = position + 1
-        local key = ctx.prefix .. 'idle:' .. ids[position]
-        lists = call('ZRANGE', key, ctx.now_text, '+inf', 'BYSCORE', 'LIMIT', '0', Codec.TEXT[MAX_LISTS])
-      elseif not (full_kinds:find(needle, 1, true) or is_suspect and full_kinds:find(HAS_SUSPECT)) then
+    while page[1] or turn_page() do
+      local full_kinds = table.remove(page, 1)
+      if full_kinds and not returned[full_kinds] and has_slot(full_kinds) then
+        returned[full_kinds] = true
         return Subscriptions.list_key(ctx, ids[position], full_kinds)
       end
+      skipped = skipped + 1
     end
   end
 end
@@ -150,7 +196,8 @@ function Subscriptions.merge(ctx, kind, projects)
   for n, project in ipairs(projects) do
     keys[n + 1] = ctx.prefix .. 'project_subscribers:' .. project
   end
-  local candidates = call('ZUNION', #keys, unpack(keys))
+  local candidates = may_search(ctx) and call('ZUNION', #keys, unpack(keys)) or {}
+  charge(ctx, #candidates * BYTES_PER_ENTRY)
   local ids = {}
   for first = 1, #candidates, IDS_PER_COMMAND do
     local last = math.min(#candidates, first + IDS_PER_COMMAND - 1)
