@@ -25,7 +25,7 @@ from shampoo_queue.contract.errors import InvalidArgument, ToolError, UnknownToo
 from shampoo_queue.contract.results import JobEnqueueResult, JobStateResult, QuorumResult
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations import lanes
-from shampoo_queue.operations.calls.arguments import ScriptArgs, encode_value, new_id
+from shampoo_queue.operations.calls.arguments import ScriptArgs, cut_detail, encode_value, new_id
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import CALL_TOOL, AnyOperation, remote
 from shampoo_queue.operations.calls.request_ids import check_request_id
@@ -36,6 +36,7 @@ from shampoo_queue.operations.reports import explain, stats
 from shampoo_queue.storage.steps import Operation
 
 _AS_PRINCIPAL = ""  # The first argument of a script that operators can run too.
+_MAX_DETAIL_BYTES = 65_536  # of a traceback whose frames `job_finish` chooses from
 # The arguments of `job_finish` that an outcome would silently ignore.
 _UNUSED = {"completed": ("error", "reason", "delay_seconds"), "failed": ("delay_seconds",), "released": ("result_ref",)}
 
@@ -64,6 +65,7 @@ class _Finish(outcomes.FinishScript):
             fields["result_json"] = encode_value("result", fields.pop("result"))
         error = fields.get("error")
         if error:
+            fields["error"] = cut_detail(error, _MAX_DETAIL_BYTES)
             fields.setdefault("reason", f"{error.type}: {error.message}")
         claim = {name: fields.pop(name) for name in ("job_id", "fence") if name in fields}
         item = outcomes.JobOutcome(JobClaimResult(claimed=True, job_id=claim["job_id"]), **fields)

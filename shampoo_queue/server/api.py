@@ -33,10 +33,11 @@ from shampoo_queue.contract.errors import BadRequest, CallError, InvalidArgument
 from shampoo_queue.contract.replies import encode_reply
 from shampoo_queue.contract.strict_json import parse_object
 from shampoo_queue.contract.tokens import SCOPES
+from shampoo_queue.operations.calls.arguments import cut_detail
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import CALL_TOOL, IDENTIFY, MAX_WAIT_SECONDS, OPERATIONS
 from shampoo_queue.operations.calls.request_ids import ForwardedRequestIds, call_digest
-from shampoo_queue.operations.jobs.outcomes import RELEASE
+from shampoo_queue.operations.jobs.outcomes import RELEASE, JobOutcome
 from shampoo_queue.server import openapi
 from shampoo_queue.server.auth import RequestContext, Verifier
 from shampoo_queue.server.http import ERROR_HEADERS, JsonResponse, read_json_body
@@ -261,7 +262,16 @@ def _parse_operation(name: str, body: bytes, client_version: str) -> tuple[_Enve
         raise InvalidArgument(f"{location}: {problem['msg']}") from None
     if getattr(parsed, "count", 0) > limit("batch_jobs"):
         raise InvalidArgument(f"count may be at most {limit('batch_jobs')} per request")
-    return envelope, {key: arguments[key] for key in envelope.arguments}
+    return envelope, {key: _cut_details(arguments[key]) for key in envelope.arguments}
+
+
+def _cut_details(argument: Any) -> Any:
+    """Our clients shorten their tracebacks themselves, so the server spends no time on choosing frames."""
+    if isinstance(argument, list):
+        return [_cut_details(item) for item in argument]
+    if isinstance(argument, JobOutcome) and argument.error:
+        return argument._replace(error=cut_detail(argument.error, limit("error_detail")))
+    return argument
 
 
 def _compare_versions(client_version: str) -> str:

@@ -7,6 +7,7 @@ import math
 import os
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, TypeGuard
 
 import orjson
@@ -174,6 +175,11 @@ def encode_error(error: object, *, deferred: bool = False) -> str:
     if deferred:
         return orjson.dumps(texts | valid | {"deferred": True}).decode()
     return orjson.dumps(texts | valid).decode()
+
+
+def cut_detail(error: AttemptError, max_bytes: int) -> AttemptError:
+    """Keep both ends of an untrusted detail. `encode_error` weighs each frame, which takes seconds for megabytes."""
+    return replace(error, detail=cut_middle(_to_text(error.detail), max_bytes))
 
 
 def _to_text(value: object) -> str:

@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator
 from itertools import count, permutations
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -16,6 +17,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.remote import OPERATIONS
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.reports.stats import read_info
+from shampoo_queue.util.shortening import shorten_traceback
 from tests.contract.helpers import MISSING
 from tests.server.helpers import issue_token, revoke
 from tests.support.audit import TEMPORARY_FAMILIES
@@ -196,6 +198,23 @@ def test_odd_time_zone_is_unknown(server: RunningServer, queue: Queue, timezone:
     request = build_requests()["schedule.set.v1"]
     request["arguments"]["timezone"] = timezone
     assert b"unknown time zone" in post(server, issue_token(queue, "boss"), "schedule.set.v1", request).body
+
+
+@pytest.mark.parametrize("operation", ["job.release.v1", "batch.finish.v1", "worker.exchange.v1", "tool.call.v1"])
+def test_huge_traceback_is_cut_before_its_frames_are_read(server: RunningServer, queue: Queue, operation: str) -> None:
+    token = issue_token(queue, "boss", conductor=True)
+    client = queue.shampoo.client("boss")
+    client.job_create(kind="own", project="p")
+    claim = client.job_claim()
+    requests = build_requests(claim.job_id, claim.fence)
+    error = requests["job.release.v1"]["item"]["error"]  # all the requests share it
+    error["detail"] = '  File "shop.py", line 1, in f\n' * 30_000 + "ValueError: last"
+    finish = {"job_id": claim.job_id, "outcome": "failed", "error": error}
+    requests["tool.call.v1"] = {"name": "job_finish", "arguments": finish}
+    with patch("shampoo_queue.operations.calls.arguments.shorten_traceback", wraps=shorten_traceback) as shorten:
+        assert post(server, token, operation, requests[operation]).status == 200
+    assert max(len(call.args[0]) for call in shorten.call_args_list) <= 65_536
+    assert client.job(claim.job_id).errors[0].detail.endswith("ValueError: last")
 
 
 def test_every_operation_checks_the_token_and_its_scope(server: RunningServer, queue: Queue) -> None:
