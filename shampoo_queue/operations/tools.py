@@ -34,6 +34,7 @@ from shampoo_queue.operations.jobs import creation, leases, logs, outcomes, wait
 from shampoo_queue.operations.queries import history, records
 from shampoo_queue.operations.reports import explain, stats
 from shampoo_queue.storage.steps import Operation
+from shampoo_queue.util.masking import mask_start
 
 _AS_PRINCIPAL = ""  # The first argument of a script that operators can run too.
 _MAX_DETAIL_BYTES = 65_536  # of a traceback whose frames `job_finish` chooses from
@@ -66,7 +67,7 @@ class _Finish(outcomes.FinishScript):
         error = fields.get("error")
         if error:
             fields["error"] = cut_detail(error, _MAX_DETAIL_BYTES)
-            fields.setdefault("reason", f"{error.type}: {error.message}")
+            fields.setdefault("reason", mask_start(f"{error.type}: {error.message}", limit("reason")))
         claim = {name: fields.pop(name) for name in ("job_id", "fence") if name in fields}
         item = outcomes.JobOutcome(JobClaimResult(claimed=True, job_id=claim["job_id"]), **fields)
         options = outcomes.outcome_options(item)

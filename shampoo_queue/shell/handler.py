@@ -29,6 +29,7 @@ from shampoo_queue.operations.plans import parse_branch
 from shampoo_queue.shell.checkouts import CHECK_LABEL, CODE_LABEL, Checkouts, Clone
 from shampoo_queue.shell.inspection import SHELL, check_command, resolve_program
 from shampoo_queue.shell.pipes import Run, supervise
+from shampoo_queue.util.masking import mask_credentials
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Fail, Job, Release, Result
 from shampoo_queue.worker.pools.processes import describe_exit
@@ -127,7 +128,7 @@ def _defer_at_usage_limit(run: Run, pattern: str) -> None:
     for line in lines[-USAGE_LIMIT_LINES:]:
         if re.search(pattern, line):
             cause = AttemptError("UsageLimit", line.strip())
-            raise Defer(cause.message, delay_seconds=TEMPFAIL_SECONDS, error=cause)
+            raise Defer(mask_credentials(cause.message), delay_seconds=TEMPFAIL_SECONDS, error=cause)
 
 
 def _raise_unless_succeeded(run: Run, job: Job) -> None:
@@ -139,8 +140,9 @@ def _raise_unless_succeeded(run: Run, job: Job) -> None:
         raise Release(cause.message, delay_seconds=retry_seconds, error=cause)
     if run.status == 0:
         return
-    reason = ": ".join([f"the command {describe_exit(run.status)}", *run.output.stderr.rstrip().splitlines()[-1:]])
-    cause = AttemptError("CommandFailed", reason, detail, run.status)
+    message = ": ".join([f"the command {describe_exit(run.status)}", *run.output.stderr.rstrip().splitlines()[-1:]])
+    cause = AttemptError("CommandFailed", message, detail, run.status)
+    reason = mask_credentials(message)
     if run.status == os.EX_DATAERR:
         raise Fail(reason, error=cause)
     if run.status == os.EX_TEMPFAIL:

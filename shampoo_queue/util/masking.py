@@ -80,6 +80,11 @@ def mask_credentials(text: str, *, truncated: bool = False, is_public: Callable[
     return text
 
 
+def mask_start(text: str, max_length: int) -> str:
+    """Return the start of a text with its credentials masked, including one that the cut has split."""
+    return mask_credentials(text[:max_length], truncated=len(text) > max_length)[:max_length]
+
+
 def _mask_userinfo(text: str, *, truncated: bool) -> str:
     """Mask the credentials at the start of the text between one ``://`` and the next."""
     authority = _prefix(_AUTHORITY, text)

@@ -12,6 +12,7 @@ from shampoo_queue.contract import AttemptError, JobClaimResult, limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.arguments import encode_json
 from shampoo_queue.operations.jobs.outcomes import COMPLETE, RESULT_NOT_STORED, JobOutcome, check_result
+from shampoo_queue.util.masking import mask_start
 from shampoo_queue.worker.handlers import RETRY_ALL, Handler, RetryFilter, backoff_seconds
 from shampoo_queue.worker.job import Decision, DeferInPlace, Fail, Release, Result
 
@@ -86,6 +87,9 @@ class HandlerResult(NamedTuple):
         if isinstance(error, Decision):
             cause = error.error
             reason = _safe_str(error.reason)
+            is_explicit = error._is_explicit  # noqa: SLF001
+            if not is_explicit or not isinstance(error.reason, str):  # as in `Fail(exception)`
+                reason = _derive_reason(error.reason)
             origin = error.__cause__  # as in `raise Fail(...) from error`
             handled = _find_handled_error(error)
             if handled is not None:
@@ -109,7 +113,7 @@ class HandlerResult(NamedTuple):
                 group_delay_seconds=error.group_delay_seconds,
                 cause=cause,
                 keep_place=isinstance(error, DeferInPlace),
-                is_explicit=error._is_explicit,  # noqa: SLF001
+                is_explicit=is_explicit,
             )
         cause = _describe(error)
         return cls(
@@ -197,7 +201,12 @@ def _summarize(cause: AttemptError) -> str:
     reason = cause.type
     if cause.message:
         reason += f": {cause.message}"
-    return _safe_str(reason)
+    return _derive_reason(reason)
+
+
+def _derive_reason(message: object) -> str:
+    """A reason goes into the history, which outlives the job, and HTTP libraries quote whole URLs in their errors."""
+    return mask_start(_safe_str(message, limit("error_message")), limit("reason"))
 
 
 def _safe_str(value: object, max_length: int = limit("reason")) -> str:

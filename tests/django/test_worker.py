@@ -110,6 +110,11 @@ def test_retry_waits_for_the_backoff(site: Site, clock: Clock) -> None:
     assert (result.status, result.attempts) == ("SUCCESSFUL", 2)
 
 
+def test_reason_is_masked(site: Site) -> None:
+    result = site.run(site.tasks.fail, "secret")
+    assert site.client.job(result.id).reason == "OSError: password=***"
+
+
 def test_defer_uses_no_attempt(site: Site) -> None:
     result = site.run(site.tasks.postpone)
     assert (result.status, result.attempts, result.errors) == ("READY", 0, [])

@@ -169,6 +169,12 @@ def test_exit_status_65_fails_and_75_defers(harness: Harness) -> None:
     assert (harness.delay_seconds(deferred), harness.log(deferred)) == (300, "why\n")
 
 
+def test_reason_from_stderr_is_masked(harness: Harness) -> None:
+    job_id = enqueue(harness, "sys.exit('password=s3cret')")
+    burst(harness)
+    assert harness.last_reason(job_id).endswith("password=***")
+
+
 def test_time_limit_and_attempts_apply(harness: Harness) -> None:
     job_id = enqueue(harness, "os.closerange(0, 3); time.sleep(300)")
     burst(harness, "--time-limit", "0.2", "--attempts", "1")

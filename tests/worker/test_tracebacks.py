@@ -196,3 +196,35 @@ def test_exception_can_stand_in_for_an_attempt_error(harness: Harness, caplog: p
     harness.burst(worker)
     assert harness.job(job_id).last_error == "ConnectionError: refused"
     assert "in handle\n" in caplog.text
+
+
+@pytest.mark.parametrize("form", ["raised", "bare Fail", "as the reason"])
+@pytest.mark.parametrize(
+    "message",
+    ["503 from https://shop.example/?api_key=s3cret", "x" * 484 + " https://s3cret-and-more-of-it-here@host"],
+    ids=["query", "cut off"],
+)
+def test_reason_from_an_exception_is_masked(harness: Harness, form: str, message: str) -> None:
+    worker = Worker()
+
+    @worker.handles("k", attempts=1)
+    def handle(job: Job) -> None:
+        error = OSError(message)
+        if form == "bare Fail":
+            raise Fail from error
+        if form == "as the reason":
+            raise Fail(error)  # type: ignore[arg-type]
+        raise error
+
+    job_id = harness.create()
+    harness.burst(worker)
+    assert "***" in harness.last_reason(job_id)
+    assert "s3cret" not in harness.last_reason(job_id)
+
+
+def test_reason_from_the_error_of_job_finish_is_masked(harness: Harness) -> None:
+    job_id = harness.create()
+    harness.client.job_claim()
+    error = {"type": "Error", "message": "password=s3cret"}
+    harness.client.call("job_finish", {"job_id": job_id, "outcome": "failed", "error": error})
+    assert harness.last_reason(job_id) == "Error: password=***"

@@ -40,6 +40,8 @@ def fail(how: str) -> Any:
 
     if how == "exit":
         sys.exit("gone")
+    if how == "secret":
+        raise OSError("password=s3cret")
     returned = {"object": object(), "nan": float("nan"), "huge": "x" * 2**21}
     if how in returned:
         return returned[how]
