@@ -70,12 +70,12 @@ class DefaultPrincipal:
         try:
             result = yield from operation
         except (Unauthenticated, Denied) as error:
-            self._suggest_init(error, projects[0] if projects else None)
+            self._suggest_init(error, projects[0] if projects else None, creates=bool(projects))
             raise
         if isinstance(result, list):
             for item, project in zip_longest(result, projects):
                 if isinstance(item, (Unauthenticated, Denied)):
-                    self._suggest_init(item, project)
+                    self._suggest_init(item, project, creates=bool(projects))
         return result
 
     def set_up(self) -> Operation[None]:
@@ -191,14 +191,17 @@ class DefaultPrincipal:
             command += ["--url", self.transport.url]
         return shlex.join([*command, "--profile", self.transport.profile, *arguments])
 
-    def _suggest_init(self, error: Unauthenticated | Denied, project: object) -> None:
+    def _suggest_init(self, error: Unauthenticated | Denied, project: object, *, creates: bool) -> None:
+        """Advise the least that the call needs. Producers and workers share `default`, so that gets both roles."""
+        needs_conductor = creates or isinstance(error, Denied) or error._needs_conductor  # noqa: SLF001
+        role = ["--worker-only"] if self.is_named and not needs_conductor else []
         if not isinstance(project, str):
             # Only the server knows the project of a job or lane, and an operation that creates has added its own hint.
             if isinstance(error, Denied) or "shampoo init" in error.message:
                 return
             project = self.project
         problem = "lacks the role or grant" if isinstance(error, Denied) else "is unknown or disabled"
-        command = self.format_command(["init"], ["--as", self.name, "--project", project])
+        command = self.format_command(["init"], ["--as", self.name, "--project", project, *role])
         hint = f"principal {safe_name(self.name)} {problem} on {self.transport.url}; to set it up, run: {command}"
         error.message = f"{error.base_message}: {hint}"
         error.args = (error.message,)

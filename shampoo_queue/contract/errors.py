@@ -92,6 +92,8 @@ class ToolError(CallError):
 class Unauthenticated(ToolError, code="unauthenticated", message="unauthenticated", http=401):
     """The principal is unknown or disabled, or the token is invalid."""
 
+    _needs_conductor = False  # whether the rejected call would, for the advice on how to set the principal up
+
 
 class Denied(ToolError, code="denied", message="outside client scope", http=403):
     """The caller lacks the role or the explicit grant."""

@@ -89,6 +89,9 @@ class _SetState(_Change[LaneSetStateResult]):
 class _Review(_Change[LaneReviewResult]):
     field = "review_state"
 
+    def needs_conductor(self, arguments: Fields) -> bool:
+        return arguments["decision"] in ("approve", "request-changes")
+
     def encode(self, arguments: Fields) -> ScriptArgs:
         review = (encode_id(arguments["lane_id"]), arguments["decision"])
         if "comment" in arguments:

@@ -138,6 +138,38 @@ def test_profile_with_a_principal_needs_the_init_command_that_the_error_names(qu
         assert str(client.create_many([{"kind": "k"}, {"kind": "k", "project": "b"}])[1]).endswith("--project b")
 
 
+@pytest.mark.parametrize(
+    ("method", "arguments", "role"),
+    [
+        ("job_claim", {}, "worker"),
+        ("claim_many", {"count": 2}, "worker"),
+        ("lane_review", {"lane_id": "l", "decision": "submit"}, "worker"),
+        ("lane_review", {"lane_id": "l", "decision": "approve"}, "conductor"),
+        ("enqueue", {"kind": "k"}, "conductor"),
+        ("enqueue", {"kind": "k", "lane_id": "l"}, "conductor"),
+        ("cancel", {"job_id": "j"}, "conductor"),
+    ],
+)
+def test_advice_grants_the_least_role(queue: Queue, method: str, arguments: dict[str, object], role: str) -> None:
+    with queue.connect(principal="box") as shampoo, pytest.raises(Unauthenticated) as caught:
+        getattr(shampoo.client(), method)(**arguments)
+    command = shlex.split(str(caught.value).partition("run: shampoo ")[2])
+    assert Cli(queue).done(*command)["role"] == role
+    assert describe_principals(queue) == [("box", role == "conductor", ("default",))]
+
+
+@pytest.mark.parametrize("cause", ["disabled", "too many grants"])
+def test_init_that_fails_changes_nothing(queue: Queue, cause: str) -> None:
+    if cause == "disabled":
+        queue.principal("box", "shop")
+        queue.shampoo.registry.disable_principal("box")
+    else:
+        queue.principal("box", *map(str, range(1_000)))
+    before = describe_principals(queue)
+    assert Cli(queue).run("init", "--as", "box").status != 0
+    assert describe_principals(queue) == before
+
+
 def test_command_line_names_init_for_a_second_project(queue: Queue) -> None:
     create = ("call", "job_enqueue", "--url", f"unix://{queue.connection_options['path']}", "--kind", "k")
     Cli(queue).done(*create, "--project", "shop")

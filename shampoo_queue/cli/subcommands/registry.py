@@ -45,7 +45,7 @@ def _emit_change(changed: bool, **identity: str) -> None:
 
 @click.command(cls=Command, params=caller_options()[:1])
 @click.option("--project", metavar="NAME", help="Project to grant. Default: SHAMPOO_PROJECT, or else 'default'.")
-@click.option("--worker-only", is_flag=True, help="Do not add the right to create and cancel jobs.")
+@click.option("--worker-only", is_flag=True, help="Do not add the conductor role, which creates jobs and merges lanes.")
 @click.option("--issue-token", is_flag=True, help="Print a new token for the principal, as 'token issue' does.")
 def init(project: str | None, worker_only: bool, issue_token: bool) -> None:
     """Set up a principal that can create and run a project's jobs.
@@ -57,15 +57,18 @@ def init(project: str | None, worker_only: bool, issue_token: bool) -> None:
     """
     current().project = project
     queue = connect()
+    existing = next((each for each in queue.registry.principals() if each.name == queue.principal), None)
+    if existing and not existing.live:
+        raise Unauthenticated("the principal is disabled; see 'shampoo principal enable --help'")
     changed = queue.registry.ensure_principal(queue.principal, conductor=not worker_only, grants=[queue.project])
-    try:
-        queue.client(queue.principal).grants()
-    except Unauthenticated:
-        raise Unauthenticated("the principal is disabled; see 'shampoo principal enable --help'") from None
+    is_conductor = not worker_only or (existing and existing.conductor)
+    role = "conductor" if is_conductor else "worker"
     if issue_token:
-        _print_token(queue, queue.registry.issue_token(queue.principal))
+        _print_token(queue, queue.registry.issue_token(queue.principal), role=role)
         return
-    _emit_change(changed, url=queue.url, profile=queue.profile, principal=queue.principal, project=queue.project)
+    _emit_change(
+        changed, url=queue.url, profile=queue.profile, principal=queue.principal, project=queue.project, role=role
+    )
 
 
 @click.group(cls=Group)
@@ -187,9 +190,9 @@ _add_change(token, "revoke TOKEN_ID", Registry.revoke_token, "Revoke a token imm
 _add_list(token, Registry.tokens, "List issued tokens, without their secrets.")
 
 
-def _print_token(queue: Shampoo, issued: IssuedToken, error_suffix: str = "") -> None:
+def _print_token(queue: Shampoo, issued: IssuedToken, error_suffix: str = "", **more_details: str) -> None:
     """Print a new token. If stdout fails, revoke it: the usual fallback would leak the secret to stderr."""
-    details = asdict(issued)
+    details = asdict(issued) | more_details
     try:
         if current().json:
             streams.write_json(details)

@@ -14,6 +14,7 @@ from shampoo_queue.contract.errors import (
     NotDurable,
     ShampooError,
     ToolError,
+    Unauthenticated,
     Unavailable,
 )
 from shampoo_queue.operations.calls.arguments import ScriptArgs, check_fence, check_holder
@@ -49,6 +50,10 @@ class ToolScript(Generic[R]):
     def identify(self, arguments: Fields) -> Fields:
         """Return the arguments that a retry must repeat."""
         return arguments
+
+    def needs_conductor(self, arguments: Fields) -> bool:
+        """Return whether only a conductor may make this call."""
+        return self.tool.conductor_only
 
     def encode(self, arguments: Fields) -> ScriptArgs:
         """Return the script arguments that follow the `CallHeader`."""
@@ -128,6 +133,8 @@ class ToolScript(Generic[R]):
             raise
         except CallError as error:
             error.request_id = request_id if isinstance(request_id, str) else None
+            if isinstance(error, Unauthenticated):
+                error._needs_conductor = self.needs_conductor(fields)  # noqa: SLF001
             if isinstance(error, NotDurable):
                 error.result = self.build_result(fields, error.result, request_id)
             if isinstance(error, (Unavailable, Internal)):

@@ -110,9 +110,11 @@ class RegistryOperations(ProfileOperations):
         try:
             return (yield from self.add_principal(principal, conductor=conductor, grants=grants))
         except PrincipalExists:
-            changed = conductor and (yield from self.set_conductor(principal))
-        for project in grants:
+            changed = False
+        for project in grants:  # before the role, because a grant can be rejected
             changed |= yield from self.grant(principal, project)
+        if conductor:
+            changed |= yield from self.set_conductor(principal)
         return changed
 
     def grant(self, principal: str, project: str) -> Operation[bool]:

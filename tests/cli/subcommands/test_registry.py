@@ -107,7 +107,7 @@ def test_init_issues_a_new_token_each_time(cli: Cli) -> None:
     result = cli.run(*command)
     token = result.out.decode()
     assert re.fullmatch(TOKEN + "\n", token)
-    assert result.err == f"token_id: {token[4:16]}\nprincipal: box-1\nscope: tools\nexpires_at: never\n"
+    assert result.err == f"token_id: {token[4:16]}\nprincipal: box-1\nscope: tools\nexpires_at: never\nrole: worker\n"
     second = cli.done(*command, "--json")["token"]
     assert second != token.strip()
     assert is_valid(cli, token.strip()) and is_valid(cli, second)
