@@ -39,6 +39,17 @@ def _add_list(group: click.Group, method: Callable[[Registry], Sequence[Any]], s
         emit_list(f"{group.name}s", [asdict(entry) for entry in method(connect().registry)])
 
 
+def _warn_of_commas(*projects: str) -> None:
+    for project in projects:
+        if "," in project:
+            streams.log(f"warning: {project!r} is one project with a comma in its name; grant each project separately")
+
+
+def _grant(registry: Registry, principal: str, project: str) -> bool:
+    _warn_of_commas(project)
+    return registry.grant(principal, project)
+
+
 def _emit_change(changed: bool, **identity: str) -> None:
     emit({**identity, "changed": changed}, committed=True)
 
@@ -57,6 +68,7 @@ def init(project: str | None, worker_only: bool, issue_token: bool) -> None:
     """
     current().project = project
     queue = connect()
+    _warn_of_commas(queue.project)
     existing = next((each for each in queue.registry.principals() if each.name == queue.principal), None)
     if existing and not existing.live:
         raise Unauthenticated("the principal is disabled; see 'shampoo principal enable --help'")
@@ -85,6 +97,7 @@ def principal() -> None:
 @click.option("--grant", "grants", multiple=True, metavar="PROJECT", help="Grant access to a project. Repeatable.")
 def principal_add(principal: str, conductor: bool, grants: tuple[str, ...]) -> None:
     """Register a principal."""
+    _warn_of_commas(*grants)
     _emit_change(connect().registry.add_principal(principal, conductor=conductor, grants=grants), principal=principal)
 
 
@@ -96,7 +109,7 @@ def principal_conductor(principal: str, role: str) -> None:
     _emit_change(connect().registry.set_conductor(principal, role == "on"), principal=principal)
 
 
-_add_change(principal, "grant PRINCIPAL PROJECT", Registry.grant, "Grant access to a project.")
+_add_change(principal, "grant PRINCIPAL PROJECT", _grant, "Grant access to a project.")
 _add_change(principal, "revoke PRINCIPAL PROJECT", Registry.revoke, "Revoke access to a project.")
 _add_change(principal, "disable PRINCIPAL", Registry.disable_principal, "Reject all further calls from a principal.")
 _add_change(principal, "enable PRINCIPAL", Registry.enable_principal, "Re-enable a disabled principal.")

@@ -113,6 +113,13 @@ def test_init_issues_a_new_token_each_time(cli: Cli) -> None:
     assert is_valid(cli, token.strip()) and is_valid(cli, second)
 
 
+@pytest.mark.parametrize("command", ["principal add box --grant", "principal grant w", "init --project"])
+def test_grant_with_a_comma_warns(cli: Cli, command: str) -> None:
+    result = cli.run(*command.split(), "shop,blog")
+    assert result.status == 0
+    assert "'shop,blog' is one project" in result.err
+
+
 def test_issue_with_json(cli: Cli) -> None:
     result = cli.run("token", "issue", "w", "--json", "--scope", "ops:read", "--expires", "90d")
     assert result.err == ""
