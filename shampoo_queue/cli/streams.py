@@ -45,7 +45,8 @@ def reserve_descriptors() -> None:
     sys.stderr = sys.stderr or os.fdopen(2, "w", closefd=False)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(errors="backslashreplace")  # for click and job handlers, which print directly
+            # For click and job handlers, which print directly. Without a terminal, Python would hold back 8 KiB.
+            stream.reconfigure(errors="backslashreplace", line_buffering=True)
 
 
 def as_utf8(text: str) -> str:

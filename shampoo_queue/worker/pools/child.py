@@ -11,9 +11,11 @@ The protocol on the pipe to the parent:
 
 from __future__ import annotations
 
+import io
 import multiprocessing
 import os
 import signal
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
@@ -89,6 +91,8 @@ def run_child(pipe: Connection[Any, Any], handler_name: str, expires_at: c_doubl
     """Run jobs until the pipe closes. ``expires_at`` is the lease's end in shared memory, or infinity while idle."""
     # A separate session keeps Ctrl-C away from handlers, and lets one signal kill all of their subprocesses.
     os.setsid()
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)  # or a kill would lose what the job has printed
     install_signal_handlers(lambda _signum: None)
     threading.Thread(target=_watch_parent, args=(os.getppid(), expires_at), daemon=True).start()
     with ExitStack() as stack:

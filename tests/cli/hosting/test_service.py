@@ -287,3 +287,27 @@ def test_only_readiness_depends_on_redis(harness: Harness, monkeypatch: pytest.M
         assert get(port, "/readyz") == (503, "stopping\n")
         processes.append(Stats("working", responsive=False))
         assert get(port, "/livez")[0] == 503
+
+
+PRINTING_APP = """
+import os, signal
+from shampoo_queue import Worker
+worker = Worker()
+
+@worker.handles("thread", attempts=1)
+@worker.handles("process", attempts=1, runs_in="process")
+def report(job):
+    print("the report was sent")
+    os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("kind", ["thread", "process"])
+def test_printed_line_survives_a_kill(harness: Harness, tmp_path: Path, kind: str) -> None:
+    (tmp_path / "printing.py").write_text(PRINTING_APP)
+    harness.create(kind=kind)
+    command = [*PROGRAM, "work", "printing:worker", "--as", "w", "--burst"]
+    env = Cli(harness.queue).environment({"PYTHONUNBUFFERED": "", **harness.env})
+    result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, timeout=TIMEOUT, check=False)
+    assert result.stdout.startswith(b"the report was sent\n")
