@@ -99,7 +99,7 @@ class Pump:
         try:
             delivery = parse(job.payload)
         except BadPayload as problem:
-            raise Fail(f"payload: {problem}") from None
+            raise _refuse(f"payload: {problem}") from None
         host_group = f"host:{canonical_origin(delivery.origin).authority}"
         # The job's creator can choose any limit, so every claim is checked.
         if not job.group or not self._accept_limit(job, host_group):
@@ -107,7 +107,7 @@ class Pump:
         try:
             signature = self._signer.headers(job.project, job.job_id, delivery.body)
         except MissingSecret:
-            raise Fail("signing: no secret is configured for the project of this job") from None
+            raise _refuse("signing: no secret is configured for the project of this job") from None
         headers = [*signature, ("Shampoo-Fence", str(job.fence)), ("Shampoo-Attempt", str(job.attempts))]
         # Let the rest of the batch parse and sign first: a step costs less CPU when it runs for many jobs in a row.
         await asyncio.sleep(0)
@@ -154,6 +154,11 @@ class Pump:
         # Jitter only lengthens the delay, so Retry-After is always honored.
         delay *= uniform(1.0, 1.25)
         return Release(result.text, delay_seconds=delay, error=error, group_delay_seconds=group_delay)
+
+
+def _refuse(reason: str) -> Fail:
+    """Fail a job without a traceback, which would show only the pump's own code."""
+    return Fail(reason, error=AttemptError("Fail", reason))
 
 
 async def _is_within_grace(job: Job) -> bool:

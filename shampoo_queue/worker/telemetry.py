@@ -161,6 +161,16 @@ class HandlerTraceback(Exception):
     """Carries an already formatted traceback through ``exc_info``."""
 
 
+def _unwrap_traceback(record: logging.LogRecord) -> bool:
+    """Have formatters print the traceback without the name of its carrier, which would read like a crash of ours."""
+    if record.exc_info and isinstance(record.exc_info[1], HandlerTraceback):
+        record.exc_text = str(record.exc_info[1]).removeprefix("\n")
+    return True
+
+
+log.addFilter(_unwrap_traceback)
+
+
 def log_failure(claim: JobClaimResult, result: HandlerResult, level: int, profile: str = "", task: str = "") -> None:
     """Log a failure with its exception, or with a sanitized traceback if that is remote, huge or not encodable."""
     text = result.traceback_text

@@ -56,10 +56,13 @@ def test_each_attempt_sends_one_request_with_its_fence(
         ('{"uri": "http://169.254.169.254/"}', f"blocked: the address is not public (link-local); {ALLOW_ADVICE}"),
     ],
 )
-def test_undeliverable_job_fails_without_retries(queue: Queue, producer: Producer, payload: str, reason: str) -> None:
+def test_undeliverable_job_fails_without_retries(
+    queue: Queue, producer: Producer, caplog: pytest.LogCaptureFixture, payload: str, reason: str
+) -> None:
     with run_pump(queue):
         job = producer.wait(producer.create_raw(payload))
     assert (job.state, job.reason, job.attempts) == ("failed", reason, 1)
+    assert "Traceback" not in caplog.text
 
 
 def test_unreachable_host_uses_all_attempts(queue: Queue, producer: Producer) -> None:

@@ -133,6 +133,7 @@ def test_log_has_the_traceback_that_a_decision_stores(
     harness.burst(worker)
     for text in (harness.job(job_id).errors[-1].detail, caplog.text):
         assert "in handle\n" in text
+        assert "HandlerTraceback" not in text
         assert ("ConnectionError: refused" in text) == (form in ("while handling", "from error"))
 
 

@@ -39,7 +39,7 @@ class LogHandler(logging.Handler):
         try:
             traceback = ""
             if record.exc_info:
-                traceback = logging.Formatter().formatException(record.exc_info)
+                traceback = record.exc_text or logging.Formatter().formatException(record.exc_info)
             if self._as_json:
                 _write_json(record, traceback)
             else:

@@ -19,3 +19,9 @@ def test_long_line_is_shown_in_one_piece(capsys: pytest.CaptureFixture[str]) -> 
     text = f"a{' ' * 500_000}b"
     render.show(render.line(text), render.line("c", "bold"))
     assert capsys.readouterr().out == f"{text}\nc\n"
+
+
+def test_traceback_that_is_already_formatted_is_kept(capsys: pytest.CaptureFixture[str]) -> None:
+    record = logging.makeLogRecord({"msg": "failed", "exc_info": (OSError, OSError(), None), "exc_text": "Fail: no"})
+    LogHandler(as_json=False).handle(record)
+    assert capsys.readouterr().err.endswith("failed\n  Fail: no\n")
