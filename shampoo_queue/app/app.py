@@ -12,7 +12,16 @@ from typing import TYPE_CHECKING, Any, Protocol, TypedDict, Unpack, overload
 from uuid import UUID
 
 from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPolicy
-from shampoo_queue.app.functions import EnqueueOptions, JobFunction, JobHandle, LazyConnection, P, R, T
+from shampoo_queue.app.functions import (
+    EnqueueOptions,
+    JobFunction,
+    JobHandle,
+    LazyConnection,
+    P,
+    R,
+    T,
+    warn_of_bad_annotations,
+)
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import safe_name
@@ -233,6 +242,7 @@ class App:
     def run(self, *, kinds: Sequence[str] = (), **options: Unpack[RunSettings]) -> Stats:
         """Run a worker in this process, for some `kinds` or all. See `Worker.run` for options, such as `burst`."""
         self.connection.warns_of_missing_url = False
+        warn_of_bad_annotations(self.jobs, kinds)
         return self.worker.only(kinds).run(self.queue, **options)
 
     def testing(self) -> AbstractContextManager[InlineWorker]:

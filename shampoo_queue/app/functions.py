@@ -308,6 +308,20 @@ class JobFunction(Generic[P, T, R]):
         __getattr__ = explain_missing(_FUNCTION_HINTS)
 
 
+def warn_of_bad_annotations(jobs: Mapping[str, JobFunction[..., Any, Any]], kinds: Sequence[str]) -> None:
+    """Name the jobs of these kinds, or of all, that a starting worker could not run.
+
+    The decorator cannot tell an import under `TYPE_CHECKING` from a class that is defined further down.
+    """
+    for kind, job in jobs.items():
+        if kinds and kind not in kinds:
+            continue
+        try:
+            job._codec.check_annotations()  # noqa: SLF001
+        except Exception as error:  # an annotation is the application's code
+            log.warning("jobs of the kind %r will fail: %s", kind, error)
+
+
 def _build_handler(
     function: Callable[..., Any], codec: Codec, connection: LazyConnection, policy: UnknownArgumentPolicy
 ) -> Callable[[Job], Any]:

@@ -110,7 +110,11 @@ class Codec:
                 raise ConfigurationError(f"job {self._name}: write {name}: Annotated[..., Field(...)]")
         with suppress(NameError):  # an annotation may name a class further down in the module
             get_type_hints(function)
-            _ = self._formats
+            self.check_annotations()
+
+    def check_annotations(self) -> None:
+        """Raise what every job would, if an annotation cannot be resolved or has no JSON format."""
+        _ = self._formats
 
     @cached_property
     def _formats(self) -> _Formats:

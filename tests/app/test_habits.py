@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -15,6 +15,9 @@ from shampoo_queue.app.loading import load_worker
 from shampoo_queue.contract.errors import ConfigurationError, JobFailed
 from tests.support.cli import Cli
 from tests.support.queue import Queue
+
+if TYPE_CHECKING:
+    from decimal import Decimal
 
 
 def send(to: str) -> None: ...
@@ -105,3 +108,20 @@ def test_returned_decision_fails_the_job(app: App, decision: object, annotations
     app.run(burst=True)
     with pytest.raises(JobFailed, match=r"charge returned \w+: raise it instead"):
         handle.result(timeout=0)
+
+
+@pytest.mark.parametrize("starts_with", ["run", "command"])
+def test_worker_warns_of_an_import_for_type_checkers(
+    app: App, queue: Queue, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, starts_with: str
+) -> None:
+    @app.job
+    def total(amount: Decimal) -> None: ...
+
+    handle = app.jobs["send"].enqueue("ada")
+    if starts_with == "run":
+        app.run(burst=True)
+    else:
+        monkeypatch.setattr("shampoo_queue.cli.subcommands.work.load_worker", lambda _target: app)
+        Cli(queue).run("work", "shop:app", "--burst")
+    assert caplog.text.count("will fail: job total: name 'Decimal' is not defined") == 1
+    assert handle.info().status == "completed"

@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from shampoo_queue.app import App
+from shampoo_queue.app.functions import warn_of_bad_annotations
 from shampoo_queue.app.loading import load_worker
 from shampoo_queue.cli.hosting.runner import EPILOG, Runner, worker_options
 from shampoo_queue.cli.invocation import Command, ExitStatus, current
@@ -20,7 +21,7 @@ from shampoo_queue.shell.checkouts import Checkouts
 from shampoo_queue.shell.handler import Settings, build_worker
 from shampoo_queue.shell.inspection import check_command
 from shampoo_queue.worker import Stats, Worker
-from shampoo_queue.worker.telemetry import log
+from shampoo_queue.worker.telemetry import enable_loggers, log
 
 # At the default, the collector keeps scanning the requests in flight, which takes a tenth of the CPU time. A much
 # higher value would let the connections that are discarded during an outage pile up.
@@ -87,7 +88,7 @@ def work(
 
     def load() -> tuple[Worker, Callable[..., Stats]]:
         if command is None:
-            worker = _configure(load_worker(target or "")).only(kinds)
+            worker = _configure(load_worker(target or ""), kinds).only(kinds)
         else:
             worker = _build_exec_worker(command, kinds, checkouts, concurrency=concurrency or 1, **limits)
         return worker, partial(worker.run, concurrency=concurrency, on_stuck=_exit_stuck)
@@ -114,7 +115,7 @@ def _build_exec_worker(command: str, kinds: tuple[str, ...], checkouts: Checkout
     return build_worker(dict.fromkeys(kinds, settings), checkouts, **options)
 
 
-def _configure(target: App | Worker) -> Worker:
+def _configure(target: App | Worker, kinds: tuple[str, ...]) -> Worker:
     """Return the worker to run. An app's own settings become the defaults of the command's options."""
     if isinstance(target, Worker):
         return target
@@ -128,6 +129,8 @@ def _configure(target: App | Worker) -> Worker:
             raise ConfigurationError(f"--{name} differs from the {name} passed to App(): remove one of them")
     if len(invocation.profiles) > 1 and target.connection.settings["profile"]:
         raise ConfigurationError("to serve several profiles, remove the profile passed to App()")
+    enable_loggers()  # the application may have disabled them as it was imported
+    warn_of_bad_annotations(target.jobs, kinds)
     return target.worker
 
 
