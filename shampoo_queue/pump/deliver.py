@@ -24,7 +24,7 @@ from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.network import AddressFilter, BlockedAddress, Network, Resolver, canonical_origin
 from shampoo_queue.pump.payload import Delivery
 from shampoo_queue.pump.pool_limits import MAX_RESPONSE_BYTES, Exchange, GuardedConnector
-from shampoo_queue.util.masking import MASK
+from shampoo_queue.util.masking import MASK, mask_credentials
 from shampoo_queue.version import __version__
 
 TIMEOUT_SECONDS = 30.0
@@ -166,6 +166,8 @@ class Sender:
             return DeliveryResult("retry", _REASONS[aiohttp.ClientResponseError])
         if self._proxy and status == 407:
             return DeliveryResult("retry", "proxy: rejected with status 407")
+        if 300 <= status < 400 and "Location" in response.headers:
+            body = _describe_redirect(response.headers["Location"]) + body
         for secret in delivery.secrets + self._proxy_secrets:  # error pages may quote the request
             body = body.replace(secret, MASK.encode())
         text = f"http:{status}"
@@ -208,6 +210,13 @@ def parse_retry_after(value: str) -> float | None:
     except (ValueError, OverflowError, OSError):
         return None
     return min(max(seconds, 0.0), MAX_RETRY_AFTER_SECONDS)
+
+
+def _describe_redirect(location: str) -> bytes:
+    """Name a redirect's target without the parts that may be secret. It can be relative, or no valid URL at all."""
+    target = re.split("[?#;]", mask_credentials(location), maxsplit=1)[0]
+    target = re.sub("//[^/]*@", "//", target)
+    return f"redirect to {target} not followed\n".encode(errors="replace")
 
 
 async def _read_body(response: aiohttp.ClientResponse, deadline: float) -> bytes:

@@ -153,8 +153,23 @@ def test_large_bodies_are_neither_read_to_the_end_nor_decompressed(sink: Sink, m
 @pytest.mark.parametrize("code", [301, 302, 303, 307, 308])
 def test_no_redirect_is_followed(code: int, sink: Sink) -> None:
     uri = sink.on("/", status(code, [f"Location: {sink.uri('/secret')}"]))
-    assert send(uri) == DeliveryResult("failed", f"http:{code}", code)
+    assert send(uri) == DeliveryResult(
+        "failed", f"http:{code}", code, f"redirect to {sink.uri('/secret')} not followed\n"
+    )
     assert sink.connections == 1
+
+
+@pytest.mark.parametrize(
+    ("location", "target"),
+    [
+        ("https://ada:s3?cret@shop.example/hook?s3cret", "https://shop.example/hook"),
+        ("//s3cret@shop.example/hook#s3cret", "//shop.example/hook"),
+        ("/login;jsessionid=s3cret", "/login"),
+        ("http://[", "http://["),
+    ],
+)
+def test_target_of_a_redirect_has_no_secrets(sink: Sink, location: str, target: str) -> None:
+    assert send(sink.on("/", status(302, [f"Location: {location}"]))).body == f"redirect to {target} not followed\n"
 
 
 def test_uri_credentials_are_sent_but_removed_from_the_response(sink: Sink) -> None:
