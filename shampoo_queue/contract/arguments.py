@@ -69,7 +69,7 @@ class JobClaimArguments(Arguments):
 class JobCompleteArguments(JobArguments):
     omit_if_empty = ("result_ref",)
 
-    outcome: CompletionOutcome
+    outcome: CompletionOutcome = Field(description="how the job ended; either is final")
     result_ref: ResultRef | None = Field(None, description="opaque reference to the output, stored unchanged")
 
 
@@ -97,20 +97,20 @@ class LaneCreateArguments(Arguments):
 
 class LaneListArguments(Arguments):
     limit: ListLimit | None = Field(None, description="page size, clamped to 1..100; default 50")
-    project: ProjectFilter | None = Field(None, description="only this project; empty means untagged lanes")
-    quorum_id: Text | None = Field(None, description="only this quorum")
-    state: Text | None = Field(None, description="only this execution state")
+    project: ProjectFilter | None = Field(None, description="only this project; empty means untagged; omit to list all")
+    quorum_id: Text | None = Field(None, description="only this quorum; omit to list all")
+    state: Text | None = Field(None, description="only this execution state; omit to list all")
 
 
 class LaneMergeArguments(LaneArguments):
     omit_if_empty = ("result_commit",)
 
-    outcome: MergeOutcome
+    outcome: MergeOutcome = Field(description="how the merge ended; merged is final")
     result_commit: Commit | None = Field(None, description="the resulting commit; required for merged")
 
 
 class LaneReviewArguments(LaneArguments):
-    decision: ReviewDecision
+    decision: ReviewDecision = Field(description="submit asks for a review; the others are its verdict")
 
 
 class LaneSetStateArguments(LaneArguments):

@@ -218,3 +218,9 @@ def test_limits_match_the_contract() -> None:
         "batch_jobs": 100,
         "batch_bytes": 1_048_576,
     }.items()
+
+
+def test_every_argument_is_described() -> None:
+    for tool in contract.BY_NAME.values():
+        for name, schema in argument_schema(tool).get("properties", {}).items():
+            assert schema.get("description"), (tool.name, name)
