@@ -136,6 +136,7 @@ class Decision:
         job_id: The job that the task waits for, or that made it stuck.
         remedy: How to continue a task that is stuck or waits for a person.
         round: The number of the task's current round, from 1.
+        is_warning: Whether a person should see the detail although the task goes on.
     """
 
     step: str
@@ -144,8 +145,9 @@ class Decision:
     job_id: str | None = None
     remedy: str | None = None
     round: int = 1
+    is_warning: bool = False
 
     @property
     def is_passing(self) -> bool:
         """Whether it is not worth showing, because the decision after its writes says more."""
-        return bool(self.writes) and self.step not in ("problem", "merge") and not self.remedy
+        return bool(self.writes) and self.step not in ("problem", "merge") and not (self.remedy or self.is_warning)

@@ -16,6 +16,7 @@ from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, JobNotFound
 from shampoo_queue.contract.results import JobExplainResult, JobInfo, LaneEntry
 from shampoo_queue.contract.text import strip_colors
+from shampoo_queue.shell.uncommitted import split_output
 
 UNCLAIMED_WARNING_SECONDS = 60
 RESTORE_TARGET = "push it again, or add --restart to do the plan's work again"
@@ -152,13 +153,13 @@ class Reader:
     def _add_outcome(self, job: Job) -> Job:
         info = self._client.job(job.job_id)
         error_type = info.errors[-1].type if info.errors and info.status == "failed" else ""
-        return replace(job, output=strip_colors(self._read_output(info)), error_type=error_type)
+        output, left_out = split_output(strip_colors(self._read_output(info)))
+        return replace(job, output=output[-limit("note") :], left_out=left_out, error_type=error_type)
 
     def _read_output(self, job: JobInfo) -> str:
-        """Return the end of a job's result or, if it has none, of its last attempt's log."""
+        """Return a job's result or, if it has none, the end of its last attempt's log."""
         if job.result is not None:
-            result = str(json.loads(job.result)) if job.result.startswith('"') else job.result
-            return result[-limit("note") :]
+            return str(json.loads(job.result)) if job.result.startswith('"') else job.result
         entries = self._client.job_log(job_id=job.job_id).entries
         output = "".join(entry.text for entry in entries if entry.attempt == job.attempts)
         if not output and job.status == "failed" and job.errors:  # logs may be disabled or evicted

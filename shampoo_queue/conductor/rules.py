@@ -30,7 +30,7 @@ from shampoo_queue.conductor.decisions import (
 from shampoo_queue.conductor.plan import MAX_ROUNDS, Plan, Task
 from shampoo_queue.conductor.state import Branch, Job, Lane, Snapshot, TaskState
 from shampoo_queue.contract import limit
-from shampoo_queue.shell.uncommitted import read_paths
+from shampoo_queue.shell.uncommitted import summarize
 
 MAX_LANES = limit("list_max")  # `lane_list` has no cursor
 ATTEMPTS = {"code": 3, "check": 2, "review": 3}
@@ -41,6 +41,7 @@ STATUS_WORDS = {"claimed": "running", "delayed": "deferred until", "retrying": "
 CHECKOUT_ERRORS = ("CheckoutRefused", "CheckoutFailed", "PushFailed")  # these say nothing about the commit
 LIMIT_ERRORS = ("TimeLimitExceeded", "IdleLimitExceeded")
 CHANGED_NOTHING = "The task has changed nothing."
+LACKS_FILES = "The commit lacks files"
 START_OVER = "rename the task in the plan to start it again, or remove it"
 
 
@@ -245,7 +246,7 @@ def _take_result(context: Context, job: Job) -> Decision:
         )
         return _problem(lane, "The code job delivered no commit.", advice)
     merge = MergeResult(context.branch.tip, job.job_id, job.tip, job.result_ref, context.snapshot.target)
-    note = AddNote(lane.lane_id, f"answer:{lane.revision}", texts.keep_end(job.output))
+    note = AddNote(lane.lane_id, f"answer:{lane.revision}", texts.format_answer(job))
     return Decision("code", "merging the result into its branch", (merge, note), job.job_id)
 
 
@@ -261,12 +262,12 @@ def run_check(context: Context) -> Decision | None:
         merge = MergeTarget(branch.tip, context.snapshot.target)
         return Decision("check", f"merging {context.plan.target} into its branch", (merge,))
     if context.task.check is None:
-        return _report_uncommitted(lane, "")
+        return _report_uncommitted(context, {})
     job = _find_job_on_tip(context, "check", context.task.check)
     if not job:
         return _enqueue_on_tip(context, "check", context.task.check)
     if job.status == "completed":
-        return _report_uncommitted(lane, job.output)
+        return _report_uncommitted(context, job.left_out)
     if job.status != "failed" or job.cancelled or job.error_type in CHECKOUT_ERRORS:
         return _wait_for_job("check", job)
     if job.error_type in LIMIT_ERRORS:
@@ -274,15 +275,28 @@ def run_check(context: Context) -> Decision | None:
     return _problem(lane, "The check failed.", texts.keep_end(job.output))
 
 
-def _report_uncommitted(lane: Lane, check_output: str) -> Decision | None:
+def _report_uncommitted(context: Context, left_by_check: Mapping[str, bool]) -> Decision | None:
     """Send the task back if the agent left paths outside its commit that the check does not create too.
+
+    Ignored paths may be generated all the same, like a report with the time in its name. So they send a task back only
+    once, and not from its last round. Otherwise the reviewer is told of them.
 
     A submitted lane is not compared again: its target has moved, so the check may now create other files.
     """
-    lost = sorted(lane.left_out - read_paths(check_output))
-    if not lost or lane.submitted:
+    lane = context.lane
+    key = f"left-out:{lane.revision}"
+    if lane.submitted or lane.find_note(key):
         return None
-    return _problem(lane, f"The commit lacks files, such as {lost[0]}", "\n".join([texts.UNCOMMITTED, *lost]))
+    lost = {path: is_ignored for path, is_ignored in lane.left_out.items() if path not in left_by_check}
+    if not lost:
+        return None
+    paths = list(summarize(lost))
+    was_sent_back = any(note.text.startswith(LACKS_FILES) for note in lane.problems)
+    is_last_round = len(lane.problems) + 1 >= context.plan.rounds
+    if all(lost.values()) and (was_sent_back or is_last_round):
+        note = AddNote(lane.lane_id, key, texts.keep_start("\n".join([texts.LEFT_OUT, *paths])))
+        return Decision("check", f"left out, because Git ignores them: {', '.join(paths)}", (note,), is_warning=True)
+    return _problem(lane, f"{LACKS_FILES}, such as {paths[0]}", "\n".join([texts.UNCOMMITTED, *paths]))
 
 
 def _report_empty(context: Context) -> Decision:

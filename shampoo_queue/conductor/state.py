@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 
 from shampoo_queue.contract.results import Note
 from shampoo_queue.contract.states import JobStatus
-from shampoo_queue.shell.uncommitted import read_paths
+from shampoo_queue.shell.uncommitted import split_output
 from shampoo_queue.storage.codec import decode_int
 
 
@@ -26,6 +26,7 @@ class Job:
         is_old: Whether it had completed before this conductor started. A person may have repaired the workers since,
             so such a job does not count towards `rules.MAX_RUNS_PER_TIP`.
         was_claimed: Whether a worker has ever had it.
+        left_out: The paths that it had in its checkout but not in its commit, each with whether Git ignores it.
     """
 
     job_id: str
@@ -41,6 +42,7 @@ class Job:
     due_at: datetime | None = None
     is_old: bool = False
     was_claimed: bool = False
+    left_out: Mapping[str, bool] = field(default_factory=dict)
 
     @property
     def tip(self) -> str:
@@ -77,10 +79,13 @@ class Lane:
         return bool(self.list_notes("answer")) or any(job.was_claimed for job in self.jobs)
 
     @property
-    def left_out(self) -> set[str]:
-        """The paths that the last code job had in its checkout, but not in its commit."""
+    def left_out(self) -> Mapping[str, bool]:
+        """`Job.left_out` of this revision's code job or, without that job, the summary in the last answer."""
+        jobs = [job for job in self.find_jobs("code") if job.status == "completed"]
+        if jobs:
+            return jobs[-1].left_out
         answers = self.list_notes("answer")
-        return read_paths(answers[-1].text) if answers else set()
+        return split_output(answers[-1].text)[1] if answers else {}
 
     @property
     def problems(self) -> list[Note]:

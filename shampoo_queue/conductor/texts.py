@@ -7,10 +7,11 @@ import re
 from shampoo_queue.conductor.agents import Commands
 from shampoo_queue.conductor.decisions import Decision
 from shampoo_queue.conductor.plan import Plan, Task
-from shampoo_queue.conductor.state import Branch, Lane
+from shampoo_queue.conductor.state import Branch, Job, Lane
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.results import Note
 from shampoo_queue.operations.plans import Status
+from shampoo_queue.shell.uncommitted import format_paths, summarize
 
 OUTPUT_BYTES = 8_192
 NOTES_BYTES = 65_536
@@ -28,6 +29,7 @@ UNCOMMITTED = (
     "The paths below were ignored, uncommitted or in a nested repository, so they are gone. If the task needs one, "
     "write it again where Git tracks it: change .gitignore, or leave out the nested .git. Do not leave the others."
 )
+LEFT_OUT = "Git ignores these paths of the agent's, so the commit lacks them. That is fine unless the task needs one."
 RESTORE = "The last answer ends with paths that are gone. If the task needs one, write it again where Git tracks it."
 SUMMARIZE = "End with a short summary of what you did."
 REVIEW = (
@@ -110,6 +112,11 @@ def is_approval(output: str) -> bool:
     """Return whether the last line of a review that has words is `APPROVED`, `**Verdict: APPROVED**` or the like."""
     lines = [line for line in output.splitlines() if re.search(r"[^\W_]", line)]
     return any(APPROVAL.fullmatch(line) for line in lines[-1:] if len(line) <= MAX_APPROVAL_CHARS)
+
+
+def format_answer(job: Job) -> str:
+    """Return the note of a code job: the end of its output, and what its commit lacks."""
+    return keep_end(keep_end(job.output) + format_paths(summarize(job.left_out)), limit("note"))
 
 
 def format_diff(base: str, tip: str, diff: str) -> str:

@@ -2,17 +2,22 @@
 
 The worker names those paths at the end of the job's result. The conductor compares the code job's with the check's:
 if both have left `build/`, it is generated, but if only the agent has, it may be lost work.
+For an ignored path that is only a guess, so the line says whether Git ignores it.
 """
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
+from collections.abc import Mapping
 from fnmatch import fnmatchcase
-from itertools import takewhile
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from shampoo_queue.util.git import Git
 
 PREFIX = "Ignored or not committed, so not kept: "
+IGNORED = " (ignored)"
+MAX_LISTED = 20
+MIN_FOLDED = 4  # fewer similar paths than this are listed singly
 SUBMODULE_MODE = "160000"
 DEPENDENCY_FOLDERS = ("node_modules", ".venv", "venv", ".tox", ".nox", "Pods")
 # An agent also runs tools that the check does not. What those leave is recognized by its name.
@@ -48,16 +53,27 @@ def _can_be_fetched(git: Git, path: str) -> bool:
     return not Git(git.directory / path).run("rev-list", "--max-count=1", "HEAD", "--not", "--remotes", "--tags")
 
 
+def read_status(git: Git) -> dict[str, bool]:
+    """Return whether each path outside the commit is ignored. An ignored folder is one path, which ends in a slash."""
+    options = ("--no-renames", "--ignored=matching", "--untracked-files=normal", "--ignore-submodules=none")
+    entries = git.run("status", "--porcelain", "-z", *options).split("\0")
+    return {entry[3:]: entry.startswith("!!") for entry in entries if entry}
+
+
 def describe(git: Git) -> str:
     """Return the lines to add to a job's output, one for each path."""
-    options = ("--no-renames", "--ignored=matching", "--untracked-files=normal", "--ignore-submodules=none")
-    paths = [entry[3:] for entry in git.run("status", "--porcelain", "-z", *options).split("\0") if entry]
+    paths = read_status(git)
     for path in list_submodules(git):
         names = [child.name for child in (git.directory / path).glob("*")]
         if names and ".git" not in names:  # Git does not look into a submodule that was never fetched
-            paths.append(path)
-    lost = [path for path in paths if not _is_generated(git.directory, path)]
-    return "".join("\n" + PREFIX + path.replace("\n", " ") for path in lost)
+            paths[path] = False
+    return format_paths({path: paths[path] for path in paths if not _is_generated(git.directory, path)})
+
+
+def format_paths(paths: Mapping[str, bool]) -> str:
+    """Return a line for each path. The ignored ones come first, because a long output loses its start."""
+    lines = [path + IGNORED for path in paths if paths[path]] + [path for path in paths if not paths[path]]
+    return "".join("\n" + PREFIX + line.replace("\n", " ") for line in lines)
 
 
 def _is_generated(root: Path, path: str) -> bool:
@@ -76,7 +92,49 @@ def _is_package(folder: Path) -> bool:
     return any((folder / name).exists() for name in PACKAGE_FILES)
 
 
-def read_paths(output: str) -> set[str]:
-    """Reverse `describe`. Only the last lines count, because an agent may quote those of an earlier job."""
-    lines = takewhile(lambda line: line.startswith(PREFIX), reversed(output.split("\n")))
-    return {line.removeprefix(PREFIX) for line in lines}
+def split_output(output: str) -> tuple[str, dict[str, bool]]:
+    """Return a job's own output, and the paths that `describe` has added, each with whether it is ignored.
+
+    Only the last lines count, because an agent may quote those of an earlier job.
+    """
+    lines = output.split("\n")
+    paths = {}
+    while lines and lines[-1].startswith(PREFIX):
+        line = lines.pop().removeprefix(PREFIX)
+        paths[line.removesuffix(IGNORED)] = line.endswith(IGNORED)
+    return "\n".join(lines), paths
+
+
+def summarize(paths: Mapping[str, bool]) -> dict[str, bool]:
+    """Return a short list for people and agents, which starts with the paths that are not ignored."""
+    summary: dict[str, bool] = {}
+    for is_ignored in (False, True):
+        lines = _fold([path for path in paths if paths[path] == is_ignored])
+        if len(lines) > MAX_LISTED + 1:
+            lines[MAX_LISTED:] = [f"{lines[MAX_LISTED]} and others"]
+        summary |= dict.fromkeys(lines, is_ignored)
+    return summary
+
+
+def _fold(paths: list[str]) -> list[str]:
+    """Fold a long list by folder, as into `src/*.o (400)`, and by ever higher folders until it is short."""
+    lines = paths
+    depth = max((path.count("/") for path in paths), default=0)
+    while len(lines) > MAX_LISTED and depth >= 0:
+        lines = []
+        for pattern, members in _group_by_pattern(paths, depth).items():
+            lines += members if len(members) < MIN_FOLDED else [f"{pattern} ({len(members)})"]
+        depth -= 1
+    return sorted(lines, key=lambda line: (not line.endswith("/"), line))  # a folder can hold the most work
+
+
+def _group_by_pattern(paths: list[str], depth: int) -> dict[str, list[str]]:
+    names = Counter(PurePosixPath(path).name for path in paths)
+    groups = defaultdict(list)
+    for path in paths:
+        parsed = PurePosixPath(path)
+        pattern = f"*{parsed.suffix}"
+        if path.endswith("/"):  # 50 folders named `obj` must not hide one named `build`
+            pattern = f"*/{parsed.name}/" if names[parsed.name] >= MIN_FOLDED else "*/"
+        groups["/".join([*parsed.parent.parts[:depth], pattern])].append(path)
+    return groups

@@ -29,7 +29,7 @@ from shampoo_queue.conductor.plan import Plan, Task
 from shampoo_queue.conductor.rules import decide
 from shampoo_queue.conductor.state import Branch, Job, Lane, Snapshot, TaskState
 from shampoo_queue.contract.results import Note
-from shampoo_queue.shell.uncommitted import PREFIX
+from shampoo_queue.shell.uncommitted import PREFIX, summarize
 
 A = Task("a", "Do a.")
 B = replace(A, name="b")
@@ -178,6 +178,54 @@ def test_an_agent_that_is_sent_back_for_another_reason_is_asked_for_lost_files_t
     for answer, is_asked in (("Done.", False), (f"Done.\n{PREFIX}src/build/", True)):
         job = enqueued(decide_one(lane("task", f"answer:0={answer}", setback)))
         assert ("write it again where Git tracks it" in job.payload) == is_asked
+
+
+def lane_that_left_out(paths: dict[str, bool], *problems: str, more_notes: tuple[str, ...] = ()) -> Lane:
+    """Build a lane whose check has passed after these problems."""
+    revision = len(problems)
+    code = make_job(f"L:code:{revision}:OLD", "completed", left_out=paths)
+    check = replace(PASSED, key=f"L:check:{revision}:TIP")
+    notes = [f"problem:{number}={text}" for number, text in enumerate(problems, 1)]
+    return lane("task", *notes, f"answer:{revision}", *more_notes, jobs=(code, check))
+
+
+@pytest.mark.parametrize("is_ignored", [True, False])
+@pytest.mark.parametrize(
+    ("problems", "may_go_on"),
+    [
+        ([], False),
+        (["The check failed."] * 3, False),
+        (["The check failed."] * 4, True),
+        (["The commit lacks files, such as a", "The check failed."], True),
+    ],
+)
+def test_ignored_files_send_a_task_back_once_at_most(problems: list[str], may_go_on: bool, is_ignored: bool) -> None:
+    decision = decide_one(lane_that_left_out({"report.xml": True, "app/": is_ignored}, *problems))
+    assert decision.step == ("check" if may_go_on and is_ignored else "problem")
+    assert "app/" in decision.detail and not decision.is_passing
+
+
+def test_a_submitted_lane_is_not_compared_for_lost_files_again() -> None:
+    submitted = lane_that_left_out({"build/": True}, more_notes=("submit:0=Submitted TIP",))
+    assert enqueued(decide_one(submitted)).step == "review"
+
+
+@pytest.mark.parametrize(
+    ("template", "line"),
+    [
+        ("lib/{}.o", "lib/*.o (400)"),
+        ("lib/{}/main.o", "lib/*.o (400)"),
+        ("{}/obj/", "*/obj/ (400)"),
+        ("runs/{}/", "runs/*/ (400)"),
+    ],
+)
+def test_many_left_out_paths_do_not_hide_the_others(template: str, line: str) -> None:
+    paths = [*map(template.format, range(400)), "lib/app.local", "src/build/"]
+    assert set(summarize(dict.fromkeys(paths, True))) == {line, "lib/app.local", "src/build/"}
+
+
+def test_list_of_left_out_paths_is_short_even_if_they_have_nothing_in_common() -> None:
+    assert len(summarize({f"core.{number}": True for number in range(400)})) == 21
 
 
 def test_a_code_result_is_merged_before_the_end_of_its_output_is_noted() -> None:

@@ -133,4 +133,4 @@ class LiveRows:
 def _is_lasting(decision: Decision) -> bool:
     """A job's error and the time of its next attempt would not fit into its row."""
     is_job_delayed = bool(decision.job_id) and decision.detail not in ("running", "queued")
-    return decision.step in LASTING_STEPS or bool(decision.remedy) or is_job_delayed
+    return decision.step in LASTING_STEPS or bool(decision.remedy) or decision.is_warning or is_job_delayed

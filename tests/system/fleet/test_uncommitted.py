@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shampoo_queue.shell.uncommitted import describe, read_paths
+from shampoo_queue.shell.uncommitted import describe, split_output
 from shampoo_queue.util.git import Git
 from tests.system.fleet.helpers import Shell, write_program
 
@@ -48,6 +48,23 @@ def test_agent_is_told_what_git_has_left_out(shell: Shell, options: str) -> None
     assert shell.run("git diff --name-only main search").split() == ["nested/code", "prompt"]
 
 
+def test_task_goes_on_without_ignored_files_and_everybody_is_told(shell: Shell) -> None:
+    script = """#!/bin/sh -e
+        mkdir -p app/build lib; touch app/code app/build/steps.py
+        for number in $(seq 400); do touch lib/$number.local; done
+        echo "I have added the steps."
+    """
+    write_program(shell.bin / "agent", script)
+    prompt = shell.folder / "review"
+    terminal = shell.start(f"{CONDUCT} --review 'cat > {prompt}; echo APPROVED'")
+    assert terminal.process.wait() == 0 and terminal.steps[-1]["round"] == 2
+
+    assert any(step.get("detail", "").endswith("app/build/, lib/*.local (400)") for step in terminal.steps)
+    answer, _, note = prompt.read_text().partition("## answer:1")[2].partition("## left-out:1")
+    assert "I have added the steps." in answer
+    assert "\napp/build/\nlib/*.local (400)\n" in note
+
+
 def test_generated_files_and_published_submodules_cost_no_round(shell: Shell) -> None:
     script = """#!/bin/sh -e
         git submodule add -q "$LIBRARY" added
@@ -70,4 +87,4 @@ def test_output_of_each_package_and_state_of_tools_are_not_lost_work(shell: Shel
         (shell.repo / name).touch()
     (shell.repo / ".gitignore").write_text("\n".join([*generated, *work, "dist/"]))
     shell.run("git add -A; git commit -qm Packages")
-    assert read_paths(describe(Git(shell.repo))) == set(work)
+    assert split_output(describe(Git(shell.repo))) == ("", dict.fromkeys(work, True))
