@@ -7,6 +7,7 @@ between jobs, but not its configuration, with which one job could redirect the f
 from __future__ import annotations
 
 import fcntl
+import glob
 import hashlib
 import itertools
 import os
@@ -283,10 +284,14 @@ class Clone:
     def _remove_build_output(self) -> None:
         """The output of another commit could make a check pass.
 
-        An editable install in `.venv` may need some of it, such as `_version.py`. uv builds that again only if
+        An editable install in `.venv` may need some of it. hatch never writes `_version.py` or `*.egg-info` again, so
+        those stay, but not their copies in an ignored folder such as `build`. uv builds the rest again only if
         `pyproject.toml` has a new timestamp.
         """
         kept = [f"--exclude={name}" for name in uncommitted.DEPENDENCY_FOLDERS]
+        for path in map(Path, uncommitted.read_status(self._git)):
+            if path.name == "_version.py" or path.suffix == ".egg-info":
+                kept.append(f"--exclude=/{glob.escape(str(path))}")
         self._git.run("clean", "--quiet", "--force", "--force", "-d", "-x", *kept)
         for name in self._git.run("ls-files", "-z").split("\0"):
             if os.path.basename(name) == "pyproject.toml":

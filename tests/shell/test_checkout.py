@@ -143,6 +143,20 @@ def test_code_and_check_jobs_keep_only_installed_dependencies(harness: Harness, 
 
 
 @pytest.mark.direct_only
+def test_files_of_the_installed_project_stay_but_not_in_build_output(harness: Harness) -> None:
+    Path(".gitignore").write_text("_version.py\n*.egg-info\nbuild\n")
+    Path("shop").mkdir()
+    Path("shop/__init__.py").touch()
+    git("add", "-A")
+    git("commit", "-qm", "package")
+    kept = "shop/_version.py shop.egg-info/PKG-INFO"
+    enqueue(harness, f"mkdir -p shop.egg-info build/shop; touch {kept} build/shop/_version.py", label="check")
+    second = enqueue(harness, f"ls -d {kept} build || true", label="check")
+    burst(harness)
+    assert set(outputs(harness, second)[0].split()) == set(kept.split())
+
+
+@pytest.mark.direct_only
 def test_kept_environment_looks_outdated_once_the_output_of_its_install_is_removed(harness: Harness) -> None:
     Path("api").mkdir()
     Path("api/pyproject.toml").write_text("[project]")
