@@ -1,5 +1,6 @@
 """The default retention limits shrink with a `maxmemory` under 1 GiB, and errors shrink as it is used up."""
 
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -71,6 +72,19 @@ def test_jobs_beyond_the_minimum_stay_while_there_is_room(unaudited: Queue) -> N
         prune_jobs(unaudited)
         assert count_finished(unaudited) == kept
     assert admin.doctor(unaudited.shampoo) == []
+
+
+def test_buffers_of_replicas_do_not_count_as_used(queue: Queue) -> None:
+    finish_in_bulk(JobFactory(queue), 200, "failed")
+    queue.command("CONFIG", "SET", "repl-backlog-size", "16kb", "repl-diskless-sync-delay", 0)
+    options = queue.connection_options
+    with socket.create_connection((options["host"], options["port"])) as replica:  # which then stops reading
+        replica.sendall(b"PSYNC ? -1\r\n")
+        assert b"FULLRESYNC" in replica.recv(50, socket.MSG_WAITALL)
+        for _ in range(300):
+            queue.command("SET", "filler", "x" * 100_000)
+        assert queue.shampoo.ops.status().memory["used_bytes"] > 16 * MIB
+        assert prune_jobs(queue) == 0
 
 
 def test_count_that_was_set_is_a_maximum(queue: Queue) -> None:
