@@ -356,7 +356,8 @@ def freeze(worker: psutil.Process) -> Iterator[list[psutil.Process]]:
     """Stop a worker and all its descendants, as a suspended machine would. Yield them, and kill them on exit."""
     processes = [worker, *worker.children(recursive=True)]
     for process in processes:
-        process.suspend()
+        with suppress(psutil.NoSuchProcess):  # such as a `mkdir` that a test has waited for
+            process.suspend()
     try:
         yield processes
     finally:
@@ -379,8 +380,9 @@ def test_late_push_of_a_frozen_worker_changes_nothing(harness: Harness, repo: Pa
         with freeze(worker) as processes, spawn(harness):
             job = harness.wait(job_id)
             for process in processes:
-                if process.name().startswith(("git", "pre-receive", "sh")):
-                    process.resume()
+                with suppress(psutil.NoSuchProcess):
+                    if process.name().startswith(("git", "pre-receive", "sh")):
+                        process.resume()
             gate.write_text("go\n")
             wait_until(lambda: len(refs()) == 4, "the late push has arrived")
             for process in processes:
@@ -398,7 +400,7 @@ def test_late_push_of_a_frozen_worker_changes_nothing(harness: Harness, repo: Pa
 @pytest.mark.direct_only
 def test_clone_is_not_reused_while_a_killed_worker_s_command_lives(harness: Harness, tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "gate")
-    enqueue(harness, f"touch {tmp_path}/started; read line < {tmp_path}/gate")
+    enqueue(harness, f": > {tmp_path}/started; read line < {tmp_path}/gate")
     with spawn(harness) as worker:
         wait_until((tmp_path / "started").exists, "the command has started")
         with freeze(worker):
