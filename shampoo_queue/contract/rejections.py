@@ -18,9 +18,10 @@ REJECTIONS = {
     "OOM": Rejection(
         "memory",
         "it is out of memory",
-        "to free some, lower the limits with `shampoo settings keep_jobs=N keep_failed=N keep_history=N`, run "
+        "to free some, lower the limits with `shampoo settings keep_jobs=N keep_history=N`, run "
         "`shampoo prune`, and let workers finish the backlog; as a last resort, drop work with "
-        "`shampoo job cancel --kind KIND --status queued` (or retrying), and run `shampoo prune` again",
+        "`shampoo job cancel --kind KIND --status queued` (or retrying), and run `shampoo prune` again; "
+        "only if that is not enough, delete failures with `shampoo settings keep_failed=N` and `shampoo prune`",
     ),
     "MISCONF": Rejection(
         "disk",
