@@ -11,7 +11,7 @@ from starlette.routing import Route
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.contract.errors import CallError, EngineError, Unauthenticated, Unavailable
-from shampoo_queue.operations.reports.probes import CLAIM_PROBE
+from shampoo_queue.operations.queries.probes import CLAIM_PROBE
 from shampoo_queue.server.budgets import RateLimiter
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS, JsonResponse
 from shampoo_queue.server.metrics import CONTENT_TYPE

@@ -21,7 +21,7 @@ from shampoo_queue.contract.errors import CallError, ShampooError, Unavailable
 from shampoo_queue.operations.calls.arguments import is_unicode
 from shampoo_queue.operations.calls.caller import CallHeader
 from shampoo_queue.operations.manage.retention import Retention
-from shampoo_queue.operations.reports.probes import takes_writes
+from shampoo_queue.operations.queries.probes import takes_writes
 from shampoo_queue.operations.reports.stats import read_info
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.steps import Command, ScriptCall, run_step

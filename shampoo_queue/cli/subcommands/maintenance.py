@@ -23,7 +23,7 @@ from shampoo_queue.cli.shared_options import connect, warn_if_unused
 from shampoo_queue.client.environment import LOCAL_SCHEMES
 from shampoo_queue.contract.errors import InvalidArgument, advise_on_setting
 from shampoo_queue.operations.manage.retention import Retention, find_oversized_limits
-from shampoo_queue.operations.reports.probes import find_rejection
+from shampoo_queue.operations.queries.probes import find_rejection
 from shampoo_queue.operations.reports.stats import measure_history, read_info
 from shampoo_queue.storage.codec import decode_int
 from shampoo_queue.storage.keys import SCHEMA, UPGRADABLE_SCHEMAS

@@ -16,8 +16,8 @@ from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.manage.controls import Controls
 from shampoo_queue.operations.manage.retention import read_retention
 from shampoo_queue.operations.queries.history import event_id
+from shampoo_queue.operations.queries.probes import find_rejection
 from shampoo_queue.operations.queries.records import MAX_QUEUE_PAGES, Scope, list_jobs, run_query
-from shampoo_queue.operations.reports.probes import find_rejection
 from shampoo_queue.operations.reports.rates import JOB_COUNTERS, read_rates
 from shampoo_queue.operations.reports.unserved import UnservedKind, list_unserved
 from shampoo_queue.storage.codec import (

@@ -18,8 +18,8 @@ from shampoo_queue.operations import board, plans, schedules
 from shampoo_queue.operations.jobs import logs
 from shampoo_queue.operations.jobs.workers import list_workers
 from shampoo_queue.operations.manage.registry import Principal, RegistryOperations, Token
-from shampoo_queue.operations.queries import history, records, short_ids, triage
-from shampoo_queue.operations.reports import explain, probes, rates, stats, unserved
+from shampoo_queue.operations.queries import history, probes, records, short_ids, triage
+from shampoo_queue.operations.reports import explain, rates, stats, unserved
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import actions, charts
 from shampoo_queue.server.ui.filters import build_job_url, build_lane_url
