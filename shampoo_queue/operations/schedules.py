@@ -22,6 +22,7 @@ from shampoo_queue.operations.calls.arguments import check_name, encode_job_opti
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import FIRE_SCHEDULES, remote
 from shampoo_queue.operations.calls.tool_script import gather
+from shampoo_queue.operations.queries.probes import find_rejection
 from shampoo_queue.operations.queries.records import Scope, run_query
 from shampoo_queue.storage.codec import decode_text, format_timestamp
 from shampoo_queue.storage.steps import Operation, Sleep
@@ -34,6 +35,7 @@ STOP_REASONS = {
     "quota_exceeded": "Its job would exceed a quota.",
     "profile_paused": "The profile is paused.",
     "undeclared": "No running worker has it in its code.",
+    "unavailable": "Redis rejects new work, so no worker can confirm or fire it. See `shampoo status`.",
     "damaged": "Its record is corrupt, or its time zone is unknown here. Remove it and add it again.",
 }
 
@@ -221,6 +223,10 @@ def delete_schedule(scope: Scope, name: str, project: str) -> Operation[bool]:
 def list_schedules(scope: Scope) -> Operation[list[Schedule]]:
     """Return the visible schedules, by project and name."""
     now_ms, records = yield from _read(scope)
+    undeclared = [record for record in records.values() if record["status"] == "undeclared"]
+    if undeclared and (yield from find_rejection()):  # then the workers' confirmations are rejected too
+        for record in undeclared:
+            record["status"] = "unavailable"
     return [_describe(records[key], now_ms) for key in sorted(records)]
 
 

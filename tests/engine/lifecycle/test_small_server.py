@@ -8,6 +8,7 @@ import pytest
 
 from shampoo_queue import AttemptError, JobOutcome, admin
 from shampoo_queue.contract.states import CompletionOutcome
+from shampoo_queue.operations.schedules import fire_schedules
 from tests.support.cli import Cli
 from tests.support.queue import Engine, Queue
 from tests.support.retention import JobFactory, prune_jobs, set_retention, stored_job_ids
@@ -157,6 +158,18 @@ def test_large_jobs_displace_small_ones_as_fast_as_they_arrive(unaudited: Queue)
     for _ in range(200):
         jobs.finish(payload="x" * 40_000)
         assert int(unaudited.command("HGET", unaudited.key("profile"), "completed_bytes")) < 5 * MIB
+
+
+def test_schedule_on_a_full_server_does_not_blame_the_workers(queue: Queue) -> None:
+    clock = queue.stop_clock()
+    client = JobFactory(queue).conductor
+    client.execute(fire_schedules(client.caller, [{"kind": "k", "cron": "* * * * *", "project": "p"}]))
+    clock.advance(60)
+    queue.command("CONFIG", "SET", "maxmemory", 1)
+    (while_full,) = client.schedules()
+    queue.command("CONFIG", "SET", "maxmemory", "16mb")
+    assert "Redis rejects new work" in while_full["reason"]
+    assert client.schedules()[0]["status"] == "undeclared"
 
 
 def test_logs_shrink(queue: Queue) -> None:
