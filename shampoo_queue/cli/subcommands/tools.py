@@ -103,6 +103,9 @@ class ToolGroup(Group):
 def build_option(tool: contract.Tool, name: str) -> click.Option:
     """Return the option for one of a tool's arguments. Its value is text, for `parse_value`."""
     description = _describe_argument(tool, name)
+    if tool.name in JOB_CREATORS and name == "project":  # see `_call_tool`
+        default = "SHAMPOO_PROJECT, or else 'default' (untagged for a principal that you name)"
+        description = description.replace("untagged", default)
     if _reads_stdin(tool, name):
         description += " ('-' reads stdin)"
     return click.Option(

@@ -296,3 +296,9 @@ def test_options_take_json_values(cli: Cli) -> None:
     assert "result must be JSON" in cli.run("call", "job_finish", "--result", "{").err
     call("job_finish", *job, "--outcome", "completed", "--result", '{"n": [1]}')
     assert call("job_get", *job)["result"] == '{"n":[1]}'
+
+
+def test_help_names_the_default_project(cli: Cli) -> None:
+    assert "SHAMPOO_PROJECT, or else 'default'" in " ".join(
+        cli.run("call", "job_create", "--help").out.decode().split()
+    )
