@@ -86,6 +86,7 @@ nav:
       - Webhooks: how-to/webhooks.md
       - On call: how-to/on-call.md
       - From Celery or RQ: how-to/celery-and-rq.md
+      - From Celery in Django: how-to/celery-in-django.md
   - Build:
       - The nine tools by hand: tutorial-tools.md
       - how-to/connect.md

@@ -27,8 +27,8 @@ PAGE = "docs/how-to/django.md"
 SETTINGS, TASKS, ENQUEUE, ON_COMMIT, SQLITE, TASK_OPTIONS, OPTIONS, _WAGTAIL = (
     block.replace("django.tasks", API_NAME) for block in find_blocks(PAGE, "python")
 )
-_, _, EAGER_BACKEND, EAGER_SETTINGS, ALWAYS_EAGER, CONTEXT_TASK, CONTEXT_CALLS, PROGRESS_TASK, PROGRESS_VIEW = (
-    block.replace("django.tasks", API_NAME) for block in find_blocks("docs/how-to/celery-and-rq.md", "python")
+EAGER_BACKEND, EAGER_SETTINGS, ALWAYS_EAGER, CONTEXT_TASK, CONTEXT_CALLS, PROGRESS_TASK, PROGRESS_VIEW = (
+    block.replace("django.tasks", API_NAME) for block in find_blocks("docs/how-to/celery-in-django.md", "python")
 )
 
 DATABASE_TASKS = """
