@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  LAST_RELEASE: d783abfb9e32007c962c6af9a45d2ca40eef8b36 # 1.1.0
+  LAST_RELEASE: a9cdfb2d1ea1a0b9aa1effe55718824a9613d193 # 1.2.0
 
 jobs:
   # The steps are in .ci/run, so that they are the same here and on any Debian machine.
