@@ -51,6 +51,7 @@
 --   kinds_to_wake         the kinds whose slot timers were due
 -- retention.lua
 --   steps_due             how many retention steps follow the call; any module adds to it
+--   is_retry              finished.lua sets it if the call has retried a failed job
 -- claims.lua
 --   spec                  the claim spec while a claim is choosing jobs, for groups.lua
 -- metrics.lua

@@ -34,11 +34,6 @@ function Memory.is_above(ctx, share)
   return memory.maximum > 0 and memory.used > share * memory.maximum
 end
 
--- Whether the server has a `maxmemory`, and uses at most this share of it.
-function Memory.is_within(ctx, share)
-  return Memory.read(ctx).maximum > 0 and not Memory.is_above(ctx, share)
-end
-
 -- Returns the default of a retention limit on this server. Counts and sizes are meant for 1 GiB, and shrink with a
 -- smaller `maxmemory`: at 256 MiB, `keep_jobs` is 25,000 instead of 100,000. Ages never change.
 function Memory.default_limit(ctx, name)

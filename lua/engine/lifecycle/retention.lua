@@ -72,6 +72,21 @@ local Retention = {}
 -- The indexes that share each state's limits, in the order in which they are emptied.
 Retention.INDEXES = { completed = { 'completed' }, failed = { 'never_ran', 'failed' } }
 
+-- Whether the jobs beyond a default minimum may stay. Failed jobs also do while a step's worth of completed ones can go
+-- instead, and in the call of a retry, or a bulk retry would delete the jobs that it has yet to reach.
+local function has_room(ctx, profile, name, margin)
+  if Memory.read(ctx).maximum == 0 then
+    return false
+  end
+  if not Memory.is_above(ctx, ROOM[name] + margin) then
+    return true
+  end
+  if name ~= 'keep_failed' then
+    return false
+  end
+  return ctx.is_retry or call('ZCARD', Finished.key(ctx, 'completed')) > profile.keep_jobs + JOBS_PER_STEP
+end
+
 -- Returns the profile's FIELDS by name. Settings are numbers, and infinite if they are turned off.
 -- `margin` is added to the shares in ROOM.
 function Retention.read(ctx, margin)
@@ -83,7 +98,7 @@ function Retention.read(ctx, margin)
   for _, name in ipairs(SETTINGS) do
     if profile[name] then
       profile[name] = NUMBER[profile[name]] or math.huge
-    elseif ROOM[name] and Memory.is_within(ctx, ROOM[name] + margin) then
+    elseif ROOM[name] and has_room(ctx, profile, name, margin) then
       profile[name] = Limits.keep_with_room
     else
       profile[name] = Memory.default_limit(ctx, name)
@@ -256,7 +271,7 @@ local function remove_queue(ctx, queue)
   end
 end
 
--- Each state gets half of the budget, and completed jobs also what the failed ones leave.
+-- Failed jobs get up to half of the budget, and completed jobs the rest, within the bounds of one call.
 -- Returns how many jobs it deleted, and whether a state used up its budget.
 local function delete_jobs(ctx, profile, budget)
   -- The call has already written its buffered changes. Forget its queues, so that they are not flushed again.

@@ -167,6 +167,7 @@ end
 
 -- Takes a failed job out of the indexes, because it is retried.
 function Finished.remove_failed(ctx, queue, job)
+  ctx.is_retry = true
   call('ZREM', Queues.key(ctx, 'failed', queue), job.id)
   call('ZREM', Finished.key(ctx, 'failed'), job.id)
   call('ZREM', Finished.key(ctx, 'never_ran'), job.id)

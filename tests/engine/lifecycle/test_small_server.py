@@ -88,6 +88,22 @@ def test_buffers_of_replicas_do_not_count_as_used(queue: Queue) -> None:
         assert prune_jobs(queue) == 0
 
 
+def test_spare_completed_jobs_go_before_failed_ones(unaudited: Queue) -> None:
+    jobs = JobFactory(unaudited)
+    finish_in_bulk(jobs, 300, "failed")
+    finish_in_bulk(jobs, 2_200, "completed")
+    set_share_used(unaudited, 0.65)
+    jobs.create(payload="x" * 250_000)
+    assert count_finished(unaudited) == (1_600, 300)
+
+
+def test_retry_deletes_no_failed_job_for_room(unaudited: Queue) -> None:
+    finish_in_bulk(JobFactory(unaudited), 400, "failed")
+    set_share_used(unaudited, 0.65)
+    Cli(unaudited).run("job", "retry", "--status", "failed", "--yes")
+    assert unaudited.shampoo.ops.status().jobs["queued"] == 400
+
+
 def test_count_that_was_set_is_a_maximum(queue: Queue) -> None:
     set_retention(queue, keep_failed=157)
     finish_in_bulk(JobFactory(queue), 200, "failed")
