@@ -129,7 +129,8 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatus
             controls[queue.kind] = {"limit": limit or None, "rate": decode_text(rate) or None, "paused": bool(paused)}
         if not cursor or (pages_read == MAX_QUEUE_PAGES and not thorough):
             break
-    yield from _add_group_waits(scope, counted, thorough)
+    has_more_groups = yield from _add_group_waits(scope, counted, thorough)
+    sees_all_projects = damaged >= 0  # others must not learn how many groups the hidden projects have
     by_kind: dict[str, list[QueueCounts]] = defaultdict(list)
     by_project: dict[str, list[QueueCounts]] = defaultdict(list)
     for queue in counted.values():
@@ -144,14 +145,15 @@ def count_jobs(scope: Scope, *, thorough: bool = False) -> Operation[QueueStatus
         kinds=sorted(kinds, key=count_unfinished, reverse=True),
         projects=sorted(projects, key=count_unfinished, reverse=True),
         total=_sum_counts(list(counted.values()), int(now)),
-        partial=bool(cursor),
-        damaged=None if damaged < 0 else damaged,
+        partial=bool(cursor) or (has_more_groups and sees_all_projects),
+        damaged=damaged if sees_all_projects else None,
         now=decode_timestamp(now),
     )
 
 
-def _add_group_waits(scope: Scope, queues: dict[tuple[str, str], QueueCounts], thorough: bool) -> Operation[None]:
-    """Make each queue's ``ready_at_ms`` include its jobs in full and delayed groups."""
+def _add_group_waits(scope: Scope, queues: dict[tuple[str, str], QueueCounts], thorough: bool) -> Operation[bool]:
+    """Make each queue's ``ready_at_ms`` include its jobs in full and delayed groups. Return whether some remain."""
+    has_more = False
     projects = sorted({queue.project for queue in queues.values() if queue.grouped})
     for start in range(0, len(projects), _PROJECTS_PER_CALL):
         batch = projects[start : start + _PROJECTS_PER_CALL]
@@ -164,6 +166,8 @@ def _add_group_waits(scope: Scope, queues: dict[tuple[str, str], QueueCounts], t
                     queues[queue.project, queue.kind] = queue._replace(ready_at_ms=ready_at_ms)
             if not offset or (pages_read == _MAX_GROUP_PAGES and not thorough):
                 break
+        has_more |= bool(offset)
+    return has_more
 
 
 @remote("queue.has_due_jobs.v1", "queue_status", kinds=list)

@@ -133,6 +133,13 @@ def test_oldest_job_may_wait_for_its_group(queue: Queue, clock: Clock, cause: st
     assert queue.shampoo.ops.status().oldest_seconds == 30
 
 
+def test_count_is_partial_if_groups_remain(unaudited: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shampoo_queue.operations.reports.stats._MAX_GROUP_PAGES", 1)
+    block_groups(unaudited, 501, "delayed")
+    assert unaudited.shampoo.execute(count_jobs(unaudited.shampoo.operator)).partial
+    assert not unaudited.shampoo.ops.status().partial
+
+
 def test_oldest_job_is_found_behind_a_higher_priority_in_its_group(queue: Queue, clock: Clock) -> None:
     client = queue.principal("c", "a", conductor=True)
     for group, priority in [("g", 0), ("h", 0), ("g", 0), ("h", 0), ("g", 1)]:
