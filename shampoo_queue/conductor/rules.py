@@ -42,6 +42,7 @@ CHECKOUT_ERRORS = ("CheckoutRefused", "CheckoutFailed", "PushFailed")  # these s
 LIMIT_ERRORS = ("TimeLimitExceeded", "IdleLimitExceeded")
 CHANGED_NOTHING = "The task has changed nothing."
 LACKS_FILES = "The commit lacks files"
+LACKS_IGNORED_FILES = f"{LACKS_FILES} that Git ignores"
 START_OVER = "rename the task in the plan to start it again, or remove it"
 
 
@@ -107,8 +108,13 @@ def _rank(context: Context) -> tuple[bool, bool, str]:
 
 
 def _add_round(decision: Decision, state: TaskState, plan: Plan) -> Decision:
-    problems = max((len(lane.problems) for lane in state.lanes), default=0)
+    problems = max(map(_count_used_rounds, state.lanes), default=0)
     return replace(decision, round=min(problems + 1, plan.rounds))
+
+
+def _count_used_rounds(lane: Lane) -> int:
+    """Ignored files use none, or a wrong guess could take the round that a review's answer needs."""
+    return sum(not note.text.startswith(LACKS_IGNORED_FILES) for note in lane.problems)
 
 
 def report_end(context: Context) -> Decision | None:
@@ -206,7 +212,7 @@ def run_code(context: Context) -> Decision | None:
     lane = context.lane
     if lane.find_note(f"answer:{lane.revision}"):
         return None
-    rounds_used = len(lane.problems)
+    rounds_used = _count_used_rounds(lane)
     if rounds_used >= context.plan.rounds:
         remedy = START_OVER
         if rounds_used < MAX_ROUNDS:
@@ -292,11 +298,12 @@ def _report_uncommitted(context: Context, left_by_check: Mapping[str, bool]) -> 
         return None
     paths = list(summarize(lost))
     was_sent_back = any(note.text.startswith(LACKS_FILES) for note in lane.problems)
-    is_last_round = len(lane.problems) + 1 >= context.plan.rounds
+    is_last_round = _count_used_rounds(lane) + 1 >= context.plan.rounds
     if all(lost.values()) and (was_sent_back or is_last_round):
         note = AddNote(lane.lane_id, key, texts.keep_start("\n".join([texts.LEFT_OUT, *paths])))
         return Decision("check", f"left out, because Git ignores them: {', '.join(paths)}", (note,), is_warning=True)
-    return _problem(lane, f"{LACKS_FILES}, such as {paths[0]}", "\n".join([texts.UNCOMMITTED, *paths]))
+    summary = LACKS_IGNORED_FILES if all(lost.values()) else LACKS_FILES
+    return _problem(lane, f"{summary}, such as {paths[0]}", "\n".join([texts.UNCOMMITTED, *paths]))
 
 
 def _report_empty(context: Context) -> Decision:

@@ -89,7 +89,7 @@ class Lane:
 
     @property
     def problems(self) -> list[Note]:
-        """The notes that sent the lane back for more work, and each used one of its rounds."""
+        """The notes that sent the lane back for more work. Each used a round, except one about ignored files."""
         return self.list_notes("problem")
 
     @property

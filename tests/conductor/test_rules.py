@@ -205,6 +205,13 @@ def test_ignored_files_send_a_task_back_once_at_most(problems: list[str], may_go
     assert "app/" in decision.detail and not decision.is_passing
 
 
+def test_ignored_files_use_no_round() -> None:
+    ignored = problem(decide_one(lane_that_left_out({"report.xml": True})))
+    reviewed = lane("task", f"problem:1={ignored}", "problem:2=The review asks for changes.")
+    decision = decide_all({A: TaskState((reviewed,), BRANCH)}, rounds=2)["a"]
+    assert (enqueued(decision).step, decision.round) == ("code", 2)
+
+
 def test_a_submitted_lane_is_not_compared_for_lost_files_again() -> None:
     submitted = lane_that_left_out({"build/": True}, more_notes=("submit:0=Submitted TIP",))
     assert enqueued(decide_one(submitted)).step == "review"

@@ -57,7 +57,7 @@ def test_task_goes_on_without_ignored_files_and_everybody_is_told(shell: Shell) 
     write_program(shell.bin / "agent", script)
     prompt = shell.folder / "review"
     terminal = shell.start(f"{CONDUCT} --review 'cat > {prompt}; echo APPROVED'")
-    assert terminal.process.wait() == 0 and terminal.steps[-1]["round"] == 2
+    assert terminal.process.wait() == 0 and terminal.steps[-1]["round"] == 1
 
     assert any(step.get("detail", "").endswith("app/build/, lib/*.local (400)") for step in terminal.steps)
     answer, _, note = prompt.read_text().partition("## answer:1")[2].partition("## left-out:1")
