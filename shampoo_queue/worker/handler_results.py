@@ -88,7 +88,7 @@ class HandlerResult(NamedTuple):
             cause = error.error
             reason = _safe_str(error.reason)
             is_explicit = error._is_explicit  # noqa: SLF001
-            if not is_explicit or not isinstance(error.reason, str):  # as in `Fail(exception)`
+            if not is_explicit or _may_quote_an_error(error):
                 reason = _derive_reason(error.reason)
             origin = error.__cause__  # as in `raise Fail(...) from error`
             handled = _find_handled_error(error)
@@ -166,6 +166,11 @@ class HandlerResult(NamedTuple):
 
 
 _COMPLETE = HandlerResult("complete")
+
+
+def _may_quote_an_error(decision: Decision) -> bool:
+    """As in ``raise Fail(str(error)) from error``, or ``Fail(error)``."""
+    return decision.__cause__ is not None or decision.__context__ is not None or not isinstance(decision.reason, str)
 
 
 def _find_handled_error(decision: Decision) -> BaseException | None:

@@ -199,7 +199,7 @@ def test_exception_can_stand_in_for_an_attempt_error(harness: Harness, caplog: p
     assert "in handle\n" in caplog.text
 
 
-@pytest.mark.parametrize("form", ["raised", "bare Fail", "as the reason"])
+@pytest.mark.parametrize("form", ["raised", "bare Fail", "as the reason", "quoted"])
 @pytest.mark.parametrize(
     "message",
     ["503 from https://shop.example/?api_key=s3cret", "x" * 484 + " https://s3cret-and-more-of-it-here@host"],
@@ -213,6 +213,8 @@ def test_reason_from_an_exception_is_masked(harness: Harness, form: str, message
         error = OSError(message)
         if form == "bare Fail":
             raise Fail from error
+        if form == "quoted":
+            raise Fail(str(error)) from error
         if form == "as the reason":
             raise Fail(error)  # type: ignore[arg-type]
         raise error
