@@ -96,8 +96,11 @@ def test_full_server_drains_and_pruning_frees_memory(
             worker.finish_many(JobOutcome(claim, "completed") for claim in claims)
         assert {event.entity_id for event in full_history(queue) if event.event == "job.completed"} == created
         assert scenario.ops.expire() == 0
+        assert stored_job_ids(queue) == created
         set_retention(queue, keep_jobs=5, keep_history=100)
-        assert prune_jobs(queue) == len(created) - 5
+        # A change of a setting that is a hundredth event has run a step already, so the number left to prune varies.
+        prune_jobs(queue)
+        assert len(stored_job_ids(queue)) == 5
 
     with injection.configured(server, "maxmemory", limit):
         queue.create(scenario.conductor, 10, **job)
