@@ -52,8 +52,11 @@ def test_readme_example_runs_without_extras() -> None:
     command, *_ = re.findall(r"`(shampoo work .*?)`", PAGES["README.md"])
     Path("tasks.py").write_text(module)
     Path("main.py").write_text(program.replace("timeout=10", "timeout=90"))  # for a busy machine
-    with subprocess.Popen(command.split(), env=environment) as worker:
+    log = Path("worker.log")
+    with log.open("w") as stderr, subprocess.Popen(command.split(), env=environment, stderr=stderr) as worker:
         try:
+            # A producer that comes first has to start the server, and warns that no worker is running.
+            wait_until(lambda: "INFO started" in log.read_text(), "the worker has started", 60)
             result = subprocess.run(["python", "main.py"], env=environment, capture_output=True, text=True, check=False)
         finally:
             worker.terminate()
