@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from contextlib import closing
+from typing import Any
 
 import pytest
 
@@ -84,11 +85,18 @@ def dump_entries(queue: Queue) -> set[str]:
     return {repr((key, entry)) for key, entry in iter_stored(queue, "profile", *TEMPORARY_FAMILIES)}
 
 
-def dump_other_keys(queue: Queue) -> dict[bytes, bytes]:
+def dump_key(queue: Queue, key: Any) -> object:
+    """Return a key's value. A set's dump changes its order while the server rehashes, so its members are read."""
+    if queue.command("TYPE", key) == b"set":
+        return set(queue.command("SMEMBERS", key))
+    return queue.command("DUMP", key)
+
+
+def dump_other_keys(queue: Queue) -> dict[bytes, object]:
     """Return the persistent keys outside the profile and the global token index."""
     allowed = prefix(queue.profile).encode(), f"{prefix(GLOBAL_PROFILE)}token:".encode()
     keys = [key for key in queue.command("KEYS", "*") if not key.startswith(allowed)]
-    return {key: queue.command("DUMP", key) for key in keys if queue.command("PTTL", key) == -1}
+    return {key: dump_key(queue, key) for key in keys if queue.command("PTTL", key) == -1}
 
 
 @pytest.mark.slow
