@@ -253,11 +253,11 @@ def test_failure_after_the_commit_reaches_the_admins(site: Site, monkeypatch: py
     site.queue.shampoo.registry.revoke("web", "shop")
     with (
         override_settings(ADMINS=["ada@example.com"]),
-        patch("django.core.mail.mail_admins") as mail_admins,
+        patch.object(AdminEmailHandler, "send_mail") as send_mail,
         transaction.atomic(),
     ):
         result = site.tasks.echo.enqueue()
-    (mail,) = mail_admins.call_args_list
+    (mail,) = send_mail.call_args_list
     assert result.id in mail.args[0]
 
 
