@@ -19,15 +19,14 @@ from tests.worker.helpers import Harness, WorkerClock, make_worker
 
 pytestmark = pytest.mark.direct_only
 
-FIRST_CLAIM = 2  # a worker lists its grants first
-
 
 @pytest.fixture
 def proxy(harness: Harness) -> Iterator[Proxy]:
     """Route the workers through a fault proxy, with client-level retries off."""
     harness.client.claim_many(1)  # loads the script, so that a planned fault does not hit a NOSCRIPT reply
     with (
-        # Its query would take the fault meant for the first claim.
+        # Their calls would take a fault that is meant for a claim.
+        patch("shampoo_queue.worker.runtime.profile_run.ProfileRun._send_heartbeat"),
         patch("shampoo_queue.worker.runtime.profile_run.ProfileRun._check_grants"),
         Proxy(harness.queue.connection_options["path"]) as proxy,
         Shampoo.connect(proxy.url, profile=harness.queue.profile, retry_seconds=0) as harness.shampoo,
@@ -42,7 +41,7 @@ def test_claim_whose_reply_outlasts_its_lease_is_not_started(
     attempts = []
     worker.handles("k")(lambda job: attempts.append(job.attempts))
     job_id = harness.create()
-    fault = proxy.plan(Kind.HOLD_REPLY, nth=FIRST_CLAIM)
+    fault = proxy.plan(Kind.HOLD_REPLY)
     with harness.run(worker, burst=True) as run:
         fault.wait_triggered()
         worker_clock.advance(300)
@@ -67,7 +66,7 @@ def test_check_raises_unavailable_when_the_reply_is_lost(harness: Harness, proxy
 
 def test_claims_with_a_lost_reply_are_recovered(harness: Harness, proxy: Proxy) -> None:
     jobs = harness.create_many(5)
-    fault = proxy.plan(Kind.LOSE_REPLY, nth=FIRST_CLAIM)
+    fault = proxy.plan(Kind.LOSE_REPLY)
     assert harness.burst(make_worker()).completed == 5
     fault.wait_triggered()
     assert {harness.job(job_id).attempts for job_id in jobs} == {1}
@@ -75,7 +74,7 @@ def test_claims_with_a_lost_reply_are_recovered(harness: Harness, proxy: Proxy) 
 
 def test_claims_with_a_lost_reply_are_deferred_at_shutdown(harness: Harness, proxy: Proxy) -> None:
     jobs = harness.create_many(5)
-    fault = proxy.plan(Kind.LOSE_REPLY, nth=FIRST_CLAIM)
+    fault = proxy.plan(Kind.LOSE_REPLY)
     with harness.run(make_worker()) as run:
         fault.wait_triggered()
         run.stop()
