@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from contextvars import ContextVar
 from datetime import timedelta
 from functools import cache, cached_property, partial
 from typing import Any
@@ -31,6 +33,7 @@ KIND_PREFIX = "django"
 log = logging.getLogger("shampoo_queue.django")
 # With Django's default logging and `DEBUG = False`, only this logger mails `ADMINS`, and only ours reaches stderr.
 django_log = logging.getLogger("django.tasks")
+_is_mailing_admins = ContextVar("is_mailing_admins", default=False)
 
 
 class ShampooBackend(BaseTaskBackend):
@@ -145,8 +148,7 @@ class ShampooBackend(BaseTaskBackend):
         try:
             self._create(job)
         except Exception:
-            for logger in (log, django_log):
-                logger.exception("could not enqueue task %s (%s) after its commit", result.task.module_path, result.id)
+            _report_lost_task(result)
         else:
             api_of(result.task).signals.task_enqueued.send_robust(type(self), task_result=result)
 
@@ -191,3 +193,17 @@ def parse_kind(kind: str) -> tuple[str, str]:
 def _shared_app(**connection: Any) -> App:
     """Return the process's connection for these options. Django creates a backend for each thread or request."""
     return App(**connection)
+
+
+def _report_lost_task(result: TaskResult) -> None:
+    """Log the current exception. A site may send its mail with a task, whose failure must not raise or mail again."""
+    message = "could not enqueue task %s (%s) after its commit"
+    log.exception(message, result.task.module_path, result.id)
+    if _is_mailing_admins.get():
+        return
+    token = _is_mailing_admins.set(True)
+    try:
+        with suppress(Exception):
+            django_log.exception(message, result.task.module_path, result.id)
+    finally:
+        _is_mailing_admins.reset(token)

@@ -8,6 +8,7 @@ import os
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from unittest.mock import patch
@@ -259,6 +260,26 @@ def test_failure_after_the_commit_reaches_the_admins(site: Site, monkeypatch: py
         result = site.tasks.echo.enqueue()
     (mail,) = send_mail.call_args_list
     assert result.id in mail.args[0]
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_request_goes_on_if_the_mail_to_the_admins_is_a_task_too(
+    site: Site, monkeypatch: pytest.MonkeyPatch, in_transaction: bool
+) -> None:
+    def enqueue_mail(*_args: object, **_kwargs: object) -> None:
+        with transaction.atomic() if in_transaction else nullcontext():
+            site.tasks.send_mail.enqueue()
+
+    monkeypatch.setattr(logging.getLogger("django"), "handlers", [AdminEmailHandler()])
+    site.queue.shampoo.registry.revoke("web", "shop")
+    with (
+        override_settings(ADMINS=["ada@example.com"]),
+        patch.object(AdminEmailHandler, "send_mail", side_effect=enqueue_mail) as send_mail,
+        transaction.atomic(),
+    ):
+        site.tasks.echo.enqueue()
+        site.tasks.echo.enqueue()
+    assert send_mail.call_count == 2
 
 
 def test_enqueue_on_commit_can_be_turned_off(site: Site) -> None:
