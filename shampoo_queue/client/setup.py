@@ -46,6 +46,7 @@ class DefaultPrincipal:
         project: The connection's default project.
         is_named: Whether the user has chosen the principal. Such a one is never registered here.
         shows_url: Whether a suggested command needs `--url`, because the URL is not from the environment.
+        has_schedules: Whether a worker on this connection declares schedules, which only a conductor may store.
     """
 
     transport: RedisTransport
@@ -54,6 +55,7 @@ class DefaultPrincipal:
     project: str
     is_named: bool
     shows_url: bool
+    has_schedules: bool = False
     _projects: set[str] = field(default_factory=set)  # those that the connection has created in, or works on
     _local_grants: set[str] = field(default_factory=set)
     _was_accepted: bool = False
@@ -193,7 +195,7 @@ class DefaultPrincipal:
 
     def _suggest_init(self, error: Unauthenticated | Denied, project: object, *, creates: bool) -> None:
         """Advise the least that the call needs. Producers and workers share `default`, so that gets both roles."""
-        needs_conductor = creates or isinstance(error, Denied) or error._needs_conductor  # noqa: SLF001
+        needs_conductor = creates or self.has_schedules or isinstance(error, Denied) or error._needs_conductor  # noqa: SLF001
         role = ["--worker-only"] if self.is_named and not needs_conductor else []
         if not isinstance(project, str):
             # Only the server knows the project of a job or lane, and an operation that creates has added its own hint.

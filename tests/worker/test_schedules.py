@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.contract.errors import Denied, Unavailable
+from shampoo_queue.contract.errors import Denied, Unauthenticated, Unavailable
 from shampoo_queue.operations import schedules
 from shampoo_queue.worker import Job, Worker
 from tests.support.cli import Cli
@@ -113,6 +113,18 @@ def test_worker_that_may_not_store_its_schedule_does_not_start(queue: Queue) -> 
 
     Cli(queue).done(*shlex.split(str(refusal.value).partition("run: shampoo ")[2]))
     assert worker.run(queue.shampoo, "w", burst=True).completed == 1
+
+
+def test_unknown_worker_is_advised_the_role_that_its_schedule_needs(queue: Queue) -> None:
+    queue.create(queue.principal("c", "default", conductor=True), project="default")
+    worker = Worker()
+    worker.handles("k")(lambda _job: None)
+    worker.schedule("k", "0 0 29 2 *", name="rare")
+    with queue.connect(principal="w") as shampoo:
+        with pytest.raises(Unauthenticated) as refusal:
+            worker.run(shampoo, burst=True)
+        Cli(queue).done(*shlex.split(str(refusal.value).partition("run: shampoo ")[2]))
+        assert worker.run(shampoo, burst=True).completed == 1
 
 
 def test_busy_worker_stores_its_schedule_after_the_first_pass_met_an_outage(

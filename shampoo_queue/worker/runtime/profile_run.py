@@ -78,6 +78,8 @@ class ProfileRun:
         self._are_schedules_stored = False
         if not shampoo.remote:
             shampoo.default_principal.expect([*(options.projects or ()), *(each["project"] for each in declared)])
+            if declared:
+                shampoo.default_principal.has_schedules = True
         self.calls = QueueCalls(self._client, self.machine, label, post, before_claim=self._store_schedules)
         self.heartbeat = PeriodicThread("heartbeat", HEARTBEAT_SECONDS, self._tick, self._end_heartbeats)
         self._on_lost = partial(post, self.machine.jobs.lost)
