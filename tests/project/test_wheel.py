@@ -12,10 +12,12 @@ import venv
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from scripts.generate import ROOT
+from shampoo_queue.transport.embedded import EmbeddedServer, default_path
 from tests.project.docs.pages import PAGES, find_blocks, find_commands, find_printed
 from tests.server.ui.driver import TIMEOUT_SECONDS, start_driver
 from tests.support.programs import require
@@ -43,6 +45,14 @@ def install(extras: str = "", *others: str) -> dict[str, str]:
     return {"PATH": str(Path("venv/bin").absolute()), "HOME": str(Path.cwd())}
 
 
+def await_starts(log: Path, count: int, environment: dict[str, str]) -> None:
+    """Wait for a worker's start or restart. A producer that comes earlier warns that no worker is running."""
+    wait_until(lambda: log.read_text().count("INFO started") >= count, "the worker has started", 60)
+    with patch.dict(os.environ, environment, clear=True):
+        server = EmbeddedServer(default_path())
+    wait_until(server.is_running, "the worker has started its server", 60)
+
+
 def test_readme_example_runs_without_extras() -> None:
     environment = install()
     core, module, program = find_blocks("README.md", "python")
@@ -55,8 +65,7 @@ def test_readme_example_runs_without_extras() -> None:
     log = Path("worker.log")
     with log.open("w") as stderr, subprocess.Popen(command.split(), env=environment, stderr=stderr) as worker:
         try:
-            # A producer that comes first has to start the server, and warns that no worker is running.
-            wait_until(lambda: "INFO started" in log.read_text(), "the worker has started", 60)
+            await_starts(log, 1, environment)
             result = subprocess.run(["python", "main.py"], env=environment, capture_output=True, text=True, check=False)
         finally:
             worker.terminate()
@@ -105,11 +114,14 @@ def test_tutorial(tmp_path: Path) -> None:
         listing = subprocess.check_output(["shampoo", "job", "list", "--status", "completed"], env=environment)
         return [job["result"] for job in json.loads(listing)["jobs"]]
 
-    with running(work, environment), printed_link(serve, environment) as link:
+    log = tmp_path / "worker.log"
+    with log.open("w") as stderr, running(work, environment, stderr.fileno()), printed_link(serve, environment) as link:
+        await_starts(log, 1, environment)
         follow(order_tea, environment)
         follow(order_coffee, environment)
         Path("tasks.py").write_text(re.sub("PRICES = .*\n", fix, tasks))
-        follow("$ python order.py coffee\n8", environment)  # the worker has restarted
+        await_starts(log, 2, environment)
+        follow("$ python order.py coffee\n8", environment)
         with start_driver(link, tmp_path, "walk", link=link, clicks=clicks) as driver:
             out, err = driver.communicate(timeout=TIMEOUT_SECONDS)
         assert driver.returncode == 0, err
