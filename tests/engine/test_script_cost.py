@@ -114,7 +114,7 @@ def run_workload(queue: Queue, quorum_id: str) -> None:
 def metered(queue: Queue, folder: Path, claim_prefix: str = "") -> Iterator[Counter[str]]:
     """Collect each script's highest cost per call, under keys such as "finish_and_claim commands"."""
     key, costs = queue.key("test-cost"), Counter[str]()
-    shutil.copytree(scripts.folder(), folder, dirs_exist_ok=True)
+    shutil.copytree(queue.lua_folder or scripts.folder(), folder, dirs_exist_ok=True)
     for file in folder.rglob("*.lua"):
         source = file.read_text("utf-8")
         if f"{file.parent.name}.{file.stem}" in {script.module for script in scripts.library().scripts.values()}:
@@ -195,7 +195,6 @@ def measure_enqueue(engine: Engine, folder: Path, tenants: int) -> Counter[str]:
     """Return the cost of an enqueue whose waiter is older than those of the other tenants."""
     with closing(Queue(engine)) as queue:
         clock, waiters = queue.stop_clock(), Waiters(queue)
-        clock.set(int(queue.command("TIME")[0]) * 1000 + 3_600_000)  # The metered scripts read the real clock.
         client = queue.principal("c", PROJECT, conductor=True)
         queue.principal("o", "*")
         assert waiters.waits("c", "own", "k")
@@ -222,6 +221,7 @@ def test_limited_job_costs_the_same_however_many_projects_wait(
 ) -> None:
     projects = [f"p{n}" for n in range(1_000)]
     with closing(Queue(engine)) as queue:
+        queue.stop_clock()
         producer, worker = queue.principal("c", *projects, conductor=True), queue.principal("w", "*")
         queue.shampoo.ops.limit_kind("sync", 1)
         producer.create_many({"kind": "sync", "project": project} for project in projects * 2)
@@ -239,6 +239,7 @@ def test_limited_job_costs_nothing_for_the_projects_without_an_idle_worker(
 ) -> None:
     projects = [f"p{n}" for n in range(1_000)]
     with closing(Queue(engine)) as queue:
+        queue.stop_clock()
         producer, agent = queue.principal("c", *projects, conductor=True), queue.principal("w", grant)
         queue.shampoo.ops.limit_kind("sync", 1)
         producer.create_many({"kind": "sync", "project": project} for project in projects)
@@ -254,6 +255,7 @@ def test_limited_job_costs_no_more_beside_a_busy_worker_and_another_tenants_idle
 ) -> None:
     projects = [f"p{n}" for n in range(1_000)]
     with closing(Queue(engine)) as queue:
+        queue.stop_clock()
         producer, agent = queue.principal("c", *projects, conductor=True), queue.principal("w", grant)
         queue.shampoo.ops.limit_kind("sync", 3)
         producer.create_many({"kind": "sync", "project": project} for project in projects)
@@ -271,6 +273,7 @@ def test_reserved_slot_costs_no_walk_to_an_idle_worker_further_back(
 ) -> None:
     projects = [f"p{n}" for n in range(80)]
     with closing(Queue(engine)) as queue:
+        queue.stop_clock()  # or a slot timer could come due, and add its cost
         producer, busy = queue.principal("c", *projects, conductor=True), queue.principal("busy", "*")
         queue.shampoo.ops.limit_kind("sync", 2)
         producer.create_many({"kind": "sync", "project": project} for project in projects)
