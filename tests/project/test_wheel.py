@@ -8,6 +8,7 @@ import pty
 import re
 import subprocess
 import sys
+import tempfile
 import venv
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -42,7 +43,7 @@ def install(extras: str = "", *others: str) -> dict[str, str]:
     venv.create("venv", symlinks=True)
     (wheel,) = Path.cwd().glob("*.whl")
     subprocess.run([*pip, "--python", "venv", "install", f"{wheel}{extras}", *others], check=True)
-    return {"PATH": str(Path("venv/bin").absolute()), "HOME": str(Path.cwd())}
+    return {"PATH": str(Path("venv/bin").absolute()), "HOME": str(Path.cwd()), "TMPDIR": tempfile.gettempdir()}
 
 
 def await_starts(log: Path, count: int, environment: dict[str, str]) -> None:
