@@ -1,0 +1,196 @@
+"""A burst waits for the pump's threads and CPU, which costs it no attempt."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import threading
+from collections.abc import Iterator
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from shampoo_queue.pump import Pump, Sender
+from shampoo_queue.pump.deliver import DeliveryResult
+from shampoo_queue.pump.network import Address, SystemResolver
+from tests.pump.helpers import LOOPBACK, Producer, enqueue, in_event_loop, resolve_to_loopback, run_pump, send_with
+from tests.pump.sink import Sink, closed_port, hang, status
+from tests.support.queue import Queue
+from tests.support.servers import wait_until
+
+
+class Dns:
+    """Resolves every name to loopback. A name that starts with ``slow`` waits for `proceed`."""
+
+    def __init__(self) -> None:
+        self.asked: list[str] = []
+        self.proceed = threading.Event()
+        self._getaddrinfo = socket.getaddrinfo
+
+    def __call__(self, host: str, *args: Any, **options: Any) -> Any:
+        if host.endswith(".example"):
+            self.asked.append(host)
+        if host.startswith("slow"):
+            self.proceed.wait(60)
+        return self._getaddrinfo("127.0.0.1", *args, **options)
+
+
+class LoopClock:
+    """Stops the running loop's clock, except that opening a connection takes ``cpu_seconds``."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, cpu_seconds: float = 0.0) -> None:
+        loop = asyncio.get_running_loop()
+        self.now = 0.0
+        sock_connect = loop.sock_connect
+
+        async def connect(sock: socket.socket, address: Any) -> None:
+            self.now += cpu_seconds
+            await sock_connect(sock, address)
+
+        monkeypatch.setattr(loop, "time", lambda: self.now)
+        monkeypatch.setattr(loop, "sock_connect", connect)
+
+    async def advance(self, seconds: float) -> None:
+        self.now += seconds
+        await settle()
+
+
+@pytest.fixture
+def dns(monkeypatch: pytest.MonkeyPatch) -> Iterator[Dns]:
+    """The system's resolver, for a pump that looks up one name at a time."""
+    dns = Dns()
+    monkeypatch.setattr(socket, "getaddrinfo", dns)
+    monkeypatch.setattr("shampoo_queue.pump.network.MAX_PENDING_LOOKUPS", 1)
+    yield dns
+    dns.proceed.set()
+
+
+async def settle() -> None:
+    """Let every task run until it waits for something outside the loop."""
+    for _ in range(50):
+        await asyncio.sleep(0)
+
+
+async def start(sender: Sender, sink: Sink, *names: str) -> list[asyncio.Task[DeliveryResult]]:
+    tasks = [asyncio.create_task(send_with(sender, f"http://{name}.example:{sink.port}/")) for name in names]
+    await settle()
+    return tasks
+
+
+# Lookups
+
+
+@pytest.mark.parametrize("seconds, text", [(29, "http:200"), (31, "timeout: no connection within 30 s")])
+@in_event_loop
+async def test_wait_for_a_lookup_is_limited_only_by_the_attempts_timeout(
+    dns: Dns, sink: Sink, monkeypatch: pytest.MonkeyPatch, seconds: int, text: str
+) -> None:
+    clock = LoopClock(monkeypatch)
+    async with Sender(allowed=LOOPBACK) as sender:
+        slow, waiting = await start(sender, sink, "slow", "healthy")
+        await clock.advance(11)
+        assert (await slow).text == "timeout: no connection within 10 s"
+        await clock.advance(seconds - 11)
+        assert "healthy.example" not in dns.asked  # the thread is still taken
+        dns.proceed.set()
+        assert (await waiting).text == text
+
+
+@in_event_loop
+async def test_no_turn_is_leaked(dns: Dns, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shampoo_queue.pump.network.MAX_PENDING_LOOKUPS", 2)
+    resolve = SystemResolver()
+    with patch.object(threading.Thread, "start", side_effect=RuntimeError), pytest.raises(RuntimeError):
+        await resolve("a.example", 80)
+    tasks = [asyncio.create_task(resolve(f"slow-{name}.example", 80)) for name in "abcdddd"]
+    await settle()
+    tasks[0].cancel()  # during its lookup
+    tasks[2].cancel()  # while it waits
+    dns.proceed.set()
+    assert all(await asyncio.gather(tasks[1], *tasks[3:]))
+    assert "slow-c.example" not in dns.asked
+
+    dns.proceed.clear()
+    slow = asyncio.create_task(resolve("slow.example", 80))
+    await settle()
+    assert await resolve("a.example", 80)  # needs the second turn
+    assert not slow.done()
+
+
+@pytest.mark.parametrize("seconds, text", [(1, "blocked: "), (3, "http:200")])
+@in_event_loop
+async def test_check_for_a_proxy_waits_within_its_own_limit(
+    dns: Dns, sink: Sink, monkeypatch: pytest.MonkeyPatch, seconds: int, text: str
+) -> None:
+    clock = LoopClock(monkeypatch)
+    async with Sender(proxy=sink.uri()) as sender:
+        tasks = await start(sender, sink, "slow", "private")
+        await clock.advance(seconds)
+        dns.proceed.set()
+        _, private = await asyncio.gather(*tasks)
+    assert private.text.startswith(text)
+
+
+# CPU
+
+
+@in_event_loop
+async def test_burst_with_little_cpu_loses_no_attempt(
+    queue: Queue, producer: Producer, sink: Sink, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    enqueue(producer, sink.on("/", status(200, ["Connection: close"])), 100, group="all", group_limit=100)
+    LoopClock(monkeypatch, cpu_seconds=0.25)
+    stats = await Pump(sender=Sender(allowed=LOOPBACK), per_host=100).arun(queue.shampoo, "w", burst=True)
+    assert (stats.completed, stats.released) == (100, 0)
+
+
+@pytest.mark.parametrize("has_proxy", [False, True])
+@in_event_loop
+async def test_lookups_that_end_together_cause_no_timeout(monkeypatch: pytest.MonkeyPatch, has_proxy: bool) -> None:
+    barrier = asyncio.Barrier(200)
+
+    async def resolve(host: str, port: int) -> list[Address]:
+        await barrier.wait()
+        return await resolve_to_loopback(host, port)
+
+    clock = LoopClock(monkeypatch, cpu_seconds=0.2)
+    # A refusal arrives at once, whereas a receiver's thread would race against this clock.
+    with closed_port() as uri:
+        async with Sender(allowed=LOOPBACK, resolve=resolve, proxy=uri if has_proxy else None) as sender:
+            named = uri.replace("127.0.0.1", "shop.example")
+            results = await asyncio.gather(*(send_with(sender, named) for _ in range(barrier.parties)))
+    assert clock.now > 30
+    assert {result.text.partition(": ")[2] for result in results} == {"connection failed"}
+    assert max(result.duration_ms for result in results) < 10_000
+
+
+@pytest.mark.parametrize("scheme", ["https", "http"], ids=["in TLS", "before the reply"])
+def test_hanging_receivers_take_slots_but_no_turns(queue: Queue, producer: Producer, sink: Sink, scheme: str) -> None:
+    sink.on("/hang", hang)  # it speaks plain HTTP, so it never replies to a ClientHello
+    enqueue(producer, f"{scheme}://hung.example:{sink.port}/hang", 50, group="hung", group_limit=50)
+    sender = Sender(allowed=LOOPBACK, resolve=resolve_to_loopback, timeout_seconds=200)
+    with (
+        patch("shampoo_queue.pump.deliver.CONNECT_SECONDS", 200),
+        run_pump(queue, sender=sender, per_host=50, concurrency=51),
+    ):
+        wait_until(lambda: sink.open_connections == 50, "all have connected")
+        assert producer.wait(producer.create(sink.uri())).state == "completed"
+
+
+# Shutdown
+
+
+def test_stop_returns_waiting_deliveries_without_using_an_attempt(
+    queue: Queue, producer: Producer, sink: Sink, dns: Dns, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shampoo_queue.pump.deliver.CONNECT_SECONDS", 200)
+    jobs = enqueue(producer, f"http://slow.example:{sink.port}/", group="slow")
+    jobs += enqueue(producer, f"http://healthy.example:{sink.port}/", 3, group="healthy", group_limit=3)
+    with run_pump(queue) as pump:
+        wait_until(lambda: len(pump.worker.stats().running) == 4, "all are claimed")
+        pump.worker.stop()
+        wait_until(lambda: producer.client.job(jobs[-1]).state == "queued", "the last has returned")
+        assert producer.client.job(jobs[0]).state == "claimed"  # so the grace period is not over
+    assert {(job.state, job.attempts) for job in map(producer.client.job, jobs)} == {("queued", 0)}
+    assert not sink.requests
