@@ -21,6 +21,7 @@ import redis
 
 HOST = "127.0.0.1"
 TIMEOUT_SECONDS = 900
+BACKLOG = 4096  # of a listening socket; a pump opens a thousand connections at once
 
 Row = dict[str, float]  # column heading to value
 Table = dict[str, Row]  # row label to row

@@ -6,9 +6,16 @@ import asyncio
 import base64
 import json
 import os
+import re
 import sys
 import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from datetime import datetime
+from itertools import groupby
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
@@ -28,13 +35,22 @@ from benchmarks.harness import (
     run_command,
     run_server,
 )
+from shampoo_queue.cli.shared_options import raise_open_file_limit
+from shampoo_queue.operations.reports.rates import read_totals
 
 PER_HOST = 64
 BODY = "." * 100
+LOOKUP_SECONDS = 0.05
+ROUND_TRIP_SECONDS = 0.05
+DOMAIN = "receivers.test"
+CREATE_CERTIFICATE = (
+    "openssl req -x509 -nodes -subj /CN=benchmark -newkey ec -pkeyopt ec_paramgen_curve:P-256"
+    f" -addext subjectAltName=DNS:*.{DOMAIN}"
+)
 
 
 def measure_pump(options: Options) -> Table:
-    """Deliver a backlog to a receiver that responds at once, and to one that takes 100 ms.
+    """Deliver a backlog to a receiver that responds at once, to one that takes 100 ms, and to 1,000 distant ones.
 
     Jobs that are created with a group are claimed once, and the others twice.
     """
@@ -43,18 +59,23 @@ def measure_pump(options: Options) -> Table:
         "immediate, own group": (20_000, 0.0, {"group": "endpoint", "group_limit": PER_HOST}),
         "100 ms receiver": (6_400, 0.1, {}),
     }
-    return {
-        name: median_row([_measure(options, options.scaled(jobs), delay, job_options) for _ in range(options.rounds)])
+    table = {
+        name: _summarize([_measure(options, options.scaled(jobs), delay, job_options) for _ in range(options.rounds)])
         for name, (jobs, delay, job_options) in cases.items()
     }
+    table["1,000 HTTPS names"] = _summarize([_measure_broadcast(options) for _ in range(options.rounds)])
+    return table
+
+
+def _summarize(rounds: list[Row]) -> Row:
+    """Take medians, except of the lost attempts: a median would hide a bad round."""
+    return median_row(rounds) | {"lost attempts": max(row["lost attempts"] for row in rounds)}
 
 
 def _measure(options: Options, jobs: int, delay_seconds: float, job_options: dict[str, Any]) -> Row:
-    port = find_free_port()
-    uri = f"http://{HOST}:{port}/"
-    with Process([sys.executable, "-m", "benchmarks.receiver", str(port), str(delay_seconds)]) as receiver:
-        receiver.wait_for(lambda: is_listening(port))
-        row = _run_pump(options, uri, jobs, job_options)
+    with _serve("benchmarks.receiver", delay_seconds) as port:
+        uri = f"http://{HOST}:{port}/"
+        row = _run_pump(options, ["shampoo_queue.cli", "pump", "--per-host", str(PER_HOST)], [uri] * jobs, job_options)
         _require_deliveries(uri, jobs)
         if delay_seconds:
             return row | {"share of limit": row["pump/s"] * delay_seconds / PER_HOST}
@@ -63,27 +84,56 @@ def _measure(options: Options, jobs: int, delay_seconds: float, job_options: dic
         return row | {"share of bare": row["pump/s"] / row["bare/s"]}
 
 
-def _run_pump(options: Options, uri: str, jobs: int, job_options: dict[str, Any]) -> Row:
+def _measure_broadcast(options: Options) -> Row:
+    """Send three deliveries to each of 1,000 names over TLS, with default settings and a network's delays."""
+    raise_open_file_limit()  # the relay needs two sockets per connection
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(TemporaryDirectory()))
+        pem_file = str(folder / "receiver.pem")
+        status_file = folder / "status"
+        run_command(*CREATE_CERTIFICATE.split(), "-keyout", pem_file, "-out", pem_file)
+        receiver_port = stack.enter_context(_serve("benchmarks.receiver", 0.0, pem_file))
+        port = stack.enter_context(_serve("benchmarks.relay", receiver_port, ROUND_TRIP_SECONDS))
+        uris = [f"https://h{number}.{DOMAIN}:{port}/" for number in range(options.scaled(1_000))] * 3
+        command = ["benchmarks.slow_dns", str(LOOKUP_SECONDS), str(status_file), "pump", "--ca-file", pem_file]
+        row = _run_pump(options, command, uris, {})
+        (peak_kib,) = re.findall(r"VmHWM:\s+(\d+)", status_file.read_text())
+        return row | {"peak MiB": int(peak_kib) / 1024}
+
+
+@contextmanager
+def _serve(module: str, *arguments: object) -> Iterator[int]:
+    """Run a module whose first argument is a port, and yield that port."""
+    port = find_free_port()
+    with Process([sys.executable, "-m", module, str(port), *map(str, arguments)]) as process:
+        process.wait_for(lambda: is_listening(port))
+        yield port
+
+
+def _run_pump(options: Options, command: list[str], uris: list[str], job_options: dict[str, Any]) -> Row:
     """Time signed deliveries, from the first claim to the last completion. CPU time includes startup."""
     with run_server(options.server) as server, connect(server) as queue:
         add_principals(queue)
-        payload = json.dumps({"uri": uri, "body": BODY})
-        Workload(queue).bulk_create(jobs, kind="delivery", payload=payload, **job_options)
+        workload = Workload(queue)
+        for uri, repeats in groupby(uris):
+            payload = json.dumps({"uri": uri, "body": BODY})
+            workload.bulk_create(len(list(repeats)), kind="delivery", payload=payload, **job_options)
         last_created = queue.ops.jobs(limit=1).entries[0].last_event
         secrets = server.directory / "secrets.json"
         secrets.write_text(json.dumps({"*": base64.b64encode(os.urandom(32)).decode()}))
         server_before, pump_before = server.read_cpu_us(), _read_children_cpu_us()
         run_command(
-            *(sys.executable, "-m", "shampoo_queue.cli", "--url", server.url, "--profile", PROFILE, "pump", "--burst"),
-            *("--as", "worker", "--allow-network", f"{HOST}/32", "--per-host", str(PER_HOST)),
-            *("--secrets", str(secrets)),
+            *(sys.executable, "-m", *command, "--url", server.url, "--profile", PROFILE, "--burst"),
+            *("--as", "worker", "--allow-network", f"{HOST}/32", "--secrets", str(secrets)),
         )
         started_at = datetime.fromisoformat(queue.history(after=last_created, limit=1)[0]["at"])
         ended_at = queue.ops.jobs(limit=1).entries[0].changed_at
+        outcomes = Counter(queue.execute(read_totals(queue.operator))["delivery"])
         return {
-            "pump/s": jobs / (ended_at - started_at).total_seconds(),
-            "pump µs": (_read_children_cpu_us() - pump_before) / jobs,
-            "server µs": (server.read_cpu_us() - server_before) / jobs,
+            "pump/s": outcomes["completed"] / (ended_at - started_at).total_seconds(),
+            "pump µs": (_read_children_cpu_us() - pump_before) / len(uris),
+            "server µs": (server.read_cpu_us() - server_before) / len(uris),
+            "lost attempts": outcomes["released"] + outcomes["failed"] + outcomes["expired"],
         }
 
 

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 import sys
 
 from aiohttp import web
 
-from benchmarks.harness import HOST
+from benchmarks.harness import BACKLOG, HOST
 
 
-def main(port: int, delay_seconds: float) -> None:
-    """Serve until killed, responding to each delivery after a delay."""
+def main(port: int, delay_seconds: float, pem_file: str | None = None) -> None:
+    """Serve until killed, responding to each delivery after a delay. A certificate with its key turns on TLS."""
     received: set[str] = set()
 
     async def receive(request: web.Request) -> web.Response:
@@ -26,10 +27,14 @@ def main(port: int, delay_seconds: float) -> None:
         received.clear()
         return web.json_response(count)
 
+    tls = None
+    if pem_file:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(pem_file)
     app = web.Application()
     app.add_routes([web.post("/", receive), web.get("/", report)])
-    web.run_app(app, host=HOST, port=port, access_log=None)
+    web.run_app(app, host=HOST, port=port, ssl_context=tls, backlog=BACKLOG, access_log=None)
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), float(sys.argv[2]))
+    main(int(sys.argv[1]), float(sys.argv[2]), *sys.argv[3:])

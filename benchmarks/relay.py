@@ -7,9 +7,10 @@ import selectors
 import sys
 from contextlib import suppress
 
-from benchmarks.harness import HOST
+from benchmarks.harness import BACKLOG, HOST
 
 CHUNK_BYTES = 1 << 20
+SHORT_DELAY_SECONDS = 0.01
 
 
 async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, delay_seconds: float) -> None:
@@ -25,16 +26,23 @@ async def serve(port: int, target_port: int, delay_seconds: float) -> None:
     """Relay connections until the process is killed."""
 
     async def relay(client_reader: asyncio.StreamReader, client_writer: asyncio.StreamWriter) -> None:
+        await asyncio.sleep(delay_seconds)  # stands for the round trip of the TCP handshake
         server_reader, server_writer = await asyncio.open_connection(HOST, target_port)
         await asyncio.gather(
             forward(client_reader, server_writer, 0.0), forward(server_reader, client_writer, delay_seconds)
         )
 
-    server = await asyncio.start_server(relay, HOST, port)
+    server = await asyncio.start_server(relay, HOST, port, backlog=BACKLOG)
     await server.serve_forever()
 
 
+def main(port: int, target_port: int, delay_seconds: float) -> None:
+    """Run the relay on an event loop that suits the delay."""
+    # The default selector, epoll, rounds every timeout up to a whole millisecond. But select takes only 1,024 sockets.
+    selector = selectors.SelectSelector() if delay_seconds < SHORT_DELAY_SECONDS else selectors.DefaultSelector()
+    with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector)) as runner:
+        runner.run(serve(port, target_port, delay_seconds))
+
+
 if __name__ == "__main__":
-    # The default selector, epoll, rounds every timeout up to a whole millisecond.
-    with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.SelectSelector())) as runner:
-        runner.run(serve(int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3])))
+    main(int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3]))

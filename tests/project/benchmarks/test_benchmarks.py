@@ -30,7 +30,7 @@ def run(benchmark: str, queue: str) -> None:
         ("depth", "shampoo", "instructions per job"),
         ("cost", "shampoo", "instructions per job"),
         ("lowering", "shampoo", "instructions after"),
-        ("pump", "shampoo", "share of limit"),
+        ("pump", "shampoo", "peak MiB"),
         ("scale", "shampoo", "node 3, µs per job"),
         ("http", "shampoo", "ratio"),
         ("typed", "shampoo", "ratio"),
