@@ -132,6 +132,16 @@ async def test_check_for_a_proxy_waits_within_its_own_limit(
     assert private.text.startswith(text)
 
 
+@in_event_loop
+async def test_connections_share_the_lookup_of_the_proxys_name(dns: Dns, sink: Sink) -> None:
+    proxy = f"http://slow.example:{sink.port}"
+    async with Sender(allowed=LOOPBACK, resolve=resolve_to_loopback, proxy=proxy) as sender:
+        tasks = await start(sender, sink, "a", "b", "c")
+        dns.proceed.set()
+        assert {result.status for result in await asyncio.gather(*tasks)} == {200}
+    assert dns.asked == ["slow.example"]
+
+
 # CPU
 
 
