@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 from contextlib import closing
+from typing import Any
 
 import pytest
 
-from shampoo_queue import Shampoo
+from shampoo_queue import AsyncShampoo, Shampoo, Unavailable
+from shampoo_queue.operations.queries.records import run_query
 from shampoo_queue.operations.reports.rates import read_totals
+from shampoo_queue.server.metrics import Metrics
+from shampoo_queue.storage.steps import Operation
 from tests.server.helpers import (
     CLAIM,
     issue_token,
@@ -204,3 +209,36 @@ def test_unserved_kinds_have_a_series(queue: Queue, server: RunningServer) -> No
     queue.create(boss, 3, kind="forgotten")
     boss.job_claim(kind="served")
     assert read_metric(scrape(server, queue), "shampoo_unserved_jobs", "kind") == {"forgotten": 3}
+
+
+@pytest.mark.parametrize(
+    "script, problem, is_up",
+    [("group_waits", "slow", True), ("group_waits", "down", False), ("queue_status", "slow", False)],
+)
+def test_only_running_out_of_time_among_the_groups_is_partial(
+    queue: Queue, monkeypatch: pytest.MonkeyPatch, script: str, problem: str, is_up: bool
+) -> None:
+    boss = queue.principal("boss", "", conductor=True)
+    boss.create_many([{"kind": "k", "group": "full"}] * 2)
+    boss.job_claim()
+    now = 0
+
+    def query(scope: Any, name: str, *arguments: str) -> Operation[Any]:
+        nonlocal now
+        if name == script and problem == "down":
+            raise Unavailable("connection refused")
+        if name == script:
+            now += 4
+        return run_query(scope, name, *arguments)
+
+    async def render() -> bytes:
+        async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile) as shampoo:
+            monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
+            return await Metrics().render({queue.profile: shampoo})
+
+    monkeypatch.setattr("shampoo_queue.operations.reports.stats.run_query", query)
+    text = asyncio.run(render())
+    assert read_metric(text, "shampoo_up") == {"": is_up}
+    if is_up:
+        assert read_metric(text, "shampoo_counts_partial") == {"": 1}
+        assert read_metric(text, "shampoo_jobs", "status")["queued"] == 1
