@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from unittest.mock import patch
 
 import pytest
 
@@ -21,6 +22,22 @@ def test_status_json(populated: Cli) -> None:
     assert project.items() >= {"project": "p", "jobs": 14, "bytes": 12, "drained": False, **counted}.items()
     assert (data["partial"], data["profile"]) == (False, populated.queue.profile)
     assert data["engine"]["name"] == "valkey" and data["replication"]["role"] == "master"
+
+
+@pytest.mark.parametrize(
+    "options, read_seconds, rest_seconds",
+    [([], 0.125, 0.875), ([], 0.75, 3), ([], 600, 6), (["--every=1"], 0.75, 0.25)],
+)
+def test_top_rests_after_a_slow_read(
+    populated: Cli, options: list[str], read_seconds: float, rest_seconds: float
+) -> None:
+    with (
+        patch("shampoo_queue.cli.subcommands.status.time") as time,
+        patch("shampoo_queue.cli.streams.wait_for_hangup", return_value=True) as wait,
+    ):
+        time.monotonic.side_effect = [0, read_seconds, read_seconds]
+        assert populated.run("top", *options).status == 0
+    wait.assert_called_once_with(rest_seconds)
 
 
 def test_top_prints_one_json_line_per_refresh(populated: Cli) -> None:
