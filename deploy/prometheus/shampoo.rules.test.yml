@@ -73,6 +73,8 @@ tests:
       - { series: 'shampoo_job_outcomes_total{profile="p", kind="morning", outcome="failed"}', values: "0x20 0+60x19" }
       - { series: 'shampoo_job_outcomes_total{profile="p", kind="steady", outcome="completed"}', values: "0+6000x40" }
       - { series: 'shampoo_job_outcomes_total{profile="p", kind="steady", outcome="failed"}', values: "0+120x40" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="trickle", outcome="completed"}', values: "0+300x40" }
+      - { series: 'shampoo_job_outcomes_total{profile="p", kind="trickle", outcome="failed"}', values: "0+1x18 23+5x4 46+3x16" }
       - { series: 'shampoo_job_outcomes_total{profile="p", kind="unscraped", outcome="completed"}', values: "9x5 _x15 9x19" }
       - { series: 'shampoo_job_outcomes_total{profile="p", kind="unscraped", outcome="failed"}', values: "500x5 _x15 500x19" }
     alert_rule_test:
