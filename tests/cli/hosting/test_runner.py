@@ -5,12 +5,14 @@ from __future__ import annotations
 import io
 import re
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from rich.console import Console
 
+from shampoo_queue.cli.hosting import main_loop
 from shampoo_queue.cli.hosting.runner import WorkerView
 from shampoo_queue.worker import RunningJob, Stats
 from tests.support.cli import Cli
@@ -114,3 +116,21 @@ def test_view_truncates_the_job_list_and_escapes_kinds() -> None:
     for text in ("and 8 more", "20/20", "10 of 60 s"):
         assert text in output.getvalue()
     assert "\x1b[31m" not in output.getvalue()
+
+
+@pytest.mark.direct_only
+@pytest.mark.parametrize("second_ends", [True, False])
+def test_exit_waits_for_a_thread_that_another_starts(monkeypatch: pytest.MonkeyPatch, second_ends: bool) -> None:
+    monkeypatch.setattr(main_loop, "THREAD_JOIN_SECONDS", 60 if second_ends else 0.3)
+    existing = set(threading.enumerate())
+    second = threading.Timer(0.05 if second_ends else 600, lambda: None)
+    first = threading.Timer(0.05, second.start)
+    first.daemon = second.daemon = False
+    first.start()
+    try:
+        assert main_loop.join_new_threads(existing) == second_ends
+        first.join()
+        assert second.is_alive() != second_ends
+    finally:
+        second.cancel()
+        second.join()
