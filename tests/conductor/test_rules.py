@@ -231,6 +231,13 @@ def test_many_left_out_paths_do_not_hide_the_others(template: str, line: str) ->
     assert set(summarize(dict.fromkeys(paths, True))) == {line, "lib/app.local", "src/build/"}
 
 
+@pytest.mark.parametrize("paths, suffix", [({}, ""), ({"src/build/": True}, "ignored or not committed: src/build/")])
+def test_task_that_is_stuck_with_an_empty_branch_names_what_was_left_out(paths: dict[str, bool], suffix: str) -> None:
+    repeated = lane_that_left_out(paths, "The task has changed nothing.")
+    decision = decide_one(repeated, branch=Branch("TIP", "TARGET", is_empty=True))
+    assert (decision.step, decision.detail.partition("; ")[2]) == ("stuck", suffix)
+
+
 def test_list_of_left_out_paths_is_short_even_if_they_have_nothing_in_common() -> None:
     assert len(summarize({f"core.{number}": True for number in range(400)})) == 21
 
