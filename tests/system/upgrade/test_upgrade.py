@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import subprocess
 from pathlib import Path
@@ -10,6 +11,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from tests.support.programs import require
+from tests.support.queue import Queue
+from tests.system.upgrade import sample
 from tests.system.upgrade.__main__ import ROOT, main
 from tests.system.upgrade.fleet import find_problems
 from tests.system.upgrade.migration import find_differences
@@ -103,3 +106,10 @@ def test_checker_finds_planted_faults(journal: list[str], events: list[tuple[str
 def test_comparison_finds_changed_and_lost_records(new: object, expected: list[str]) -> None:
     differences = find_differences({"jobs": [{"state": "queued"}]}, new)
     assert [difference.split()[0] for difference in differences] == expected
+
+
+def test_settings_are_compared_without_their_descriptions(queue: Queue, capsys: pytest.CaptureFixture[str]) -> None:
+    queue.principal(sample.PRINCIPAL, "*", conductor=True)
+    sample.read(queue.shampoo)
+    settings = json.loads(capsys.readouterr().out)["settings"]
+    assert settings["keep_jobs"].keys() == {"name", "value", "unit", "is_set", "default"}
