@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  LAST_RELEASE: a9cdfb2d1ea1a0b9aa1effe55718824a9613d193 # 1.2.0
+  LAST_RELEASE: b669316b9c7d6a57e468a963fc93b1e91a91322a # 1.2.1
 
 jobs:
   # The steps are in .ci/run, so that they are the same here and on any Debian machine.
