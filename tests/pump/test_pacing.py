@@ -133,13 +133,17 @@ async def test_check_for_a_proxy_waits_within_its_own_limit(
 
 
 @in_event_loop
-async def test_connections_share_the_lookup_of_the_proxys_name(dns: Dns, sink: Sink) -> None:
+async def test_each_connection_looks_up_the_proxy_by_itself(
+    dns: Dns, sink: Sink, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shampoo_queue.pump.network.MAX_PENDING_LOOKUPS", 40)  # more than asyncio's pool has threads
+    LoopClock(monkeypatch)
     proxy = f"http://slow.example:{sink.port}"
     async with Sender(allowed=LOOPBACK, resolve=resolve_to_loopback, proxy=proxy) as sender:
-        tasks = await start(sender, sink, "a", "b", "c")
+        tasks = await start(sender, sink, *["shop"] * 45)
+        wait_until(lambda: len(dns.asked) == 40, "every turn is taken")
         dns.proceed.set()
         assert {result.status for result in await asyncio.gather(*tasks)} == {200}
-    assert dns.asked == ["slow.example"]
 
 
 # CPU
