@@ -179,6 +179,23 @@ async def test_lookups_that_end_together_cause_no_timeout(monkeypatch: pytest.Mo
     assert max(result.duration_ms for result in results) < 10_000
 
 
+def test_delivery_with_an_open_connection_passes_those_without(queue: Queue, producer: Producer) -> None:
+    sender = Sender(allowed=LOOPBACK, resolve=resolve_to_loopback)
+    with (
+        Sink(keep_alive=True) as sink,
+        patch.object(sender, "send", wraps=sender.send) as send,
+        run_pump(queue, sender=sender),
+    ):
+        producer.wait(producer.create(f"http://known.example:{sink.port}/"))
+        hosts = [*(f"new-{number}.example" for number in range(20)), "known.example"]
+        job: dict[str, Any] = {"kind": "delivery", "project": "p"}
+        producer.client.create_many(
+            [job | {"group": host, "payload": {"uri": f"http://{host}:{sink.port}/"}} for host in hosts]
+        )
+        sink.wait_for(22)
+    assert send.call_args.args[0].origin.host != "known.example"  # it was queued last, but not sent last
+
+
 @pytest.mark.parametrize("scheme", ["https", "http"], ids=["in TLS", "before the reply"])
 def test_hanging_receivers_take_slots_but_no_turns(queue: Queue, producer: Producer, sink: Sink, scheme: str) -> None:
     sink.on("/hang", hang)  # it speaks plain HTTP, so it never replies to a ClientHello
