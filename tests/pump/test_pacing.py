@@ -154,7 +154,7 @@ async def test_burst_with_little_cpu_loses_no_attempt(
     queue: Queue, producer: Producer, sink: Sink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     enqueue(producer, sink.on("/", status(200, ["Connection: close"])), 100, group="all", group_limit=100)
-    LoopClock(monkeypatch, cpu_seconds=0.25)
+    LoopClock(monkeypatch, cpu_seconds=0.2)
     stats = await Pump(sender=Sender(allowed=LOOPBACK), per_host=100).arun(queue.shampoo, "w", burst=True)
     assert (stats.completed, stats.released) == (100, 0)
 
@@ -187,13 +187,27 @@ def test_delivery_with_an_open_connection_passes_those_without(queue: Queue, pro
         run_pump(queue, sender=sender),
     ):
         producer.wait(producer.create(f"http://known.example:{sink.port}/"))
-        hosts = [*(f"new-{number}.example" for number in range(20)), "known.example"]
+        hosts = [*(f"new-{number}.example" for number in range(40)), "known.example"]
         job: dict[str, Any] = {"kind": "delivery", "project": "p"}
         producer.client.create_many(
             [job | {"group": host, "payload": {"uri": f"http://{host}:{sink.port}/"}} for host in hosts]
         )
-        sink.wait_for(22)
+        sink.wait_for(42)
     assert send.call_args.args[0].origin.host != "known.example"  # it was queued last, but not sent last
+
+
+@in_event_loop
+async def test_one_more_connection_stays_idle_for_each_waiting_delivery(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shampoo_queue.pump.pool_limits.MAX_IDLE_CONNECTIONS", 1)
+    opened = []
+    with Sink(keep_alive=True) as sink:
+        async with Sender(allowed=LOOPBACK, resolve=resolve_to_loopback) as sender:
+            for waiting in (2, 2, 0):
+                sender.pacer.waiting = waiting
+                for host in "abc":
+                    await send_with(sender, f"http://{host}.example:{sink.port}/")
+                opened.append(sink.connections)
+    assert opened == [3, 3, 6]
 
 
 @pytest.mark.parametrize("scheme", ["https", "http"], ids=["in TLS", "before the reply"])
