@@ -62,9 +62,9 @@ class Signer:
         Raises:
             ConfigurationError: The file is unreadable or invalid.
         """
-        content, mode = _read_file(path)
-        signer = cls(_parse_file(content, mode))
-        if stat.S_ISREG(mode):
+        content, needs_chmod = _read_file(path)
+        signer = cls(_parse_file(content, needs_chmod))
+        if os.path.isfile(path):
             signer._path = path
             signer._last_read = content
         return signer
@@ -97,26 +97,34 @@ class Signer:
                 log.warning("the secrets file is missing; keeping the previous secrets")
             return
         try:
-            self._last_read, mode = _read_file(path)
+            self._last_read, needs_chmod = _read_file(path)
             if self._last_read != previous:
-                self._webhooks = _parse_secrets(_parse_file(self._last_read, mode))
+                self._webhooks = _parse_secrets(_parse_file(self._last_read, needs_chmod))
                 lifecycle_log.info("reloaded the secrets file")
         except ConfigurationError as error:
             if self._last_read != previous:
                 log.warning("%s; keeping the previous secrets", error)
 
 
-def _read_file(path: str) -> tuple[bytes, int]:
-    """Return the secrets file's content and mode."""
+def _read_file(path: str) -> tuple[bytes, bool]:
+    """Return the secrets file's content, and whether to advise ``chmod 600``."""
     try:
         with open(path, "rb") as file:
-            return file.read(), os.fstat(file.fileno()).st_mode
+            return file.read(), _needs_chmod(file.fileno())
     except OSError as error:
         raise ConfigurationError(f"the secrets file cannot be read: {error.strerror}") from None
 
 
-def _parse_file(content: bytes, mode: int) -> dict[str, Any]:
-    if mode & (stat.S_IRWXG | stat.S_IRWXO):
+def _needs_chmod(descriptor: int) -> bool:
+    """``chmod 600`` would lock the pump out of another user's file, as under Compose, and fail on a read-only mount."""
+    status = os.fstat(descriptor)
+    is_own_file = stat.S_ISREG(status.st_mode) and status.st_uid == os.geteuid()
+    is_shared = bool(status.st_mode & (stat.S_IRWXG | stat.S_IRWXO))
+    return is_own_file and is_shared and not os.fstatvfs(descriptor).f_flag & os.ST_RDONLY
+
+
+def _parse_file(content: bytes, needs_chmod: bool) -> dict[str, Any]:
+    if needs_chmod:
         log.warning("the secrets file is accessible to other users: chmod 600 it")
     try:
         return load_object(content.decode(), parse_int=len)

@@ -8,6 +8,7 @@ import logging
 import os
 import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -96,6 +97,22 @@ def test_world_readable_file_logs_a_warning(tmp_path: Path, caplog: pytest.LogCa
     path.chmod(0o644)
     Signer.read(str(path))
     assert "chmod 600" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "function, value",
+    [("geteuid", os.geteuid() + 1), ("fstatvfs", SimpleNamespace(f_flag=os.ST_RDONLY))],
+    ids=["another user's file", "read-only mount"],
+)
+def test_chmod_is_advised_only_where_it_works(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, function: str, value: object
+) -> None:
+    path = tmp_path / "secrets.json"
+    path.write_text(json.dumps({"p": NEW}))
+    path.chmod(0o644)
+    monkeypatch.setattr(os, function, lambda *_: value)
+    assert accepts(NEW, sign(Signer.read(str(path))))
+    assert not caplog.records
 
 
 @pytest.mark.parametrize(
