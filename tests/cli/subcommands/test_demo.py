@@ -180,3 +180,10 @@ def test_each_check_detects_its_own_violation(cli: Cli, clock: Clock) -> None:
     assert "taken over" in failures(orphaned=[{"job_id": job_id, "owner": "other"}])
     assert "taken over" in failures(orphaned=[])
     assert "still claimed" in failures(stored={job_id: record | {"state": "claimed"}})
+
+
+def test_demo_without_a_temporary_folder_says_that_it_needs_one(cli: Cli, tmp_path: Path) -> None:
+    with patch("tempfile.tempdir", str(tmp_path / "missing")):
+        result = cli.run("demo")
+    assert result.status == 2
+    assert "needs a writable temporary folder" in result.err

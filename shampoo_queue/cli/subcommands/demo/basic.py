@@ -69,7 +69,7 @@ def demo(workers: int, fleet: bool) -> ExitStatus:
     if fleet and not shutil.which("git"):
         raise ConfigurationError("--fleet needs Git: install it, or add it to PATH")
     profile = f"demo-{datetime.now():%Y%m%d-%H%M%S}-{os.urandom(3).hex()}"
-    with stop_on_signals(_interrupt, exiting=True), tempfile.TemporaryDirectory(prefix="shampoo-demo-") as directory:
+    with stop_on_signals(_interrupt, exiting=True), _make_temporary_folder() as directory:
         if url == DEFAULT_URL and current().url is None:
             url = f"embedded://{quote(directory)}"
         with Shampoo.connect(url, profile=profile, durability="memory") as queue:
@@ -90,6 +90,15 @@ def demo(workers: int, fleet: bool) -> ExitStatus:
     if any(checks.values()):
         return ExitStatus.FAILED
     return ExitStatus.OK
+
+
+def _make_temporary_folder() -> tempfile.TemporaryDirectory[str]:
+    try:
+        return tempfile.TemporaryDirectory(prefix="shampoo-demo-")
+    except OSError:
+        raise ConfigurationError(
+            "the demo needs a writable temporary folder: set TMPDIR to one, or add --tmpfs /tmp to docker run"
+        ) from None
 
 
 def _print(line: str, style: str = "") -> None:
