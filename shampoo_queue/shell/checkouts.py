@@ -93,7 +93,7 @@ class Checkouts:
                 if label == CODE_LABEL:  # any other job must see exactly the commit that it reports
                     clone.resume()
             except (GitError, OSError) as error:
-                raise _use_attempt(job, "CheckoutFailed", "could not check out the lane", error) from None
+                raise use_attempt(job, "CheckoutFailed", "could not check out the lane", error) from None
             yield clone
 
     def _find_allowed(self, location: str) -> str:
@@ -181,7 +181,7 @@ class Clone:
                 self._git.run("update-ref", "--no-deref", PUBLISHED_REF, head)
             drafts.unmark(self.directory)
         except (GitError, OSError) as error:
-            raise _use_attempt(self._job, "PushFailed", "could not push the command's commits", error) from None
+            raise use_attempt(self._job, "PushFailed", "could not push the command's commits", error) from None
         return head, left_out
 
     def describe_edits(self) -> str:
@@ -334,7 +334,8 @@ class Clone:
         self._initialize()
 
 
-def _use_attempt(job: Job, error_type: str, reason: str, error: Exception) -> Release:
+def use_attempt(job: Job, error_type: str, reason: str, error: Exception) -> Release:
+    """Write an error to the job's log, and return the decision to retry the job with backoff."""
     job.log(f"{error}\n")
     delay = backoff_seconds(DEFAULT_BACKOFF, job.attempts)
     return Release(reason, delay_seconds=delay, error=AttemptError(error_type, str(error)))

@@ -26,7 +26,7 @@ from shampoo_queue.contract.errors import ConfigurationError, ShampooError
 from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.contract.text import strip_colors
 from shampoo_queue.operations.plans import parse_branch
-from shampoo_queue.shell.checkouts import CHECK_LABEL, CODE_LABEL, Checkouts, Clone
+from shampoo_queue.shell.checkouts import CHECK_LABEL, CODE_LABEL, Checkouts, Clone, use_attempt
 from shampoo_queue.shell.inspection import SHELL, check_command, resolve_program
 from shampoo_queue.shell.pipes import Run, supervise
 from shampoo_queue.util.masking import mask_credentials
@@ -88,25 +88,33 @@ def build_worker(commands: Mapping[str, Settings], checkouts: Checkouts | None, 
 
 
 def handle(job: Job) -> Result:
-    """Run the command for one job."""
+    """Run the command for one job. An error of the worker's refunds the attempt only if the command has not started."""
     shared = json.loads(os.environ[SETTINGS_VARIABLE])
     settings = Settings(**shared["commands"][job.kind])
+    process = None
     try:
         info = _connect(job.profile).job(job.job_id)
         environment = build_environment(job, info.lane)
         if not shared["checkouts"]:
-            return _encode_result(_run(settings, job, environment))
+            process = _start(settings, environment)
+            return _encode_result(_wait(process, settings, job))
         checkouts = Checkouts(**shared["checkouts"])
         with checkouts.open(job, info.lane, environment, label=info.label) as clone:
-            stdout = _run(settings, job, clone.environment, clone.directory)
+            process = _start(settings, clone.environment, clone.directory)
+            stdout = _wait(process, settings, job)
             is_for_plan = info.label in (CODE_LABEL, CHECK_LABEL) and bool(info.lane and parse_branch(info.lane.branch))
             commit, left_out = clone.publish(commit=settings.commits, is_for_plan=is_for_plan)
             if info.label == CHECK_LABEL:
                 _fail_if_edited(clone, job)
             return Result(_encode_result(stdout + left_out.encode()).json_text, result_ref=commit)
     except (ShampooError, OSError) as error:
-        cause = AttemptError("NotStarted", str(error))
-        raise Defer(f"not started: {error}", delay_seconds=DEFER_SECONDS, error=cause) from None
+        if process is None:
+            raise _not_started(error) from None
+        raise use_attempt(job, "WorkerError", "the worker failed after the command had started", error) from None
+
+
+def _not_started(error: Exception) -> Defer:
+    return Defer(f"not started: {error}", delay_seconds=DEFER_SECONDS, error=AttemptError("NotStarted", str(error)))
 
 
 def _fail_if_edited(clone: Clone, job: Job) -> None:
@@ -189,13 +197,21 @@ def _to_variables(entity: str, fields: dict[str, Any]) -> dict[str, str]:
     return variables
 
 
-def _run(settings: Settings, job: Job, environment: dict[str, str], directory: Path | None = None) -> bytearray:
+def _start(settings: Settings, environment: dict[str, str], directory: Path | None = None) -> subprocess.Popen[bytes]:
     pipe = subprocess.PIPE
     arguments = [SHELL, "-c", settings.command]
-    with subprocess.Popen(arguments, cwd=directory, env=environment, stdin=pipe, stdout=pipe, stderr=pipe) as process:
+    return subprocess.Popen(arguments, cwd=directory, env=environment, stdin=pipe, stdout=pipe, stderr=pipe)
+
+
+def _wait(process: subprocess.Popen[bytes], settings: Settings, job: Job) -> bytearray:
+    """Return the command's stdout if it succeeds. Otherwise raise `Fail`, `Release` or `Defer`."""
+    with process:
         run = supervise(process, job, settings.time_limit, settings.idle_limit)
     if run.status in NOT_RUNNABLE_STATUSES and not (run.exceeded or settings.is_in_checkout):
-        check_command(settings.command)
+        try:
+            check_command(settings.command)
+        except ConfigurationError as error:  # the shell has started, but the program is not installed
+            raise _not_started(error) from None
     if settings.usage_limit:
         _defer_at_usage_limit(run, settings.usage_limit)
     _raise_unless_succeeded(run, job)

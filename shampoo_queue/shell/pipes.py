@@ -92,9 +92,10 @@ def supervise(process: subprocess.Popen[bytes], job: Job, time_limit: float | No
                     pipes.transfer()
             if exceeded:
                 _terminate(pipes)
-            pipes.drain()
+            pipes.drain(LINGER_SECONDS)
     finally:
         _kill_leftovers()
+        process.kill()  # in case it cannot be listed. The pool then kills the rest of the process group.
     return Run(process.wait(), output, exceeded)
 
 
@@ -131,10 +132,10 @@ class _Pipes:
             if not chunk:
                 self._selector.unregister(key.fileobj)
 
-    def drain(self) -> None:
-        """Read what is left after the command has exited."""
-        deadline = now() + LINGER_SECONDS
-        while self._selector.get_map() and now() < deadline:
+    def drain(self, seconds: float) -> None:
+        """Read until the command has exited and its pipes are closed, or for ``seconds`` at most."""
+        deadline = now() + seconds
+        while now() < deadline and (self._selector.get_map() or self._process.poll() is None):
             self.transfer()
 
     def _write_some(self, descriptor: int) -> None:
@@ -155,6 +156,10 @@ def _terminate(pipes: _Pipes) -> None:
     Waiting for the shell alone would not do: it dies at once, while the program that it started is cleaning up.
     """
     processes = _list_processes()
+    if not processes:  # they cannot be listed
+        os.killpg(os.getpid(), signal.SIGTERM)  # this process ignores it
+        pipes.drain(TERMINATE_SECONDS)
+        return
     send_signal(processes, signal.SIGTERM)
     deadline = now() + TERMINATE_SECONDS
     while now() < deadline and any(map(is_running, processes)):

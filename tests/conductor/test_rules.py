@@ -322,6 +322,7 @@ def test_a_job_that_does_not_report_the_tip_does_not_count_and_is_repeated_once(
         (ANSWERED, make_job("L:check:0:TIP", "exhausted")),
         (ANSWERED, make_job("L:check:0:TIP", "failed", cancelled=True)),
         (ANSWERED, make_job("L:check:0:TIP", "failed", error_type="CheckoutFailed")),
+        (ANSWERED, make_job("L:check:0:TIP", "failed", error_type="WorkerError")),
         (SUBMITTED, make_job("L:review:0:TIP", "failed")),
     ],
 )

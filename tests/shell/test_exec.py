@@ -144,6 +144,71 @@ def test_program_that_disappears_costs_no_attempt(harness: Harness) -> None:
     assert (harness.events(second)[-1], harness.job(second).attempts) == ("deferred", 0)
 
 
+def burst_with_broken(harness: Harness, functions: str, error: str, *options: str) -> str:
+    """Run a worker in whose processes some functions raise an error, and return its log."""
+    patches = [f"mock.patch({name!r}, side_effect={error}).start()" for name in functions.split()]
+    Path("sitecustomize.py").write_text("\n".join(["from unittest import mock", *patches]))
+    result = Cli(harness.queue).process(*WORK, "--burst", *options, env=harness.env | {"PYTHONPATH": os.getcwd()})
+    assert result.status == 0, result.err
+    return result.err
+
+
+@pytest.mark.direct_only
+@pytest.mark.parametrize(
+    "function, last_event, attempts",
+    [
+        ("pipes.Output.add", "failed", 1),
+        pytest.param("handler.check_command", "failed", 1, marks=pytest.mark.integration),
+        pytest.param("handler.build_environment", "deferred", 0, marks=pytest.mark.integration),
+    ],
+)
+def test_error_of_the_worker_refunds_the_attempt_only_before_the_start(
+    harness: Harness, function: str, last_event: str, attempts: int
+) -> None:
+    job_id = enqueue(harness, "sys.exit(127)", max_attempts=1)
+    burst_with_broken(harness, f"shampoo_queue.shell.{function}", "OSError('out of files')")
+    job = harness.job(job_id)
+    assert (harness.events(job_id)[-1], job.attempts, job.errors[0].message) == (last_event, attempts, "out of files")
+
+
+@pytest.mark.integration
+@pytest.mark.direct_only
+@pytest.mark.parametrize(
+    "functions, error",
+    [
+        ("psutil.Process.children", "FileNotFoundError('hidden')"),
+        ("psutil.Process.__init__", "FileNotFoundError('hidden')"),
+        ("psutil.Process.children psutil.pids", "RuntimeError('hidden')"),
+    ],
+)
+def test_time_limit_applies_where_processes_cannot_be_listed(harness: Harness, functions: str, error: str) -> None:
+    code = "signal.signal(signal.SIGTERM, lambda *_: time.sleep(0.7) or sys.exit('cleaned up')); time.sleep(300)"
+    jobs = [enqueue(harness, code, max_attempts=1) for _ in range(2)]
+    log = burst_with_broken(harness, functions, error, "--time-limit", "2", "--concurrency", "2")
+    for job in map(harness.job, jobs):
+        assert (job.state, job.errors[0].type, job.errors[0].detail) == ("failed", "TimeLimitExceeded", "cleaned up")
+    (warning,) = [line for line in log.splitlines() if "cannot list" in line]
+    assert "hidden" in warning
+
+
+@pytest.mark.integration
+@pytest.mark.direct_only
+def test_leftover_that_cannot_be_listed_is_killed_before_the_next_job(harness: Harness) -> None:
+    lock = "import fcntl; file = open('lock', 'w'); fcntl.flock(file, fcntl.LOCK_EX)"
+    jobs = [enqueue(harness, f"{lock}; os.fork() or time.sleep(300)", max_attempts=1) for _ in range(2)]
+    burst_with_broken(harness, "psutil.pids", "OSError", "--time-limit", "20")
+    assert [harness.job(job_id).state for job_id in jobs] == ["completed"] * 2
+
+
+@pytest.mark.slow
+@pytest.mark.direct_only
+def test_command_that_ignores_sigterm_and_cannot_be_listed_is_killed(harness: Harness) -> None:
+    job_id = enqueue(harness, IGNORE_SIGTERM.replace(" or os.setsid()", ""), max_attempts=1)
+    burst_with_broken(harness, "psutil.Process.__init__", "OSError", "--time-limit", "2")
+    assert harness.job(job_id).errors[0].type == "TimeLimitExceeded"
+    wait_until(lambda: not any(map(is_alive, await_pids(2))), "all processes are dead")
+
+
 def test_reason_names_an_attempt_limit_below_that_of_the_job(harness: Harness) -> None:
     job_id = enqueue(harness, "raise SystemExit(3)")
     burst(harness, "--attempts", "1")

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -205,6 +206,23 @@ def test_child_is_recycled(harness: Harness, options: dict[str, int], jobs_per_c
     assert harness.burst(make_worker("process", **options)).completed == len(jobs)
     pids = [harness.job(job_id).result_ref for job_id in jobs]
     assert pids.count(pids[0]) == jobs_per_child
+
+
+def test_unreadable_memory_does_not_cost_a_job_its_result(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("psutil.Process.memory_info", Mock(side_effect=FileNotFoundError))
+    harness.create("pid")
+    assert harness.burst(make_worker("process", max_memory_mb=10_000)).completed == 1
+
+
+def test_worker_that_cannot_list_processes_kills_them_and_warns_once(
+    harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("psutil.Process.children", Mock(side_effect=FileNotFoundError("/proc/stat")))
+    monkeypatch.setattr("shampoo_queue.util.process_tree._listing_error", "")
+    monkeypatch.setattr("shampoo_queue.worker.pools.processes._listing_warning", threading.Lock())
+    harness.create_many(2, "wait", gate.path)
+    assert harness.burst(make_worker("process", time_limit=0.1, attempts=1)).failed == 2
+    assert caplog.text.count("cannot list a job's processes (FileNotFoundError: /proc/stat)") == 1
 
 
 def test_finished_job_cannot_check_the_next_jobs_lease(harness: Harness) -> None:

@@ -7,6 +7,7 @@ The protocol on the pipe to the parent:
 2. For each job the parent sends the `Job` and the trace context, and the child replies with a `HandlerResult`.
 3. During a job the child may send ``"check"``. The parent replies with None or with an exception to raise.
 4. During a job the child may send a `Progress`, or bytes for the job's log. Neither gets a reply.
+5. A child that could not list its subprocesses sends `ListingFailed` before its `HandlerResult`.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ from ctypes import c_double
 from dataclasses import replace
 from multiprocessing.connection import Connection, wait
 from pkgutil import resolve_name
-from typing import Any
+from typing import Any, NamedTuple
 
 from shampoo_queue.contract import Progress
 from shampoo_queue.util.clock import now
-from shampoo_queue.util.process_tree import list_descendants
+from shampoo_queue.util.process_tree import last_listing_error, list_descendants
 from shampoo_queue.util.signals import install_signal_handlers
 from shampoo_queue.util.trace import attach_context
 from shampoo_queue.worker.handler_results import HandlerResult
@@ -40,6 +41,12 @@ from shampoo_queue.worker.pools import exit_if_forked
 
 POLL_SECONDS = 0.2
 PROGRESS_SECONDS = 0.1
+
+
+class ListingFailed(NamedTuple):
+    """Asks the parent to kill the child's process group after the job. The child cannot, because it is a member."""
+
+    reason: str
 
 
 class _ChildLeaseHandle(LeaseHandle):
@@ -106,7 +113,10 @@ def run_child(pipe: Connection[Any, Any], handler_name: str, expires_at: c_doubl
         with suppress(EOFError, OSError):  # the parent has closed the pipe
             pipe.send("ready")
             while True:
-                pipe.send(Context().run(_run_next_job, pipe, function, hooks, retry_filter))
+                result = Context().run(_run_next_job, pipe, function, hooks, retry_filter)
+                if last_listing_error():
+                    pipe.send(ListingFailed(last_listing_error()))
+                pipe.send(result)
 
 
 def _run_next_job(
@@ -127,10 +137,9 @@ def _run_next_job(
 def kill_tree(pid: int) -> None:
     """Kill a handler process, its process group, and descendants that have left the group, as browsers do."""
     groups = set()
-    with suppress(OSError):
-        for descendant in list_descendants(pid):
-            with suppress(ProcessLookupError):
-                groups.add(os.getpgid(descendant.pid))
+    for descendant in list_descendants(pid):
+        with suppress(OSError):
+            groups.add(os.getpgid(descendant.pid))
     others = groups - {pid, os.getpgrp()}
     if pid == os.getpid():
         order = [*others, pid]

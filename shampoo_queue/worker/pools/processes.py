@@ -18,6 +18,7 @@ import psutil
 from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.util.clock import now
+from shampoo_queue.util.process_tree import last_listing_error
 from shampoo_queue.util.signals import STOP_SIGNALS
 from shampoo_queue.util.trace import export_context
 from shampoo_queue.worker.handler_results import HandlerResult
@@ -26,10 +27,10 @@ from shampoo_queue.worker.hooks import Hooks
 from shampoo_queue.worker.job import Job, Lost
 from shampoo_queue.worker.lease_handle import begin, write_log
 from shampoo_queue.worker.pools import OnFinished
-from shampoo_queue.worker.pools.child import kill_tree, run_child
+from shampoo_queue.worker.pools.child import ListingFailed, kill_tree, run_child
 from shampoo_queue.worker.pools.threads import ThreadPool
 from shampoo_queue.worker.state.leases import Lease
-from shampoo_queue.worker.telemetry import use_span
+from shampoo_queue.worker.telemetry import log, use_span
 
 POLL_SECONDS = 0.2
 EXIT_SECONDS = 2.0
@@ -39,6 +40,7 @@ _spawn = multiprocessing.get_context("spawn")  # a fork would inherit our Redis 
 _spawn_lock = threading.Lock()
 _children: set[_Child] = set()
 _parent_pid = os.getpid()
+_listing_warning = threading.Lock()  # never released, so that only the first thread to take it warns
 
 
 class ProcessPool(ThreadPool):
@@ -122,10 +124,15 @@ class _Child:
         with contextmanager(use_span)(lease.span, lease.claim.meta.trace):
             trace = export_context() or lease.claim.meta.trace
         self._pipe.send((Job.from_claim(lease.claim, job.profile), trace))
+        is_last_job = self._jobs == lease.handler.max_jobs_per_child
         while True:
             message = self._receive(lease)
             if isinstance(message, HandlerResult):
                 break
+            if isinstance(message, ListingFailed):
+                _warn_of_listing_error(message.reason)
+                is_last_job = True
+                continue
             if isinstance(message, Progress):
                 lease.progress = message
                 continue
@@ -141,7 +148,7 @@ class _Child:
         # The handler has returned.
         self._expires_at.value = inf
         lease.timeout_at = inf
-        if self._jobs == lease.handler.max_jobs_per_child or self._exceeds(lease.handler.max_memory_mb):
+        if is_last_job or self._exceeds(lease.handler.max_memory_mb):
             self.reap()
         return message
 
@@ -151,6 +158,7 @@ class _Child:
         if self.process.is_alive():
             kill_tree(self.process.pid)
             self.process.kill()  # it may not have created its group yet
+            _warn_of_listing_error(last_listing_error())
         else:
             with suppress(ProcessLookupError, PermissionError):
                 os.killpg(self.process.pid, signal.SIGKILL)
@@ -173,7 +181,7 @@ class _Child:
     def _exceeds(self, max_mb: int | None) -> bool:
         try:
             return max_mb is not None and psutil.Process(self.process.pid).memory_info().rss > max_mb * 2**20
-        except psutil.NoSuchProcess:
+        except (psutil.Error, OSError):  # the job has ended, so this must not change its result
             return True
 
     def _receive(self, lease: Lease) -> object:
@@ -186,6 +194,15 @@ class _Child:
                 self.kill()
         self._expires_at.value = lease.expires_at
         return self._pipe.recv()
+
+
+def _warn_of_listing_error(reason: str) -> None:
+    if reason and _listing_warning.acquire(blocking=False):
+        log.warning(
+            "cannot list a job's processes (%s), so those that leave its process group may outlive it. "
+            "Let the worker read /proc; under systemd, remove ProcSubset=pid",
+            reason,
+        )
 
 
 def describe_exit(exit_code: int | None) -> str:
