@@ -6,12 +6,15 @@ import asyncio
 import functools
 import ipaddress
 import json
+import socket
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
+
+import pytest
 
 from shampoo_queue.contract import JobInfo
 from shampoo_queue.pump import Pump, Sender, Signer, parse_networks
@@ -27,6 +30,32 @@ LOOPBACK = parse_networks(["127.0.0.0/8"])
 def in_event_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
     """Let pytest run an async test."""
     return functools.wraps(test)(lambda **fixtures: asyncio.run(test(**fixtures)))
+
+
+class LoopClock:
+    """Stops the running loop's clock, except that opening a connection takes ``cpu_seconds``."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, cpu_seconds: float = 0.0) -> None:
+        loop = asyncio.get_running_loop()
+        self.now = 0.0
+        sock_connect = loop.sock_connect
+
+        async def connect(sock: socket.socket, address: Any) -> None:
+            self.now += cpu_seconds
+            await sock_connect(sock, address)
+
+        monkeypatch.setattr(loop, "time", lambda: self.now)
+        monkeypatch.setattr(loop, "sock_connect", connect)
+
+    async def advance(self, seconds: float) -> None:
+        self.now += seconds
+        await settle()
+
+
+async def settle() -> None:
+    """Let every task run until it waits for something outside the loop."""
+    for _ in range(50):
+        await asyncio.sleep(0)
 
 
 async def resolve_to_loopback(host: str, port: int) -> list[Address]:

@@ -6,6 +6,7 @@ import asyncio
 import socket
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Any
 from unittest.mock import patch
 
@@ -14,10 +15,23 @@ import pytest
 from shampoo_queue.pump import Pump, Sender
 from shampoo_queue.pump.deliver import DeliveryResult
 from shampoo_queue.pump.network import Address, SystemResolver
-from tests.pump.helpers import LOOPBACK, Producer, enqueue, in_event_loop, resolve_to_loopback, run_pump, send_with
+from shampoo_queue.pump.pacing import Pacer
+from tests.pump.helpers import (
+    LOOPBACK,
+    LoopClock,
+    Producer,
+    enqueue,
+    in_event_loop,
+    resolve_to_loopback,
+    run_pump,
+    send_with,
+    settle,
+)
 from tests.pump.sink import Sink, closed_port, hang, status
 from tests.support.queue import Queue
 from tests.support.servers import wait_until
+
+CONNECTS = "shampoo_queue.pump.pacing.CONNECTS_PER_ITERATION"
 
 
 class Dns:
@@ -36,26 +50,6 @@ class Dns:
         return self._getaddrinfo("127.0.0.1", *args, **options)
 
 
-class LoopClock:
-    """Stops the running loop's clock, except that opening a connection takes ``cpu_seconds``."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, cpu_seconds: float = 0.0) -> None:
-        loop = asyncio.get_running_loop()
-        self.now = 0.0
-        sock_connect = loop.sock_connect
-
-        async def connect(sock: socket.socket, address: Any) -> None:
-            self.now += cpu_seconds
-            await sock_connect(sock, address)
-
-        monkeypatch.setattr(loop, "time", lambda: self.now)
-        monkeypatch.setattr(loop, "sock_connect", connect)
-
-    async def advance(self, seconds: float) -> None:
-        self.now += seconds
-        await settle()
-
-
 @pytest.fixture
 def dns(monkeypatch: pytest.MonkeyPatch) -> Iterator[Dns]:
     """The system's resolver, for a pump that looks up one name at a time."""
@@ -64,12 +58,6 @@ def dns(monkeypatch: pytest.MonkeyPatch) -> Iterator[Dns]:
     monkeypatch.setattr("shampoo_queue.pump.network.MAX_PENDING_LOOKUPS", 1)
     yield dns
     dns.proceed.set()
-
-
-async def settle() -> None:
-    """Let every task run until it waits for something outside the loop."""
-    for _ in range(50):
-        await asyncio.sleep(0)
 
 
 async def start(sender: Sender, sink: Sink, *names: str) -> list[asyncio.Task[DeliveryResult]]:
@@ -196,18 +184,32 @@ def test_delivery_with_an_open_connection_passes_those_without(queue: Queue, pro
     assert send.call_args.args[0].origin.host != "known.example"  # it was queued last, but not sent last
 
 
-@in_event_loop
-async def test_one_more_connection_stays_idle_for_each_waiting_delivery(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shampoo_queue.pump.pool_limits.MAX_IDLE_CONNECTIONS", 1)
-    opened = []
-    with Sink(keep_alive=True) as sink:
-        async with Sender(allowed=LOOPBACK, resolve=resolve_to_loopback) as sender:
-            for waiting in (2, 2, 0):
-                sender.pacer.waiting = waiting
-                for host in "abc":
-                    await send_with(sender, f"http://{host}.example:{sink.port}/")
-                opened.append(sink.connections)
-    assert opened == [3, 3, 6]
+@contextmanager
+def run_pump_without_turns(queue: Queue) -> Iterator[tuple[Pump, Pacer]]:
+    """Run a pump in which a delivery to a name waits to connect for ever.
+
+    A delivery waits to start, also for ever, only while the test sets `CONNECTS` to 0.
+    """
+    sender = Sender(allowed=LOOPBACK, resolve=resolve_to_loopback, timeout_seconds=200)
+    with ExitStack() as stack:
+        with patch(CONNECTS, 0):
+            pump = stack.enter_context(run_pump(queue, sender=sender))
+            wait_until(lambda: pump.worker.stats().state == "working", "the pump has started")
+        yield pump, sender.pacer
+
+
+@pytest.mark.parametrize("waiting, connections", [(0, 2), (1, 1)])
+def test_one_more_connection_stays_idle_for_each_waiting_delivery(
+    queue: Queue, producer: Producer, monkeypatch: pytest.MonkeyPatch, waiting: int, connections: int
+) -> None:
+    monkeypatch.setattr("shampoo_queue.pump.pool_limits.MAX_IDLE_CONNECTIONS", 0)
+    with Sink(keep_alive=True) as sink, run_pump_without_turns(queue) as (_, pacer):
+        with patch(CONNECTS, 0):
+            enqueue(producer, f"http://new.example:{sink.port}/", waiting)
+            wait_until(lambda: pacer.waiting == waiting, "the delivery waits to start")
+        for _delivery in range(2):
+            assert producer.wait(producer.create(sink.uri())).state == "completed"
+        assert sink.connections == connections
 
 
 @pytest.mark.parametrize("scheme", ["https", "http"], ids=["in TLS", "before the reply"])
@@ -239,3 +241,15 @@ def test_stop_returns_waiting_deliveries_without_using_an_attempt(
         assert producer.client.job(jobs[0]).state == "claimed"  # so the grace period is not over
     assert {(job.state, job.attempts) for job in map(producer.client.job, jobs)} == {("queued", 0)}
     assert not sink.requests
+
+
+@pytest.mark.parametrize("connects", [0, 8], ids=["start", "connect"])
+def test_stop_returns_deliveries_that_wait_for_the_pacer(
+    queue: Queue, producer: Producer, sink: Sink, connects: int
+) -> None:
+    with run_pump_without_turns(queue) as (pump, _), patch(CONNECTS, connects):
+        jobs = enqueue(producer, f"http://shop.example:{sink.port}/", 2, group="g", group_limit=2, max_attempts=1)
+        wait_until(lambda: len(pump.worker.stats().running) == 2, "both are claimed")
+        pump.worker.stop()
+        wait_until(lambda: pump.worker.stats().state == "stopped", "the pump has stopped", 60)
+    assert {(job.state, job.attempts) for job in map(producer.client.job, jobs)} == {("queued", 0)}
