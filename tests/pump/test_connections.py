@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue.pump import Sender
-from tests.pump.helpers import LOOPBACK, in_event_loop, resolve_to_loopback, send_with
+from tests.pump.helpers import LOOPBACK, LoopClock, in_event_loop, resolve_to_loopback, send_with
 from tests.pump.sink import Behavior, Request, Sink, after, endless, status
 
 
@@ -89,3 +89,17 @@ async def test_oldest_idle_connection_is_closed(sink: Sink, sender: Sender, monk
             await send_with(sender, f"http://{host}.example:{sink.port}/")
             opened.append(sink.connections)
     assert opened == [1, 2, 2, 3, 3, 4]
+
+
+@in_event_loop
+async def test_busy_connection_is_replaced_after_two_minutes(
+    sink: Sink, sender: Sender, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = LoopClock(monkeypatch)
+    opened = []
+    async with sender:
+        for seconds in (0, 119, 0, 2, 0, 0):
+            await clock.advance(seconds)
+            assert (await send_with(sender, f"http://shop.example:{sink.port}/")).status == 200
+            opened.append(sink.connections)
+    assert opened == [1, 1, 1, 1, 2, 2]
