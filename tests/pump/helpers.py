@@ -8,9 +8,10 @@ import ipaddress
 import json
 import socket
 import threading
-from collections.abc import Callable, Coroutine, Iterator
+import time
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from typing import Any
 
@@ -56,6 +57,16 @@ async def settle() -> None:
     """Let every task run until it waits for something outside the loop."""
     for _ in range(50):
         await asyncio.sleep(0)
+
+
+async def until(condition: Callable[[], object]) -> None:
+    """Run the loop until a condition holds. This needs neither the loop's clock nor a new thread."""
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline, "the condition never held"
+        time.sleep(0.002)
+        await asyncio.sleep(0)
+    await settle()
 
 
 async def resolve_to_loopback(host: str, port: int) -> list[Address]:
@@ -113,6 +124,21 @@ def run_pump(queue: Queue, signer: Signer | None = None, **options: Any) -> Iter
         finally:
             pump.worker.stop(now=True)
             future.result()
+
+
+@asynccontextmanager
+async def arun_pump(queue: Queue, signer: Signer | None = None, **options: Any) -> AsyncIterator[Pump]:
+    """Run a pump on the test's own loop, whose clock a `LoopClock` can stop. It retries on the default schedule."""
+    defaults: dict[str, Any] = {"sender": Sender(allowed=LOOPBACK), "lease_seconds": 300}
+    pump = Pump(signer, **defaults | options)
+    Producer(queue).create_raw("invalid")  # once this has failed, the worker has started all of its threads
+    run = asyncio.create_task(pump.arun(queue.shampoo, "w"))
+    try:
+        await until(lambda: pump.worker.stats().failed or run.done())
+        yield pump
+    finally:
+        pump.worker.stop(now=True)
+        await run
 
 
 class Producer:

@@ -15,17 +15,19 @@ import pytest
 from shampoo_queue.pump import Pump, Sender
 from shampoo_queue.pump.deliver import DeliveryResult
 from shampoo_queue.pump.network import Address, SystemResolver
-from shampoo_queue.pump.pacing import Pacer
+from shampoo_queue.pump.pacing import NoTurn, Pacer
 from tests.pump.helpers import (
     LOOPBACK,
     LoopClock,
     Producer,
+    arun_pump,
     enqueue,
     in_event_loop,
     resolve_to_loopback,
     run_pump,
     send_with,
     settle,
+    until,
 )
 from tests.pump.sink import Sink, closed_port, hang, status
 from tests.support.queue import Queue
@@ -69,27 +71,71 @@ async def start(sender: Sender, sink: Sink, *names: str) -> list[asyncio.Task[De
 # Lookups
 
 
-@pytest.mark.parametrize("seconds, text", [(29, "http:200"), (31, "timeout: no connection within 30 s")])
 @in_event_loop
-async def test_wait_for_a_lookup_is_limited_only_by_the_attempts_timeout(
-    dns: Dns, sink: Sink, monkeypatch: pytest.MonkeyPatch, seconds: int, text: str
+async def test_wait_for_a_lookup_is_not_taken_from_the_request(
+    dns: Dns, sink: Sink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = LoopClock(monkeypatch)
-    async with Sender(allowed=LOOPBACK) as sender:
+    async with Sender(allowed=LOOPBACK, timeout_seconds=20) as sender:
         slow, waiting = await start(sender, sink, "slow", "healthy")
         await clock.advance(11)
         assert (await slow).text == "timeout: no connection within 10 s"
-        await clock.advance(seconds - 11)
+        await clock.advance(18)
         assert "healthy.example" not in dns.asked  # the thread is still taken
         dns.proceed.set()
-        assert (await waiting).text == text
+        result = await waiting
+    assert (result.text, result.duration_ms) == ("http:200", 0)
+
+
+@in_event_loop
+async def test_a_default_pumps_slots_can_all_look_up_names_at_once() -> None:
+    resolve = SystemResolver()
+    with patch.object(threading.Thread, "start") as start_thread:
+        tasks = [asyncio.create_task(resolve(f"{number}.example", 80)) for number in range(1_100)]
+        await settle()
+    assert start_thread.call_count == 1_024
+    assert not any(task.done() for task in tasks)
+
+
+@pytest.mark.parametrize("reason", ["no turn for its DNS lookup within 30 s", "the system refused a thread"])
+@in_event_loop
+async def test_delivery_without_a_turn_keeps_its_attempt_and_its_place(
+    queue: Queue,
+    producer: Producer,
+    sink: Sink,
+    dns: Dns,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    reason: str,
+) -> None:
+    server_clock = queue.stop_clock()
+    clock = LoopClock(monkeypatch)
+    sender = Sender(allowed=LOOPBACK)
+    async with arun_pump(queue, sender=sender) as pump:
+        with ExitStack() as stack:
+            send = stack.enter_context(patch.object(sender, "send", wraps=sender.send))
+            if "thread" in reason:
+                stack.enter_context(patch.object(threading.Thread, "start", side_effect=RuntimeError))
+            enqueue(producer, f"http://slow.example:{sink.port}/", group="slow", max_attempts=1)
+            jobs = enqueue(producer, f"http://healthy.example:{sink.port}/", 2, group="ordered", max_attempts=1)
+            await until(lambda: send.call_count == 2)
+            await clock.advance(30)
+            await until(lambda: producer.client.job(jobs[0]).state != "claimed")
+        explanation = queue.shampoo.ops.explain(jobs[0])
+        assert (explanation.reason, explanation.attempts) == ("group_delayed", 0)
+        assert reason in explanation.message
+        assert caplog.text.count(reason) == 1
+    dns.proceed.set()
+    server_clock.advance(5)
+    await pump.arun(queue.shampoo, "w", burst=True)
+    assert [request.job_id for request in sink.requests if request.job_id in jobs] == jobs
 
 
 @in_event_loop
 async def test_no_turn_is_leaked(dns: Dns, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.pump.network.MAX_PENDING_LOOKUPS", 2)
     resolve = SystemResolver()
-    with patch.object(threading.Thread, "start", side_effect=RuntimeError), pytest.raises(RuntimeError):
+    with patch.object(threading.Thread, "start", side_effect=RuntimeError), pytest.raises(NoTurn):
         await resolve("a.example", 80)
     tasks = [asyncio.create_task(resolve(f"slow-{name}.example", 80)) for name in "abcdddd"]
     await settle()

@@ -109,3 +109,12 @@ def test_refused_delivery_stays_first_in_its_own_group_but_not_in_its_hosts(
     clock.advance(60)
     Pump(sender=Sender(allowed=LOOPBACK), per_host=1).run(queue.shampoo, "w", burst=True)
     assert [jobs.index(request.job_id) for request in sink.requests] == order
+
+
+def test_refusal_uses_no_attempt_in_a_pump_that_is_out_of_threads(
+    queue: Queue, producer: Producer, sink: Sink, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("asyncio.to_thread", Mock(side_effect=RuntimeError("can't start new thread")))
+    job_id = producer.create(sink.on("/", WAIT_A_MINUTE))
+    send_due(queue.shampoo)
+    assert (len(sink.requests), producer.client.job(job_id).attempts) == (1, 0)

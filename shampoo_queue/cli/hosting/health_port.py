@@ -10,6 +10,7 @@ from functools import partial
 from http.server import BaseHTTPRequestHandler
 from math import inf
 from socketserver import ThreadingTCPServer
+from typing import Any
 
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -85,6 +86,13 @@ class HealthServer(ThreadingTCPServer):
         for profile, reachable in self.find_reachable().items():
             up.add_metric([profile], reachable)
         return [attempts, running, slots, up]
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        """Respond in this thread if the system refuses another, as when a pump's DNS lookups have taken them all."""
+        try:
+            super().process_request(request, client_address)
+        except RuntimeError:
+            self.process_request_thread(request, client_address)
 
     def handle_error(self, *_: object) -> None:
         """Print no traceback when a client disconnects early."""

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
+from unittest.mock import patch
 
 import psutil
 import pytest
@@ -287,6 +288,15 @@ def test_only_readiness_depends_on_redis(harness: Harness, monkeypatch: pytest.M
         assert get(port, "/readyz") == (503, "stopping\n")
         processes.append(Stats("working", responsive=False))
         assert get(port, "/livez")[0] == 503
+
+
+@pytest.mark.extras
+def test_process_that_is_out_of_threads_answers_probes() -> None:
+    from shampoo_queue.cli.hosting.health_port import HealthServer
+
+    server = HealthServer("127.0.0.1", 0, {}, lambda: [Stats("working")])
+    with server.running(), patch("threading.Thread.start", side_effect=RuntimeError):
+        assert get(server.server_address[1], "/livez")[0] == 200
 
 
 PRINTING_APP = """
