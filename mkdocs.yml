@@ -84,6 +84,7 @@ nav:
       - Django: how-to/django.md
       - Agent fleets: how-to/agents.md
       - Webhooks: how-to/webhooks.md
+      - Sign webhooks: how-to/sign-webhooks.md
       - On call: how-to/on-call.md
       - From Celery or RQ: how-to/celery-and-rq.md
       - From Celery in Django: how-to/celery-in-django.md

@@ -1,13 +1,15 @@
-"""Import the app or worker that `shampoo work` names."""
+"""Import the app or worker that `shampoo work` names, or the function of `shampoo pump --secrets-from`."""
 
 from __future__ import annotations
 
 import os
 import sys
 import traceback
+from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
+from typing import Any
 
 from shampoo_queue.app.app import App
 from shampoo_queue.app.functions import JobFunction
@@ -22,8 +24,30 @@ _OWN_FOLDER = f"{Path(__file__).parents[1]}{os.sep}"
 def load_worker(target: str) -> App | Worker:
     """Import the app or worker named by "module:attribute", or raise `ConfigurationError`."""
     module, _, attribute = target.partition(":")
+    imported = _import(module, example="myapp.jobs:worker")
+    attribute = attribute or _default_attribute(imported)
+    value = _find_attribute(imported, attribute)
+    if not isinstance(value, App | Worker):
+        problem = f"there is no App or Worker {safe_name(attribute)} in module {safe_name(module)}"
+        raise ConfigurationError(f"{problem}{_describe_other(value)}. {_suggest_target(imported)}")
+    return value
+
+
+def load_function(target: str) -> Callable[..., Any]:
+    """Import the function named by "module:attribute", or raise `ConfigurationError`."""
+    example = "hooks:find_secret"
+    module, _, attribute = target.partition(":")
+    if not (module and attribute):
+        raise ConfigurationError(f"name the function as MODULE:FUNCTION, such as {example}")
+    value = _find_attribute(_import(module, example), attribute)
+    if not callable(value):
+        raise ConfigurationError(f"there is no function {safe_name(attribute)} in module {safe_name(module)}")
+    return value
+
+
+def _import(module: str, example: str) -> ModuleType:
     if "/" in module or module.startswith(".") or module.endswith(".py"):
-        raise ConfigurationError(f"{safe_name(module)} is a path: use a module name, such as myapp.jobs:worker")
+        raise ConfigurationError(f"{safe_name(module)} is a path: use a module name, such as {example}")
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
     try:
@@ -31,13 +55,12 @@ def load_worker(target: str) -> App | Worker:
     except (Exception, SystemExit) as error:
         raise ConfigurationError(f"module {safe_name(module)} cannot be imported: {_describe(error)}") from None
     require_native_threads()
-    attribute = attribute or _default_attribute(imported)
-    value: object = imported
-    for name in attribute.split("."):
+    return imported
+
+
+def _find_attribute(value: object, dotted_name: str) -> object:
+    for name in dotted_name.split("."):
         value = getattr(value, name, None)
-    if not isinstance(value, App | Worker):
-        problem = f"there is no App or Worker {safe_name(attribute)} in module {safe_name(module)}"
-        raise ConfigurationError(f"{problem}{_describe_other(value)}. {_suggest_target(imported)}")
     return value
 
 
@@ -68,7 +91,7 @@ def _describe(error: BaseException) -> str:
     if isinstance(error, SyntaxError):
         return f"{type(error).__name__}: {error.msg} ({Path(error.filename or '?').name}:{error.lineno})"
     description = f"{type(error).__name__}: {error}"
-    frames = traceback.extract_tb(error.__traceback__)[2:]  # skip load_worker and import_module
+    frames = traceback.extract_tb(error.__traceback__)[2:]  # skip _import and import_module
     frames = [frame for frame in frames if not frame.filename.startswith(("<frozen ", _OWN_FOLDER))]
     if frames:
         description += f" ({Path(frames[-1].filename).name}:{frames[-1].lineno})"

@@ -7,7 +7,7 @@ import logging
 import os
 import stat
 import time
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
@@ -16,6 +16,7 @@ from standardwebhooks import Webhook
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
+from shampoo_queue.worker import Job
 from shampoo_queue.worker.telemetry import lifecycle_log
 
 WILDCARD = "*"
@@ -23,11 +24,21 @@ MAX_SECRETS = 2  # the old and the new secret during a rotation
 MIN_KEY_BYTES = 24
 RELOAD_SECONDS = 1.0  # minimum interval between checks of the secrets file
 
+FindSecret = Callable[[Job], str | list[str] | Awaitable[str | list[str] | None] | None]
+
 log = logging.getLogger(__name__)
 
 
 class MissingSecret(Exception):
     """Secrets are configured, but none for this project."""
+
+
+class Key(Webhook):
+    """A decoded secret. Unlike plain bytes, it does not show in ``repr``."""
+
+    def __init__(self, key: bytes) -> None:
+        super().__init__(key)
+        self.is_short = len(key) < MIN_KEY_BYTES
 
 
 class Signer:
@@ -43,7 +54,7 @@ class Signer:
     """
 
     def __init__(self, secrets: Mapping[str, Any]) -> None:
-        self._webhooks = _parse_secrets(secrets)
+        self._keys = _parse_secrets(secrets)
         self._path: str | None = None
         self._checked_at = -RELOAD_SECONDS
         self._last_read: bytes | None = None  # None if the file was unreadable
@@ -69,24 +80,35 @@ class Signer:
             signer._last_read = content
         return signer
 
+    @staticmethod
+    def lookup(find_secret: FindSecret) -> Signer:
+        """Ask the application for the secret of each attempt, so that every endpoint can have its own.
+
+        Args:
+            find_secret: A plain or async function that takes the `Job`. It returns a secret, a list of two during a
+                rotation, or None to fail the job unsent. If it raises, takes over ten seconds or returns anything
+                else, the attempt fails unsent and is retried. A plain function runs in one of eight threads.
+
+        Raises:
+            ConfigurationError: The argument is not callable.
+        """
+        if not callable(find_secret):
+            raise ConfigurationError("Signer.lookup needs a function that takes a job and returns its secret")
+        return LookupSigner(find_secret)
+
     @property
     def disabled(self) -> bool:
         """Whether every configured project is sent unsigned."""
-        return bool(self._webhooks) and not any(self._webhooks.values())
+        return bool(self._keys) and not any(self._keys.values())
 
     def headers(self, project: str, delivery_id: str, body: bytes) -> list[tuple[str, str]]:
         """Return the ``Webhook-*`` headers for one attempt, or raise `MissingSecret`."""
         if self._path and time.monotonic() >= self._checked_at + RELOAD_SECONDS:
             self._reload(self._path)
-        webhooks = self._webhooks.get(project, self._webhooks.get(WILDCARD))
-        if webhooks is None:
+        keys = self._keys.get(project, self._keys.get(WILDCARD))
+        if keys is None:
             raise MissingSecret
-        now = datetime.now(UTC)
-        headers = [("Webhook-Id", delivery_id), ("Webhook-Timestamp", str(int(now.timestamp())))]
-        if webhooks:
-            signatures = [webhook.sign(delivery_id, now, body.decode()) for webhook in webhooks]
-            headers.append(("Webhook-Signature", " ".join(signatures)))
-        return headers
+        return build_headers(keys, delivery_id, body)
 
     def _reload(self, path: str) -> None:
         self._checked_at = time.monotonic()
@@ -99,11 +121,29 @@ class Signer:
         try:
             self._last_read, needs_chmod = _read_file(path)
             if self._last_read != previous:
-                self._webhooks = _parse_secrets(_parse_file(self._last_read, needs_chmod))
+                self._keys = _parse_secrets(_parse_file(self._last_read, needs_chmod))
                 lifecycle_log.info("reloaded the secrets file")
         except ConfigurationError as error:
             if self._last_read != previous:
                 log.warning("%s; keeping the previous secrets", error)
+
+
+class LookupSigner(Signer):
+    """Has no secrets of its own. The pump asks ``find_secret`` for them."""
+
+    def __init__(self, find_secret: FindSecret) -> None:
+        super().__init__({})
+        self.find_secret = find_secret
+
+
+def build_headers(keys: list[Key], delivery_id: str, body: bytes) -> list[tuple[str, str]]:
+    """Return the ``Webhook-*`` headers for one attempt, with a signature for each key."""
+    now = datetime.now(UTC)
+    headers = [("Webhook-Id", delivery_id), ("Webhook-Timestamp", str(int(now.timestamp())))]
+    if keys:
+        signatures = [key.sign(delivery_id, now, body.decode()) for key in keys]
+        headers.append(("Webhook-Signature", " ".join(signatures)))
+    return headers
 
 
 def _read_file(path: str) -> tuple[bytes, bool]:
@@ -134,17 +174,23 @@ def _parse_file(content: bytes, needs_chmod: bool) -> dict[str, Any]:
         raise ConfigurationError(f"invalid secrets file: {error}") from None
 
 
-def _parse_secrets(secrets: Mapping[str, Any]) -> dict[str, tuple[Webhook, ...]]:
-    return {project: _parse_entry(project, entry) for project, entry in secrets.items()}
+def _parse_secrets(secrets: Mapping[str, Any]) -> dict[str, list[Key]]:
+    keys = {}
+    for project, entry in secrets.items():
+        keys[project] = decode_keys(project, entry)
+        if any(key.is_short for key in keys[project]):
+            log.warning("a secret of %s is shorter than %d bytes", _describe_project(project), MIN_KEY_BYTES)
+    return keys
 
 
-def _parse_entry(project: str, entry: Any) -> tuple[Webhook, ...]:
+def decode_keys(project: str, entry: Any) -> list[Key]:
+    """Decode a secret, a list of secrets, or None. Raises `ConfigurationError`, which names the project."""
     if entry is None:
-        return ()
+        return []
     secrets = entry if isinstance(entry, list) else [entry]
     if not 1 <= len(secrets) <= MAX_SECRETS:
         raise ConfigurationError(f"{_describe_project(project)} must have one secret, two, or null")
-    return tuple(Webhook(_decode_key(project, secret)) for secret in secrets)
+    return [Key(_decode_key(project, secret)) for secret in secrets]
 
 
 def _decode_key(project: str, secret: Any) -> bytes:
@@ -160,8 +206,6 @@ def _decode_key(project: str, secret: Any) -> bytes:
         raise ConfigurationError(
             f"a secret of {_describe_project(project)} is not base64, with or without the whsec_ prefix"
         )
-    if len(key) < MIN_KEY_BYTES:
-        log.warning("a secret of %s is shorter than %d bytes", _describe_project(project), MIN_KEY_BYTES)
     return key
 
 

@@ -11,7 +11,7 @@ import click
 
 from shampoo_queue.app import App
 from shampoo_queue.app.functions import warn_of_bad_annotations
-from shampoo_queue.app.loading import load_worker
+from shampoo_queue.app.loading import load_function, load_worker
 from shampoo_queue.cli.hosting.runner import EPILOG, Runner, worker_options
 from shampoo_queue.cli.invocation import Command, ExitStatus, current
 from shampoo_queue.cli.output import exit_now
@@ -153,6 +153,13 @@ def _exit_stuck() -> None:
     help="Allow deliveries to this private network. Repeatable or comma-separated.",
 )
 @click.option("--secrets", metavar="FILE", envvar="SHAMPOO_PUMP_SECRETS", show_envvar=True, help="Signing secrets.")
+@click.option(
+    "--secrets-from",
+    metavar="MODULE:FUNCTION",
+    envvar="SHAMPOO_PUMP_SECRETS_FROM",
+    show_envvar=True,
+    help="Instead of a file, ask this function for the secret of each delivery.",
+)
 @click.option("--per-host", default=4, help="Parallel deliveries per project and host or group, across all pumps.")
 @click.option("--concurrency", type=click.IntRange(1, 10_000), default=1000, help="Parallel deliveries in total.")
 @click.option(
@@ -170,7 +177,7 @@ def _exit_stuck() -> None:
     show_envvar=True,
     help="Send through this HTTP proxy. It resolves names again, so it must block private addresses too.",
 )
-def pump(networks: tuple[str, ...], secrets: str | None, **options: Any) -> int:
+def pump(networks: tuple[str, ...], secrets: str | None, secrets_from: str | None, **options: Any) -> int:
     """Deliver jobs as HTTP requests.
 
     A payload is a JSON object with "uri" and optional "method", "headers" and "body". Without "body", the payload
@@ -181,7 +188,12 @@ def pump(networks: tuple[str, ...], secrets: str | None, **options: Any) -> int:
 
     The secrets file is a JSON object that maps each project to a base64 secret (the whsec_ prefix is optional), a list
     of two secrets during rotation, or null for unsigned requests. "*" is the fallback. It is reloaded when it changes.
+
+    Receivers that share a secret can forge requests to each other. To give each its own, use --secrets-from. That
+    function takes the job, and returns a secret, a list of two, or None to fail the job unsent.
     """
+    if secrets and secrets_from is not None:
+        raise ConfigurationError("give --secrets or --secrets-from, not both; check their environment variables too")
     require_extra("pump", "aiohttp", "standardwebhooks")
     from shampoo_queue.pump import Pump, Sender, Signer, parse_networks
 
@@ -191,7 +203,11 @@ def pump(networks: tuple[str, ...], secrets: str | None, **options: Any) -> int:
     allowed = " ".join(networks).replace(",", " ").split()
 
     def load() -> tuple[Worker, Callable[..., Stats]]:
-        signer = Signer.read(secrets) if secrets else Signer.none()
+        signer = Signer.none()
+        if secrets:
+            signer = Signer.read(secrets)
+        elif secrets_from is not None:
+            signer = Signer.lookup(load_function(secrets_from))
         sender = Sender(allowed=parse_networks(allowed), **sender_settings)
         service = Pump(signer, sender=sender, retry_schedule=delays, **settings)
         return service.worker, service.run

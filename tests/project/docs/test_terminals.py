@@ -56,6 +56,18 @@ def test_webhook_guide() -> None:
     assert sorted(re.findall(r"order (\d+) shipped", Path("server.log").read_text())) == ["17", "18", "19", "20"]
 
 
+def test_signing_guide() -> None:
+    page, port = "docs/how-to/sign-webhooks.md", free_port()
+    receiver = find_blocks("docs/how-to/webhooks.md", "python")[0]
+    hooks, shop, *_django = find_blocks(page, "python")
+    for name, source in {"receiver.py": receiver, "hooks.py": hooks, "shop.py": shop}.items():
+        Path(name).write_text(source.replace("9000", str(port)))
+    start_receiver, pump = find_blocks(page, "sh")
+    with serve(start_receiver, port):
+        run(pump)
+    assert Path("server.log").read_text() == "order 21 shipped\n"
+
+
 def test_readme_runs_twice_on_one_redis(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     core, tasks, caller = find_blocks("README.md", "python")
     init, work = re.findall(r"`(shampoo (?:init|work).*?)`", PAGES["README.md"])[:2]

@@ -1,0 +1,127 @@
+"""Call the function of `Signer.lookup`, so that it can neither hold up the pump nor put a secret in its log."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+import os
+import sysconfig
+import traceback
+from collections.abc import Awaitable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from contextvars import copy_context
+from pathlib import Path
+
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.pump.pacing import Turns
+from shampoo_queue.pump.signing import MIN_KEY_BYTES, FindSecret, Key, decode_keys
+from shampoo_queue.worker import Job
+from shampoo_queue.worker.runtime.helper_threads import SerialThread
+
+THREADS = 8  # each may hold a database connection
+LOOKUP_SECONDS = 10.0
+
+_LIBRARY_FOLDERS = tuple(sysconfig.get_path(name) + os.sep for name in ("stdlib", "purelib", "platlib"))
+
+log = logging.getLogger(__name__)
+
+
+class LookupFailed(Exception):
+    """The function gave no usable result. The message is safe to store and log."""
+
+
+class SecretLookup:
+    """Calls the function during one run of a pump."""
+
+    def __init__(self, function: FindSecret) -> None:
+        self.turns = Turns(THREADS)
+        self._function = function
+        self._is_async = inspect.iscoroutinefunction(function)
+        self._idle_threads: list[SerialThread] = []
+        self._has_warned = False
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Start the threads now, before DNS lookups can take all that the system allows. No exit waits for them."""
+        with ExitStack() as stack:
+            for _ in range(0 if self._is_async else THREADS):
+                thread = SerialThread("secrets")
+                thread.start()
+                stack.callback(thread.close, 0)
+                self._idle_threads.append(thread)
+            yield
+
+    async def find_keys(self, job: Job) -> list[Key]:
+        """Return a job's signing keys, or none if the function returns None. Raises `LookupFailed` or `NoTurn`."""
+        if self._is_async:
+            value = self._call(job)
+        else:
+            await self.turns.take_in_time("the lookup of its secret")
+            value = await _wait_for(self._call_in_thread(job))
+        if inspect.isawaitable(value):  # also from a plain function that wraps an async one
+            value = await _wait_for(asyncio.create_task(_await_safely(value)))
+        if isinstance(value, LookupFailed):
+            raise value
+        try:
+            keys = decode_keys(job.project, value)
+        except ConfigurationError:
+            expected = "a base64 secret, a list of two, or None"
+            raise LookupFailed(f"returned an invalid {type(value).__name__} instead of {expected}") from None
+        if not self._has_warned and any(key.is_short for key in keys):
+            self._has_warned = True
+            log.warning("the secret of job %s is shorter than %d bytes, and others may be", job.job_id, MIN_KEY_BYTES)
+        return keys
+
+    def _call(self, job: Job) -> object:
+        try:
+            return self._function(job)
+        except BaseException as error:
+            return _describe(error)
+
+    def _call_in_thread(self, job: Job) -> asyncio.Future[object]:
+        """The thread keeps the caller's turn until the function returns, even if the caller has given up."""
+        loop = asyncio.get_running_loop()
+        future = loop.create_future()
+        thread = self._idle_threads.pop()
+
+        def call() -> None:
+            value = self._call(job)
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(finish, value)
+
+        def finish(value: object) -> None:
+            self._idle_threads.append(thread)
+            self.turns.release()
+            if not future.cancelled():
+                future.set_result(value)
+
+        thread.submit(copy_context().run, call)
+        return future
+
+
+async def _await_safely(result: Awaitable[object]) -> object:
+    try:
+        return await result
+    except BaseException as error:  # in a task, SystemExit would stop the loop
+        return _describe(error)
+
+
+async def _wait_for(call: asyncio.Future[object]) -> object:
+    """Unlike `asyncio.wait_for`, this does not wait for the cancellation, in which a database driver can hang too."""
+    try:
+        await asyncio.wait([call], timeout=LOOKUP_SECONDS)
+        if not call.done():
+            raise LookupFailed(f"took over {LOOKUP_SECONDS:g} s")
+        return call.result()
+    finally:
+        call.cancel()
+
+
+def _describe(error: BaseException) -> LookupFailed:
+    """Name the exception's type and its last line outside a library. Its message may quote a secret."""
+    place = ""
+    for frame in traceback.extract_tb(error.__traceback__)[1:]:  # the first frame is ours
+        if not place or not frame.filename.startswith(_LIBRARY_FOLDERS):
+            place = f" ({Path(frame.filename).name}:{frame.lineno})"
+    return LookupFailed(f"raised {type(error).__name__}{place}")
