@@ -12,6 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import groupby
 from pathlib import Path
@@ -21,6 +22,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import aiohttp
 
+from benchmarks import endpoints
 from benchmarks.cost import PROFILE, Workload, add_principals, connect
 from benchmarks.harness import (
     HOST,
@@ -49,20 +51,29 @@ CREATE_CERTIFICATE = (
 )
 
 
+@dataclass(frozen=True)
+class Case:
+    """The workload of one row."""
+
+    jobs: int
+    delay_seconds: float = 0.0  # how long the receiver takes
+    job_options: dict[str, Any] = field(default_factory=dict)
+    looks_up_secret: bool = False
+
+
 def measure_pump(options: Options) -> Table:
     """Deliver a backlog to a receiver that responds at once, to one that takes 100 ms, and to 1,000 distant ones.
 
     Jobs that are created with a group are claimed once, and the others twice.
     """
-    cases: dict[str, tuple[int, float, dict[str, Any]]] = {
-        "immediate receiver": (20_000, 0.0, {}),
-        "immediate, own group": (20_000, 0.0, {"group": "endpoint", "group_limit": PER_HOST}),
-        "100 ms receiver": (6_400, 0.1, {}),
+    own_group = {"group": "endpoint", "group_limit": PER_HOST}
+    cases = {
+        "immediate receiver": Case(20_000),
+        "immediate, own group": Case(20_000, job_options=own_group),
+        "immediate, own group, secret from SQLite": Case(20_000, job_options=own_group, looks_up_secret=True),
+        "100 ms receiver": Case(6_400, delay_seconds=0.1),
     }
-    table = {
-        name: _summarize([_measure(options, options.scaled(jobs), delay, job_options) for _ in range(options.rounds)])
-        for name, (jobs, delay, job_options) in cases.items()
-    }
+    table = {name: _summarize([_measure(options, case) for _ in range(options.rounds)]) for name, case in cases.items()}
     table["1,000 HTTPS names"] = _summarize([_measure_broadcast(options) for _ in range(options.rounds)])
     return table
 
@@ -72,13 +83,14 @@ def _summarize(rounds: list[Row]) -> Row:
     return median_row(rounds) | {"lost attempts": max(row["lost attempts"] for row in rounds)}
 
 
-def _measure(options: Options, jobs: int, delay_seconds: float, job_options: dict[str, Any]) -> Row:
-    with _serve("benchmarks.receiver", delay_seconds) as port:
+def _measure(options: Options, case: Case) -> Row:
+    jobs = options.scaled(case.jobs)
+    with _serve("benchmarks.receiver", case.delay_seconds) as port:
         uri = f"http://{HOST}:{port}/"
-        row = _run_pump(options, ["shampoo_queue.cli", "pump", "--per-host", str(PER_HOST)], [uri] * jobs, job_options)
+        row = _run_pump(options, ["shampoo_queue.cli", "pump", "--per-host", str(PER_HOST)], [uri] * jobs, case)
         _require_deliveries(uri, jobs)
-        if delay_seconds:
-            return row | {"share of limit": row["pump/s"] * delay_seconds / PER_HOST}
+        if case.delay_seconds:
+            return row | {"share of limit": row["pump/s"] * case.delay_seconds / PER_HOST}
         row |= asyncio.run(_run_bare_loop(uri, jobs))
         _require_deliveries(uri, jobs)
         return row | {"share of bare": row["pump/s"] / row["bare/s"]}
@@ -96,7 +108,7 @@ def _measure_broadcast(options: Options) -> Row:
         port = stack.enter_context(_serve("benchmarks.relay", receiver_port, ROUND_TRIP_SECONDS))
         uris = [f"https://h{number}.{DOMAIN}:{port}/" for number in range(options.scaled(1_000))] * 3
         command = ["benchmarks.slow_dns", str(LOOKUP_SECONDS), str(status_file), "pump", "--ca-file", pem_file]
-        row = _run_pump(options, command, uris, {})
+        row = _run_pump(options, command, uris, Case(len(uris)))
         (peak_kib,) = re.findall(r"VmHWM:\s+(\d+)", status_file.read_text())
         return row | {"peak MiB": int(peak_kib) / 1024}
 
@@ -110,23 +122,29 @@ def _serve(module: str, *arguments: object) -> Iterator[int]:
         yield port
 
 
-def _run_pump(options: Options, command: list[str], uris: list[str], job_options: dict[str, Any]) -> Row:
+def _run_pump(options: Options, command: list[str], uris: list[str], case: Case) -> Row:
     """Time signed deliveries, from the first claim to the last completion. CPU time includes startup."""
     with run_server(options.server) as server, connect(server) as queue:
         add_principals(queue)
         workload = Workload(queue)
         for uri, repeats in groupby(uris):
             payload = json.dumps({"uri": uri, "body": BODY})
-            workload.bulk_create(len(list(repeats)), kind="delivery", payload=payload, **job_options)
-        last_created = queue.ops.jobs(limit=1).entries[0].last_event
-        secrets = server.directory / "secrets.json"
-        secrets.write_text(json.dumps({"*": base64.b64encode(os.urandom(32)).decode()}))
+            workload.bulk_create(len(list(repeats)), kind="delivery", payload=payload, **case.job_options)
+        last_job = queue.ops.jobs(limit=1).entries[0]
+        secret = base64.b64encode(os.urandom(32)).decode()
+        path = server.directory / "secrets"
+        if case.looks_up_secret:
+            endpoints.create_table(path, last_job.project, str(last_job.group), secret)
+            signing = ("--secrets-from", "benchmarks.endpoints:find_secret")
+        else:
+            path.write_text(json.dumps({"*": secret}))
+            signing = ("--secrets", str(path))
         server_before, pump_before = server.read_cpu_us(), _read_children_cpu_us()
         run_command(
             *(sys.executable, "-m", *command, "--url", server.url, "--profile", PROFILE, "--burst"),
-            *("--as", "worker", "--allow-network", f"{HOST}/32", "--secrets", str(secrets)),
+            *("--as", "worker", "--allow-network", f"{HOST}/32", *signing),
         )
-        started_at = datetime.fromisoformat(queue.history(after=last_created, limit=1)[0]["at"])
+        started_at = datetime.fromisoformat(queue.history(after=last_job.last_event, limit=1)[0]["at"])
         ended_at = queue.ops.jobs(limit=1).entries[0].changed_at
         outcomes = Counter(queue.execute(read_totals(queue.operator))["delivery"])
         return {
