@@ -24,7 +24,8 @@ FUZZ_SECONDS ?= 60
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help demo test test-newest test-lowest test-integration test-all prerequisites interop coverage mutants soak \
-  endurance simulate fuzz test-values test-upgrade check generate docs bench wheel clean test-lowest-core test-lowest-extras test-lowest-mcp
+  endurance simulate fuzz test-values test-upgrade test-compose check generate docs bench wheel clean \
+  test-lowest-core test-lowest-extras test-lowest-mcp
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-20s%s\n", $$1, $$2 }' Makefile
@@ -60,6 +61,9 @@ test-all: interop $(VENV)/.dev $(VENV)/.docs ## run every test, including the sl
 
 test-upgrade: $(VENV)/.test ## check an upgrade from the commit FROM=ref to the working tree; needs git
 	$(BIN)/python -m tests.system.upgrade "$(FROM)"
+
+test-compose: ## deploy and upgrade the Compose stack as deploy/README.md says, then remove it; needs Docker
+	$(PYTHON) -m tests.system.compose
 
 prerequisites:
 	@$(PYTHON) -m tests.support.programs $(TIER)

@@ -53,3 +53,13 @@ jobs:
         with:
           python-version: "3.11"
       - run: make test-upgrade FROM="$LAST_RELEASE"
+
+  compose:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: make test-compose
