@@ -1,5 +1,6 @@
 # A single server with AOF persistence; the queue is unavailable while it restarts. To use an external Redis,
-# remove this file from kustomization.yaml and put the URL in the secret.
+# remove this file from kustomization.yaml, put the URL in the secret, and allow its address in the to-redis policy of
+# network.yaml.
 apiVersion: v1
 kind: ConfigMap
 metadata:
