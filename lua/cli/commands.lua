@@ -3,6 +3,7 @@
 local Auth = require('lib.auth')
 local Context = require('lib.context')
 local Heartbeats = require('lib.heartbeats')
+local Lanes = require('lib.lanes')
 local Limits = require('limits')
 local Oldest = require('engine.views.oldest')
 local Queues = require('engine.store.queues')
@@ -15,6 +16,8 @@ local USAGE = {
   'failures [kind] [FROM cursor]',
   'job id',
   'explain id',
+  'lanes [state] [FROM cursor]',
+  'lane id',
   'retry id [BY name]',
   'run_now id [BY name]',
   'cancel id [reason] [BY name]',
@@ -26,6 +29,7 @@ local USAGE = {
 local MAX_LENGTHS = { id = Limits.link, kind = Limits.kind, reason = Limits.reason, name = Limits.project }
 local HINTS = {
   JOB_NOT_FOUND = 'this profile has no job with that ID',
+  UNKNOWN_LANE = 'this profile has no lane with that ID',
   JOB_ALREADY_TERMINAL = 'the job has already finished',
   JOB_NOT_RETRYABLE = 'the job is neither failed nor exhausted',
   PAUSED = 'run resume_profile first',
@@ -45,8 +49,27 @@ local STATUSES = {
   'completed',
   'failed',
 }
+local LANE_FIELDS = {
+  'state',
+  'review_state',
+  'merge_state',
+  'result_commit',
+  'project',
+  'quorum_id',
+  'assignee',
+  'task_id',
+  'depends_on',
+  'repo',
+  'branch',
+  'base_ref',
+  'worktree',
+  'created_at',
+  'changed_at',
+}
 local FAILURE_ORDER = { retrying = '1', exhausted = '-1', failed = '-1' } -- next due first, or else newest first
 local MAX_FAILURES = 20
+local MAX_LANES = 20
+local MAX_LANE_JOBS = 20
 local MAX_WORKERS = 20
 local MAX_ENTRIES_READ = 2000 -- a page of `status` ends with the queue that reaches this
 local PAYLOAD_BYTES = 1000
@@ -215,6 +238,82 @@ function Commands.explain(ctx, input)
   show(ctx, 'jobs ahead', ready_at ~= '' and ahead)
 end
 
+-- An unset field of a lane is shown too, because a missing review can be why it does not merge.
+local function or_dash(value)
+  return value == '' and '-' or value
+end
+
+local function check_lane_state(state)
+  for _, known in ipairs(Lanes.STATES) do
+    if state == known then
+      return
+    end
+  end
+  fail('ERR state must be one of ' .. table.concat(Lanes.STATES, ', '))
+end
+
+-- A cursor is the `seq` of the last lane shown.
+function Commands.lanes(ctx, input)
+  local by_state = ''
+  if input.state then
+    check_lane_state(input.state)
+    by_state = 'state'
+  end
+  if input.cursor and not input.cursor:find('^%d+$') then
+    fail('ERR FROM needs a cursor from a reply')
+  end
+  local script = require('lanes.lane_list')
+  local cursor = input.cursor or ''
+  -- Any quorum and any project. The extra lane tells whether there is another page.
+  local _, rows = run(ctx, script, 'operator', '', '', '', '', by_state, input.state or '', MAX_LANES + 1, cursor)
+  local count = math.min(#rows, MAX_LANES)
+  show(ctx, 'lanes', count .. ' shown')
+  for n = 1, count do
+    local lane_id, _, project, state, review_state, merge_state, assignee, _, _, _, _, branch, seq = unpack(rows[n])
+    local parts = {
+      'project ' .. or_dash(project),
+      'state ' .. state,
+      'review ' .. or_dash(review_state),
+      'merge ' .. or_dash(merge_state),
+      'assignee ' .. or_dash(assignee),
+      'branch ' .. or_dash(branch),
+    }
+    show(ctx, lane_id, table.concat(parts, ', '))
+    cursor = seq
+  end
+  show(ctx, 'more', #rows > count and 'repeat with FROM ' .. cursor)
+end
+
+local function show_lane_jobs(ctx, lane_id)
+  local filters = cjson.encode({ lane_id = lane_id })
+  local _, _, rows = run(ctx, require('queries.job_list'), 'operator', '', MAX_LANE_JOBS + 1, filters, '')
+  local count = math.min(#rows, MAX_LANE_JOBS)
+  show(ctx, 'newest jobs', count .. ' shown')
+  for n = 1, count do
+    local _, job_id = unpack(rows[n][2])
+    local job = Views.job(ctx, job_id)
+    local text = job.status
+    local last_error = Views.last_error(ctx, job)
+    if last_error then
+      text = text .. ', ' .. last_error
+    end
+    show(ctx, '  ' .. job.id .. ' ' .. (job.kind or ''), text)
+  end
+  show(ctx, '  older jobs', #rows > count and 'not shown')
+end
+
+function Commands.lane(ctx, input)
+  local _, values = run(ctx, require('queries.lane_get'), 'operator', input.id, '', '', unpack(LANE_FIELDS))
+  for n, field in ipairs(LANE_FIELDS) do
+    local value = values[n]
+    if field:find('_at$') and tonumber(value) then
+      value = Text.relative_time(ctx, value)
+    end
+    show(ctx, field, or_dash(value))
+  end
+  show_lane_jobs(ctx, input.id)
+end
+
 function Commands.retry(ctx, input)
   change(ctx, input.id, 'requeued', require('manage.job_requeue'), 'operator', input.id, '')
 end
@@ -283,7 +382,7 @@ local function open(key, actor)
   local prefix = 'shampoo:{' .. (key:match('{(.-)}') or key) .. '}:'
   -- The second key never exists, so a cluster rejects this while the profile is split between two nodes.
   if redis.call('EXISTS', prefix .. 'profile', prefix .. 'job:-') == 0 then
-    fail('ERR no such profile: pass 1 and its name before the arguments')
+    fail('ERR no such profile: it may be unused so far, or else check the name that follows the 1')
   elseif tonumber(redis.call('HGET', prefix .. 'profile', 'schema') or Limits.schema) ~= Limits.schema then
     fail('ERR the profile has another schema: run `shampoo upgrade` if it is older, or else `shampoo scripts load`')
   end

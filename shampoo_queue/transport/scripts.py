@@ -24,7 +24,7 @@ folder_overrides: dict[str, Path | None] = {}
 
 _MODULE_FOLDERS = ("lib", "engine", "entry", "cli")
 _CLI_COMMANDS = {
-    "no-writes": ("help", "status", "failures", "job", "explain"),
+    "no-writes": ("help", "status", "failures", "job", "explain", "lanes", "lane"),
     "allow-oom": ("retry", "run_now", "cancel", "pause", "resume", "pause_profile", "resume_profile"),
 }
 _REQUIRE = re.compile(r"\brequire\('([\w.]+)'\)")

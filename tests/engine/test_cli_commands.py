@@ -97,6 +97,10 @@ def test_mistakes_are_explained_and_change_nothing(terminal: Terminal) -> None:
         "kind must be": ("pause", "k" * 65),
         "reason must be": ("pause_profile", b"\xff"),
         "JOB_NOT_FOUND this profile has no job with that ID$": ("job", "none"),
+        "UNKNOWN_LANE this profile has no lane with that ID$": ("lane", "none"),
+        "missing id; usage: lane id": ("lane",),
+        "state must be one of open, in_progress, done, failed, cancelled$": ("lanes", "merged"),
+        "FROM needs a cursor": ("lanes", "open", "FROM", "next"),
         "neither failed nor exhausted": ("retry", terminal.job_id),
     }
     before = terminal.server.call("XLEN", terminal.queue.key("history"))
@@ -111,7 +115,7 @@ def test_missing_profile_or_other_schema_is_rejected(server: Server) -> None:
     with Shampoo.connect(server.url) as shampoo:
         shampoo.registry.principals()
     server.call("HSET", "shampoo:{old}:profile", "schema", 1)
-    for profile, message in (("typo", "no such profile"), ("old", "another schema")):
+    for profile, message in (("typo", "no such profile: it may be unused"), ("old", "another schema")):
         with pytest.raises(ResponseError, match=message):
             server.call("FCALL", "shampoo_pause_profile", 1, profile)
 
@@ -230,3 +234,46 @@ def test_status_ends_its_page_after_many_running_jobs(terminal: Terminal) -> Non
         client.claim_many(100, kind=kind)
     assert terminal.run("status")[-1] == "more: repeat with FROM p:b"
     assert terminal.run("status", "FROM", "p:b")[:-1] == ["profile: running", "k in p: 1 queued"]
+
+
+def create_lanes(terminal: Terminal, count: int, **fields: Any) -> list[str]:
+    client = terminal.queue.shampoo.client("c")
+    quorum_id = client.quorum_open("p").quorum_id
+    return [client.lane_create(quorum_id=quorum_id, **fields).lane_id for _ in range(count)]
+
+
+def test_lanes_are_listed_newest_first_and_by_state(terminal: Terminal) -> None:
+    assert terminal.run("lanes") == ["lanes: 0 shown"]
+    (busy,) = create_lanes(terminal, 1, assignee_client_id="c", branch="search")
+    (idle,) = create_lanes(terminal, 1)
+    client = terminal.queue.shampoo.client("c")
+    client.lane_set_state(lane_id=busy, state="in_progress")
+    client.lane_review(lane_id=busy, decision="submit")
+    client.lane_merge(lane_id=busy, outcome="conflicted")
+    idle_line = f"{idle}: project p, state open, review -, merge -, assignee -, branch -"
+    busy_line = f"{busy}: project p, state in_progress, review pending, merge conflicted, assignee c, branch search"
+    assert terminal.run("lanes", role="read") == ["lanes: 2 shown", idle_line, busy_line]
+    assert terminal.run("lanes", "in_progress") == ["lanes: 1 shown", busy_line]
+
+
+def test_lanes_are_paged(terminal: Terminal) -> None:
+    lanes = create_lanes(terminal, 40)
+    _, *first, more = terminal.run("lanes", "open")
+    _, *second = terminal.run("lanes", "open", *more.removeprefix("more: repeat with ").split())
+    assert len(first) == 20
+    assert [line.partition(":")[0] for line in first + second] == lanes[::-1]
+
+
+def test_lane_shows_its_fields_and_newest_jobs(terminal: Terminal, clock: Clock) -> None:
+    (lane_id,) = create_lanes(terminal, 1, repo="shop.git", branch="search")
+    client = terminal.queue.shampoo.client("c")
+    jobs = [client.job_create(kind="code", lane_id=lane_id).job_id for _ in range(20)]
+    client.cancel(jobs[-1], reason="wrong\x1b[2J\n")
+    clock.advance(60)
+    lines = terminal.run("lane", lane_id, role="read")
+    assert {"state: open", "review_state: -", "repo: shop.git", "created_at: 0:01:00 ago"} <= set(lines)
+    assert lines[-21:-19] == ["newest jobs: 20 shown", f"  {jobs[-1]} code: failed, wrong [2J "]
+    assert lines[-1] == f"  {jobs[0]} code: queued"
+
+    client.job_create(kind="code", lane_id=lane_id)
+    assert terminal.run("lane", lane_id)[-2:] == [f"  {jobs[1]} code: queued", "  older jobs: not shown"]

@@ -94,6 +94,19 @@ def follow_incidents(queue: Queue, reader: Reader) -> None:
     assert reader.ids == {"WAITING": first, "NEXT": behind, "HUNG": hung}
 
 
+def follow_lane_incident(queue: Queue, reader: Reader) -> None:
+    client = queue.shampoo.client("app")
+    quorum_id = client.quorum_open("shop").quorum_id
+    lane_id = client.lane_create(quorum_id=quorum_id, assignee_client_id="app", branch="search").lane_id
+    client.lane_set_state(lane_id=lane_id, state="in_progress")
+    client.lane_set_state(lane_id=lane_id, state="done")
+    client.lane_review(lane_id=lane_id, decision="submit")
+    job_id = client.job_create(kind="review", lane_id=lane_id).job_id
+    client.fail(client.job_claim(), reason="the model is overloaded")
+    reader.run_examples(2)
+    assert (reader.ids["LANE"], reader.ids["REVIEW"]) == (lane_id, job_id)
+
+
 @pytest.mark.integration
 @pytest.mark.parametrize("topology", [Server, Cluster])
 def test_examples_print_the_documented_output(tmp_path: Path, topology: type[Server | Cluster]) -> None:
@@ -103,11 +116,12 @@ def test_examples_print_the_documented_output(tmp_path: Path, topology: type[Ser
         entry = min(nodes, key=lambda node: node.call("DBSIZE"))  # in a cluster, one that must redirect
         reader = Reader(entry.port)
         follow_incidents(queue, reader)
+        follow_lane_incident(queue, reader)
 
         client.job_create(kind="invoice", project="shop")
         error = AttemptError("TimeoutError", "no response", "Traceback (most recent call last):\n  ...")
         client.fail(client.job_claim(), error=error)
-        reader.run_examples(3)
+        reader.run_examples(4)
 
         for node in nodes:
             node.call("ACL", "SETUSER", "default", "-fcall", "-function")
