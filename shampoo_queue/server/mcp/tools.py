@@ -65,6 +65,12 @@ CallTool = Callable[..., Awaitable[ToolResult]]
 
 _OPTIONS = ("request_id", "fence", "holder")
 _MAX_METHOD_LENGTH = 128  # the SDK echoes unknown method names
+_ERROR_FIELDS = {
+    "type": "object",
+    "properties": {"code": {"type": "string"}, "message": {"type": "string"}},
+    "required": ["code", "message"],
+}
+_ERROR_SCHEMA = {"type": "object", "properties": {"error": _ERROR_FIELDS}, "required": ["error"]}
 
 
 def create_server(tools: Iterable[Tool]) -> Server[Any]:
@@ -103,7 +109,7 @@ def _describe(tool: Tool) -> mcp_types.Tool:
         title=tool.name.replace("_", " ").capitalize(),
         description="\n".join(lines),
         input_schema=argument_schema(tool),
-        output_schema=result_schema(tool),
+        output_schema=_build_output_schema(tool),
         annotations=mcp_types.ToolAnnotations(
             read_only_hint=not tool.writes,
             destructive_hint=tool.destructive,
@@ -111,6 +117,15 @@ def _describe(tool: Tool) -> mcp_types.Tool:
             open_world_hint=False,
         ),
     )
+
+
+def _build_output_schema(tool: Tool) -> dict[str, Any]:
+    """Admit the error document too. Gemini CLI checks an error's text against this, and hides one that does not fit."""
+    result = dict(result_schema(tool))
+    schema = {"type": "object", "anyOf": [result, _ERROR_SCHEMA]}
+    if "$defs" in result:  # references start at the root
+        schema["$defs"] = result.pop("$defs")
+    return schema
 
 
 async def _call_tool(

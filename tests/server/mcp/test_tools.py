@@ -50,6 +50,16 @@ async def test_tool_list_has_strict_schemas_and_hints(server: RunningServer, wor
             assert text in tool.description
 
 
+async def test_output_schemas_admit_errors(server: RunningServer, worker: str) -> None:
+    async with connect(server, worker) as client:
+        for tool in (await client.list_tools()).tools:
+            error, _ = await call(client, tool.name, {"unknown": 1})
+            assert error["error"]["code"] == "invalid_argument"
+            validator = jsonschema.Draft202012Validator(tool.output_schema)
+            assert validator.is_valid(error)
+            assert not any(map(validator.is_valid, [{}, {"error": {}}]))
+
+
 async def test_catalogue_examples_match_their_output_schemas(
     server: RunningServer, queue: Queue, conductor: str
 ) -> None:
