@@ -23,7 +23,6 @@ from shampoo_queue.app.functions import (
     warn_of_bad_annotations,
 )
 from shampoo_queue.client import Client, Shampoo
-from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.habits import advise_on_option, explain_missing
@@ -131,9 +130,6 @@ class App:
         self._policy = UnknownArgumentPolicy(wait_seconds)
         self._defaults = {} if defaults is None else _parse_defaults(defaults)
         self.jobs: dict[str, JobFunction[..., Any, Any]] = {}
-        own_project = Environment.read(project=project).project
-        if projects is None and own_project is not None:
-            projects = [own_project]
         self.worker = Worker(projects=projects)
         self.connection = LazyConnection(
             url,
@@ -145,6 +141,9 @@ class App:
             retry_seconds=retry_seconds,
         )
         self.worker.enqueue_hooks = self.connection.enqueue_hooks
+        if projects is None:
+            self.connection.find_projects()  # rejects an invalid name now
+            self.worker.find_projects = self.connection.find_projects
         atexit.register(self.connection.close)
 
     @overload

@@ -18,7 +18,7 @@ from uuid import UUID
 from shampoo_queue.app.deployment import UnknownArgumentPolicy
 from shampoo_queue.app.json_format import Codec, UnknownArgument
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
-from shampoo_queue.client.environment import Environment, has_url, job_profile
+from shampoo_queue.client.environment import DEFAULT_NAME, Environment, has_url, job_profile
 from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, ToolError
 from shampoo_queue.contract.habits import explain_missing
@@ -31,6 +31,7 @@ from shampoo_queue.worker import Job, Worker
 from shampoo_queue.worker.handlers import ExecutionOptions
 from shampoo_queue.worker.inline import InlineWorker
 from shampoo_queue.worker.invoke import ensure_current_job
+from shampoo_queue.worker.worker import parse_projects
 
 log = logging.getLogger("shampoo_queue")
 
@@ -94,6 +95,14 @@ class LazyConnection:
         if opened[0] is not queue:
             _close(queue)
         return opened
+
+    def find_projects(self) -> tuple[str, ...] | None:
+        """Return the project of new jobs, for a worker, or None if none is set. Raises `ConfigurationError`."""
+        project = Environment.read(project=self.settings["project"]).project
+        for queue, _ in list(self._opened.values()):
+            if queue.project != (project or DEFAULT_NAME):  # it was opened before SHAMPOO_PROJECT changed
+                return parse_projects([queue.project])
+        return None if project is None else parse_projects([project])
 
     def _warn_of_missing_url(self) -> None:
         """A worker keeps the embedded server running. If none does, the workers are probably on another server."""

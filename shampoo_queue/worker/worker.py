@@ -78,6 +78,8 @@ class Worker:
         )
         self._hooks = Hooks()
         self.enqueue_hooks: EnqueueHooks | None = None  # an app's, because `shampoo work` opens its own connection
+        # An app's, in place of `projects`. It is called for each run, because SHAMPOO_PROJECT may be set late.
+        self.find_projects: Callable[[], tuple[str, ...] | None] | None = None
         self._dispatcher: Dispatcher | None = None
         self._last_stats = Stats()
         self._lock = threading.RLock()  # reentrant, because a signal handler may call `stop`
@@ -213,7 +215,8 @@ class Worker:
         """Return a runner for tests. Raises `ConfigurationError` unless the queue is in memory."""
         if not shampoo.in_memory:
             raise ConfigurationError("an inline worker changes the server's clock, so it needs memory://")
-        return InlineWorker(shampoo, self._handlers, self._hooks, self._defaults.projects, self._defaults.schedules)
+        projects = self.find_projects() if self.find_projects else self._defaults.projects
+        return InlineWorker(shampoo, self._handlers, self._hooks, projects, self._defaults.schedules)
 
     def run(
         self,
@@ -357,7 +360,7 @@ class Worker:
         options = replace(self._defaults, **{name: value for name, value in arguments.items() if value is not None})
         options = replace(options, enqueue_hooks=self.enqueue_hooks)
         if projects is not None:
-            options = replace(options, projects=parse_projects(projects))
+            options = replace(options, projects=parse_projects(projects), overrides_projects=True)
         if len(self._handlers) > limit("claim_kinds"):
             raise ConfigurationError(f"a worker runs at most {limit('claim_kinds'):,} kinds: select some with --kind")
         if not self._handlers:
@@ -385,6 +388,8 @@ class Worker:
         on_exit: Callable[[], None],
     ) -> Iterator[Dispatcher]:
         """Start a dispatcher for the block to wait on. Afterwards save its statistics and raise its error, if any."""
+        if self.find_projects and not options.overrides_projects:  # only now, because a startup hook may load settings
+            options = replace(options, projects=self.find_projects())
         with self._lock:
             self._check_can_start()  # again, because startup hooks have run since
             dispatcher = Dispatcher(queues, self._handlers.values(), self._hooks, options, loop, on_exit)

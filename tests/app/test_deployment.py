@@ -5,7 +5,7 @@ import gc
 import multiprocessing
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -92,6 +92,57 @@ def test_app_runs_the_jobs_of_its_project(
         own_app.worker.handles(add.kind)(add.handler)
         own_app.run(burst=True)
     assert [name for name, handle in handles.items() if handle.info().ended] == ran
+
+
+STARTS: dict[str, Callable[[App], object]] = {
+    "app": lambda app: app.run(burst=True),
+    "kinds": lambda app: app.run(kinds=[add.kind], burst=True),
+    "worker": lambda app: app.worker.run(app.queue, burst=True),
+    "async": lambda app: asyncio.run(app.worker.arun(app.queue, burst=True)),
+    "command": lambda _: run(["work", "tests.app.sample", "--burst"]),
+    "command with the worker": lambda _: run(["work", "tests.app.sample:app.worker", "--burst"]),
+}
+
+
+@pytest.mark.parametrize("start", STARTS)
+def test_project_that_is_set_after_the_app_binds_its_worker(monkeypatch: pytest.MonkeyPatch, start: str) -> None:
+    monkeypatch.setenv("SHAMPOO_PROJECT", "staging")
+    handles = [add.enqueue(1, 2), add.options(project="production").enqueue(1, 2)]
+    with restore_process_state():
+        STARTS[start](app)
+    assert [handle.info().status for handle in handles] == ["completed", "queued"]
+
+
+@pytest.mark.extras
+def test_late_project_applies_in_tests_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SHAMPOO_PROJECT", "staging")
+    with app.testing() as worker:
+        handles = [add.enqueue(1, 2), add.options(project="production").enqueue(1, 2)]
+        worker.drain()
+        assert [handle.info().status for handle in handles] == ["completed", "queued"]
+
+
+def test_startup_hook_can_set_the_project(monkeypatch: pytest.MonkeyPatch) -> None:
+    handles = [add.options(project=name).enqueue(1, 2) for name in ("staging", "production")]
+    worker = App().worker
+    worker.handles(add.kind)(add.handler)
+    worker.on_startup(lambda: monkeypatch.setenv("SHAMPOO_PROJECT", "staging"))
+    worker.run(app.queue, burst=True)
+    assert [handle.info().status for handle in handles] == ["completed", "queued"]
+
+
+def test_worker_follows_a_producer_that_has_connected_already(monkeypatch: pytest.MonkeyPatch) -> None:
+    other = add.options(project="production").enqueue(1, 2)
+    monkeypatch.setenv("SHAMPOO_PROJECT", "staging")
+    own = add.enqueue(1, 2)
+    app.run(burst=True)
+    assert (own.info().status, other.info().status) == ("completed", "queued")
+    assert app.run(burst=True, projects=["*"]).completed == 1
+
+
+def test_invalid_project_is_rejected_at_once() -> None:
+    with pytest.raises(ConfigurationError, match="invalid projects"):
+        App(project="a\nb")
 
 
 def test_project_option_selects_the_jobs() -> None:

@@ -48,6 +48,7 @@ class RunOptions:
     burst: bool = False
     claim_ahead: bool = True
     enqueue_hooks: EnqueueHooks | None = None
+    overrides_projects: bool = False  # whether `projects` was given for this run
 
     def __post_init__(self) -> None:
         if self.concurrency is not None and self.concurrency < 1:
