@@ -16,6 +16,7 @@ from dataclasses import replace
 from multiprocessing import Pipe
 from multiprocessing.connection import Connection
 
+from shampoo_queue.cli.hosting.main_loop import FAILURE_STATUS
 from shampoo_queue.util import systemd
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.signals import STOP_SIGNALS, StopRequest, stop_on_signals
@@ -115,6 +116,7 @@ class Supervisor:
         self._count = count
         self._burst = burst
         self._children: list[Child] = []
+        self._has_lost_directory = False
 
     def stats(self) -> list[Stats]:
         """Return the latest statistics of each process."""
@@ -133,7 +135,10 @@ class Supervisor:
                 time.sleep(POLL_SECONDS)
             systemd.notify("STOPPING=1")
             _terminate(self._children)
-            return wait_for_exit([child for child in self._children if child.restart_at is None], request)
+            status = wait_for_exit([child for child in self._children if child.restart_at is None], request)
+            if self._has_lost_directory:
+                return request.exit_status or FAILURE_STATUS
+            return status
 
     def _restart_exited(self) -> bool:
         """Replace exited processes after a delay, and return whether to keep supervising."""
@@ -141,6 +146,13 @@ class Supervisor:
             code = child.poll()
             if code is None or (self._burst and code == 0):
                 continue
+            try:
+                os.getcwd()
+            except FileNotFoundError:  # as when a deploy prunes this release. A service manager starts the new one.
+                message = "process %d exited with %d, and cannot restart: the working directory has been deleted"
+                lifecycle_log.error(message, child.process.pid, code)
+                self._has_lost_directory = True
+                return False
             if child.restart_at is None:
                 if now() - child.started_at > STABLE_SECONDS:
                     child.restarts = 0

@@ -70,10 +70,10 @@ def run_app(harness: Harness, folder: Path, setup: str, command: list[str]) -> s
 
 
 @contextmanager
-def service(harness: Harness, *options: str, wrapper: str = "") -> Iterator[subprocess.Popen[str]]:
+def service(harness: Harness, *options: str, wrapper: str = "", cwd: Path = ROOT) -> Iterator[subprocess.Popen[str]]:
     """Run a worker in its own process group, which is killed on exit."""
     command, env = [*wrapper.split(), *PROGRAM, *WORK_COMMAND, *options], Cli(harness.queue).environment(harness.env)
-    with subprocess.Popen(command, cwd=ROOT, env=env, stderr=subprocess.PIPE, text=True, process_group=0) as process:
+    with subprocess.Popen(command, cwd=cwd, env=env, stderr=subprocess.PIPE, text=True, process_group=0) as process:
         try:
             yield process
         finally:
@@ -228,6 +228,24 @@ def test_process_that_cannot_reach_redis_is_restarted(harness: Harness, gate: Ga
         proxy.close()
         os.kill(pid, signal.SIGKILL)
         assert await_line(process, "exited with 3; restarting")
+
+
+@pytest.mark.integration
+def test_supervisor_without_its_directory_exits_instead_of_restarting(
+    harness: Harness, gate: Gate, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    release = tmp_path / "release"
+    release.mkdir()
+    harness.create("wait", gate.path, kind="thread")
+    with service(harness, "--processes", "1", cwd=release) as process:
+        (pid,) = gate.await_arrival()
+        release.rmdir()
+        gate.open()
+        assert harness.wait(harness.create(kind="thread")).state == "completed"  # a healthy process goes on
+        os.kill(pid, signal.SIGTERM)  # it exits with 0
+        assert "working directory has been deleted" in await_line(process, "exited with")
+        assert process.wait(TIMEOUT) == 1
 
 
 @pytest.mark.extras
