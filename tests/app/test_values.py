@@ -294,6 +294,10 @@ class Markup(str):
     __slots__ = ()
 
 
+class Mean(float):
+    """Like numpy's float64."""
+
+
 class Tagged(BaseModel):
     tags: Sequence[str]
 
@@ -309,6 +313,8 @@ class Listed:
         (str, Markup("<p>"), "<p>"),
         (None, {Markup("a"): [Markup("b"), Level.LOW]}, {"a": ["b", 1]}),
         (int, Level.LOW, 1),
+        (float, Mean(1.5), 1.5),
+        (dict[str, float], {"a": Mean(1.5)}, {"a": 1.5}),
         (Sequence[int], (1, 2), [1, 2]),
         (Annotated[Sequence[Sequence[int]], Field(max_length=9)] | None, ((1,), [2]), [[1], [2]]),
         (dict[str, Sequence[int]], {"a": (1,)}, {"a": [1]}),
@@ -320,6 +326,23 @@ def test_value_may_arrive_as_the_plain_type_that_its_annotation_allows(
     app: App, annotation: Any, value: Any, received: Any
 ) -> None:
     assert describe(app.job(echo_of(annotation)).enqueue(value).result()) == describe(received)
+
+
+@pytest.mark.parametrize("text", ["1.5", "nan", "inf"])
+def test_result_may_be_a_subclass_of_float(app: App, text: str) -> None:
+    @app.job
+    def average() -> float:
+        return Mean(text)
+
+    assert repr(average.enqueue().result()) == text
+
+
+def test_unannotated_result_loses_a_secret_and_a_models_nan(app: App) -> None:
+    class Reading(BaseModel):
+        value: float
+
+    read = app.job(kind="read")(lambda: [SecretStr("key"), Reading(value=float("nan"))])
+    assert read.enqueue().result() == ["**********", {"value": None}]
 
 
 def test_refused_call_creates_none_of_a_large_batch(app: App) -> None:
