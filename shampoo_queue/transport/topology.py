@@ -220,6 +220,8 @@ class Route:
             return MismatchError(f"{self.name} does not support protocol 3 ({text}): remove that option")
         if isinstance(error, WrongDeploymentError):
             return MismatchError(f"{self.name}: {text}")
+        if text.startswith("Timeout reading") and not self._options.get("ssl") and "path" not in self._options:
+            text += "; if the server needs TLS, use rediss://"  # some wait in silence for a handshake
         return connection_failed(f"cannot reach {self.name}: {text}")
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import socket
+
 import pytest
 
 from shampoo_queue import EngineError, Shampoo
@@ -90,3 +92,10 @@ def test_user_restricted_to_one_profile(start_server: StartServer, product: str)
     with Shampoo.connect(url, profile="q") as shampoo, pytest.raises(Unavailable, match="lacks a permission"):
         run_one_job(shampoo)
     assert server.call("KEYS", "shampoo:{q}:*") == []
+
+
+@pytest.mark.parametrize("scheme", ["redis", "rediss"])
+def test_silent_server_may_need_tls(scheme: str) -> None:
+    with socket.create_server((HOST, 0)) as server, pytest.raises(Unavailable) as caught:
+        Shampoo.connect(f"{scheme}://{HOST}:{server.getsockname()[1]}?socket_timeout=0.1", retry_seconds=0)
+    assert ("if the server needs TLS, use rediss://" in caught.value.__notes__[0]) == (scheme == "redis")
