@@ -240,6 +240,7 @@ def test_command_that_finds_nothing_names_the_embedded_queue_unless_it_was_chose
     commands = [
         *("failures", "status", "who", "doctor", "export jobs", "job list", "job list --all", "job retry --kind k"),
         *("lane list", "schedule list", "schedule remove nightly", "explain --claim default"),
+        *("pause --kind mail", "pause --project shop", "pause --holder host"),
         *(
             "call job_claim",
             "call job_list",
@@ -260,3 +261,4 @@ def test_command_that_finds_nothing_names_the_embedded_queue_unless_it_was_chose
         shampoo.client().job_create(kind="k", payload="")
         for command in ("status", "job list", "job list --all", "export jobs", "call job_list", "call queue_status"):
             assert cli.run(*command.split(), env=env).err == "", command
+        assert cli.run("pause", "--kind", "k", env=env).err == ""

@@ -13,7 +13,7 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.invocation import Command, Group
+from shampoo_queue.cli.invocation import Command, Group, current
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
 from shampoo_queue.cli.shared_options import connect, parse_int
 from shampoo_queue.contract.errors import CallError
@@ -108,11 +108,13 @@ def _warn_if_unknown(queue: Shampoo, target: str, name: str) -> None:
             listing = queue.ops.workers()
             if not listing.more and all(worker["holder"] != name for worker in listing.workers):
                 streams.log("warning: found no such holder; check its name with 'shampoo who'")
+                current().note_nothing_found()
         elif target in ("kind", "project"):
             status = queue.ops.status(thorough=False)
             rows = status.kinds if target == "kind" else status.projects
             if not status.partial and all(row.get(target) != name for row in rows):
                 streams.log(f"warning: found no jobs of this {target}; check its name with 'shampoo status'")
+                current().note_nothing_found()
 
 
 def _release_claims(queue: Shampoo, target: PauseTarget, name: str) -> int:
