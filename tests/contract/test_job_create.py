@@ -229,3 +229,19 @@ def test_result_is_replayed_after_the_grant_is_revoked(queue: Queue) -> None:
     rejected(queue, "denied", conductor.job_create, kind="k", project=PROJECT)
     queue.shampoo.registry.disable_principal("c")
     rejected(queue, "unauthenticated", conductor.job_create, kind="k", project=PROJECT, request_id="r")
+
+
+def test_denial_says_when_the_job_is_untagged(queue: Queue) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    error = rejected(queue, "denied", conductor.job_create, kind="k")
+    assert "so it is untagged" in error.message
+    assert str(error) == error.message
+
+    quorum_id = queue.shampoo.registry.quorum_open("q")
+    lane_id = queue.principal("other", "q", conductor=True).lane_create(quorum_id=quorum_id).lane_id
+    others = [
+        rejected(queue, "denied", conductor.job_create, kind="k", project="q"),
+        rejected(queue, "denied", conductor.job_create, kind="k", lane_id=lane_id),
+        rejected(queue, "denied", queue.principal("star", "*", conductor=True).lane_create, quorum_id=quorum_id),
+    ]
+    assert not [other for other in others if "untagged" in other.message]

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Generic, TypeVar
 from shampoo_queue.contract import BY_NAME, Meta, ToolReply, validate_arguments
 from shampoo_queue.contract.errors import (
     CallError,
+    Denied,
     Internal,
     InvalidArgument,
     NotDurable,
@@ -135,6 +136,8 @@ class ToolScript(Generic[R]):
             error.request_id = request_id if isinstance(request_id, str) else None
             if isinstance(error, Unauthenticated):
                 error._needs_conductor = self.needs_conductor(fields)  # noqa: SLF001
+            if isinstance(error, Denied) and self.creates_job:
+                _note_if_untagged(error, fields)
             if isinstance(error, NotDurable):
                 error.result = self.build_result(fields, error.result, request_id)
             if isinstance(error, (Unavailable, Internal)):
@@ -148,6 +151,14 @@ class ToolScript(Generic[R]):
         if reservation:
             yield from settle_call(call, reservation)
         return self.build_result(fields, reply, request_id)
+
+
+def _note_if_untagged(error: Denied, job: Fields) -> None:
+    """Say which grant a job without a project lacks. The caller's own arguments tell, so this reveals nothing."""
+    is_untagged = not job.get("project") and "lane_id" not in job
+    if is_untagged and error.message.endswith(Denied.details["grant"]):
+        error.message += ". This job names none, so it is untagged, which needs the grant ''"
+        error.args = (error.message,)
 
 
 def _add_fence(fields: dict[str, Any], fence: int | None) -> None:
