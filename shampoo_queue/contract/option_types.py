@@ -179,8 +179,11 @@ class JobIds(OptionType):
         return " ".join(map(encode_id, dict.fromkeys(value)))
 
     def _parse(self, value: object) -> list[Any]:
-        if isinstance(value, Collection) and not isinstance(value, (str, Mapping)) and len(value) <= self.maximum:
+        rule = f"must be a list of at most {self.maximum} job IDs"
+        if isinstance(value, Collection) and not isinstance(value, (str, Mapping)):
+            if len(value) > self.maximum:
+                raise ValueError(f"{rule}; to wait for more, join them in stages, with one job for each {self.maximum}")
             job_ids = [getattr(job, "job_id", job) for job in value]
             if all(isinstance(job_id, str) for job_id in job_ids):
                 return job_ids
-        raise ValueError(f"must be a list of at most {self.maximum} job IDs")
+        raise ValueError(rule)
