@@ -7,10 +7,11 @@ import statistics
 import sys
 import time
 from collections.abc import Callable
+from operator import itemgetter
 from typing import TypeVar
 
 from benchmarks.harness import Options, Row, Table, choose_cores, median_row, on_core, run_relay, run_server
-from benchmarks.queues import QUEUES, Deployment, RunningWorker
+from benchmarks.queues import QUEUES, Deployment, Queue, RunningWorker
 
 T = TypeVar("T")
 WARM_UP_JOBS = 5
@@ -39,7 +40,9 @@ def measure_drain(options: Options) -> Table:
             rate = _wait_for_rate(worker)
             return {"drain/s": rate, "server µs per drained job": (deployment.server.read_cpu_us() - cpu_before) / jobs}
 
-    return _take_medians(_run_rounds(options, options.rounds, measure, server_core=server_core))
+    return _run_rounds(
+        options, options.rounds, measure, median_row, score=itemgetter("drain/s"), server_core=server_core
+    )
 
 
 def measure_unpinned(options: Options) -> Table:
@@ -55,7 +58,7 @@ def measure_unpinned(options: Options) -> Table:
         with deployment.run_worker(single_jobs + fill_jobs) as worker:
             return {"unpinned drain/s": _wait_for_rate(worker)} | row
 
-    return _take_medians(_run_rounds(options, options.rounds, measure))
+    return _run_rounds(options, options.rounds, measure, median_row, score=itemgetter("unpinned drain/s"))
 
 
 def measure_production(options: Options) -> Table:
@@ -71,7 +74,7 @@ def measure_production(options: Options) -> Table:
         ):
             return {"5 ms jobs/s": _wait_for_rate(worker)}
 
-    return _take_medians(_run_rounds(options, options.rounds, measure, server_core=server_core))
+    return _run_rounds(options, options.rounds, measure, median_row, server_core=server_core)
 
 
 def _wait_for_rate(worker: RunningWorker) -> float:
@@ -79,10 +82,6 @@ def _wait_for_rate(worker: RunningWorker) -> float:
     samples = worker.wait_for_samples()
     warm = samples[len(samples) // 2 :]
     return (len(warm) - 1) / (warm[-1].started_at - warm[0].started_at)
-
-
-def _take_medians(rounds: dict[str, list[Row]]) -> Table:
-    return {name: median_row(rows) for name, rows in rounds.items()}
 
 
 def measure_latency(options: Options) -> Table:
@@ -96,11 +95,11 @@ def measure_latency(options: Options) -> Table:
             deployment.produce("spaced", WARM_UP_JOBS + jobs)
             return [(sample.started_at - sample.created_at) * 1000 for sample in worker.wait_for_samples()[-jobs:]]
 
-    table = {}
-    for name, rounds in _run_rounds(options, options.rounds, measure).items():
+    def summarize(rounds: list[list[float]]) -> Row:
         percentiles = statistics.quantiles((ms for samples in rounds for ms in samples), n=100, method="inclusive")
-        table[name] = {f"p{rank} ms": percentiles[rank - 1] for rank in (50, 95)}
-    return table
+        return {f"p{rank} ms": percentiles[rank - 1] for rank in (50, 95)}
+
+    return _run_rounds(options, options.rounds, measure, summarize, score=lambda row: -row["p50 ms"])
 
 
 def measure_memory(options: Options) -> Table:
@@ -120,22 +119,35 @@ def measure_memory(options: Options) -> Table:
         finished = server.read_memory_bytes()
         return {"bytes per queued job": (queued - empty) / jobs, "bytes per finished job": (finished - empty) / jobs}
 
-    return {name: row for name, (row,) in _run_rounds(options, 1, measure, keep_finished=True).items()}
+    return _run_rounds(options, 1, measure, median_row, keep_finished=True)
 
 
 def _run_rounds(
     options: Options,
     rounds: int,
     measure: Callable[[Deployment], T],
+    summarize: Callable[[list[T]], Row],
     *,
+    score: Callable[[Row], float] | None = None,
     keep_finished: bool = False,
     server_core: int | None = None,
-) -> dict[str, list[T]]:
-    """Measure each queue once per round on a new server. Shuffling spreads machine noise evenly."""
-    results: dict[str, list[T]] = {name: [] for name in options.queues}
+) -> Table:
+    """Measure each queue once per round on a new server. Shuffling spreads machine noise evenly.
+
+    With ``score``, each variant of a queue is measured, and the one whose summary scores highest is reported.
+    """
+    results: dict[tuple[str, Queue], list[T]] = {}
+    for name in options.queues:
+        variants = QUEUES[name].list_variants() if score else [QUEUES[name]]
+        results |= {(name, queue): [] for queue in variants}
     for number in range(1, rounds + 1):
-        for name in random.sample(list(results), len(results)):
+        for name, queue in random.sample(list(results), len(results)):
             print(f"round {number}/{rounds}: {name}", file=sys.stderr)
             with run_server(*on_core(server_core, [options.server])) as server:
-                results[name].append(measure(Deployment(QUEUES[name], server, keep_finished=keep_finished)))
-    return results
+                results[name, queue].append(measure(Deployment(queue, server, keep_finished=keep_finished)))
+    table: Table = {}
+    for (name, _), measurements in results.items():
+        row = summarize(measurements)
+        if name not in table or (score and score(row) > score(table[name])):
+            table[name] = row
+    return table

@@ -9,7 +9,7 @@ import shutil
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal, NamedTuple
 
@@ -34,6 +34,13 @@ class Queue:
     job_share: float = 1.0  # slower queues get fewer jobs, so that each is timed for a few seconds
     charted: bool = True
     threaded_worker: str | None = None  # with 8 threads, for jobs that wait, if `worker` has fewer
+    tries_threads: bool = False  # whether no-op jobs also run on `threaded_worker`, and the better result counts
+
+    def list_variants(self) -> list[Queue]:
+        """Return the setups to measure with no-op jobs."""
+        if self.tries_threads and self.threaded_worker:
+            return [self, replace(self, worker=self.threaded_worker)]
+        return [self]
 
     @property
     def version(self) -> str:
@@ -94,9 +101,10 @@ QUEUES = {
         f"{_DRAMATIQ} -t 1",
         "dramatiq.txt",
         title="Dramatiq",
-        setup="1 thread",
+        setup="the better of 1 and 8 threads",
         job_share=0.5,
         threaded_worker=f"{_DRAMATIQ} -t 8",
+        tries_threads=True,
     ),
     "huey": Queue(
         "python with_huey.py",

@@ -9,9 +9,10 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benchmarks import report
+from benchmarks import comparison, report
 from benchmarks.__main__ import main
-from benchmarks.queues import QUEUES, Queue
+from benchmarks.harness import Options, Row, median_row
+from benchmarks.queues import QUEUES, Deployment, Queue
 from tests.support.servers import valkey
 
 
@@ -93,3 +94,15 @@ def test_broken_peer_fails_the_benchmark(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setitem(QUEUES, "broken", Queue("python -m missing_peer", "python -m missing_peer"))
     with pytest.raises(SystemExit, match="No module named missing_peer"):
         run("latency", "broken")
+
+
+@pytest.mark.parametrize("rates", [{"1": 300, "8": 200}, {"1": 200, "8": 300}])
+def test_dramatiq_gets_the_better_of_its_setups(monkeypatch: pytest.MonkeyPatch, rates: dict[str, int]) -> None:
+    def measure(deployment: Deployment) -> Row:
+        threads = deployment.queue.worker.split()[-1]
+        return {"rate": rates[threads]}
+
+    monkeypatch.setattr("benchmarks.queues.install", lambda _: Path())
+    options = Options(valkey(), ["dramatiq"], 1, 1, None)
+    table = comparison._run_rounds(options, 1, measure, median_row, score=lambda row: row["rate"])
+    assert table == {"dramatiq": {"rate": 300}}
