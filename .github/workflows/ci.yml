@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  LAST_RELEASE: b669316b9c7d6a57e468a963fc93b1e91a91322a # 1.2.1
+  LAST_RELEASE: 58620396bd18978311266b4d74b8429b25010965 # 1.2.2
 
 jobs:
   # The steps are in .ci/run, so that they are the same here and on any Debian machine.
