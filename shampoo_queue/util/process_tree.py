@@ -62,5 +62,5 @@ def is_running(process: psutil.Process) -> bool:
 def send_signal(processes: Iterable[psutil.Process], signum: signal.Signals) -> None:
     """Signal each process in turn, unless it has exited or is another user's."""
     for process in processes:
-        with suppress(psutil.Error):
+        with _record_listing_error(), suppress(psutil.Error):  # psutil reads /proc for this too
             process.send_signal(signum)

@@ -430,3 +430,10 @@ def test_invalid_options_claim_nothing(harness: Harness, arguments: str, message
     result = Cli(harness.queue).run("work", "--as", "w", "--burst", "--kind", "k", "--exec", "true", *arguments.split())
     assert (result.status, harness.events(job_id)) == (2, ["created"])
     assert message in result.err
+
+
+def test_git_error_after_the_command_uses_its_attempt(harness: Harness) -> None:
+    job_id = enqueue(harness, "echo damaged > .git/index", label="check")
+    burst(harness, "--attempts", "1")
+    job = harness.job(job_id)
+    assert (job.state, job.errors[0].type) == ("failed", "WorkerError")

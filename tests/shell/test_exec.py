@@ -19,7 +19,7 @@ import pytest
 from shampoo_queue import ToolError
 from tests.support.cli import PROGRAM, Cli
 from tests.support.servers import wait_until
-from tests.worker.helpers import TIMEOUT, Harness, is_alive
+from tests.worker.helpers import ROOT, TIMEOUT, Harness, is_alive
 
 PYTHON = shlex.join(["exec", sys.executable, "-ISc", "import os, signal, sys, time; exec(input())"])
 WORK = ("work", "--as", "w", "--kind", "k", "--exec", PYTHON)
@@ -148,7 +148,8 @@ def burst_with_broken(harness: Harness, functions: str, error: str, *options: st
     """Run a worker in whose processes some functions raise an error, and return its log."""
     patches = [f"mock.patch({name!r}, side_effect={error}).start()" for name in functions.split()]
     Path("sitecustomize.py").write_text("\n".join(["from unittest import mock", *patches]))
-    result = Cli(harness.queue).process(*WORK, "--burst", *options, env=harness.env | {"PYTHONPATH": os.getcwd()})
+    env = harness.env | {"PYTHONPATH": f"{Path.cwd()}{os.pathsep}{ROOT}"}
+    result = Cli(harness.queue).process(*WORK, "--burst", *options, env=env)
     assert result.status == 0, result.err
     return result.err
 
@@ -169,6 +170,7 @@ def test_error_of_the_worker_refunds_the_attempt_only_before_the_start(
     burst_with_broken(harness, f"shampoo_queue.shell.{function}", "OSError('out of files')")
     job = harness.job(job_id)
     assert (harness.events(job_id)[-1], job.attempts, job.errors[0].message) == (last_event, attempts, "out of files")
+    assert job.errors[0].type == ("WorkerError" if attempts else "NotStarted")
 
 
 @pytest.mark.integration
@@ -207,6 +209,14 @@ def test_command_that_ignores_sigterm_and_cannot_be_listed_is_killed(harness: Ha
     burst_with_broken(harness, "psutil.Process.__init__", "OSError", "--time-limit", "2")
     assert harness.job(job_id).errors[0].type == "TimeLimitExceeded"
     wait_until(lambda: not any(map(is_alive, await_pids(2))), "all processes are dead")
+
+
+@pytest.mark.slow
+@pytest.mark.direct_only
+def test_command_is_killed_although_psutil_cannot_signal_it(harness: Harness) -> None:
+    job_id = enqueue(harness, "time.sleep(300)", max_attempts=1)
+    burst_with_broken(harness, "psutil.Process.send_signal", "OSError", "--time-limit", "1")
+    assert harness.job(job_id).errors[0].type == "TimeLimitExceeded"
 
 
 def test_reason_names_an_attempt_limit_below_that_of_the_job(harness: Harness) -> None:
