@@ -23,6 +23,7 @@ from shampoo_queue.app.functions import (
     warn_of_bad_annotations,
 )
 from shampoo_queue.client import Client, Shampoo
+from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.habits import advise_on_option, explain_missing
@@ -130,6 +131,10 @@ class App:
         self._policy = UnknownArgumentPolicy(wait_seconds)
         self._defaults = {} if defaults is None else _parse_defaults(defaults)
         self.jobs: dict[str, JobFunction[..., Any, Any]] = {}
+        own_project = Environment.read(project=project).project
+        follows_project = projects is None
+        if follows_project and own_project is not None:
+            projects = [own_project]
         self.worker = Worker(projects=projects)
         self.connection = LazyConnection(
             url,
@@ -141,9 +146,8 @@ class App:
             retry_seconds=retry_seconds,
         )
         self.worker.enqueue_hooks = self.connection.enqueue_hooks
-        if projects is None:
-            self.connection.find_projects()  # rejects an invalid name now
-            self.worker.find_projects = self.connection.find_projects
+        if follows_project:
+            self.worker.find_projects = partial(self.connection.find_projects, own_project)
         atexit.register(self.connection.close)
 
     @overload

@@ -31,7 +31,6 @@ from shampoo_queue.worker import Job, Worker
 from shampoo_queue.worker.handlers import ExecutionOptions
 from shampoo_queue.worker.inline import InlineWorker
 from shampoo_queue.worker.invoke import ensure_current_job
-from shampoo_queue.worker.worker import parse_projects
 
 log = logging.getLogger("shampoo_queue")
 
@@ -96,13 +95,21 @@ class LazyConnection:
             _close(queue)
         return opened
 
-    def find_projects(self) -> tuple[str, ...] | None:
-        """Return the project of new jobs, for a worker, or None if none is set. Raises `ConfigurationError`."""
+    def find_projects(self, first_project: str | None, worker_queues: Sequence[Shampoo]) -> list[str] | None:
+        """Return a worker's projects, or None for all. ``first_project`` is the one that was set at `App()`."""
         project = Environment.read(project=self.settings["project"]).project
-        for queue, _ in list(self._opened.values()):
-            if queue.project != (project or DEFAULT_NAME):  # it was opened before SHAMPOO_PROJECT changed
-                return parse_projects([queue.project])
-        return None if project is None else parse_projects([project])
+        if project == first_project:
+            return None if project is None else [project]
+        # A connection keeps the project that it was opened with, and the jobs that it creates need a worker too.
+        queues = [*worker_queues, *(queue for queue, _ in list(self._opened.values()))]
+        projects = sorted({project or DEFAULT_NAME, *(queue.project for queue in queues)})
+        if len(projects) > 1:
+            log.warning(
+                "SHAMPOO_PROJECT changed after a connection was opened, so this worker runs the jobs of %s: "
+                "set it while the app is imported, before its first use",
+                " and ".join(projects),
+            )
+        return projects
 
     def _warn_of_missing_url(self) -> None:
         """A worker keeps the embedded server running. If none does, the workers are probably on another server."""

@@ -122,11 +122,24 @@ def test_late_project_applies_in_tests_too(monkeypatch: pytest.MonkeyPatch) -> N
         assert [handle.info().status for handle in handles] == ["completed", "queued"]
 
 
-def test_startup_hook_can_set_the_project(monkeypatch: pytest.MonkeyPatch) -> None:
-    handles = [add.options(project=name).enqueue(1, 2) for name in ("staging", "production")]
+def test_project_from_a_startup_hook_strands_no_job_of_the_workers_connection(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    handles = [add.options(project=name).enqueue(1, 2) for name in ("default", "staging", "production")]
     worker = App().worker
     worker.handles(add.kind)(add.handler)
     worker.on_startup(lambda: monkeypatch.setenv("SHAMPOO_PROJECT", "staging"))
+    worker.run(app.queue, burst=True)
+    assert [handle.info().status for handle in handles] == ["completed", "completed", "queued"]
+    assert "runs the jobs of default and staging" in caplog.text
+
+
+def test_removed_variable_does_not_open_all_projects(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SHAMPOO_PROJECT", "staging")
+    worker = App().worker
+    worker.handles(add.kind)(add.handler)
+    monkeypatch.delenv("SHAMPOO_PROJECT")
+    handles = [add.enqueue(1, 2), add.options(project="production").enqueue(1, 2)]
     worker.run(app.queue, burst=True)
     assert [handle.info().status for handle in handles] == ["completed", "queued"]
 
@@ -135,7 +148,8 @@ def test_worker_follows_a_producer_that_has_connected_already(monkeypatch: pytes
     other = add.options(project="production").enqueue(1, 2)
     monkeypatch.setenv("SHAMPOO_PROJECT", "staging")
     own = add.enqueue(1, 2)
-    app.run(burst=True)
+    with restore_process_state():
+        STARTS["command"](app)
     assert (own.info().status, other.info().status) == ("completed", "queued")
     assert app.run(burst=True, projects=["*"]).completed == 1
 
