@@ -87,14 +87,17 @@ async def test_wait_for_a_lookup_is_not_taken_from_the_request(
     assert (result.text, result.duration_ms) == ("http:200", 0)
 
 
+@pytest.mark.parametrize("has_proxy, threads", [(False, 1_024), (True, 256)])
 @in_event_loop
-async def test_a_default_pumps_slots_can_all_look_up_names_at_once() -> None:
-    resolve = SystemResolver()
-    with patch.object(threading.Thread, "start") as start_thread:
-        tasks = [asyncio.create_task(resolve(f"{number}.example", 80)) for number in range(1_100)]
-        await settle()
-    assert start_thread.call_count == 1_024
-    assert not any(task.done() for task in tasks)
+async def test_threads_for_lookups_are_bounded(
+    sink: Sink, monkeypatch: pytest.MonkeyPatch, has_proxy: bool, threads: int
+) -> None:
+    LoopClock(monkeypatch)
+    async with Sender(proxy=sink.uri() if has_proxy else None) as sender:
+        with patch.object(threading.Thread, "start") as start_thread:
+            tasks = await start(sender, sink, *(f"host-{number}" for number in range(1_100)))
+        assert start_thread.call_count == threads
+        assert not any(task.done() for task in tasks)
 
 
 @pytest.mark.parametrize("reason", ["no turn for its DNS lookup within 30 s", "the system refused a thread"])
