@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-import os
-import sysconfig
 import traceback
 from collections.abc import Awaitable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import copy_context
 from pathlib import Path
+from typing import cast
 
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.pacing import Turns
@@ -21,8 +20,6 @@ from shampoo_queue.worker.runtime.helper_threads import SerialThread
 
 THREADS = 8  # each may hold a database connection
 LOOKUP_SECONDS = 10.0
-
-_LIBRARY_FOLDERS = tuple(sysconfig.get_path(name) + os.sep for name in ("stdlib", "purelib", "platlib"))
 
 log = logging.getLogger(__name__)
 
@@ -60,24 +57,28 @@ class SecretLookup:
             await self.turns.take_in_time("the lookup of its secret")
             value = await _wait_for(self._call_in_thread(job))
         if inspect.isawaitable(value):  # also from a plain function that wraps an async one
-            value = await _wait_for(asyncio.create_task(_await_safely(value)))
+            value = await _wait_for(asyncio.create_task(self._await(value)))
         if isinstance(value, LookupFailed):
             raise value
-        try:
-            keys = decode_keys(job.project, value)
-        except ConfigurationError:
-            expected = "a base64 secret, a list of two, or None"
-            raise LookupFailed(f"returned an invalid {type(value).__name__} instead of {expected}") from None
+        keys = cast("list[Key]", value)
         if not self._has_warned and any(key.is_short for key in keys):
             self._has_warned = True
             log.warning("the secret of job %s is shorter than %d bytes, and others may be", job.job_id, MIN_KEY_BYTES)
         return keys
 
     def _call(self, job: Job) -> object:
+        """Return the keys, a `LookupFailed`, or the function's awaitable."""
         try:
-            return self._function(job)
+            value = self._function(job)
+            return value if inspect.isawaitable(value) else _decode(value)  # a lazy value can raise too
         except BaseException as error:
-            return _describe(error)
+            return self._describe(error)
+
+    async def _await(self, result: Awaitable[object]) -> object:
+        try:
+            return _decode(await result)
+        except BaseException as error:  # in a task, SystemExit would stop the loop
+            return self._describe(error)
 
     def _call_in_thread(self, job: Job) -> asyncio.Future[object]:
         """The thread keeps the caller's turn until the function returns, even if the caller has given up."""
@@ -99,12 +100,22 @@ class SecretLookup:
         thread.submit(copy_context().run, call)
         return future
 
+    def _describe(self, error: BaseException) -> LookupFailed:
+        """Name the exception's type and its last line in the function's module. Its message may quote a secret."""
+        module = getattr(self._function, "__module__", None)
+        place = ""
+        for frame, line in list(traceback.walk_tb(error.__traceback__))[1:]:  # the first frame is ours
+            if not place or frame.f_globals.get("__name__") == module:
+                place = f"{Path(frame.f_code.co_filename).name}:{line}"
+        return LookupFailed(f"raised {type(error).__name__} ({place or 'it must take one argument, the job'})")
 
-async def _await_safely(result: Awaitable[object]) -> object:
+
+def _decode(value: object) -> list[Key] | LookupFailed:
     try:
-        return await result
-    except BaseException as error:  # in a task, SystemExit would stop the loop
-        return _describe(error)
+        return decode_keys("", value)
+    except ConfigurationError:
+        expected = "a base64 secret, a list of two, or None"
+        return LookupFailed(f"returned an invalid {type(value).__name__} instead of {expected}")
 
 
 async def _wait_for(call: asyncio.Future[object]) -> object:
@@ -116,12 +127,3 @@ async def _wait_for(call: asyncio.Future[object]) -> object:
         return call.result()
     finally:
         call.cancel()
-
-
-def _describe(error: BaseException) -> LookupFailed:
-    """Name the exception's type and its last line outside a library. Its message may quote a secret."""
-    place = ""
-    for frame in traceback.extract_tb(error.__traceback__)[1:]:  # the first frame is ours
-        if not place or not frame.filename.startswith(_LIBRARY_FOLDERS):
-            place = f" ({Path(frame.filename).name}:{frame.lineno})"
-    return LookupFailed(f"raised {type(error).__name__}{place}")

@@ -9,13 +9,14 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from shampoo_queue import Job
+from shampoo_queue import Job, current_job
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump import Pump, Sender, Signer
 from tests.pump.helpers import LOOPBACK, LoopClock, Producer, arun_pump, enqueue, in_event_loop, run_pump, until
@@ -92,7 +93,11 @@ def test_each_attempt_sees_a_rotation_or_deletion(queue: Queue, producer: Produc
     send_due(queue, Signer.lookup(lambda _: results.pop(0)), retry_schedule=[0] * 4)
     assert list(map(list_signers, sink.requests)) == [[ANN], [ANN, BOB], [BOB]]
     job = producer.client.job(job_id)
-    assert (job.state, job.attempts, job.reason) == ("failed", 4, "signing: the lookup found no secret for this job")
+    assert (job.state, job.attempts, job.reason) == (
+        "failed",
+        4,
+        "signing: the secret lookup returned None for this job",
+    )
 
 
 def test_any_other_result_is_retried_unsent(
@@ -104,7 +109,7 @@ def test_any_other_result_is_retried_unsent(
     send_due(queue, Signer.lookup(lambda _: results.pop()))
     for job in map(producer.client.job, jobs):
         assert (job.status, job.attempts) == ("retrying", 1)
-        assert job.errors[0].message.startswith("signing: the lookup returned an invalid ")
+        assert job.errors[0].message.startswith("signing: the secret lookup returned an invalid ")
     assert not sink.connections
     assert ANN not in caplog.text
 
@@ -125,16 +130,41 @@ def test_exception_is_reported_without_its_message(
     job_id = producer.create(sink.uri())
     send_due(queue, make_signer(find))
     job = producer.client.job(job_id)
-    message = f"signing: the lookup raised {error.__name__} (test_secret_lookup.py:{find.__code__.co_firstlineno + 1})"
+    message = (
+        f"signing: the secret lookup raised {error.__name__} (test_secret_lookup.py:{find.__code__.co_firstlineno + 1})"
+    )
     assert (job.status, job.errors[0].message, sink.connections) == ("retrying", message, 0)
     assert message in caplog.text
     assert ANN not in caplog.text + repr(job) + repr(producer.events(job_id))
 
 
-def test_exception_in_a_library_is_placed_in_the_users_code(queue: Queue, producer: Producer, sink: Sink) -> None:
+class LazySecret:
+    def __getattribute__(self, _name: str) -> Any:
+        raise KeyError(ANN)
+
+
+@pytest.mark.parametrize(
+    "function, message",
+    [
+        (lambda _: json.loads(""), "JSONDecodeError (test_secret_lookup.py:"),
+        (partial(lambda _: json.loads("")), "JSONDecodeError (test_secret_lookup.py:"),
+        (lambda _: LazySecret(), "KeyError (test_secret_lookup.py:"),
+        (lambda _project, _group: ANN, "TypeError (it must take one argument, the job)"),
+    ],
+    ids=["library", "partial", "lazy", "signature"],
+)
+def test_error_points_to_the_users_code(
+    queue: Queue, producer: Producer, sink: Sink, function: Any, message: str
+) -> None:
     (job_id,) = enqueue(producer, sink.uri(), max_attempts=1)
-    send_due(queue, Signer.lookup(lambda _: json.loads("")))
-    assert "JSONDecodeError (test_secret_lookup.py:" in str(producer.client.job(job_id).reason)
+    send_due(queue, Signer.lookup(function))
+    assert message in str(producer.client.job(job_id).reason)
+
+
+def test_function_runs_in_its_jobs_context(queue: Queue, producer: Producer, sink: Sink) -> None:
+    producer.create(sink.uri())
+    send_due(queue, Signer.lookup(lambda job: ANN if current_job() is job else None))
+    assert len(sink.requests) == 1
 
 
 def test_short_secrets_get_one_warning(
@@ -147,7 +177,12 @@ def test_short_secrets_get_one_warning(
 
 @in_event_loop
 async def test_hung_queries_hold_a_few_threads_and_cost_the_waiting_deliveries_nothing(
-    queue: Queue, producer: Producer, sink: Sink, database: Database, monkeypatch: pytest.MonkeyPatch
+    queue: Queue,
+    producer: Producer,
+    sink: Sink,
+    database: Database,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     server_clock = queue.stop_clock()
     clock = LoopClock(monkeypatch)
@@ -156,7 +191,7 @@ async def test_hung_queries_hold_a_few_threads_and_cost_the_waiting_deliveries_n
         await until(lambda: len(database.threads) == 8 and pump._in_flight == 10)
         await clock.advance(10)
         await until(lambda: pump.worker.stats().released == 8)
-        assert producer.reasons(jobs[0]) == ["signing: the lookup took over 10 s"]
+        assert producer.reasons(jobs[0]) == ["signing: the secret lookup took over 10 s"]
         assert not queue.shampoo.ops.explain(jobs[0]).group_delayed_until
 
         await clock.advance(20)
@@ -169,6 +204,7 @@ async def test_hung_queries_hold_a_few_threads_and_cost_the_waiting_deliveries_n
         producer.create(sink.uri())  # wakes the pump
         await until(lambda: pump.worker.stats().completed == 11)
     assert [producer.client.job(job_id).attempts for job_id in jobs] == [2] * 8 + [1] * 2
+    assert not [record for record in caplog.records if record.name == "asyncio"]  # about the late results
     assert len(set(database.threads)) == 8
     wait_until(lambda: not any(thread.is_alive() for thread in database.threads), "the threads have ended")
 
