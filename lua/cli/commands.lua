@@ -382,7 +382,7 @@ local function open(key, actor)
   local prefix = 'shampoo:{' .. (key:match('{(.-)}') or key) .. '}:'
   -- The second key never exists, so a cluster rejects this while the profile is split between two nodes.
   if redis.call('EXISTS', prefix .. 'profile', prefix .. 'job:-') == 0 then
-    fail('ERR no such profile: it may be unused so far, or else check the name that follows the 1')
+    fail('ERR no such profile: it may be unused so far, or its name is wrong or missing')
   elseif tonumber(redis.call('HGET', prefix .. 'profile', 'schema') or Limits.schema) ~= Limits.schema then
     fail('ERR the profile has another schema: run `shampoo upgrade` if it is older, or else `shampoo scripts load`')
   end
