@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import resource
 import socket
 import threading
 from collections.abc import Iterator
@@ -87,12 +88,16 @@ async def test_wait_for_a_lookup_is_not_taken_from_the_request(
     assert (result.text, result.duration_ms) == ("http:200", 0)
 
 
-@pytest.mark.parametrize("has_proxy, threads", [(False, 1_024), (True, 256)])
+@pytest.mark.parametrize(
+    "has_proxy, open_files, threads",
+    [(False, 65_536, 1_024), (False, resource.RLIM_INFINITY, 1_024), (False, 1_024, 256), (True, 65_536, 256)],
+)
 @in_event_loop
 async def test_threads_for_lookups_are_bounded(
-    sink: Sink, monkeypatch: pytest.MonkeyPatch, has_proxy: bool, threads: int
+    sink: Sink, monkeypatch: pytest.MonkeyPatch, has_proxy: bool, open_files: int, threads: int
 ) -> None:
     LoopClock(monkeypatch)
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (open_files, resource.RLIM_INFINITY))
     async with Sender(proxy=sink.uri() if has_proxy else None) as sender:
         with patch.object(threading.Thread, "start") as start_thread:
             tasks = await start(sender, sink, *(f"host-{number}" for number in range(1_100)))
