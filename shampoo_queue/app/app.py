@@ -147,7 +147,7 @@ class App:
         )
         self.worker.enqueue_hooks = self.connection.enqueue_hooks
         if follows_project:
-            self.worker.find_projects = partial(self.connection.find_projects, own_project)
+            self.worker.bind_projects = partial(self.connection.bind_projects, own_project)
         atexit.register(self.connection.close)
 
     @overload

@@ -95,17 +95,25 @@ class LazyConnection:
             _close(queue)
         return opened
 
-    def find_projects(self, first_project: str | None, worker_queues: Sequence[Shampoo]) -> list[str] | None:
-        """Return a worker's projects, or None for all. ``first_project`` is the one that was set at `App()`."""
+    def bind_projects(self, first_project: str | None, worker_queues: Sequence[Shampoo]) -> list[str] | None:
+        """Return a worker's projects, or None for all. ``first_project`` is the one that was set at `App()`.
+
+        `shampoo work` connects before the startup hooks run. If one of them changes the project, this moves the
+        worker's connections too, so that its schedules and `Job.client` create jobs where it claims them.
+        """
         project = Environment.read(project=self.settings["project"]).project
         if project == first_project:
             return None if project is None else [project]
-        # A connection keeps the project that it was opened with, and the jobs that it creates need a worker too.
-        queues = [*worker_queues, *(queue for queue, _ in list(self._opened.values()))]
-        projects = sorted({project or DEFAULT_NAME, *(queue.project for queue in queues)})
+        project = project or DEFAULT_NAME
+        producers = [queue for queue, _ in list(self._opened.values())]
+        for queue in worker_queues:
+            if queue not in producers and queue.project == (first_project or DEFAULT_NAME):
+                queue.project = project
+        # A producer keeps the project that it was opened with, and the jobs that it creates need a worker too.
+        projects = sorted({project, *(queue.project for queue in producers)})
         if len(projects) > 1:
             log.warning(
-                "SHAMPOO_PROJECT changed after a connection was opened, so this worker runs the jobs of %s: "
+                "SHAMPOO_PROJECT changed after the app had connected, so this worker runs the jobs of %s: "
                 "set it while the app is imported, before its first use",
                 " and ".join(projects),
             )

@@ -79,7 +79,7 @@ class Worker:
         self._hooks = Hooks()
         self.enqueue_hooks: EnqueueHooks | None = None  # an app's, because `shampoo work` opens its own connection
         # An app's, in place of `projects`. It gets each run's queues, because SHAMPOO_PROJECT may be set late.
-        self.find_projects: Callable[[Sequence[Shampoo]], list[str] | None] | None = None
+        self.bind_projects: Callable[[Sequence[Shampoo]], list[str] | None] | None = None
         self._dispatcher: Dispatcher | None = None
         self._last_stats = Stats()
         self._lock = threading.RLock()  # reentrant, because a signal handler may call `stop`
@@ -215,7 +215,7 @@ class Worker:
         """Return a runner for tests. Raises `ConfigurationError` unless the queue is in memory."""
         if not shampoo.in_memory:
             raise ConfigurationError("an inline worker changes the server's clock, so it needs memory://")
-        projects = parse_projects(self.find_projects([shampoo])) if self.find_projects else self._defaults.projects
+        projects = parse_projects(self.bind_projects([shampoo])) if self.bind_projects else self._defaults.projects
         return InlineWorker(shampoo, self._handlers, self._hooks, projects, self._defaults.schedules)
 
     def run(
@@ -388,8 +388,8 @@ class Worker:
         on_exit: Callable[[], None],
     ) -> Iterator[Dispatcher]:
         """Start a dispatcher for the block to wait on. Afterwards save its statistics and raise its error, if any."""
-        if self.find_projects and not options.overrides_projects:  # only now, because a startup hook may load settings
-            options = replace(options, projects=parse_projects(self.find_projects(queues)))
+        if self.bind_projects and not options.overrides_projects:  # only now, because a startup hook may load settings
+            options = replace(options, projects=parse_projects(self.bind_projects(queues)))
         with self._lock:
             self._check_can_start()  # again, because startup hooks have run since
             dispatcher = Dispatcher(queues, self._handlers.values(), self._hooks, options, loop, on_exit)

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import App, ConfigurationError
+from shampoo_queue import App, ConfigurationError, Shampoo
 from shampoo_queue.cli.root import run
 from tests.app.sample import add, app, delegate
 from tests.support.cli import restore_process_state
@@ -122,16 +122,21 @@ def test_late_project_applies_in_tests_too(monkeypatch: pytest.MonkeyPatch) -> N
         assert [handle.info().status for handle in handles] == ["completed", "queued"]
 
 
-def test_project_from_a_startup_hook_strands_no_job_of_the_workers_connection(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("first_project", ["", "production"])
+def test_project_from_a_startup_hook_binds_the_worker_and_what_it_creates(
+    monkeypatch: pytest.MonkeyPatch, first_project: str
 ) -> None:
     handles = [add.options(project=name).enqueue(1, 2) for name in ("default", "staging", "production")]
+    monkeypatch.setenv("SHAMPOO_PROJECT", first_project)
     worker = App().worker
-    worker.handles(add.kind)(add.handler)
+    worker.handles(add.kind)(lambda job: job.client.enqueue(kind="follow-up").job_id)
+    worker.schedule("report", "0 3 * * *")
     worker.on_startup(lambda: monkeypatch.setenv("SHAMPOO_PROJECT", "staging"))
-    worker.run(app.queue, burst=True)
-    assert [handle.info().status for handle in handles] == ["completed", "completed", "queued"]
-    assert "runs the jobs of default and staging" in caplog.text
+    with Shampoo.connect() as queue:  # before the hook, as `shampoo work` does
+        worker.run(queue, burst=True)
+        assert [job.project for job in queue.ops.jobs(kind="follow-up").entries] == ["staging"]
+        assert [schedule["project"] for schedule in queue.client().schedules()] == ["staging"]
+    assert [handle.info().status for handle in handles] == ["queued", "completed", "queued"]
 
 
 def test_removed_variable_does_not_open_all_projects(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -144,13 +149,18 @@ def test_removed_variable_does_not_open_all_projects(monkeypatch: pytest.MonkeyP
     assert [handle.info().status for handle in handles] == ["completed", "queued"]
 
 
-def test_worker_follows_a_producer_that_has_connected_already(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("start", ["app", "command"])
+def test_worker_follows_a_producer_that_has_connected_already(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, start: str
+) -> None:
     other = add.options(project="production").enqueue(1, 2)
     monkeypatch.setenv("SHAMPOO_PROJECT", "staging")
     own = add.enqueue(1, 2)
     with restore_process_state():
-        STARTS["command"](app)
+        STARTS[start](app)
     assert (own.info().status, other.info().status) == ("completed", "queued")
+    assert "runs the jobs of default and staging" in caplog.text
+    assert app.queue.project == "default"
     assert app.run(burst=True, projects=["*"]).completed == 1
 
 
