@@ -256,6 +256,14 @@ def test_lanes_are_listed_newest_first_and_by_state(terminal: Terminal) -> None:
     assert terminal.run("lanes", "in_progress") == ["lanes: 1 shown", busy_line]
 
 
+@pytest.mark.parametrize("terminal", ["functions"], indirect=True)
+def test_lane_commands_are_read_only_functions(terminal: Terminal) -> None:
+    (lane_id,) = create_lanes(terminal, 1)
+    profile = terminal.queue.key("profile")
+    assert terminal.server.call("FCALL_RO", "shampoo_lanes", 1, profile)
+    assert terminal.server.call("FCALL_RO", "shampoo_lane", 1, profile, lane_id)
+
+
 def test_lanes_are_paged(terminal: Terminal) -> None:
     lanes = create_lanes(terminal, 40)
     _, *first, more = terminal.run("lanes", "open")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from pathlib import Path
 
 import pytest
 
@@ -99,3 +100,11 @@ def test_silent_server_may_need_tls(scheme: str) -> None:
     with socket.create_server((HOST, 0)) as server, pytest.raises(Unavailable) as caught:
         Shampoo.connect(f"{scheme}://{HOST}:{server.getsockname()[1]}?socket_timeout=0.1", retry_seconds=0)
     assert ("if the server needs TLS, use rediss://" in caught.value.__notes__[0]) == (scheme == "redis")
+
+
+def test_silent_unix_socket_gets_no_advice_on_tls(tmp_path: Path) -> None:
+    path = str(tmp_path / "s")
+    with socket.create_server(path, family=socket.AF_UNIX), pytest.raises(Unavailable) as caught:
+        Shampoo.connect(f"unix://{path}?socket_timeout=0.1", retry_seconds=0)
+    assert "Timeout reading" in caught.value.__notes__[0]
+    assert "rediss" not in caught.value.__notes__[0]
