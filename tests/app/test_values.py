@@ -339,10 +339,11 @@ def test_result_may_be_a_subclass_of_float(app: App, text: str) -> None:
 
 def test_unannotated_result_loses_a_secret_and_a_models_nan(app: App) -> None:
     class Reading(BaseModel):
+        key: SecretStr
         value: float
 
-    read = app.job(kind="read")(lambda: [SecretStr("key"), Reading(value=float("nan"))])
-    assert read.enqueue().result() == ["**********", {"value": None}]
+    read = app.job(kind="read")(lambda: Reading(key=SecretStr("key"), value=float("nan")))
+    assert read.enqueue().result() == {"key": "**********", "value": None}
 
 
 def test_refused_call_creates_none_of_a_large_batch(app: App) -> None:
