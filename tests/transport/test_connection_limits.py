@@ -61,6 +61,8 @@ def test_error_names_maxclients(server: Server, mode: ClientMode, suffix: str) -
     with redis.Redis.from_url(server.url) as admin:
         admin.config_set("maxclients", 1)
         admin.client_kill_filter(_type="normal")
+        with pytest.raises(Unavailable):  # this call may spend all of its time on the killed connection
+            run_one_job(shampoo)
         with pytest.raises(Unavailable, match="maxclients") as caught:
             run_one_job(shampoo)
         assert caught.value.retryable
