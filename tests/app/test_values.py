@@ -343,7 +343,8 @@ def test_unannotated_result_loses_a_secret_and_a_models_nan(app: App) -> None:
         value: float
 
     read = app.job(kind="read")(lambda: Reading(key=SecretStr("key"), value=float("nan")))
-    assert read.enqueue().result() == {"key": "**********", "value": None}
+    result: object = read.enqueue().result()
+    assert result == {"key": "**********", "value": None}
 
 
 def test_refused_call_creates_none_of_a_large_batch(app: App) -> None:
