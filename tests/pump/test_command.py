@@ -18,6 +18,7 @@ from tests.pump.sink import Sink
 from tests.support.cli import PROGRAM, Cli
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
+from tests.support.terminal import run_in_terminal
 
 KEY = b"MARKER-SECRET-MARKER-SECRET!"
 SECRET = "whsec_" + base64.b64encode(KEY).decode()
@@ -47,6 +48,20 @@ def test_burst_sends_signed_deliveries_and_leaks_no_secret(
         Webhook(SECRET).verify(request.body, request.headers, json_parse=False)
     output = result.err + repr(queue.shampoo.history(limit=1000)) + repr([item.raw_headers for item in sink.requests])
     assert not [text for text in SENSITIVE if text in output]
+
+
+def test_terminal_has_a_line_per_delivery_and_none_from_other_libraries(
+    queue: Queue, tmp_path: Path, sink: Sink, producer: Producer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    source = f"import logging\ndef find(job):\n logging.getLogger('vault').info('MARKER')\n return {SECRET!r}"
+    Path("vault.py").write_text(source)
+    job_id = producer.create(sink.uri("/MARKER"))
+    options = ["--as", "w", "--allow-network", "127.0.0.0/8", "--burst", "--secrets-from", "vault:find"]
+    with run_in_terminal([*PROGRAM, "pump", *options], Cli(queue).environment()) as terminal:
+        assert terminal.wait_for_exit() == 0
+        assert terminal.read().count(f"INFO job ended id={job_id}") == 1
+        assert "MARKER" not in terminal.read()
 
 
 def test_delivers_and_retries_with_only_a_token(queue: Queue, tmp_path: Path, sink: Sink, producer: Producer) -> None:

@@ -6,7 +6,6 @@ import json
 import logging
 import sys
 import time
-from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import lru_cache
 
@@ -28,11 +27,10 @@ def log_options() -> list[click.Parameter]:
 
 
 class LogHandler(logging.Handler):
-    """Writes a record as a JSON object, or passes a line and an indented traceback to ``write``."""
+    """Writes a record to stderr: as a JSON object, or as a line and an indented traceback."""
 
     def __init__(self, as_json: bool) -> None:
         super().__init__()
-        self.write: Callable[..., None] = streams.log_redacted
         self._as_json = as_json
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -50,7 +48,7 @@ class LogHandler(logging.Handler):
     def _write_text(self, record: logging.LogRecord, traceback: str) -> None:
         text = f"{_format_second(int(record.created))} {record.levelname} {record.getMessage()}\n{traceback}"
         first, *rest = streams.redact(text).split("\n")
-        self.write(first, *[f"  {line}" for line in rest if line])
+        streams.log_redacted(first, *[f"  {line}" for line in rest if line])
 
     def replace_console_handlers(self) -> None:
         """Take over the application's logging to stdout and stderr. Its other handlers stay."""

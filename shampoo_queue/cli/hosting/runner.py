@@ -1,40 +1,33 @@
-"""What `shampoo work` and `shampoo pump` share: their options, logging and live view.
+"""What `shampoo work` and `shampoo pump` share: their options and logging.
 
-The process itself is run by `main_loop`, `supervisor` or `reloader`.
+The process itself is run by `main_loop`, `supervisor` or `reloader`. It never redraws the terminal, because that
+would erase what the application prints.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import sys
 import threading
-import time
-from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial, update_wrapper
 
 import click
-from rich.console import Group, RenderableType
-from rich.live import Live
-from rich.text import Text
 
 from shampoo_queue import Shampoo
-from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.hosting.log_setup import LogHandler, log_by_default, log_options, log_to_stderr
 from shampoo_queue.cli.hosting.main_loop import join_new_threads, run_until_stopped
 from shampoo_queue.cli.hosting.supervisor import Supervisor, open_supervisor_pipe, start_reporting
 from shampoo_queue.cli.invocation import ExitStatus, current
-from shampoo_queue.cli.output import exit_now, is_interactive
+from shampoo_queue.cli.output import exit_now
 from shampoo_queue.cli.profiles import connect_all
 from shampoo_queue.cli.shared_options import caller_options, require_extra
 from shampoo_queue.contract.errors import ConfigurationError, Denied, EngineError, Unauthenticated
-from shampoo_queue.worker import RunningJob, Stats, Worker
+from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.telemetry import enable_loggers, lifecycle_log, log
-
-THROUGHPUT_SAMPLES = 40  # ten seconds, at the four refreshes per second of `Live`
-BAR_WIDTH = 20
 
 EPILOG = """\b
 Exit status:
@@ -71,7 +64,6 @@ def worker_options() -> list[click.Parameter]:
 class Runner:
     """Runs a worker as a service, according to the values of `worker_options`."""
 
-    title: str
     projects: tuple[str, ...]
     burst: bool
     grace_seconds: float | None
@@ -81,8 +73,7 @@ class Runner:
     health_host: str
     log_level: str | None
     log_format: str
-    quiet: bool = False  # by default, log only the jobs that fail
-    live_view: bool = True  # on a terminal
+    quiet: bool = False  # leave other libraries' loggers off, and by default log successes only to a terminal
     reload: bool = False
 
     def run(self, load: Loader) -> int:
@@ -102,16 +93,15 @@ class Runner:
                     # As the last hook, this follows the application's own setup and also runs in handler processes.
                     hook = partial(log_by_default, (self.log_level or "info").upper(), self.log_format)
                     worker.on_startup(update_wrapper(hook, log_by_default))
-                live_view = self.live_view and is_interactive() and self.log_format == "text" and not pipe
-                default_level = logging.WARNING if live_view or self.quiet else logging.INFO
+                default_level = logging.INFO
+                if self.quiet and not sys.stderr.isatty():
+                    default_level = logging.WARNING
                 self._configure_logging(handler, default_level)
                 queues = [stack.enter_context(queue) for queue in connect_all()]
                 if pipe:
                     start_reporting(pipe, worker)
                 if not self.processes:
                     self._serve_health(queues, lambda: [worker.stats()], stack)
-                if live_view:
-                    stack.enter_context(WorkerView(worker.stats, self.title).show(handler))
                 status = self._work(queues, worker, run)
             except (ConfigurationError, Unauthenticated, Denied) as error:
                 # The supervisor has connected with the same settings, so the server has changed, and may change back.
@@ -177,58 +167,3 @@ class Runner:
             server = HealthServer(self.health_host, self.health_port, clients, stats)
             stack.enter_context(server.running())
             lifecycle_log.info("serving health and metrics on %s port %d", *server.server_address[:2])
-
-
-class WorkerView:
-    """Shows a worker's throughput, slot usage and longest-running jobs."""
-
-    def __init__(self, stats: Callable[[], Stats], title: str) -> None:
-        self._stats = stats
-        self._title = streams.escape(title)
-        self._samples: deque[tuple[float, int]] = deque(maxlen=THROUGHPUT_SAMPLES)
-
-    def show(self, handler: LogHandler) -> Live:
-        """Return the live display, and print the handler's lines above it."""
-        console = render.make_console()
-        handler.write = lambda *lines: console.print(Group(*map(render.line, lines)), crop=False)
-        return Live(console=console, get_renderable=self.render, redirect_stdout=False, redirect_stderr=False)
-
-    def render(self) -> RenderableType:
-        """Draw the current state."""
-        stats = self._stats()
-        header = Text.assemble((self._title, "bold"), f"  {stats.state}  {self.throughput(stats.ended):.1f} jobs/s")
-        for name, color in (("completed", "green"), ("released", "yellow"), ("failed", "red"), ("lost", "red")):
-            count = getattr(stats, name)
-            header.append(f"  {count:,} {name}", style=color if count else "dim")
-        parts: list[RenderableType] = [header]
-        for kind, slots in sorted(stats.slots.items()):
-            busy = sum(job.kind == kind for job in stats.running)
-            bar = render.bar(busy / slots, BAR_WIDTH, "cyan")
-            bar.append("." * (BAR_WIDTH - len(bar)), style="dim")
-            parts.append(Text.assemble(f"  {streams.escape(kind):<16.16} ", bar, f" {busy}/{slots}"))
-        if stats.running:
-            parts.append(_running_table(stats.running))
-        return Group(*parts)
-
-    def throughput(self, finished: int) -> float:
-        """Record the total of finished jobs, and return the recent rate in jobs per second."""
-        now = time.monotonic()
-        self._samples.append((now, finished))
-        since, finished_then = self._samples[0]
-        if now <= since:
-            return 0.0
-        return (finished - finished_then) / (now - since)
-
-
-def _running_table(jobs: tuple[RunningJob, ...]) -> RenderableType:
-    rows = [
-        {
-            "job": job.job_id[:13],
-            "kind": job.kind,
-            "attempt": job.attempt,
-            "elapsed": f"{job.seconds:.1f} s",
-            "lease age": f"{max(0.0, job.lease_seconds - job.lease_seconds_left):.0f} of {job.lease_seconds} s",
-        }
-        for job in sorted(jobs, key=lambda job: -job.seconds)
-    ]
-    return render.table(rows, numeric={"attempt", "elapsed", "lease age"}, flexible={"kind"}, limit=render.MAX_ROWS)

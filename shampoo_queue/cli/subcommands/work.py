@@ -55,7 +55,7 @@ def work(
     """Run a worker.
 
     MODULE is imported from the current directory or the Python path. APP names an App or a Worker in it and defaults
-    to 'worker', then 'app'. A terminal shows a live view; otherwise each job is logged to stderr.
+    to 'worker', then 'app'. Each job is logged to stderr. For a live view, run 'shampoo top' in another terminal.
 
     With --exec, COMMAND gets the payload on stdin and the variables SHAMPOO_PROFILE, SHAMPOO_JOB_* and SHAMPOO_LANE_*,
     but not the worker's credentials. Exit status 0 completes the job with stdout as its result, 65 fails it, 75
@@ -94,7 +94,7 @@ def work(
         return worker, partial(worker.run, concurrency=concurrency, on_stuck=_exit_stuck)
 
     export_connection()
-    return Runner(target or "", live_view=command is None, **options).run(load)
+    return Runner(**options).run(load)
 
 
 def _configure_checkouts(
@@ -186,6 +186,8 @@ def pump(networks: tuple[str, ...], secrets: str | None, secrets_from: str | Non
     A 2xx response completes the job. 408, 425, 429, 5xx and network errors are retried, until the job has used its
     max_attempts (by default 5) or the retry schedule ends. Any other response fails the job.
 
+    Failures are logged to stderr, and on a terminal so are successes. For a live view, run 'shampoo top'.
+
     The secrets file is a JSON object that maps each project to a base64 secret (the whsec_ prefix is optional), a list
     of two secrets during rotation, or null for unsigned requests. "*" is the fallback. It is reloaded when it changes.
 
@@ -214,4 +216,4 @@ def pump(networks: tuple[str, ...], secrets: str | None, secrets_from: str | Non
 
     raise_open_file_limit()
     gc.set_threshold(GC_THRESHOLD)
-    return Runner("pump", quiet=True, **options).run(load)
+    return Runner(quiet=True, **options).run(load)

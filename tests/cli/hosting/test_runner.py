@@ -1,8 +1,7 @@
-"""``shampoo work``: loading a worker, exit statuses, logging and the live view."""
+"""``shampoo work``: loading a worker, exit statuses and logging."""
 
 from __future__ import annotations
 
-import io
 import re
 import sys
 import threading
@@ -10,11 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from rich.console import Console
 
 from shampoo_queue.cli.hosting import main_loop
-from shampoo_queue.cli.hosting.runner import WorkerView
-from shampoo_queue.worker import RunningJob, Stats
 from tests.support.cli import Cli
 from tests.worker.helpers import TIMEOUT, WORK_COMMAND, Harness
 
@@ -94,28 +90,6 @@ def test_concurrency_option_limits_all_kinds_together(harness: Harness, cli: Cli
         harness.create(kind=kind)
     assert cli.run(*WORK_COMMAND, "--burst", "--concurrency", "1").status == 0
     assert harness.queue.events()[-6:] == ["job.claimed", "job.completed"] * 3
-
-
-def test_terminal_shows_the_live_view_and_restores_the_cursor(harness: Harness, cli: Cli) -> None:
-    harness.create_many(2, kind="thread")
-    result = cli.run(*WORK_COMMAND, "--burst", tty=True, env={"TERM": "xterm", "COLUMNS": "100", "LINES": "30"})
-    screen = result.out.decode() + result.err
-    assert result.status == 0
-    for text in ("2 completed", "0/8", "jobs/s"):
-        assert text in screen
-    assert screen.rstrip().endswith("\x1b[?25h")
-
-
-def test_view_truncates_the_job_list_and_escapes_kinds() -> None:
-    kind = "k\x1b[31m"
-    running = tuple(RunningJob(f"job-{n:012}", kind, 1, float(n), 60, 50.0) for n in range(20))
-    view = WorkerView(lambda: Stats("working", {kind: 20}, running, completed=100, lost=1), "module:worker")
-    output = io.StringIO()
-    for width in (10, 40, 100):
-        Console(width=width, file=output, color_system=None).print(view.render())
-    for text in ("and 8 more", "20/20", "10 of 60 s"):
-        assert text in output.getvalue()
-    assert "\x1b[31m" not in output.getvalue()
 
 
 @pytest.mark.direct_only
