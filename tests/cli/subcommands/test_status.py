@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
+from typing import Any
 from unittest.mock import patch
 
 import pytest
 
+from shampoo_queue.operations.jobs.workers import send_heartbeat
 from shampoo_queue.operations.manage.retention import RetentionStatus
 from shampoo_queue.storage.steps import Operation
 from tests.cli.helpers import add_jobs, json_lines
 from tests.support.cli import Cli, on_terminal, plain
+from tests.support.terminal import Screen
 
 
 def test_status_json(populated: Cli) -> None:
@@ -75,6 +79,60 @@ def test_top_on_a_terminal(populated: Cli) -> None:
     assert re.search(r"^k +█+ +12 ", output, re.MULTILINE)
     assert re.search(r"^l .* paused *$", output, re.MULTILINE)
     assert re.search(r"^w \(host/1\) +1 +0 +\S.* l\b", output, re.MULTILINE)
+
+
+def add_fleet(cli: Cli, kinds: int, workers: int) -> None:
+    """Queue a job of each kind, and list workers that serve them all."""
+    names = [f"task{number}" for number in range(kinds)]
+    for name in names:
+        add_jobs(cli, kind=name)
+    for number in range(workers):
+        client = cli.queue.shampoo.client("w", holder=f"box{number}")
+        client.execute(send_heartbeat(client.caller, f"{number:032}", names, 8, 0))
+
+
+def show_top(cli: Cli, lines: int = 24) -> str:
+    output = on_terminal(cli, "top", "--count", "1", columns=80, env={"LINES": str(lines)})
+    screen = Screen(output.encode(), lines)
+    assert screen.scrollback == []
+    return "\n".join(screen.visible)
+
+
+@pytest.mark.parametrize(
+    "kinds, workers, lines, shown",
+    [(6, 1, 60, ["primary with", "payloads", "trend"]), (6, 1, 24, ["trend"]), (10, 3, 24, [])],
+)
+def test_top_leaves_out_the_rest_before_kinds_and_workers(
+    cli: Cli, kinds: int, workers: int, lines: int, shown: list[str]
+) -> None:
+    add_fleet(cli, kinds, workers)
+    screen = show_top(cli, lines)
+    assert (screen.count("\ntask"), screen.count("\nw (box")) == (kinds, workers)
+    assert [word for word in ("primary with", "payloads", "trend") if word in screen] == shown
+
+
+def test_top_counts_the_rows_that_do_not_fit(cli: Cli) -> None:
+    add_fleet(cli, kinds=50, workers=20)
+    screen = show_top(cli)
+    assert (screen.count("\ntask"), screen.count("\nw (box")) == (6, 6)
+    assert re.findall(r"and (\d+) more", screen) == ["44", "14"]
+
+
+@pytest.mark.parametrize("kinds, named", [(6, 6), (50, 7)])
+def test_top_keeps_its_warnings_on_a_short_screen(cli: Cli, kinds: int, named: int) -> None:
+    add_fleet(cli, kinds, workers=0)
+    cli.done("pause", "--kind", "other")
+    status = cli.queue.shampoo.ops.status()
+    risks: dict[str, Any] = {
+        "persistence": {**status.persistence, "aof": False},
+        "memory": {**status.memory, "eviction": "allkeys-lru"},
+    }
+    with patch.object(type(cli.queue.shampoo.ops), "status", return_value=replace(status, **risks)):
+        screen = show_top(cli)
+    for warning in ("no AOF", "allkeys-lru", "paused kinds: other", "no workers"):
+        assert warning in screen
+    assert screen.count("no worker serves") == named
+    assert (f"and {kinds - named} more without a worker" in screen) == (named < kinds)
 
 
 def test_empty_profile_on_an_ascii_terminal(cli: Cli) -> None:
