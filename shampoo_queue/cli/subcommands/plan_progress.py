@@ -21,6 +21,7 @@ from shampoo_queue.util import clock
 
 STEP_STYLES = {"merged": "green", "problem": "yellow", "stuck": "red", "waiting": "dim", "start": "dim"}
 LASTING_STEPS = ("problem", "merged", "stuck")
+RESERVED_LINES = 6  # for the header, the count of omitted tasks, and the latest message above them
 
 
 def show(text: str, style: str = "") -> None:
@@ -104,7 +105,8 @@ class LiveRows:
                 console=console, auto_refresh=False, transient=True, redirect_stdout=False, redirect_stderr=False
             )
             self._live.start()
-        self._live.update(self._draw(), refresh=True)
+        max_rows = max(1, self._live.console.height - RESERVED_LINES)
+        self._live.update(self._draw(max_rows), refresh=True)
 
     def _read_tail(self, job_id: str) -> tuple[str | None, str]:
         cursor, line = self._tails.get(job_id, (None, ""))
@@ -114,13 +116,16 @@ class LiveRows:
             line = "".join(strip_colors(log.text).strip().splitlines()[-1:]) or line
         return cursor, line
 
-    def _draw(self) -> Table:
-        table = Table(box=None, pad_edge=False, expand=True)
+    def _draw(self, max_rows: int) -> Table:
+        table = Table(box=None, pad_edge=False, expand=True, caption_justify="left")
         for title in ("task", "step", "round", "time"):
             table.add_column(title, no_wrap=True)
         table.add_column("latest", no_wrap=True, ratio=1)
-        # A terminal may be too low for all tasks, so the merged ones go last.
-        for name, (decision, began_at) in sorted(self._steps.items(), key=lambda row: row[1][0].step == "merged"):
+        rows = sorted(self._steps.items(), key=lambda row: row[1][0].step == "merged")
+        if len(rows) > max_rows:  # a row that has scrolled off the screen cannot be erased
+            rows.sort(key=lambda row: _rank(row[1][0]))
+            table.caption = f"and {len(rows) - max_rows:,} more"
+        for name, (decision, began_at) in rows[:max_rows]:
             _, output = self._tails.get(decision.job_id or "", (None, ""))
             elapsed = "" if decision.step in ("merged", "stuck") else render.format_duration(clock.now() - began_at)
             latest = Text(streams.escape(streams.redact(output or decision.detail)))
@@ -128,6 +133,15 @@ class LiveRows:
                 name, decision.step, str(decision.round), elapsed, latest, style=STEP_STYLES.get(decision.step)
             )
         return table
+
+
+def _rank(decision: Decision) -> int:
+    """Running tasks get a row first, then those that need a person, and then the others that are under way."""
+    if decision.detail == "running":
+        return 0
+    if decision.step == "stuck" or decision.remedy:
+        return 1
+    return {"waiting": 3, "merged": 4}.get(decision.step, 2)
 
 
 def _is_lasting(decision: Decision) -> bool:
