@@ -27,6 +27,7 @@ ProgressCallback = Callable[[str, int, int], None]  # label, completed, total
 def exit_now(status: int) -> NoReturn:
     """Exit from any thread, without waiting for the other threads."""
     streams.flush()
+    streams.restore_terminal_modes()
     os._exit(status)
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import signal
 from contextlib import AbstractContextManager
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
-from tests.support.cli import PROGRAM, Cli
+from tests.support.cli import PROGRAM, Cli, signal_until_exit
 from tests.support.terminal import Terminal, run_in_terminal
 from tests.worker.helpers import Harness
 
@@ -63,3 +65,23 @@ def test_job_can_be_debugged_and_gets_a_log_line(harness: Harness) -> None:
         terminal.type("continue\n")
         assert terminal.wait_for_exit() == 0
         assert f"INFO job ended id={job_id}" in terminal.read()
+
+
+@pytest.mark.parametrize(
+    "setup, options",
+    [
+        ("worker.handles('k')(debug)", []),
+        ("worker.handles('k')(bool); worker.on_startup(debug)", []),
+        pytest.param("worker.handles('k')(bool); worker.on_done(debug)", [], marks=pytest.mark.integration),
+        pytest.param("@worker.handles('k')\nasync def job(_): debug()", [], marks=pytest.mark.integration),
+        pytest.param("worker.handles('k')(debug)", ["--reload"], marks=pytest.mark.integration),
+    ],
+    ids=["job", "startup hook", "job hook", "async job", "reload"],
+)
+def test_stop_at_a_breakpoint_leaves_the_terminal_as_it_was(harness: Harness, setup: str, options: list[str]) -> None:
+    harness.create()
+    with work(harness, setup, *options) as terminal:
+        terminal.wait_for("(Pdb)")
+        assert terminal.has_changed_modes() == bool(find_spec("readline"))  # which a Python may lack
+        signal_until_exit(terminal.process, signal.SIGINT)
+        assert not terminal.has_changed_modes()
