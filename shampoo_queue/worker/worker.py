@@ -182,7 +182,10 @@ class Worker:
         return hook
 
     def on_done(self, hook: ResultHook) -> ResultHook:
-        """Register ``hook(job, result)``, called with a `JobResult` once the queue has recorded it."""
+        """Register ``hook(job, result)``, called with a `JobResult` once the queue has recorded it.
+
+        A crash or a shutdown can drop calls, and an exhausted job gets none. Use ``after_any`` for what must happen.
+        """
         self._hooks.on_done.append(_require_sync(hook))
         return hook
 

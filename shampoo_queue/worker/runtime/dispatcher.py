@@ -62,6 +62,7 @@ class Dispatcher:
         self._wakeup_pending = False
         self._stop_requested = False
         self._grace_seconds = options.grace_seconds
+        self._burst = options.burst
         self._slots = Slots(handlers, options.concurrency, options.projects)
         shared = SharedSlots(self._slots)
         labels = [""]
@@ -228,15 +229,16 @@ class Dispatcher:
         join_all([thread for profile in profiles for thread in profile.calls.close()], JOIN_SECONDS)
         for pool in set(self._pools.values()):
             pool.close()
-        timers = [*(profile.heartbeat for profile in profiles), *self._timers]
-        for timer in timers:
-            timer.close(0)
-        join_all(timers, JOIN_SECONDS)
+        for profile in profiles:
+            profile.heartbeat.close(0)
+        join_all([profile.heartbeat for profile in profiles], JOIN_SECONDS)
         unsent = sum(machine.unsent for machine in self._machines)
         if unsent:
             message = f"could not send the results of {unsent} jobs; their leases will expire"
             self._reporter.submit(commands.Log(logging.ERROR, message))
-        self._reporter.close()
+        self._reporter.close(self._grace_seconds, may_linger=lambda: self._burst and not self._stop_requested)
+        for timer in self._timers:  # last, because the watchdog must be fed during the wait for hooks
+            timer.close(JOIN_SECONDS)
         self._on_exit()
 
 

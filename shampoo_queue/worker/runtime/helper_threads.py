@@ -33,14 +33,17 @@ class SerialThread(threading.Thread):
         super().__init__(name=f"shampoo-{name}", daemon=True)
         self._on_error = on_error
         self._calls: SimpleQueue[partial[Any] | None] = SimpleQueue()
+        self._submitted = 0
+        self._finished = 0
 
     @property
     def backlog(self) -> int:
-        """The number of calls that have not begun."""
-        return self._calls.qsize()
+        """The number of calls that have not ended. It is exact if only one thread submits calls."""
+        return self._submitted - self._finished
 
     def submit(self, function: Callable[..., Any], *arguments: object) -> None:
         """Queue a call."""
+        self._submitted += 1
         self._calls.put(partial(function, *arguments))
 
     @trace.background()
@@ -50,6 +53,7 @@ class SerialThread(threading.Thread):
                 call()
             except BaseException as error:
                 self._on_error(error)
+            self._finished += 1
             del call  # free its arguments before waiting
 
     def close(self, wait_seconds: float) -> None:

@@ -19,9 +19,11 @@ from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.runtime.helper_threads import SerialThread
 from shampoo_queue.worker.state.commands import Log, ReportDone, ReportFailure, ReportLost
 from shampoo_queue.worker.state.leases import Lease
-from shampoo_queue.worker.telemetry import log, log_failure, record_job_end, start_span, use_span
+from shampoo_queue.worker.telemetry import lifecycle_log, log, log_failure, record_job_end, start_span, use_span
 
 FLUSH_SECONDS = 5.0
+HUNG_HOOK_SECONDS = 30.0
+POLL_SECONDS = 0.1
 MAX_PENDING_CALLS = 1000
 
 Report = Log | ReportDone | ReportFailure | ReportLost
@@ -35,16 +37,37 @@ class Reporter:
         self._hook_thread = SerialThread("hooks")
         self._log_thread = SerialThread("log")
         self._warned = False
+        self._progress_at = now()  # when a hook last returned, or the wait for them began
 
     def start(self) -> None:
         """Start the threads."""
         self._hook_thread.start()
         self._log_thread.start()
 
-    def close(self) -> None:
-        """Wait for pending log lines and hooks, up to `FLUSH_SECONDS` each."""
+    def close(self, grace_seconds: float, may_linger: Callable[[], bool]) -> None:
+        """Wait for pending hooks and log lines, up to `FLUSH_SECONDS` each.
+
+        While ``may_linger()`` is true, wait for all hooks instead, unless one call takes the whole grace period. That
+        period is meant for jobs, so it is kept between `FLUSH_SECONDS` and `HUNG_HOOK_SECONDS` here.
+        """
+        hooks = self._hook_thread
+        hooks.close(POLL_SECONDS)
+        if hooks.backlog:
+            self.later(lifecycle_log.info, "waiting for %d calls of job hooks", hooks.backlog)
+        hung_seconds = max(FLUSH_SECONDS, min(grace_seconds, HUNG_HOOK_SECONDS))
+        self._progress_at = now()
+        deadline = now() + FLUSH_SECONDS
+        while hooks.backlog:
+            at = now()
+            if may_linger():
+                # A stop request ends these extensions, and so leaves the hooks `FLUSH_SECONDS`.
+                deadline = min(at + FLUSH_SECONDS, self._progress_at + hung_seconds)
+            if at >= deadline:
+                message = "%d calls of job hooks are unfinished, and are dropped when the process exits"
+                self.later(log.error, message, hooks.backlog)
+                break
+            hooks.join(POLL_SECONDS)
         self._log_thread.close(FLUSH_SECONDS)
-        self._hook_thread.close(FLUSH_SECONDS)
 
     def is_backlogged(self) -> bool:
         """Return whether claiming should pause. Each pending call keeps a payload in memory."""
@@ -70,7 +93,7 @@ class Reporter:
                 lease.span = start_span(tracing, claim, lease.policy.task)
             lease.middleware = [partial(use_span, lease.span, claim.meta.trace), *lease.middleware]
         for hook in self._hooks.on_claim:
-            self._hook_thread.submit(call_hook, hook, lease.job)
+            self._hook_thread.submit(self._call_hook, hook, lease.job)
 
     def submit(self, report: Report) -> None:
         """Carry out a report."""
@@ -95,7 +118,7 @@ class Reporter:
             result = JobResult(
                 outcome.outcome, lease.elapsed_seconds(now()), outcome.result_ref, outcome.reason, outcome.error
             )
-            self._hook_thread.submit(call_hook, hook, lease.job, result)
+            self._hook_thread.submit(self._call_hook, hook, lease.job, result)
         lease.job = None  # breaks a reference cycle, so the payload is freed without garbage collection
 
     def _report_lost(self, lease: Lease, reason: str) -> None:
@@ -104,8 +127,12 @@ class Reporter:
         else:
             self.later(record_job_end, lease, "lost", logging.WARNING, reason)
         for hook in self._hooks.on_lost:
-            self._hook_thread.submit(call_hook, hook, lease.job)
+            self._hook_thread.submit(self._call_hook, hook, lease.job)
         lease.job = None
+
+    def _call_hook(self, hook: Callable[..., Any], *arguments: object) -> None:
+        call_hook(hook, *arguments)
+        self._progress_at = now()
 
 
 def call_hook(hook: Callable[..., Any], *arguments: object) -> None:

@@ -1,0 +1,110 @@
+"""How long the end of a run waits for job hooks."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Iterator
+
+import pytest
+
+from shampoo_queue.util import systemd
+from shampoo_queue.worker.runtime import reporter
+from tests.support.servers import wait_until
+from tests.worker.helpers import Harness, make_worker
+
+pytestmark = pytest.mark.direct_only
+
+
+class SlowHook:
+    """An `on_done` hook whose calls end when the test says so, and the clock of the wait for them."""
+
+    def __init__(self) -> None:
+        self.worker = make_worker()
+        self.worker.on_done(self._call)
+        self.permits = threading.Semaphore(0)
+        self.calls = 0
+        self.seconds = 0.0
+        self._reads = 0
+
+    def _call(self, *_: object) -> None:
+        self.calls += 1
+        self.permits.acquire()
+
+    def now(self) -> float:
+        self._reads += 1
+        return self.seconds
+
+    def expect_wait(self, seconds: float) -> None:
+        """Let time pass. The worker must go on waiting, which it shows by reading the clock."""
+        self.seconds += seconds
+        reads = self._reads
+        wait_until(lambda: self._reads > reads + 10, "the worker still waits")
+
+    def finish_call(self) -> None:
+        calls = self.calls
+        self.permits.release()
+        wait_until(lambda: self.calls > calls, "the next call begins")
+        self.expect_wait(0)
+
+
+@pytest.fixture
+def hook(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowHook]:
+    harness.create_many(3)
+    hook = SlowHook()
+    monkeypatch.setattr(reporter, "now", hook.now)
+    monkeypatch.setattr(reporter, "POLL_SECONDS", 0.001)
+    yield hook
+    hook.permits.release(3)
+
+
+def list_errors(caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR]
+
+
+def test_burst_waits_while_hooks_make_progress_and_feeds_the_watchdog(
+    harness: Harness, hook: SlowHook, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    states: list[str] = []
+    monkeypatch.setattr(systemd, "watchdog_seconds", lambda: 0.01)
+    monkeypatch.setattr(systemd, "notify", states.append)
+    with harness.run(hook.worker, burst=True) as run:
+        hook.expect_wait(0)
+        for _ in range(2):
+            hook.expect_wait(29)
+            hook.finish_call()
+        states.clear()
+        wait_until(lambda: "WATCHDOG=1" in states, "the watchdog is fed")
+        hook.permits.release()
+        assert run.join().completed == 3
+    assert (hook.calls, list_errors(caplog)) == (3, [])
+
+
+@pytest.mark.parametrize("grace_seconds, wait_seconds", [(3600, 30), (10, 10), (0, 5)])
+def test_hung_hook_holds_a_burst_for_a_limited_time(
+    harness: Harness, hook: SlowHook, caplog: pytest.LogCaptureFixture, grace_seconds: int, wait_seconds: int
+) -> None:
+    with harness.run(hook.worker, burst=True, grace_seconds=grace_seconds) as run:
+        hook.expect_wait(0)
+        hook.expect_wait(wait_seconds - 1)
+        hook.seconds += 1
+        assert run.join().completed == 3
+    assert list_errors(caplog) == ["3 calls of job hooks are unfinished, and are dropped when the process exits"]
+
+
+@pytest.mark.parametrize("burst", [False, True])
+def test_hooks_get_five_seconds_after_a_stop_even_if_they_make_progress(
+    harness: Harness, hook: SlowHook, caplog: pytest.LogCaptureFixture, burst: bool
+) -> None:
+    with harness.run(hook.worker, burst=burst) as run:
+        wait_until(lambda: hook.worker.stats().completed == 3, "the jobs have ended")
+        if burst:
+            hook.expect_wait(0)
+            hook.expect_wait(20)
+        hook.worker.stop()
+        hook.expect_wait(0)
+        hook.expect_wait(4)
+        hook.finish_call()
+        hook.seconds += 1
+        run.join()
+    assert list_errors(caplog) == ["2 calls of job hooks are unfinished, and are dropped when the process exits"]
