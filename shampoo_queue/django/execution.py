@@ -11,7 +11,6 @@ from importlib import import_module
 from typing import Any, NamedTuple
 
 import django
-from django import db
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
@@ -28,7 +27,7 @@ from shampoo_queue.django.compat import NEWEST_API, Task, TaskResult, api_of, no
 from shampoo_queue.django.discovery import class_path, find_task, list_queue_names
 from shampoo_queue.django.payloads import UnknownTask, decode_error, decode_result, read_task_path, update_result
 from shampoo_queue.django.policies import list_cron_tasks, pick
-from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result
+from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result, django_connections
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, Handler, RetryFilter, backoff_seconds
 from shampoo_queue.worker.invoke import call_unwrapping
 from shampoo_queue.worker.job import mark_implicit
@@ -237,8 +236,5 @@ def _send_finished(job: Job, stored: JobResult) -> None:
 
 def _notify(backend: ShampooBackend, result: TaskResult) -> None:
     # The hooks have a thread of their own, and so their own database connections.
-    db.close_old_connections()
-    try:
+    with django_connections.like_request():
         api_of(result.task).signals.task_finished.send_robust(type(backend), task_result=result)
-    finally:
-        db.close_old_connections()

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from shampoo_queue.worker.hooks import Middleware, log
+from shampoo_queue.worker import django_connections
+from shampoo_queue.worker.hooks import Middleware
 from shampoo_queue.worker.job import Job, find_decision
 
 _current_job: ContextVar[Job] = ContextVar("job")  # the pools run each job in a new context
@@ -38,13 +38,12 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
     An ``inline`` call leaves Django's connections open, because they hold the transaction of the calling test.
     """
     _current_job.set(job)
-    uses_django = not inline and _uses_django()
+    uses_django = not inline and django_connections.uses_django()
     if not middleware and not uses_django:
         return call_unwrapping(function, job)
     with ExitStack() as stack:
         if uses_django:
-            _clean_up_django()  # a connection may have aged out while the thread was idle
-            stack.callback(_clean_up_django)
+            stack.enter_context(django_connections.like_request())
         for wrap in middleware:
             stack.enter_context(contextmanager(wrap)(job))
         return call_unwrapping(function, job)
@@ -55,16 +54,12 @@ async def invoke_async(
 ) -> Any:
     """Like `invoke`, for async handlers."""
     _current_job.set(job)
-    uses_django = not inline and _uses_django()
+    uses_django = not inline and django_connections.uses_django()
     if not middleware and not uses_django:
         return await _await_unwrapping(function, job)
     async with AsyncExitStack() as stack:
         if uses_django:
-            from asgiref.sync import ThreadSensitiveContext, sync_to_async
-
-            # As for an ASGI request, the job's ORM calls get their own thread, and so their own connections.
-            await stack.enter_async_context(ThreadSensitiveContext())
-            stack.push_async_callback(sync_to_async(_clean_up_django), close_all=True)
+            await stack.enter_async_context(django_connections.like_async_request())
         for wrap in middleware:
             stack.enter_context(contextmanager(wrap)(job))
         return await _await_unwrapping(function, job)
@@ -89,25 +84,3 @@ async def _await_unwrapping(function: Callable[[Job], Any], job: Job) -> Any:
         if decision is None:
             raise
     raise decision
-
-
-def _uses_django() -> bool:
-    if "django.conf" not in sys.modules:
-        return False
-    # Another thread may be halfway through importing the module.
-    settings = getattr(sys.modules["django.conf"], "settings", None)
-    return settings is not None and settings.configured
-
-
-def _clean_up_django(*, close_all: bool = False) -> None:
-    """Close this thread's broken and expired connections, as Django does around a request."""
-    from django import db
-
-    try:
-        db.reset_queries()
-        if close_all:
-            db.connections.close_all()
-        else:
-            db.close_old_connections()
-    except Exception:  # must not change the job's outcome
-        log.exception("could not close Django's database connections")
