@@ -41,6 +41,17 @@ async def like_async_request() -> AsyncIterator[None]:
             await sync_to_async(_clean_up)(close_all=True)
 
 
+def close_after_error() -> None:
+    """Clean up only the connections that have met an error. By default, `like_request` would connect for each call."""
+    if not uses_django():
+        return
+    from django import db
+
+    for connection in db.connections.all(initialized_only=True):
+        if connection.errors_occurred:
+            connection.close_if_unusable_or_obsolete()
+
+
 def _clean_up(*, close_all: bool = False) -> None:
     if not uses_django():
         return

@@ -46,6 +46,25 @@ async def handle(job):
     await sync_to_async(query_and_drop_connection)(job)
 """
 
+DJANGO_HOOK_APP = """
+from django.conf import settings
+from django.db import connection
+from django.db.backends.signals import connection_created
+from shampoo_queue.worker import Worker
+
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}})
+connection_created.connect(lambda **_: print("connected"), weak=False)
+worker = Worker()
+worker.handles("k", concurrency=1)(bool)
+
+@worker.on_done
+def query(job, result):
+    connection.cursor().execute("select 1")
+    print("queried")
+    if "drop" in job.payload:
+        connection.connection.close()
+"""
+
 GEVENT_APP = """
 from gevent import monkey
 monkey.patch_all()
@@ -258,3 +277,9 @@ def test_worker_refuses_to_start_if_a_hook_applies_eventlet(harness: Harness, mo
     worker.on_startup(lambda: monkeypatch.setitem(sys.modules, "eventlet.patcher", patcher))
     with pytest.raises(ConfigurationError, match="eventlet has monkey-patched"):
         harness.burst(worker)
+
+
+def test_job_hook_keeps_its_django_connection_until_that_fails(harness: Harness, tmp_path: Path) -> None:
+    for action in ("keep", "drop", "meet the error", "keep", "keep"):
+        harness.create(action)
+    assert run_app(harness, tmp_path, DJANGO_HOOK_APP).stdout.split() == ["connected", "queried", "queried"] * 2

@@ -15,6 +15,7 @@ from shampoo_queue.contract.errors import JobAlreadyTerminal
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.util import trace
 from shampoo_queue.util.clock import now
+from shampoo_queue.worker import django_connections
 from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.runtime.helper_threads import SerialThread
 from shampoo_queue.worker.state.commands import Log, ReportDone, ReportFailure, ReportLost
@@ -133,6 +134,7 @@ class Reporter:
     def _call_hook(self, hook: Callable[..., Any], *arguments: object) -> None:
         call_hook(hook, *arguments)
         self._progress_at = now()
+        django_connections.close_after_error()
 
 
 def call_hook(hook: Callable[..., Any], *arguments: object) -> None:
