@@ -15,10 +15,22 @@ from shampoo_queue.app.app import App
 from shampoo_queue.app.functions import JobFunction
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.util.shortening import drop_frames, find_installed_package
 from shampoo_queue.worker import Worker
 from shampoo_queue.worker.pools import require_native_threads
 
-_OWN_FOLDER = f"{Path(__file__).parents[1]}{os.sep}"
+_HIDDEN_PATHS = (f"{Path(__file__).parents[1]}{os.sep}", import_module.__code__.co_filename, "<frozen importlib")
+
+
+class ImportFailed(ConfigurationError):
+    """The application's module cannot be imported. ``traceback_text`` is unmasked, and empty if it would not help."""
+
+    def __init__(self, module: str, error: BaseException) -> None:
+        super().__init__(f"module {safe_name(module)} cannot be imported: {_describe(error)}")
+        self.traceback_text = drop_frames("".join(traceback.format_exception(error)), _HIDDEN_PATHS)
+        # No frame remains for a mistyped module name, and `sys.exit("message")` has said all.
+        if '  File "' not in self.traceback_text or isinstance(error, SystemExit):
+            self.traceback_text = ""
 
 
 def load_worker(target: str) -> App | Worker:
@@ -53,7 +65,7 @@ def _import(module: str, example: str) -> ModuleType:
     try:
         imported = import_module(module)
     except (Exception, SystemExit) as error:
-        raise ConfigurationError(f"module {safe_name(module)} cannot be imported: {_describe(error)}") from None
+        raise ImportFailed(module, error) from None
     require_native_threads()
     return imported
 
@@ -87,12 +99,16 @@ def _default_attribute(module: object) -> str:
 
 
 def _describe(error: BaseException) -> str:
-    """Describe an import failure, with its location in the user's code."""
-    if isinstance(error, SyntaxError):
-        return f"{type(error).__name__}: {error.msg} ({Path(error.filename or '?').name}:{error.lineno})"
+    """Describe an import failure, with its last line in the application's own code."""
     description = f"{type(error).__name__}: {error}"
-    frames = traceback.extract_tb(error.__traceback__)[2:]  # skip _import and import_module
-    frames = [frame for frame in frames if not frame.filename.startswith(("<frozen ", _OWN_FOLDER))]
-    if frames:
-        description += f" ({Path(frames[-1].filename).name}:{frames[-1].lineno})"
-    return description
+    frames = list(traceback.extract_tb(error.__traceback__))
+    if isinstance(error, SyntaxError) and error.filename:  # a file that does not compile has no frame
+        description = f"{type(error).__name__}: {error.msg}"
+        frames.append(traceback.FrameSummary(error.filename, error.lineno, ""))
+    frames = [frame for frame in frames if not frame.filename.startswith(("<", *_HIDDEN_PATHS))]
+    if not frames:
+        return description
+    last_frames = {find_installed_package(frame.filename): frame for frame in frames}
+    # Code that is not installed is the application's. If all is installed, the package that was imported first is.
+    own = last_frames.get("", last_frames[find_installed_package(frames[0].filename)])
+    return f"{description} ({Path(own.filename).name}:{own.lineno})"

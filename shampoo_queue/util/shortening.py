@@ -59,6 +59,17 @@ def shorten_traceback(text: str, max_bytes: int) -> str:
     return "".join(pieces)
 
 
+def drop_frames(text: str, path_prefixes: tuple[str, ...]) -> str:
+    """Return a traceback without the frames of some files, in its causes too."""
+    return re.sub(f"(?m)^{_FRAME}", lambda frame: "" if frame["path"].startswith(path_prefixes) else frame[0], text)
+
+
+def find_installed_package(path: str) -> str:
+    """Return the path of the installed or standard package that a file belongs to, or "" for any other file."""
+    match = _INSTALLED_PACKAGE.match(path)
+    return match[0] if match else ""
+
+
 def _split(text: str) -> Iterator[_Part]:
     exception = 0
     position = 0
@@ -69,8 +80,7 @@ def _split(text: str) -> Iterator[_Part]:
             exception += 1
             yield _Part(match[0], exception)
         else:
-            installed = _INSTALLED_PACKAGE.match(match["path"])
-            yield _Part(match[0], exception, installed[0] if installed else match["path"])
+            yield _Part(match[0], exception, find_installed_package(match["path"]) or match["path"])
     yield _Part(text[position:], exception)
 
 

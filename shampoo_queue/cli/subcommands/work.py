@@ -11,7 +11,8 @@ import click
 
 from shampoo_queue.app import App
 from shampoo_queue.app.functions import warn_of_bad_annotations
-from shampoo_queue.app.loading import load_function, load_worker
+from shampoo_queue.app.loading import ImportFailed, load_function, load_worker
+from shampoo_queue.cli import streams
 from shampoo_queue.cli.hosting.runner import EPILOG, Runner, worker_options
 from shampoo_queue.cli.invocation import Command, ExitStatus, current
 from shampoo_queue.cli.output import exit_now
@@ -88,7 +89,7 @@ def work(
 
     def load() -> tuple[Worker, Callable[..., Stats]]:
         if command is None:
-            worker = _configure(load_worker(target or ""), kinds).only(kinds)
+            worker = _configure(_load_app(target or ""), kinds).only(kinds)
         else:
             worker = _build_exec_worker(command, kinds, checkouts, concurrency=concurrency or 1, **limits)
         return worker, partial(worker.run, concurrency=concurrency, on_stuck=_exit_stuck)
@@ -113,6 +114,14 @@ def _build_exec_worker(command: str, kinds: tuple[str, ...], checkouts: Checkout
     check_command(command)
     settings = Settings(command, options.pop("time_limit", None), options.pop("idle_limit", None))
     return build_worker(dict.fromkeys(kinds, settings), checkouts, **options)
+
+
+def _load_app(target: str) -> App | Worker:
+    try:
+        return load_worker(target)
+    except ImportFailed as error:  # the pump shows no traceback, because its source lines may hold a signing secret
+        streams.log_redacted(*streams.redact(error.traceback_text).splitlines())
+        raise
 
 
 def _configure(target: App | Worker, kinds: tuple[str, ...]) -> Worker:
