@@ -7,6 +7,7 @@ import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
+from types import MethodType
 from typing import Any, NamedTuple, NotRequired, cast, get_type_hints
 
 from pydantic import PydanticUserError, ValidationError
@@ -98,6 +99,8 @@ class Codec:
             raise ConfigurationError("@app.job takes a function that does not yield, and options by name: kind=...")
         self._function = function
         self._name = function.__name__
+        if _is_unbound_class_method(function):  # `enqueue` would take its first argument for `cls`
+            raise ConfigurationError(f"job {self._name} is a class method: remove cls, and make it a plain function")
         self._signature = inspect.signature(function)
         for name, parameter in self._signature.parameters.items():
             if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
@@ -245,6 +248,16 @@ class Codec:
     def decode_result(self, text: str) -> Any:
         """Convert a stored result to the return type."""
         return self._formats.result.decode(text)
+
+
+def _is_unbound_class_method(function: Callable[..., Any]) -> bool:
+    function = inspect.unwrap(function, stop=lambda wrapper: isinstance(wrapper, MethodType | staticmethod))
+    if not inspect.isfunction(function):
+        return False
+    scope = function.__qualname__.rpartition(".")[0]
+    is_in_class = bool(scope) and not scope.endswith("<locals>")
+    first = next(iter(inspect.signature(function).parameters.values()), None)
+    return is_in_class and first is not None and first.name == "cls" and first.annotation is first.empty
 
 
 def _describe(error: Exception, subject: str, *, redact: bool = True) -> str:

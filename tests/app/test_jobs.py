@@ -160,6 +160,56 @@ def test_unsupported_functions_are_rejected_when_decorated(app: App) -> None:
             app.job(function)  # type: ignore[call-overload]
 
 
+METHODS = """
+from functools import cache, wraps
+
+class Images:
+    def purge(cls, keep_days=30): ...  # as @app.job sees it below @classmethod
+    def count(self, cls): return cls
+    def annotated(cls: str): return cls
+    def second(name, cls=None): return name
+    @classmethod
+    def bound(cls, name): return name
+
+def plain(cls): return cls
+
+def nest():
+    return lambda cls: cls
+
+def decorate(function):
+    return wraps(function)(lambda **arguments: function(**arguments))
+"""
+
+
+def find_method(expression: str) -> Any:
+    names: dict[str, Any] = {}
+    exec(METHODS, names)
+    return eval(expression, names)
+
+
+@pytest.mark.parametrize("method", ["Images.purge", "cache(Images.purge)", "classmethod(Images.purge)"])
+def test_unbound_class_method_is_rejected(app: App, method: str) -> None:
+    with pytest.raises(ConfigurationError, match="purge is a class method: remove cls"):
+        app.job(find_method(method))
+
+
+@pytest.mark.usefixtures("inline")
+@pytest.mark.parametrize(
+    "function",
+    [
+        "Images().count",
+        "decorate(Images().count)",
+        "Images.annotated",
+        "Images.second",
+        "Images.bound",
+        "plain",
+        "nest()",
+    ],
+)
+def test_other_parameters_may_be_named_cls(app: App, function: str) -> None:
+    assert app.job(kind="k")(find_method(function)).enqueue("cat").result() == "cat"
+
+
 def test_annotation_may_be_defined_later(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     job = app.job(echo_of("Later"))
     with pytest.raises(ConfigurationError, match="'Later' is not defined"):
