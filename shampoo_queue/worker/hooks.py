@@ -8,7 +8,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
 from dataclasses import dataclass, field, replace
-from functools import wraps
+from functools import partial, wraps
 from typing import Any, Literal
 
 from shampoo_queue.client.environment import job_profile
@@ -75,6 +75,8 @@ class Hooks:
                 if inspect.isawaitable(value):
                     (loop or runner.get_loop()).run_until_complete(value)
 
+        if not in_child:
+            self._warn_of_generators()
         with closing(asyncio.Runner()) as runner:
             for hook in self.on_startup:
                 call(hook, fatal=True)
@@ -94,6 +96,7 @@ class Hooks:
                 if inspect.isawaitable(value):
                     await value
 
+        self._warn_of_generators()
         for hook in self.on_startup:
             await call(hook, fatal=True)
         try:
@@ -101,6 +104,14 @@ class Hooks:
         finally:
             for hook in reversed(self.on_shutdown):
                 await call(hook, fatal=False)
+
+    def _warn_of_generators(self) -> None:
+        hooks: list[Any] = [*self.on_startup, *self.on_shutdown, *self.on_claim, *self.on_done, *self.on_lost]
+        for hook in hooks:
+            function = inspect.unwrap(hook.func if isinstance(hook, partial) else hook)  # as from @contextmanager
+            if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+                advice = "remove the yield, and split setup and cleanup into an on_startup and an on_shutdown hook"
+                log.warning("hook %s yields, so its code never runs: %s", getattr(function, "__name__", "?"), advice)
 
 
 def use_job_profile(job: Job) -> Iterator[None]:

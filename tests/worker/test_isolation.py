@@ -8,7 +8,9 @@ import subprocess
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -134,6 +136,30 @@ def test_async_hooks_share_the_handlers_loop_and_outlast_a_failing_one(harness: 
     harness.create()
     burst(worker)
     assert loops == [loops[0]] * 3
+
+
+def test_worker_warns_at_its_start_of_each_hook_that_yields(
+    harness: Harness, burst: Burst, caplog: pytest.LogCaptureFixture
+) -> None:
+    def generate(*_: object) -> Iterator[None]:
+        yield
+
+    @asynccontextmanager
+    async def lifespan(*_: object) -> AsyncIterator[None]:
+        yield
+
+    worker = make_worker()
+    at_start: list[str] = []
+    worker.on_startup(lambda: at_start.extend(caplog.messages))
+    worker.on_startup(lifespan)
+    worker.on_startup(partial(lifespan, "web"))
+    worker.on_shutdown(generate)
+    worker.on_done(generate)
+    assert caplog.messages == []
+    harness.create()
+    assert burst(worker).completed == 1
+    assert [message.split()[1] for message in at_start] == ["lifespan", "lifespan", "generate", "generate"]
+    assert all("yields" in message and "on_shutdown" in message for message in at_start)
 
 
 def test_failing_startup_hook_stops_before_any_claim(harness: Harness, burst: Burst) -> None:
