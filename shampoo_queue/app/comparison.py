@@ -55,8 +55,8 @@ def build_exact_test(hint: Any) -> Predicate:
 def check_same(sent: Any, received: Any, path: str, hint: Any = Any) -> None:
     """Raise `ChangedValue` unless the values are equal, with the same types and the same fields set at every level.
 
-    Three conversions count as the same: an `int` to a `float`, a subclass of `str`, `int` or `float` to its base, and
-    a tuple to a list where ``hint``, the value's annotation, has a `Sequence`.
+    Four conversions count as the same: an `int` to a `float`, a subclass of `str`, `int` or `float` to its base,
+    freezegun's dates to real ones, and a tuple to a list where the annotation ``hint`` has a `Sequence`.
     """
     if type(sent) is tuple and type(received) is list and Sequence in map(_get_class, _list_alternatives(hint)):
         sent = list(sent)
@@ -123,6 +123,11 @@ def _check_conversion(sent: object, received: object, path: str) -> None:
     # Such as Django's SafeString, a StrEnum, or numpy's float64.
     is_subclass = type(received) in (str, int, float) and isinstance(sent, type(received))
     if is_subclass and not isinstance(sent, bool) and _is_equal(sent, received):
+        return
+    # In a test under freezegun, `datetime.now()` returns its stand-in for the real class.
+    if {type(sent).__module__, type(received).__module__} == {"freezegun.api", "datetime"} and _is_equal(
+        sent, received
+    ):
         return
     if isinstance(sent, float) and not math.isfinite(sent):
         remedy = "in a model, also set ser_json_inf_nan='strings'"

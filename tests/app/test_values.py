@@ -15,6 +15,7 @@ from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
+from freezegun import freeze_time
 from pydantic import (
     AfterValidator,
     AliasChoices,
@@ -396,3 +397,34 @@ def test_simple_signature_is_not_read_back(app: App, monkeypatch: pytest.MonkeyP
 
     monkeypatch.delattr(TypeAdapter, "validate_json")
     assert simple.enqueue(1, None, [0.5], {"k": True}).job_id
+
+
+class Reminder(BaseModel):
+    at: datetime = Field(default_factory=lambda: datetime.now(UTC))
+
+
+def test_dates_of_freezegun_are_accepted(app: App) -> None:
+    echo = app.job(echo_of(tuple[datetime, dict[date, datetime], Reminder]))
+    rebuild = AfterValidator(lambda day: date(day.year, day.month, day.day))
+    echo_rebuilt = app.job(kind="rebuilt")(echo_of(Annotated[date, rebuild]))
+    real_day = date(2020, 1, 1)
+
+    @app.job
+    def today() -> date:
+        return date.today()
+
+    with freeze_time("2024-01-15"):
+        value = (datetime.now(UTC), {date.today(): datetime.now()}, Reminder())
+        assert echo.enqueue(value).result() == value
+        assert today.enqueue().result() == date(2024, 1, 15)
+        assert echo_rebuilt.enqueue(real_day).result() == real_day
+
+
+def test_freezegun_excuses_no_other_conversion(app: App) -> None:
+    class Day(date): ...
+
+    echo = app.job(echo_of(date))
+    with freeze_time("2024-01-15"):
+        for value in (Day(2024, 1, 15), datetime.now()):
+            with pytest.raises(InvalidArgument, match="would arrive as date"):
+                echo.enqueue(value)
