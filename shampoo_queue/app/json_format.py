@@ -104,9 +104,8 @@ class Codec:
         self._signature = inspect.signature(function)
         for name, parameter in self._signature.parameters.items():
             if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
-                raise ConfigurationError(
-                    f"job {self._name}: {name} is {parameter.kind.description}: use named parameters"
-                )
+                advice = "use named parameters, and functools.wraps in any decorator"
+                raise ConfigurationError(f"job {self._name}: {name} is {parameter.kind.description}: {advice}")
             if name == "self" and parameter.annotation is parameter.empty:
                 raise ConfigurationError(f"job {self._name} is a method: use a function that takes the object's ID")
             if isinstance(parameter.default, FieldInfo):
@@ -134,7 +133,7 @@ class Codec:
         except (NameError, PydanticUserError) as error:
             problem = str(error).partition("\n")[0].partition(". ")[0].removesuffix(".")
             advice = "annotate it with types that pydantic can convert to JSON, available at module level at run time"
-            raise ConfigurationError(f"job {self._name}: {problem}: {advice}") from None
+            raise ConfigurationError(f"job {self._name}: {problem}: {advice}{self._advise_on_decorator()}") from None
         is_exact = {name: build_exact_test(hints.get(name, Any)) for name in fields}
         return _Formats(arguments, is_exact, result, build_exact_test(returns), hints)
 
@@ -144,7 +143,8 @@ class Codec:
         try:
             arguments = self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
-            raise InvalidArgument(f"{self._name}(): {error}{self._advise_on_keywords(kwargs)}") from None
+            advice = self._advise_on_keywords(kwargs) or self._advise_on_decorator(len(args) + len(kwargs))
+            raise InvalidArgument(f"{self._name}(): {error}{advice}") from None
 
         def check(received: dict[str, Any]) -> None:
             for name, value in arguments.items():
@@ -156,7 +156,7 @@ class Codec:
             return formats.arguments.encode(arguments, check)
         except Exception as error:  # validators and serializers are the application's code
             problem = _describe(error, self._find_culprits(arguments), redact=False)
-            raise InvalidArgument(f"{self._name}(): {problem}") from None
+            raise InvalidArgument(f"{self._name}(): {problem}{self._advise_on_decorator(len(arguments))}") from None
 
     def _advise_on_keywords(self, names: Iterable[str]) -> str:
         """RQ takes a job's options among its function's arguments."""
@@ -167,6 +167,12 @@ class Codec:
                 return f"; for the job's option, write .options({name}=...).enqueue(...)"
             if name in OPTION_HINTS:
                 return f"; if you mean the job's option, {OPTION_HINTS[name]}"
+        return ""
+
+    def _advise_on_decorator(self, argument_count: int = 0) -> str:
+        """`functools.wraps` shows the inner function's signature, even a parameter that its callers never pass."""
+        if hasattr(self._function, "__wrapped__") and argument_count < len(self._signature.parameters):
+            return "; if a decorator supplies an argument, call this function from a job without that parameter"
         return ""
 
     def _find_culprits(self, arguments: Mapping[str, Any]) -> str:

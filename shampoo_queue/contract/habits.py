@@ -15,6 +15,7 @@ OPTION_HINTS = {
     "job_timeout": _TIME_LIMIT,
     "soft_time_limit": _TIME_LIMIT,
     "queue": "each kind of job is its own queue: give it workers with `shampoo work --kind KIND`, or set a priority",
+    "rate_limit": "limit the kind across all workers with `shampoo kind limit KIND --rate 100/m`",
     "countdown": "use delay_seconds",
     "eta": "use run_at",
     "expires": "use ttl_seconds",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -39,6 +40,8 @@ MISTAKES: dict[str, tuple[Callable[[Any, Any], object], str]] = {
     "retries": (lambda _app, job: job.options(retries=3), "max_attempts=4"),
     "timeout": (lambda app, _job: app.worker.handles("k", timeout=3)(send), "use time_limit"),
     "default": (lambda _app, _job: App(defaults={"timeout": 3}), "use time_limit"),  # type: ignore[arg-type]
+    "rate_limit": (lambda app, _job: app.job(rate_limit="10/s")(send), "shampoo kind limit KIND --rate"),
+    "bare wrapper": (lambda app, _job: app.job(lambda *args: send(*args)), "functools.wraps"),
     "queue": (lambda app, _job: app.client.enqueue(kind="k", queue="high"), "--kind"),
     "option as argument": (lambda _app, job: job.enqueue("ada", priority=1), ".options(priority=...)"),
     "object": (lambda app, _job: app.client.enqueue(kind="k", payload={"a": app}), "its ID"),
@@ -52,6 +55,30 @@ def test_error_names_our_spelling(app: App, name: str) -> None:
     make_mistake, remedy = MISTAKES[name]
     with pytest.raises((AttributeError, ShampooError), match=re.escape(remedy)):
         make_mistake(app, app.jobs["send"])
+
+
+def with_session(function: Callable[..., None]) -> Any:
+    return wraps(function)(lambda *args, **kwargs: function("session", *args, **kwargs))
+
+
+def test_refusal_names_a_decorator_that_may_supply_an_argument(app: App) -> None:
+    def ship(session: str, order_id: int, count: int = 1) -> None: ...
+    def bill(session: Queue, order_id: int) -> None: ...
+
+    job = app.job(with_session(ship))
+    mistakes: list[Callable[[], object]] = [
+        lambda: job.enqueue(5),
+        lambda: job.enqueue(5, 2),
+        lambda: app.job(with_session(bill)),
+    ]
+    for make_mistake in mistakes:
+        with pytest.raises(ShampooError, match="if a decorator supplies an argument, call"):
+            make_mistake()
+    mistakes = [app.jobs["send"].enqueue, lambda: job.enqueue("session", 5, "two")]
+    for make_mistake in mistakes:
+        with pytest.raises(ShampooError) as refusal:
+            make_mistake()
+        assert "decorator" not in str(refusal.value)
 
 
 def test_a_habit_is_no_alias(app: App) -> None:
