@@ -236,5 +236,5 @@ def _send_finished(job: Job, stored: JobResult) -> None:
 
 def _notify(backend: ShampooBackend, result: TaskResult) -> None:
     # The hooks have a thread of their own, and so their own database connections.
-    with django_connections.like_request():
+    with django_connections.RequestScope():
         api_of(result.task).signals.task_finished.send_robust(type(backend), task_result=result)

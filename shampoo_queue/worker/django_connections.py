@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack
 
 from shampoo_queue.worker.hooks import log
 
@@ -16,33 +15,33 @@ def uses_django() -> bool:
     return settings is not None and settings.configured
 
 
-@contextmanager
-def like_request() -> Iterator[None]:
-    """Close this thread's broken and expired connections around a block, as Django does around a request."""
-    _clean_up()  # a connection may have aged out while the thread was idle
-    try:
-        yield
-    finally:
+class RequestScope:
+    """Treats a block as Django treats a request.
+
+    ``with`` closes this thread's broken and expired connections, before and after. ``async with`` gives the block's
+    ORM calls their own thread, as for an ASGI request, and closes its connections afterwards.
+    """
+
+    def __enter__(self) -> None:
+        _clean_up()  # a connection may have aged out while the thread was idle
+
+    def __exit__(self, *_error: object) -> None:
         _clean_up()
 
+    async def __aenter__(self) -> None:
+        self._stack = AsyncExitStack()
+        if uses_django():
+            from asgiref.sync import ThreadSensitiveContext, sync_to_async
 
-@asynccontextmanager
-async def like_async_request() -> AsyncIterator[None]:
-    """Give a block's async ORM calls their own thread, as for an ASGI request, and close its connections afterwards."""
-    if not uses_django():
-        yield
-        return
-    from asgiref.sync import ThreadSensitiveContext, sync_to_async
+            await self._stack.enter_async_context(ThreadSensitiveContext())
+            self._stack.push_async_callback(sync_to_async(_clean_up), close_all=True)
 
-    async with ThreadSensitiveContext():
-        try:
-            yield
-        finally:
-            await sync_to_async(_clean_up)(close_all=True)
+    async def __aexit__(self, *_error: object) -> None:
+        await self._stack.aclose()
 
 
 def close_after_error() -> None:
-    """Clean up only the connections that have met an error. By default, `like_request` would connect for each call."""
+    """Clean up only the connections that have met an error. By default, `RequestScope` would connect for each call."""
     if not uses_django():
         return
     from django import db

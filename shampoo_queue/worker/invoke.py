@@ -43,7 +43,7 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
         return call_unwrapping(function, job)
     with ExitStack() as stack:
         if uses_django:
-            stack.enter_context(django_connections.like_request())
+            stack.enter_context(django_connections.RequestScope())
         for wrap in middleware:
             stack.enter_context(contextmanager(wrap)(job))
         return call_unwrapping(function, job)
@@ -59,7 +59,7 @@ async def invoke_async(
         return await _await_unwrapping(function, job)
     async with AsyncExitStack() as stack:
         if uses_django:
-            await stack.enter_async_context(django_connections.like_async_request())
+            await stack.enter_async_context(django_connections.RequestScope())
         for wrap in middleware:
             stack.enter_context(contextmanager(wrap)(job))
         return await _await_unwrapping(function, job)

@@ -309,3 +309,10 @@ def test_job_hook_keeps_its_django_connection_until_that_fails(harness: Harness,
     for action in ("keep", "drop", "meet the error", "keep", "keep"):
         harness.create(action)
     assert run_app(harness, tmp_path, DJANGO_HOOK_APP).stdout.split() == ["connected", "queried", "queried"] * 2
+
+
+def test_djangos_cleanup_passes_on_an_exception_that_cannot_be_changed(harness: Harness, tmp_path: Path) -> None:
+    source = "import dataclasses\n@dataclasses.dataclass(frozen=True)\nclass Declined(Exception): ...\n"
+    jobs = [harness.create(kind=kind) for kind in ("thread", "async")]
+    run_app(harness, tmp_path, source + DJANGO_APP.replace("connection.connection.close()", "raise Declined"))
+    assert [harness.job(job_id).errors[0].type for job_id in jobs] == ["Declined"] * 2
