@@ -16,6 +16,7 @@ from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.pacing import Turns
 from shampoo_queue.pump.signing import MIN_KEY_BYTES, FindSecret, Key, decode_keys
 from shampoo_queue.worker import Job
+from shampoo_queue.worker.django_connections import RequestScope
 from shampoo_queue.worker.runtime.helper_threads import SerialThread
 
 THREADS = 8  # each may hold a database connection
@@ -57,7 +58,9 @@ class SecretLookup:
             await self.turns.take_in_time("the lookup of its secret")
             value = await _wait_for(self._call_in_thread(job))
         if inspect.isawaitable(value):  # also from a plain function that wraps an async one
-            value = await _wait_for(asyncio.create_task(self._await(value)))
+            # The scope outlasts the timeout, so a hung query keeps its delivery's slot, and threads cannot pile up.
+            async with RequestScope():
+                value = await _wait_for(asyncio.create_task(self._await(value)))
         if isinstance(value, LookupFailed):
             raise value
         keys = cast("list[Key]", value)
@@ -87,7 +90,8 @@ class SecretLookup:
         thread = self._idle_threads.pop()
 
         def call() -> None:
-            value = self._call(job)
+            with RequestScope():  # or an idle thread would keep its connection from Django's pool
+                value = self._call(job)
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(finish, value)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
 from shampoo_queue.worker.hooks import log
 
@@ -37,7 +37,8 @@ class RequestScope:
             self._stack.push_async_callback(sync_to_async(_clean_up), close_all=True)
 
     async def __aexit__(self, *_error: object) -> None:
-        await self._stack.aclose()
+        with suppress(RuntimeError):  # no thread can be started, so the block had none, and no connection either
+            await self._stack.aclose()
 
 
 def close_after_error() -> None:

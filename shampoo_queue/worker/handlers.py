@@ -106,6 +106,7 @@ class Handler:
             it returns the job's *policy*: a copy whose ``time_limit``, ``attempts``, ``backoff``, retry filter and
             ``task`` apply to that job. It runs on the dispatcher thread, so it must be quick and never raise.
         task: In such a copy, the name of the function, for logs and spans.
+        needs_django_cleanup: False for an async handler that does its own, where it needs one.
     """
 
     kind: str
@@ -122,6 +123,7 @@ class Handler:
     no_retry_on: ExceptionClasses | None = None
     choose_policy: Callable[[Handler, str], Handler] | None = None
     task: str = ""
+    needs_django_cleanup: bool = True
     retry_filter: RetryFilter = field(init=False)
     usable_lease_seconds: float = field(init=False)
 

@@ -214,14 +214,14 @@ class InlineWorker:
 
     def _call(self, handler: Handler, job: Job) -> HandlerResult:
         try:
-            return HandlerResult.from_value(invoke(handler.function, self._hooks.middleware, job, inline=True))
+            return HandlerResult.from_value(invoke(handler.function, self._hooks.middleware, job, clean_up=False))
         except (Exception, SystemExit, asyncio.CancelledError) as error:  # others, such as Ctrl-C, end the test
             return HandlerResult.from_error(error, handler.retry_filter)
 
     async def _call_async(self, handler: Handler, job: Job) -> HandlerResult:
         try:
             async with asyncio.timeout(handler.time_limit):
-                value = await invoke_async(handler.function, self._hooks.middleware, job, inline=True)
+                value = await invoke_async(handler.function, self._hooks.middleware, job, clean_up=False)
             return HandlerResult.from_value(value)
         except (Exception, SystemExit, asyncio.CancelledError) as error:
             return HandlerResult.from_error(error, handler.retry_filter)

@@ -32,13 +32,13 @@ def ensure_current_job(kind: str) -> Iterator[None]:
         _current_job.reset(token)
 
 
-def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job, inline: bool = False) -> Any:
+def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job, clean_up: bool = True) -> Any:
     """Return the handler's value, or None if middleware suppressed its exception.
 
-    An ``inline`` call leaves Django's connections open, because they hold the transaction of the calling test.
+    Without ``clean_up``, Django's connections stay open. In a test, for example, they hold its transaction.
     """
     _current_job.set(job)
-    uses_django = not inline and django_connections.uses_django()
+    uses_django = clean_up and django_connections.uses_django()
     if not middleware and not uses_django:
         return call_unwrapping(function, job)
     with ExitStack() as stack:
@@ -50,11 +50,11 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
 
 
 async def invoke_async(
-    function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job, inline: bool = False
+    function: Callable[[Job], Any], middleware: Sequence[Middleware], job: Job, clean_up: bool = True
 ) -> Any:
     """Like `invoke`, for async handlers."""
     _current_job.set(job)
-    uses_django = not inline and django_connections.uses_django()
+    uses_django = clean_up and django_connections.uses_django()
     if not middleware and not uses_django:
         return await _await_unwrapping(function, job)
     async with AsyncExitStack() as stack:

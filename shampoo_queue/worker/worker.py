@@ -214,6 +214,10 @@ class Worker:
         """Let the jobs of a kind differ in their policy; see `Handler.choose_policy`."""
         self._handlers[kind].choose_policy = choose
 
+    def _skip_django_cleanup(self, kind: str) -> None:
+        """Spare each job of an async kind the thread that this cleanup starts, unless middleware may need it."""
+        self._handlers[kind].needs_django_cleanup = False
+
     def inline(self, shampoo: Shampoo) -> InlineWorker:
         """Return a runner for tests. Raises `ConfigurationError` unless the queue is in memory."""
         if not shampoo.in_memory:

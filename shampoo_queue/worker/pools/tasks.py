@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 from contextvars import Context
 
 from shampoo_queue.worker.handler_results import HandlerResult
+from shampoo_queue.worker.hooks import Hooks, use_job_profile
 from shampoo_queue.worker.invoke import invoke_async
 from shampoo_queue.worker.lease_handle import begin
 from shampoo_queue.worker.pools import OnFinished, Pool, exit_if_forked
@@ -19,9 +20,10 @@ CANCEL_SECONDS = 2.0
 class TaskPool(Pool):
     """Runs one task per job on an event loop that belongs to another thread."""
 
-    def __init__(self, on_finished: OnFinished, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, on_finished: OnFinished, loop: asyncio.AbstractEventLoop, hooks: Hooks) -> None:
         super().__init__(on_finished)
         self._loop = loop
+        self._has_app_middleware = any(wrap is not use_job_profile for wrap in hooks.middleware)
 
     def start(self, leases: Sequence[Lease]) -> None:
         self._loop.call_soon_threadsafe(self._create_tasks, leases)
@@ -42,8 +44,9 @@ class TaskPool(Pool):
             lease.task = self._loop.create_task(self._run(lease), context=Context())
 
     async def _run(self, lease: Lease) -> None:
+        clean_up = lease.handler.needs_django_cleanup or self._has_app_middleware
         try:
-            value = await invoke_async(lease.handler.function, lease.middleware, begin(lease))
+            value = await invoke_async(lease.handler.function, lease.middleware, begin(lease), clean_up)
             result = HandlerResult.from_value(value)
         except BaseException as error:
             result = HandlerResult.from_error(error, lease.handler.retry_filter)

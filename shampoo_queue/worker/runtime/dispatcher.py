@@ -248,5 +248,5 @@ def _create_pools(
     """Return each handler's pool. Only process handlers have their own, because a child imports one function."""
     shared: dict[str | None, Pool] = {"thread": ThreadPool(on_finished)}
     if loop:
-        shared["async"] = TaskPool(on_finished, loop)
+        shared["async"] = TaskPool(on_finished, loop, hooks)
     return {handler: shared.get(handler.runs_in) or ProcessPool(handler, hooks, on_finished) for handler in handlers}
