@@ -18,6 +18,8 @@ INTEGRATION = {
     "nginx": "nginx-light",
     "npm": "npm",
     "promtool": "prometheus",
+    "pg_config": "postgresql",
+    "pgbouncer": "pgbouncer",
 }
 ALL = INTEGRATION | {
     "prometheus": "prometheus",
@@ -28,7 +30,6 @@ ALL = INTEGRATION | {
     "valgrind": "valgrind",
     "git-lfs": "git-lfs",
     "ssh-keygen": "openssh-client",
-    "pg_config": "postgresql",
 }
 
 
