@@ -123,6 +123,8 @@ def _build_output_schema(tool: Tool) -> dict[str, Any]:
     """Admit the error document too. Gemini CLI checks an error's text against this, and hides one that does not fit."""
     result = dict(result_schema(tool))
     schema = {"type": "object", "anyOf": [result, _ERROR_SCHEMA]}
+    if "properties" in result:  # FastMCP before 4.2 builds the class of a result from the root alone
+        schema["properties"] = result["properties"]
     if "$defs" in result:  # references start at the root
         schema["$defs"] = result.pop("$defs")
     return schema

@@ -50,14 +50,19 @@ async def test_tool_list_has_strict_schemas_and_hints(server: RunningServer, wor
             assert text in tool.description
 
 
-async def test_output_schemas_admit_errors(server: RunningServer, worker: str) -> None:
-    async with connect(server, worker) as client:
-        for tool in (await client.list_tools()).tools:
-            error, _ = await call(client, tool.name, {"unknown": 1})
-            assert error["error"]["code"] == "invalid_argument"
-            validator = jsonschema.Draft202012Validator(tool.output_schema)
-            assert validator.is_valid(error)
-            assert not any(map(validator.is_valid, [{}, {"error": {}}]))
+async def test_output_schemas_admit_results_and_errors(queue: Queue, worker: str) -> None:
+    with RunningServer(queue.engine.url, extensions=True) as server:
+        async with connect(server, worker) as client:
+            schemas = {tool.name: tool.output_schema or {} for tool in (await client.list_tools()).tools}
+            errors = {name: (await call(client, name, {"unknown": 1}))[0] for name in schemas}
+    for name, tool in contract.BY_NAME.items():
+        assert errors[name]["error"]["code"] == "invalid_argument"
+        validator = jsonschema.Draft202012Validator(schemas[name])
+        validator.validate(errors[name])
+        validator.validate(dict(tool.example_result))
+        assert not any(map(validator.is_valid, [{}, {"error": {}}]))
+        if name != "job_claim":  # it has two forms, and so has never had fields at the root
+            assert set(tool.example_result) <= set(schemas[name].get("properties", ()))
 
 
 async def test_catalogue_examples_match_their_output_schemas(
