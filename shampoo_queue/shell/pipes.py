@@ -95,7 +95,8 @@ def supervise(process: subprocess.Popen[bytes], job: Job, time_limit: float | No
             pipes.drain(LINGER_SECONDS)
     finally:
         _kill_leftovers()
-        process.kill()  # in case it cannot be listed. The pool then kills the rest of the process group.
+        with suppress(PermissionError):  # it has become another user, as with sudo
+            process.kill()  # in case it cannot be listed. The pool then kills the rest of the process group.
     return Run(process.wait(), output, exceeded)
 
 

@@ -219,6 +219,14 @@ def test_command_is_killed_although_psutil_cannot_signal_it(harness: Harness) ->
     assert harness.job(job_id).errors[0].type == "TimeLimitExceeded"
 
 
+@pytest.mark.integration
+@pytest.mark.direct_only
+def test_time_limit_is_reported_for_a_command_that_has_become_another_user(harness: Harness) -> None:
+    job_id = enqueue(harness, "time.sleep(300)", max_attempts=1)
+    burst_with_broken(harness, "subprocess.Popen.kill", "PermissionError", "--time-limit", "0.2")
+    assert harness.job(job_id).errors[0].type == "TimeLimitExceeded"
+
+
 def test_reason_names_an_attempt_limit_below_that_of_the_job(harness: Harness) -> None:
     job_id = enqueue(harness, "raise SystemExit(3)")
     burst(harness, "--attempts", "1")
