@@ -78,6 +78,7 @@ def test_workers_use_the_url_of_the_app(url: str, monkeypatch: pytest.MonkeyPatc
     [
         ({"project": "shop"}, "", ["shop"]),
         ({}, "shop", ["shop"]),
+        ({"project": "shop"}, "blog", ["shop"]),
         ({"project": "shop", "projects": ["blog"]}, "", ["blog"]),
         ({"project": "shop", "projects": ["*"]}, "", ["blog", "shop"]),
         ({}, "", ["blog", "shop"]),
@@ -137,6 +138,16 @@ def test_project_from_a_startup_hook_binds_the_worker_and_what_it_creates(
         assert [job.project for job in queue.ops.jobs(kind="follow-up").entries] == ["staging"]
         assert [schedule["project"] for schedule in queue.client().schedules()] == ["staging"]
     assert [handle.info().status for handle in handles] == ["queued", "completed", "queued"]
+
+
+def test_connection_with_a_project_of_its_own_is_not_moved(monkeypatch: pytest.MonkeyPatch) -> None:
+    worker = App().worker
+    worker.handles(add.kind)(lambda job: job.client.enqueue(kind="follow-up").job_id)
+    monkeypatch.setenv("SHAMPOO_PROJECT", "staging")
+    add.enqueue(1, 2)
+    with Shampoo.connect(project="billing") as queue:
+        worker.run(queue, burst=True)
+        assert [job.project for job in queue.ops.jobs(kind="follow-up").entries] == ["billing"]
 
 
 def test_removed_variable_does_not_open_all_projects(monkeypatch: pytest.MonkeyPatch) -> None:
