@@ -1,4 +1,5 @@
--- Explains whether the caller, or for an operator any principal, could claim a job now.
+-- Explains whether the caller could claim a job now, and if not, why. An operator is no principal and never claims,
+-- so an operator learns whether any principal could.
 -- Flags:     no-writes
 -- Arguments: job ID
 -- Reply:     the fields of _JobReply in operations/reports/explain.py

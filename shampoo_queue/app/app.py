@@ -260,7 +260,7 @@ class App:
         """Disconnect until the next use. This also happens at exit."""
         self.connection.close()
 
-    if not TYPE_CHECKING:  # which would accept any attribute
+    if not TYPE_CHECKING:  # a type checker that saw `__getattr__` would accept any misspelled attribute
         __getattr__ = explain_missing(_HINTS)
 
 

@@ -223,7 +223,7 @@ class JobHandle(Generic[R]):
         """Like `cancel`, for asyncio."""
         return await asyncio.to_thread(self.cancel, reason)
 
-    if not TYPE_CHECKING:  # which would accept any attribute
+    if not TYPE_CHECKING:  # a type checker that saw `__getattr__` would accept any misspelled attribute
         __getattr__ = explain_missing(_HANDLE_HINTS)
 
 
@@ -328,7 +328,7 @@ class JobFunction(Generic[P, T, R]):
                 raise item
         return handles
 
-    if not TYPE_CHECKING:  # which would accept any attribute
+    if not TYPE_CHECKING:  # a type checker that saw `__getattr__` would accept any misspelled attribute
         __getattr__ = explain_missing(_FUNCTION_HINTS)
 
 

@@ -232,7 +232,8 @@ class _Session:
 
     async def _send_shared_pipeline(self, pipeline: Pipeline) -> None:
         await self.send_pipeline(pipeline)
-        # Callers with a shorter timeout than the socket's never see the error, and would keep using a dead node.
+        # Usually a caller gets the error, and looks for the new primary. One whose timeout is shorter than the socket's
+        # is cancelled before that. If all callers are like that, they would keep using a dead node, so look here.
         last = pipeline.calls[-1]
         if last.cancelled and last.unresolved and self._transport.route.may_fail_over():
             await self._transport.recover(last.reply)

@@ -6,7 +6,8 @@ from typing import Any
 
 from shampoo_queue.storage.steps import Command, Operation
 
-# Not part of the library, whose scripts declare a profile's key. The operator's ACL has no such key outside profiles.
+# Each script of the library declares a `profile` key, and Redis checks that key against the caller's ACL. Outside the
+# profiles it would be `shampoo:{-}:profile`, which an operator may not use. This one declares only the key it writes.
 _WRITE_WHEN_FULL = "#!lua flags=allow-oom\nreturn redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))"
 
 
