@@ -25,7 +25,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help demo test test-newest test-lowest test-integration test-all prerequisites interop coverage mutants soak \
   endurance simulate fuzz test-values test-upgrade test-compose check generate docs bench wheel clean \
-  test-lowest-core test-lowest-extras test-lowest-mcp
+  test-lowest-core test-lowest-extras test-lowest-mcp lua-tools
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-20s%s\n", $$1, $$2 }' Makefile
@@ -96,15 +96,17 @@ fuzz: $(VENV)/.test ## fuzz each parser for FUZZ_SECONDS
 	$(PIP) install atheris==3.0.0
 	$(BIN)/python -m tests.system.security.fuzz --seconds $(FUZZ_SECONDS)
 
-check: $(VENV)/.dev ## check formatting, lint, types, import layers and generated files; needs luacheck and StyLua
+lua-tools:
+	@command -v luacheck >/dev/null || { echo "luacheck is missing (Debian: apt-get install lua-check)" >&2; exit 1; }
+	@command -v stylua >/dev/null || { echo "stylua is missing (npm install -g $(STYLUA))" >&2; exit 1; }
+
+check: lua-tools $(VENV)/.dev ## check formatting, lint, types, import layers and generated files; needs luacheck and StyLua
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	$(BIN)/python -m scripts.generate --check
-	@command -v luacheck >/dev/null || { echo "luacheck is missing (Debian: apt-get install lua-check)" >&2; exit 1; }
 	luacheck -q lua
-	@command -v stylua >/dev/null || { echo "stylua is missing (npm install -g $(STYLUA))" >&2; exit 1; }
 	stylua --check lua tests
 	$(BIN)/python -m scripts.check_lua
 
