@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  LAST_RELEASE: 58620396bd18978311266b4d74b8429b25010965 # 1.2.2
+  LAST_RELEASE: 9c5bd47813791c8bac0b64e20a8af938be3d6058 # 1.3.0
 
 jobs:
   # The steps are in .ci/run, so that they are the same here and on any Debian machine.
