@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 import shlex
+import shutil
+from pathlib import Path
 
 import click
 import pytest
@@ -43,3 +45,12 @@ def test_shell_examples_refer_to_existing_files() -> None:
 @pytest.mark.integration
 def test_shell_examples_are_valid_bash() -> None:
     run("bash", "-nc", "\n".join(read_shell_blocks()))
+
+
+@pytest.mark.integration
+def test_git_ignores_the_token_files(tmp_path: Path) -> None:
+    names = re.findall(r"> (\S+\.token)", README)
+    paths = [folder + name for folder in ("", "deploy/") for name in names]
+    shutil.copy(ROOT / ".gitignore", tmp_path)
+    run("git", "init", cwd=tmp_path)
+    assert run("git", "-c", "core.excludesFile=", "check-ignore", *paths, cwd=tmp_path).split() == paths
