@@ -21,7 +21,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 FILES = (".dockerignore", "pyproject.toml", "README.md", "LICENSE")
 FOLDERS = ("deploy", "examples", "lua", "shampoo_queue")
-OPERATORS_FILES = ("secrets", "secrets.yaml", ".env", "*.override.*")
+OPERATORS_FILES = ("secrets", "secrets.yaml", ".env", "*.override.*", "mine")
 SERVERS = "serve-1 serve-2"
 PRIMES_BELOW_1000 = "168"
 
@@ -47,7 +47,8 @@ class Stack:
         self._edit("compose.yaml", "127.0.0.1:3000:", "127.0.0.1::")
         self._edit("README.md", "localhost:8443", f"localhost:{self._port}")
         section = (self._deploy / "README.md").read_text("utf-8").partition("\n## Compose\n")[2]
-        self._install, self._first_job, *_ = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+        blocks = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+        self._install, self._first_job, _own_image, self._upgrade, *_ = blocks
 
     def install(self) -> None:
         self.run(f"cd ..\n{self._install}")
@@ -61,12 +62,12 @@ class Stack:
     def upgrade(self) -> None:
         """Build a new image and start it. The proxy must work as soon as Compose has finished."""
         (self._deploy.parent / "examples/upgraded").touch()
-        self.run(f"docker tag {self.name} {self.name}:old; docker compose build")
-        self._move_servers(stop="stop", start="up -d --wait")
+        self.run(f"docker tag {self.name} {self.name}:old")
+        self._move_servers(stop="docker compose stop", start=self._upgrade)
 
     def replace_servers(self) -> None:
         """Compose does not restart the proxy for this, so wait for its health check to reload it."""
-        self._move_servers(stop="rm -sf", start="up -d")
+        self._move_servers(stop="docker compose rm -sf", start="docker compose up -d")
         self.run(f"curl -fsk --retry 30 --retry-delay 1 https://localhost:{self._port}/livez")
 
     def remove(self) -> None:
@@ -90,12 +91,12 @@ class Stack:
         """Stop the servers, and start them while idle containers hold their old addresses."""
         servers = f"$(docker compose ps -q {SERVERS})"
         old = self._list_addresses(servers)
-        self.run(f"docker compose {stop} {SERVERS}")
+        self.run(f"{stop} {SERVERS}")
         idle = f"docker run -d --label {self.name} --network {self.name}_inside --entrypoint sleep {self.name} 900"
         taken: set[str] = set()
         while not old <= taken and len(taken) < 10:  # Docker hands out the lowest free address
             taken |= self._list_addresses(self.run(idle))
-        self.run(f"docker compose {start}")
+        self.run(start)
         if old & self._list_addresses(servers):
             sys.exit("a server has kept its address, so the next job would prove nothing")
 

@@ -5,14 +5,24 @@ from __future__ import annotations
 import re
 import shlex
 import shutil
+from collections.abc import Collection
 from pathlib import Path
 
 import click
 import pytest
 
-from tests.project.deploy.helpers import DEPLOY, ROOT, parse_command, read_shell_blocks, run
+from tests.project.deploy.helpers import DEPLOY, ROOT, parse_command, read_shell_blocks, read_yaml, run
 
 README = (DEPLOY / "README.md").read_text("utf-8")
+SERVICES = read_yaml("compose.yaml")[0]["services"]
+
+
+def add_dependencies(names: Collection[str]) -> set[str]:
+    """Return the services that `docker compose up` starts for these names."""
+    found = set(names)
+    for name in names:
+        found |= add_dependencies(SERVICES[name].get("depends_on", ()))
+    return found
 
 
 def test_documented_commands_parse() -> None:
@@ -40,6 +50,16 @@ def test_shell_examples_refer_to_existing_files() -> None:
     assert "deploy/redis/single.conf" in paths
     for path in paths - {"deploy/kubernetes/secrets.yaml"}:
         assert list(ROOT.glob(path.rstrip("/"))), path
+
+
+def test_compose_waits_for_exactly_the_services_with_a_health_check() -> None:
+    """Compose 2 fails when it waits for a service whose check is disabled."""
+    checked = {name for name, service in SERVICES.items() if "test" in service["healthcheck"]}
+    database, *stacks = re.findall(r"docker compose up -d --wait([\w -]*)", README)
+    assert database.split() == ["valkey"]
+    assert stacks
+    for names in stacks:
+        assert add_dependencies(names.split() or SERVICES) == checked
 
 
 @pytest.mark.integration
