@@ -62,6 +62,11 @@ def test_compose_waits_for_exactly_the_services_with_a_health_check() -> None:
         assert add_dependencies(names.split() or SERVICES) == checked
 
 
+def test_restarting_one_server_spares_the_proxy() -> None:
+    (arguments,) = re.findall(r"docker compose restart ([^`\n]+)", README)
+    assert "--no-deps" in arguments.split()
+
+
 @pytest.mark.integration
 def test_shell_examples_are_valid_bash() -> None:
     run("bash", "-nc", "\n".join(read_shell_blocks()))
