@@ -17,6 +17,7 @@ from shampoo_queue.cli import streams
 from shampoo_queue.cli.invocation import current
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage.steps import T
+from shampoo_queue.util import terminal
 
 PROGRESS_INTERVAL_SECONDS = 5.0
 RECONNECT_SECONDS = 1.0
@@ -27,7 +28,7 @@ ProgressCallback = Callable[[str, int, int], None]  # label, completed, total
 def exit_now(status: int) -> NoReturn:
     """Exit from any thread, without waiting for the other threads."""
     streams.flush()
-    streams.restore_terminal_modes()
+    terminal.restore_modes()
     os._exit(status)
 
 

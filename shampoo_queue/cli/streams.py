@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import atexit
 import io
 import json
 import os
 import re
 import select
 import sys
-import termios
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -22,7 +20,6 @@ _UNSAFE = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\
 
 # Called before each write, so that a progress bar can erase itself first.
 before_write: list[Callable[[], None]] = []
-_terminal_modes: list[Any] = []
 
 
 class OutputClosed(Exception):
@@ -145,21 +142,6 @@ def flush() -> None:
             stream.flush()
         except OSError:
             _discard(stream)
-
-
-def save_terminal_modes() -> None:
-    """Have the exit restore the terminal. A thread that still waits at a prompt, as in pdb, has turned its echo off."""
-    with suppress(OSError, termios.error):  # stdout is not this process's terminal
-        if os.tcgetpgrp(1) == os.getpgrp():  # a background process would read the modes of another program
-            _terminal_modes[:] = termios.tcgetattr(1)
-            atexit.register(restore_terminal_modes)
-
-
-def restore_terminal_modes() -> None:
-    """Apply the saved modes, unless the process is in the background by now. Call this before `os._exit`."""
-    with suppress(OSError, termios.error):
-        if _terminal_modes and os.tcgetpgrp(1) == os.getpgrp():
-            termios.tcsetattr(1, termios.TCSANOW, _terminal_modes)
 
 
 def wait_for_hangup(seconds: float) -> bool:

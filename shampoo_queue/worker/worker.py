@@ -20,6 +20,7 @@ from shampoo_queue.operations import schedules
 from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.jobs.claim_spec import check_projects
+from shampoo_queue.util import terminal
 from shampoo_queue.util.signals import stop_on_signals
 from shampoo_queue.worker.handlers import Handler, HandlerOptions, is_importable
 from shampoo_queue.worker.hooks import Hooks, JobResult, Middleware
@@ -264,6 +265,7 @@ class Worker:
             ToolError: The queue rejects the principal.
             WorkerFailed: Too many handlers are stuck, or they cannot be started. The worker has shut down.
         """
+        terminal.save_modes()
         queues = _list_queues(shampoo)
         options = self._build_options(
             projects,
@@ -304,6 +306,7 @@ class Worker:
         signals: bool = False,
     ) -> Stats:
         """Like `run`, with async handlers on the current event loop. Cancellation stops without a grace period."""
+        terminal.save_modes()
         queues = _list_queues(shampoo)
         options = self._build_options(
             projects,

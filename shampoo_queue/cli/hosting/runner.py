@@ -18,7 +18,6 @@ from functools import partial, update_wrapper
 import click
 
 from shampoo_queue import Shampoo
-from shampoo_queue.cli import streams
 from shampoo_queue.cli.hosting.log_setup import LogHandler, log_by_default, log_options, log_to_stderr
 from shampoo_queue.cli.hosting.main_loop import join_new_threads, run_until_stopped
 from shampoo_queue.cli.hosting.supervisor import Supervisor, open_supervisor_pipe, start_reporting
@@ -79,7 +78,6 @@ class Runner:
 
     def run(self, load: Loader) -> int:
         """Run until stopped and return the exit status."""
-        streams.save_terminal_modes()
         pipe = open_supervisor_pipe()
         handler = log_to_stderr(self.log_level, self.log_format)
         if self.reload and not pipe:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 from contextlib import AbstractContextManager
 from importlib.util import find_spec
 from pathlib import Path
@@ -85,3 +86,50 @@ def test_stop_at_a_breakpoint_leaves_the_terminal_as_it_was(harness: Harness, se
         assert terminal.has_changed_modes() == bool(find_spec("readline"))  # which a Python may lack
         signal_until_exit(terminal.process, signal.SIGINT)
         assert not terminal.has_changed_modes()
+
+
+def test_worker_that_a_script_runs_restores_the_terminal_too(harness: Harness) -> None:
+    harness.create()
+    script = TASKS + "worker.handles('k')(debug)\n"
+    script += "from shampoo_queue import Shampoo; worker.run(Shampoo.connect(), 'w', grace_seconds=0)"
+    with run_in_terminal([sys.executable, "-c", script], Cli(harness.queue).environment()) as terminal:
+        terminal.wait_for("(Pdb)")
+        terminal.process.terminate()
+        terminal.wait_for_exit()
+        assert not terminal.has_changed_modes()
+
+
+NEIGHBOR = """
+import subprocess, sys, termios
+
+def set_echo(is_on):
+    modes = termios.tcgetattr(0)
+    modes[3] = modes[3] | termios.ECHO if is_on else modes[3] & ~termios.ECHO
+    termios.tcsetattr(0, termios.TCSANOW, modes)
+    return modes
+
+set_echo({has_echo})
+worker = subprocess.Popen(sys.argv[1:], stdin={stdin}, stderr=subprocess.PIPE)
+assert b"started" in worker.stderr.readline()
+modes = set_echo(not {has_echo})
+worker.terminate()
+worker.communicate()
+assert termios.tcgetattr(0) == modes
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    "has_echo, stdin, module",
+    [(True, None, "os"), (True, "subprocess.DEVNULL", "readline"), (False, None, "readline")],
+    ids=["password prompt", "password prompt of a shell script", "REPL"],
+)
+def test_exit_leaves_the_modes_of_another_program_alone(
+    harness: Harness, has_echo: bool, stdin: str | None, module: str
+) -> None:
+    Path("tasks.py").write_text(f"{TASKS}import {module}; worker.handles('k')(bool)")
+    neighbor = [sys.executable, "-c", NEIGHBOR.format(has_echo=has_echo, stdin=stdin)]
+    with run_in_terminal(
+        [*neighbor, *PROGRAM, "work", "tasks", "--as", "w"], Cli(harness.queue).environment()
+    ) as terminal:
+        assert terminal.wait_for_exit() == 0
