@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from typing import Any
@@ -24,6 +25,7 @@ from shampoo_queue.worker.telemetry import lifecycle_log, log, log_failure, reco
 
 FLUSH_SECONDS = 5.0
 HUNG_HOOK_SECONDS = 30.0
+LAST_LINE_SECONDS = 2.0
 POLL_SECONDS = 0.1
 MAX_PENDING_CALLS = 1000
 
@@ -64,11 +66,11 @@ class Reporter:
                 # A stop request ends these extensions, and so leaves the hooks `FLUSH_SECONDS`.
                 deadline = min(at + FLUSH_SECONDS, self._progress_at + hung_seconds)
             if at >= deadline:
-                message = "%d calls of job hooks are unfinished, and are dropped when the process exits"
-                self.later(log.error, message, hooks.backlog)
                 break
             hooks.join(POLL_SECONDS)
         self._log_thread.close(FLUSH_SECONDS)
+        if hooks.backlog:
+            _log_dropped_calls(hooks.backlog)
 
     def is_backlogged(self) -> bool:
         """Return whether claiming should pause. Each pending call keeps a payload in memory."""
@@ -135,6 +137,15 @@ class Reporter:
         call_hook(hook, *arguments)
         self._progress_at = now()
         django_connections.close_after_error()
+
+
+def _log_dropped_calls(count: int) -> None:
+    """Use a new thread. The log's own may be far behind, and a full pipe must not block the caller."""
+    thread = SerialThread("last-line")
+    thread.submit(log.error, "%d calls of job hooks are unfinished, and are dropped when the process exits", count)
+    with suppress(RuntimeError):  # out of threads
+        thread.start()
+        thread.close(LAST_LINE_SECONDS)
 
 
 def call_hook(hook: Callable[..., Any], *arguments: object) -> None:

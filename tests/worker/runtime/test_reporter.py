@@ -54,6 +54,7 @@ def hook(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowHook
     hook = SlowHook()
     monkeypatch.setattr(reporter, "now", hook.now)
     monkeypatch.setattr(reporter, "POLL_SECONDS", 0.001)
+    monkeypatch.setattr(reporter, "LAST_LINE_SECONDS", 60)
     yield hook
     hook.permits.release(3)
 
@@ -108,3 +109,17 @@ def test_hooks_get_five_seconds_after_a_stop_even_if_they_make_progress(
         hook.seconds += 1
         run.join()
     assert list_errors(caplog) == ["2 calls of job hooks are unfinished, and are dropped when the process exits"]
+
+
+def test_dropped_calls_are_reported_although_the_log_is_behind(
+    harness: Harness, hook: SlowHook, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    caplog.set_level(logging.INFO, "shampoo_queue")
+    has_caught_up = threading.Event()
+    monkeypatch.setattr(reporter, "record_job_end", lambda *_: has_caught_up.wait(100))
+    monkeypatch.setattr(reporter, "FLUSH_SECONDS", 0)
+    with harness.run(hook.worker, burst=True, grace_seconds=0) as run:
+        run.join()
+    errors = list_errors(caplog)
+    has_caught_up.set()
+    assert errors == ["3 calls of job hooks are unfinished, and are dropped when the process exits"]
