@@ -125,9 +125,8 @@ def _check_conversion(sent: object, received: object, path: str) -> None:
     if is_subclass and not isinstance(sent, bool) and _is_equal(sent, received):
         return
     # In a test under freezegun, `datetime.now()` returns its stand-in for the real class.
-    if {type(sent).__module__, type(received).__module__} == {"freezegun.api", "datetime"} and _is_equal(
-        sent, received
-    ):
+    is_frozen = {type(sent).__module__, type(received).__module__} == {"freezegun.api", "datetime"}
+    if is_frozen and isinstance(sent, datetime) == isinstance(received, datetime) and _is_equal(sent, received):
         return
     if isinstance(sent, float) and not math.isfinite(sent):
         remedy = "in a model, also set ser_json_inf_nan='strings'"

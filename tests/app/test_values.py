@@ -423,8 +423,9 @@ def test_dates_of_freezegun_are_accepted(app: App) -> None:
 def test_freezegun_excuses_no_other_conversion(app: App) -> None:
     class Day(date): ...
 
-    echo = app.job(echo_of(date))
+    echo_day = app.job(kind="day")(echo_of(date))
+    echo_time = app.job(kind="time")(echo_of(datetime))
     with freeze_time("2024-01-15"):
-        for value in (Day(2024, 1, 15), datetime.now()):
+        for echo, value in [(echo_day, Day(2024, 1, 15)), (echo_day, datetime.now()), (echo_time, date.today())]:
             with pytest.raises(InvalidArgument, match="would arrive as date"):
                 echo.enqueue(value)
