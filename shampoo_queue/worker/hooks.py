@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, closing, contextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
+from contextlib import AsyncContextDecorator, ContextDecorator, asynccontextmanager, closing, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial, wraps
 from typing import Any, Literal
@@ -19,6 +19,8 @@ from shampoo_queue.worker.job import Job
 log = logging.getLogger("shampoo_queue.worker")
 
 Middleware = Callable[[Job], Iterator[None]]
+# What a function that yields returns: by itself, or under @contextmanager or @asynccontextmanager.
+_YIELDING = (Generator, AsyncGenerator, ContextDecorator, AsyncContextDecorator)
 
 
 class WorkerFailed(ShampooError):
@@ -74,6 +76,8 @@ class Hooks:
                 value = hook()
                 if inspect.isawaitable(value):
                     (loop or runner.get_loop()).run_until_complete(value)
+                elif fatal and not in_child and isinstance(value, _YIELDING):
+                    _warn_of_yield(hook)
 
         if not in_child:
             self._warn_of_generators()
@@ -95,6 +99,8 @@ class Hooks:
                 value = hook()
                 if inspect.isawaitable(value):
                     await value
+                elif fatal and isinstance(value, _YIELDING):
+                    _warn_of_yield(hook)
 
         self._warn_of_generators()
         for hook in self.on_startup:
@@ -106,12 +112,19 @@ class Hooks:
                 await call(hook, fatal=False)
 
     def _warn_of_generators(self) -> None:
-        hooks: list[Any] = [*self.on_startup, *self.on_shutdown, *self.on_claim, *self.on_done, *self.on_lost]
+        """Check the hooks that run later. A startup hook is judged by its value, as for ``lambda: lifespan(api)``."""
+        hooks: list[Any] = [*self.on_shutdown, *self.on_claim, *self.on_done, *self.on_lost]
         for hook in hooks:
-            function = inspect.unwrap(hook.func if isinstance(hook, partial) else hook)  # as from @contextmanager
+            function = hook.func if isinstance(hook, partial) else hook
+            if inspect.isroutine(function):
+                function = inspect.unwrap(function)  # as from @contextmanager
             if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-                advice = "remove the yield, and split setup and cleanup into an on_startup and an on_shutdown hook"
-                log.warning("hook %s yields, so its code never runs: %s", getattr(function, "__name__", "?"), advice)
+                _warn_of_yield(function)
+
+
+def _warn_of_yield(hook: Callable[..., Any]) -> None:
+    advice = "remove the yield, and split setup and cleanup into an on_startup and an on_shutdown hook"
+    log.warning("hook %s yields, so its code never runs: %s", getattr(hook, "__name__", "?"), advice)
 
 
 def use_job_profile(job: Job) -> Iterator[None]:

@@ -10,7 +10,7 @@ import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
-from functools import partial
+from functools import partial, wraps
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -148,17 +148,26 @@ def test_worker_warns_at_its_start_of_each_hook_that_yields(
     async def lifespan(*_: object) -> AsyncIterator[None]:
         yield
 
+    class Proxy:
+        """Has every attribute, as an RPC client does."""
+
+        def __call__(self) -> None: ...
+        def __getattr__(self, _name: str) -> Proxy:
+            return Proxy()
+
     worker = make_worker()
     at_start: list[str] = []
-    worker.on_startup(lambda: at_start.extend(caplog.messages))
     worker.on_startup(lifespan)
-    worker.on_startup(partial(lifespan, "web"))
-    worker.on_shutdown(generate)
+    worker.on_startup(lambda: lifespan("web"))
+    worker.on_startup(wraps(generate)(lambda: next(generate())))  # this one does run
+    worker.on_startup(lambda: at_start.extend(caplog.messages))
+    worker.on_shutdown(partial(lifespan, "web"))
+    worker.on_shutdown(Proxy())
     worker.on_done(generate)
     assert caplog.messages == []
     harness.create()
     assert burst(worker).completed == 1
-    assert [message.split()[1] for message in at_start] == ["lifespan", "lifespan", "generate", "generate"]
+    assert [message.split()[1] for message in at_start] == ["lifespan", "generate", "lifespan", "<lambda>"]
     assert all("yields" in message and "on_shutdown" in message for message in at_start)
 
 
