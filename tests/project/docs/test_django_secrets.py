@@ -48,7 +48,6 @@ def postgres() -> Iterator[int]:
         with connect(port, "shop") as database:
             database.execute("CREATE TABLE shop_endpoint (id serial, project text, name text, secret text)")
             database.cursor().executemany("INSERT INTO shop_endpoint VALUES (DEFAULT, %s, %s, %s)", rows)
-            database.execute("CREATE ROLE pump LOGIN; GRANT SELECT ON shop_endpoint TO pump")
             for statement in find_blocks(PAGE, "sql"):
                 database.execute(statement)
         yield port

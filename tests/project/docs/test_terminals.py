@@ -62,7 +62,7 @@ def test_signing_guide() -> None:
     hooks, shop, *_django = find_blocks(page, "python")
     for name, source in {"receiver.py": receiver, "hooks.py": hooks, "shop.py": shop}.items():
         Path(name).write_text(source.replace("9000", str(port)))
-    start_receiver, pump = find_blocks(page, "sh")
+    start_receiver, pump, _drop_in = find_blocks(page, "sh")
     with serve(start_receiver, port):
         run(pump)
     assert Path("server.log").read_text() == "order 21 shipped\n"
