@@ -1,4 +1,4 @@
--- Explains whether the caller could claim a job now, and if not, why. An operator is no principal and never claims,
+-- Explains whether the caller could claim a job now, and if not, why. An operator is not a principal and never claims,
 -- so an operator learns whether any principal could.
 -- Flags:     no-writes
 -- Arguments: job ID

@@ -100,7 +100,8 @@ class Codec:
         self._function = function
         self._name = function.__name__
         if _is_unbound_class_method(function):  # `enqueue` would take its first argument for `cls`
-            raise ConfigurationError(f"job {self._name} is a class method: remove cls, and make it a plain function")
+            advice = "remove cls and make it a plain function, or annotate cls if it is an ordinary argument"
+            raise ConfigurationError(f"job {self._name} is a class method: {advice}")
         self._signature = inspect.signature(function)
         for name, parameter in self._signature.parameters.items():
             if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):

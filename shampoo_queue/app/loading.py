@@ -28,7 +28,7 @@ class ImportFailed(ConfigurationError):
     def __init__(self, module: str, error: BaseException) -> None:
         super().__init__(f"module {safe_name(module)} cannot be imported: {_describe(error)}")
         self.traceback_text = drop_frames("".join(traceback.format_exception(error)), _HIDDEN_PATHS)
-        # No frame remains for a mistyped module name, and `sys.exit("message")` has said all.
+        # No frame remains for a mistyped module name, and `sys.exit("message")` needs no traceback.
         if '  File "' not in self.traceback_text or isinstance(error, SystemExit):
             self.traceback_text = ""
 
@@ -109,6 +109,6 @@ def _describe(error: BaseException) -> str:
     if not frames:
         return description
     last_frames = {find_installed_package(frame.filename): frame for frame in frames}
-    # Code that is not installed is the application's. If all is installed, the package that was imported first is.
+    # Code that is not installed is the application's. If every frame is installed, take the first one's package.
     own = last_frames.get("", last_frames[find_installed_package(frames[0].filename)])
     return f"{description} ({Path(own.filename).name}:{own.lineno})"

@@ -42,7 +42,7 @@ class RequestScope:
 
 
 def close_after_error() -> None:
-    """Clean up only the connections that have met an error. By default, `RequestScope` would connect for each call."""
+    """Clean up connections that have met an error. Without CONN_MAX_AGE, `RequestScope` would reconnect each time."""
     if not uses_django():
         return
     from django import db
