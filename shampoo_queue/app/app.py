@@ -34,6 +34,7 @@ from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.handlers import PROCESS_OPTIONS, ExecutionOptions, check_handler_options
 from shampoo_queue.worker.inline import InlineWorker
 
+LIMIT_ADVICE = "@app.job(concurrency=N), or App(defaults={'concurrency': N})"
 _HINTS = {
     "task": "use @app.job",
     "actor": "use @app.job",
@@ -197,6 +198,8 @@ class App:
             # On a spare worker first, so that an invalid schedule leaves no handler behind.
             Worker().schedule(job.kind, cron, timezone=timezone, **options)
         self.worker.handles(job.kind, **execution)(job.handler)
+        if "concurrency" not in execution:
+            self.worker._limit_advice[job.kind] = LIMIT_ADVICE  # noqa: SLF001
         if cron is not None:
             self.worker.schedule(job.kind, cron, timezone=timezone, payload="{}", **options)
         self.jobs[job.kind] = job

@@ -38,8 +38,9 @@ class ExecutionOptions(TypedDict, total=False):
     Attributes:
         runs_in: ``"async"`` (the default for ``async def``), ``"thread"`` (the default for ``def``) or
             ``"process"``, a child process that is killed if the job is lost.
-        concurrency: Maximum number of running jobs of this kind. Defaults to 8. Thread handlers share a pool of 16
-            threads, which grows by whatever a kind asks for beyond 8.
+        concurrency: Maximum number of running jobs of this kind. Defaults to 8, or to ``--concurrency`` for a thread
+            or async kind that has a worker to itself. Thread handlers share a pool of 16 threads, which grows by
+            whatever a kind asks for beyond 8.
         lease_seconds: Lease duration, by default 300. The lease is renewed for as long as the handler runs.
         time_limit: Seconds after which the handler counts as having raised `TimeoutError`, and is cancelled or killed.
             A thread, or a task that ignores cancellation, sees `Job.lost` and is replaced if it does not return.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -22,7 +23,7 @@ from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.jobs.claim_spec import check_projects
 from shampoo_queue.util import terminal
 from shampoo_queue.util.signals import stop_on_signals
-from shampoo_queue.worker.handlers import Handler, HandlerOptions, is_importable
+from shampoo_queue.worker.handlers import DEFAULT_CONCURRENCY, MAX_CONCURRENCY, Handler, HandlerOptions, is_importable
 from shampoo_queue.worker.hooks import Hooks, JobResult, Middleware
 from shampoo_queue.worker.inline import InlineWorker
 from shampoo_queue.worker.job import Job
@@ -30,7 +31,7 @@ from shampoo_queue.worker.pools import require_native_threads
 from shampoo_queue.worker.pools.tasks import event_loop
 from shampoo_queue.worker.runtime.dispatcher import Dispatcher
 from shampoo_queue.worker.runtime.profile_run import RunOptions
-from shampoo_queue.worker.telemetry import Stats
+from shampoo_queue.worker.telemetry import Stats, enable_loggers, lifecycle_log, quote
 
 HandlerFunction = TypeVar("HandlerFunction", bound=Callable[..., Any])
 ProcessHook = TypeVar("ProcessHook", bound=Callable[[], Any])
@@ -42,6 +43,8 @@ IMPORT_ADVICE = (
     "It knows a function with @app.job or @worker.handles(kind) only if that function's module is imported: "
     "import the job modules at the end of the module that defines the app"
 )
+LIMIT_ADVICE = "@worker.handles(KIND, concurrency=N)"
+MAX_NAMED_KINDS = 5
 SIGNAL_SECONDS = 0.5
 
 
@@ -49,8 +52,8 @@ class Worker:
     """A set of job handlers and hooks. It can be run repeatedly, but not concurrently.
 
     Args:
-        concurrency: Maximum number of running jobs across all kinds, on top of each handler's own limit. It is
-            also the size of the pool that thread handlers share, which is 16 by default.
+        concurrency: Maximum number of running jobs across all kinds. It raises no kind's own limit, which is 8 by
+            default. It is also the size of the pool that thread handlers share, which is 16 by default.
         projects: Run only the jobs of these projects. By default, or with ``["*"]``, all that the grants cover.
         grace_seconds: How long running handlers may continue after a stop request.
         claim_ahead: Whether to claim about 50 ms of work beyond the free slots while jobs are short. A job that is
@@ -69,6 +72,7 @@ class Worker:
         claim_ahead: bool = True,
     ) -> None:
         self._handlers: dict[str, Handler] = {}
+        self._limit_advice: dict[str, str] = {}  # for each kind that sets no `concurrency`, the code that would
         self._schedules: dict[str, dict[str, Any]] = {}
         self._defaults = RunOptions(
             concurrency,
@@ -108,6 +112,8 @@ class Worker:
             if kind in self._handlers:
                 raise ConfigurationError(f"kind {safe_name(kind)} already has a handler")
             self._handlers[kind] = handler
+            if "concurrency" not in options:
+                self._limit_advice[kind] = LIMIT_ADVICE
             return function
 
         return register
@@ -249,7 +255,8 @@ class Worker:
             shampoo: The queue, or one for each of several profiles, which then share the worker's limits.
             principal: The principal that claims the jobs. Defaults to that of `Shampoo.client`.
             holder: This process's name in the history. Defaults to host and pid.
-            concurrency: Overrides the constructor's value.
+            concurrency: Overrides the constructor's value. If the worker has only one kind, a thread or async kind
+                that sets no ``concurrency``, this is also that kind's limit.
             projects: Overrides the constructor's value.
             burst: Return as soon as no job is running or due. It waits for jobs that are held back by a concurrency
                 or rate limit or a group delay, but not for delayed, blocked or paused ones.
@@ -369,6 +376,8 @@ class Worker:
         """Check that the worker can start, and return its defaults with the arguments that were given."""
         options = replace(self._defaults, **{name: value for name, value in arguments.items() if value is not None})
         options = replace(options, enqueue_hooks=self.enqueue_hooks)
+        if arguments["concurrency"] is not None:
+            options = replace(options, overrides_concurrency=True)
         if projects is not None:
             options = replace(options, projects=parse_projects(projects), overrides_projects=True)
         if len(self._handlers) > limit("claim_kinds"):
@@ -382,6 +391,40 @@ class Worker:
                     raise ConfigurationError(f"{name} also runs in child processes: make it a top-level function")
         self._check_can_start()
         return options
+
+    def _apply_concurrency(self, options: RunOptions) -> list[Handler]:
+        """Return the handlers of a run. A lone kind that sets no limit gets the run's ``concurrency`` as its limit.
+
+        Several kinds keep their limits, or one could take every slot: with 16 slots, 16 jobs that each wait for a job
+        of another kind would wait forever. A process kind keeps its limit too, because each slot costs a process.
+        """
+        handlers = list(self._handlers.values())
+        if options.concurrency is None:
+            return handlers
+        if len(handlers) == 1 and options.overrides_concurrency:
+            (handler,) = handlers
+            if handler.kind in self._limit_advice and handler.runs_in != "process":
+                return [replace(handler, concurrency=int(min(options.concurrency, MAX_CONCURRENCY)))]
+        if options.concurrency > DEFAULT_CONCURRENCY:
+            self._report_default_limits(options.concurrency)
+        return handlers
+
+    def _report_default_limits(self, concurrency: int) -> None:
+        """Name the kinds that set no limit. It is a warning if the worker cannot reach its ``concurrency``."""
+        kinds = [kind for kind in self._handlers if kind in self._limit_advice]
+        if not kinds:
+            return
+        names = ", ".join(map(quote, kinds[:MAX_NAMED_KINDS]))
+        if len(kinds) > MAX_NAMED_KINDS:
+            names += f" and {len(kinds) - MAX_NAMED_KINDS} more"
+        remedies = sorted({self._limit_advice[kind] for kind in kinds})
+        if len(self._handlers) > 1 and any(self._handlers[kind].runs_in != "process" for kind in kinds):
+            remedies.append("a worker for one kind, with --kind KIND --concurrency N")
+        reachable = sum(handler.concurrency for handler in self._handlers.values())
+        level = logging.WARNING if reachable < concurrency else logging.INFO
+        message = "concurrency is %s, but each of these kinds runs at most %d jobs at once: %s. To run more, use %s"
+        enable_loggers()
+        lifecycle_log.log(level, message, concurrency, DEFAULT_CONCURRENCY, names, ", or ".join(remedies))
 
     def _check_can_start(self) -> None:
         require_native_threads()
@@ -400,9 +443,10 @@ class Worker:
         """Start a dispatcher for the block to wait on. Afterwards save its statistics and raise its error, if any."""
         if self.bind_projects and not options.overrides_projects:  # only now, because a startup hook may load settings
             options = replace(options, projects=parse_projects(self.bind_projects(queues)))
+        handlers = self._apply_concurrency(options)
         with self._lock:
             self._check_can_start()  # again, because startup hooks have run since
-            dispatcher = Dispatcher(queues, self._handlers.values(), self._hooks, options, loop, on_exit)
+            dispatcher = Dispatcher(queues, handlers, self._hooks, options, loop, on_exit)
             self._dispatcher = dispatcher
             if self._stop_pending:
                 self._stop_pending = False

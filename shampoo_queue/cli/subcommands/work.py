@@ -32,7 +32,12 @@ GC_THRESHOLD = 10_000
 @click.command(cls=Command, params=worker_options(), epilog=EPILOG, several_profiles=True)
 @click.argument("target", metavar="[MODULE:APP]", required=False)
 @click.option("--kind", "kinds", multiple=True, help="Run only jobs of this kind. Can be repeated.")
-@click.option("--concurrency", type=click.IntRange(min=1), help="Maximum running jobs per process, across all kinds.")
+@click.option(
+    "--concurrency",
+    type=click.IntRange(min=1),
+    help="Maximum running jobs per process, across all kinds. Each kind also has its own limit, 8 by default. "
+    "This option replaces that default only on a worker of one thread or async kind.",
+)
 @click.option("--reload", is_flag=True, help="For development: restart when a Python file in this directory changes.")
 @click.option("--exec", "command", metavar="COMMAND", help="Run this shell command for each job. Needs --kind.")
 @click.option("--lease-seconds", type=int, help="With --exec: lease duration, renewed automatically. Default: 300.")

@@ -49,6 +49,7 @@ class RunOptions:
     claim_ahead: bool = True
     enqueue_hooks: EnqueueHooks | None = None
     overrides_projects: bool = False  # whether `projects` was given for this run
+    overrides_concurrency: bool = False  # whether `concurrency` was given for this run
 
     def __post_init__(self) -> None:
         if self.concurrency is not None and self.concurrency < 1:

@@ -24,6 +24,10 @@ CHECKOUT_OPTIONS = {"checkout", "checkout_dir", "allowed_repos"}
 WORK_OPTIONS: list[Any] = [
     option for option in work.params if option.name not in {"target", *EXEC_OPTIONS, *CHECKOUT_OPTIONS}
 ]
+OWN_HELP = {
+    "concurrency": "Maximum running tasks per process, across all queues. It is also the limit of each queue, "
+    "unless the backend's OPTIONS set concurrency: that limit is never raised."
+}
 
 
 class Command(BaseCommand):
@@ -37,7 +41,8 @@ class Command(BaseCommand):
             "--queue", dest="queues", action="append", metavar="NAME", help="Run only this queue. Can be repeated."
         )
         for option in WORK_OPTIONS:
-            settings = {"dest": option.name, "help": (option.help or "").replace("%", "%%")}
+            description = OWN_HELP.get(option.name, option.help or "")
+            settings = {"dest": option.name, "help": description.replace("%", "%%")}
             if option.is_flag:
                 settings["action"] = "store_true"
             else:
