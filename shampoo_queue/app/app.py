@@ -97,8 +97,8 @@ class App:
         project: The project of new jobs. If it is set, the app's workers run only that project's jobs.
         projects: The projects whose jobs the workers run instead, or `["*"]` for all that the grants cover.
         durability: When a write is acknowledged.
-        retry_seconds: How long a call is retried while the server is unreachable, from 0 to 45. Defaults to
-            SHAMPOO_RETRY_SECONDS, or else 10.
+        retry_seconds: How long a call is retried while the server is unreachable, from 0 to 45. That includes the
+            app's first call, but not the start of a worker. Defaults to SHAMPOO_RETRY_SECONDS, or else 10.
         defaults: `JobDefaults` for every `App.job`, such as `{"max_attempts": 3, "time_limit": 60}`. The decorator's
             own value replaces a default.
         unknown_argument_seconds: How long workers leave a job with an argument that they do not know for a newer
@@ -233,7 +233,7 @@ class App:
 
     @property
     def queue(self) -> Shampoo:
-        """The underlying queue."""
+        """The underlying queue. If this has to connect, it fails at once during an outage, like `Shampoo.connect`."""
         return self.connection.open(Shampoo)[0]
 
     @property

@@ -72,22 +72,24 @@ class LazyConnection:
 
     @property
     def client(self) -> Client:
-        """The blocking client."""
-        return cast(Client, self.open(Shampoo)[1])
+        """The blocking client. Its first use waits for the server, as each later call does."""
+        return cast(Client, self.open(Shampoo, waits_for_restart=True)[1])
 
     @property
     def async_client(self) -> AsyncClient:
         """The asyncio client. Creating it does not wait for the server."""
         return cast(AsyncClient, self.open(AsyncShampoo)[1])
 
-    def open(self, factory: type[Queue], environment: Environment | None = None) -> tuple[Queue, Any]:
+    def open(
+        self, factory: type[Queue], environment: Environment | None = None, *, waits_for_restart: bool = False
+    ) -> tuple[Queue, Any]:
         """Return the queue of this class and its default client."""
         key = (factory, job_profile.get())
         opened = self._opened.get(key)
         if opened:
             return opened
         self._warn_of_missing_url()
-        queue = factory(self.url, environment or Environment.read(**self.settings))
+        queue = factory(self.url, environment or Environment.read(**self.settings), waits_for_restart=waits_for_restart)
         queue.enqueue_hooks = self.enqueue_hooks
         # Threads may race here, and the first one wins. A lock could be inherited by a fork while it is held.
         opened = self._opened.setdefault(key, (queue, queue.client()))

@@ -55,7 +55,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
     _ops_type: Callable[..., OpsT]
     execute: Callable[..., Any]
 
-    def __init__(self, target: Any, environment: Environment) -> None:
+    def __init__(self, target: Any, environment: Environment, *, waits_for_restart: bool = False) -> None:
         profile = environment.profile
         if not isinstance(profile, str) or not keys.PROFILE.fullmatch(profile):
             raise ConfigurationError(f"profile {safe_name(profile)} must match {keys.PROFILE.pattern}")
@@ -68,6 +68,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         self.enqueue_hooks = EnqueueHooks()
         level = DurabilityLevel.parse(environment.durability, environment.durability_seconds)
         self._environment = environment
+        self._waits_for_restart = waits_for_restart
         is_url_explicit = isinstance(target, str)
         if target is None:
             target = read_url()
@@ -111,7 +112,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             if self.remote:
                 await self._transport.run(self._identify())
             else:
-                await self.transport.start()
+                await self.transport.start(self._waits_for_restart)
         except BaseException:
             await self._transport.close()
             raise

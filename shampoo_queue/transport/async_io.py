@@ -40,8 +40,8 @@ class AsyncTransport(RedisTransport):
         super().__init__(target, profile, retry_seconds, level)
         self._sessions = PerLoop(partial(_Session, self), _Session.close)
 
-    async def start(self) -> None:
-        await self._ensure_started(self.retry_seconds, always_retry=False)
+    async def start(self, waits_for_restart: bool = False) -> None:
+        await self._ensure_started(self.retry_seconds, always_retry=waits_for_restart)
 
     async def run(self, operation: Operation[T]) -> T:
         await self._ensure_started(self.retry_seconds, always_retry=True)

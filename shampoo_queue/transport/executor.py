@@ -82,14 +82,14 @@ class RedisTransport(Transport):
         self._detector = RollbackDetector(profile, enabled=not route.in_memory)
         self.rollbacks = self._detector.rollbacks
 
-    async def start(self) -> None:
-        """Connect to the server and check it. Wait up to ``retry_seconds`` for a failover, but not for a restart.
+    async def start(self, waits_for_restart: bool = False) -> None:
+        """Connect to the server and check it. Wait up to ``retry_seconds`` for a failover, or also for a restart.
 
         Raises:
             Unavailable: The server is unreachable.
             EngineError: The server rejects the settings or is unsuitable, or the profile has another schema.
         """
-        await self._start(now() + self.retry_seconds, always_retry=False)
+        await self._start(now() + self.retry_seconds, always_retry=waits_for_restart)
 
     async def recover(self, error: Exception) -> None:
         """Try to locate or restart the server after a failed attempt."""
