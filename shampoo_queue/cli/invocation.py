@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field, fields
 from enum import IntEnum
 from functools import partial
@@ -98,6 +99,19 @@ class SharedOption(click.Option):
     def _store(context: click.Context, option: click.Parameter, value: Any) -> None:
         if context.get_parameter_source(str(option.name)) is ParameterSource.COMMANDLINE:
             setattr(context.ensure_object(Invocation), str(option.name), value)
+
+
+class FilterOption(click.Option):
+    """An option that selects by one value. click would keep the last, so `--kind a --kind b` would ignore `a`."""
+
+    def __init__(self, names: Sequence[str], **attributes: Any) -> None:
+        super().__init__(names, multiple=True, callback=self._require_one, **attributes)
+
+    @staticmethod
+    def _require_one(context: click.Context, option: click.Parameter, values: tuple[str, ...]) -> str | None:
+        if len(set(values)) > 1:
+            raise click.UsageError(f"{option.opts[0]} takes one value: run the command once for each", context)
+        return values[0] if values else None
 
 
 class ProfileOption(click.Option):

@@ -262,3 +262,34 @@ def test_command_that_finds_nothing_names_the_embedded_queue_unless_it_was_chose
         for command in ("status", "job list", "job list --all", "export jobs", "call job_list", "call queue_status"):
             assert cli.run(*command.split(), env=env).err == "", command
         assert cli.run("pause", "--kind", "k", env=env).err == ""
+
+
+JOB_FILTERS = "--status --kind --project --lane-id --owner --search"
+PAUSE_TARGETS = "--kind --project --principal --holder"
+FILTERS = {
+    "job list": JOB_FILTERS,
+    "job cancel -y": f"{JOB_FILTERS} --cause --error",
+    "job retry -y": f"{JOB_FILTERS} --cause --error",
+    "job run-now -y": "--kind --project --cause --error",
+    "failures": "--status --kind --project",
+    "lane list": "--project --state --quorum-id --assignee",
+    "explain --claim w": "--kind",
+    "pause": PAUSE_TARGETS,
+    "resume": PAUSE_TARGETS,
+    "call job_list": "--status --kind --project --lane-id --owner",
+    "call lane_list": "--state --project --quorum-id",
+    "pump --burst": "--kind",
+}
+
+
+@pytest.mark.parametrize("command", FILTERS)
+def test_second_value_of_a_filter_is_a_usage_error(cli: Cli, command: str) -> None:
+    for option in FILTERS[command].split():
+        result = cli.run(*command.split(), option, "a", option, "b")
+        assert (result.status, result.out) == (2, b"")
+        assert f"{option} takes one value" in result.err
+
+
+def test_same_filter_and_other_options_may_be_repeated(populated: Cli) -> None:
+    listing = populated.done("job", "list", "--kind", "k", "--kind", "k", "--limit", "1", "--limit", "3")
+    assert listing["count"] == 3

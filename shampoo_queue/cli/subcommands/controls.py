@@ -13,7 +13,7 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.invocation import Command, Group, current
+from shampoo_queue.cli.invocation import Command, FilterOption, Group, current
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
 from shampoo_queue.cli.shared_options import connect, parse_int
 from shampoo_queue.contract.errors import CallError
@@ -29,10 +29,10 @@ UNLIMITED = "none"
 def _target_options() -> list[click.Parameter]:
     """Build the options that say what to pause or resume."""
     return [
-        click.Option(["--kind"], metavar="KIND", help="Claims of this kind."),
-        click.Option(["--project"], metavar="PROJECT", help="Claims in this project ('' for untagged work)."),
-        click.Option(["--principal"], metavar="PRINCIPAL", help="Claims by this principal."),
-        click.Option(["--holder"], metavar="HOLDER", help="Claims by one process, as named by 'shampoo who'."),
+        FilterOption(["--kind"], metavar="KIND", help="Claims of this kind."),
+        FilterOption(["--project"], metavar="PROJECT", help="Claims in this project ('' for untagged work)."),
+        FilterOption(["--principal"], metavar="PRINCIPAL", help="Claims by this principal."),
+        FilterOption(["--holder"], metavar="HOLDER", help="Claims by one process, as named by 'shampoo who'."),
         click.Option(["--whole-profile"], is_flag=True, help="Every write to the profile."),
     ]
 

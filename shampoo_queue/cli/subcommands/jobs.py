@@ -17,7 +17,7 @@ from rich.text import Text
 
 from shampoo_queue import Shampoo, contract
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.invocation import Command, Group, current
+from shampoo_queue.cli.invocation import Command, FilterOption, Group, current
 from shampoo_queue.cli.output import emit, is_interactive, progress, retry_during_outage
 from shampoo_queue.cli.render import format_project, format_relative
 from shampoo_queue.cli.shared_options import connect, inspect
@@ -54,15 +54,15 @@ def _reject_short_id(_context: click.Context, parameter: click.Parameter, text: 
     raise InvalidArgument(f"JOB_ID must be a full ID; find it with 'shampoo job list --search {prefix}'")
 
 
-_KIND = click.Option(["--kind"], help="Filter by kind.")
-_PROJECT = click.Option(["--project"], help="Filter by project ('' for untagged work).")
+_KIND = FilterOption(["--kind"], help="Filter by kind.")
+_PROJECT = FilterOption(["--project"], help="Filter by project ('' for untagged work).")
 _FILTERS = (
-    click.Option(["--status"], help=f"Filter by status: {', '.join(STATUSES)}."),
+    FilterOption(["--status"], help=f"Filter by status: {', '.join(STATUSES)}."),
     _KIND,
     _PROJECT,
-    click.Option(["--lane-id"], metavar="LANE_ID", help="Filter by lane."),
-    click.Option(["--owner"], metavar="PRINCIPAL", help="Filter by current or final owner."),
-    click.Option(["--search"], metavar="TEXT", help="Filter by text in the payload, ignoring case, or by a short ID."),
+    FilterOption(["--lane-id"], metavar="LANE_ID", help="Filter by lane."),
+    FilterOption(["--owner"], metavar="PRINCIPAL", help="Filter by current or final owner."),
+    FilterOption(["--search"], metavar="TEXT", help="Filter by text in the payload, ignoring case, or by a short ID."),
 )
 _PAGING = (
     click.Option(["--limit"], type=click.IntRange(min=1), help=f"Maximum entries. Default: {DEFAULT_LIMIT}."),
@@ -71,8 +71,8 @@ _PAGING = (
 )
 _BULK = (
     click.Argument(["job_id"], required=False, callback=_reject_short_id),
-    click.Option(["--cause"], help="Filter by a cause that 'shampoo failures' lists."),
-    click.Option(["--error"], help="Filter by text in the last error, ignoring case."),
+    FilterOption(["--cause"], help="Filter by a cause that 'shampoo failures' lists."),
+    FilterOption(["--error"], help="Filter by text in the last error, ignoring case."),
     click.Option(["--yes", "-y"], is_flag=True, help="Do not ask to confirm the number of matching jobs."),
 )
 
@@ -170,7 +170,7 @@ def _read_log(job_id: str, follow: bool) -> Iterator[contract.LogEntry]:
 
 
 @click.command(cls=Command, params=[_KIND, _PROJECT])
-@click.option("--status", help=f"Filter by status: {', '.join(triage.FAILURE_STATUSES)}.")
+@click.option("--status", cls=FilterOption, help=f"Filter by status: {', '.join(triage.FAILURE_STATUSES)}.")
 @click.option("--all", "everything", is_flag=True, help=f"Read all, not only {triage.MAX_GROUPED:,} of each status.")
 def failures(status: JobStatus | None, kind: str | None, project: str | None, everything: bool) -> None:
     """Group retrying, exhausted and failed jobs by kind and error.
@@ -321,9 +321,9 @@ def lane() -> None:
 
 
 @lane.command("list", params=[_PROJECT, *_PAGING])
-@click.option("--state", help="Filter by state: open, in_progress, done, failed, cancelled.")
-@click.option("--quorum-id", help="Filter by quorum.")
-@click.option("--assignee", metavar="PRINCIPAL", help="Filter by assignee.")
+@click.option("--state", cls=FilterOption, help="Filter by state: open, in_progress, done, failed, cancelled.")
+@click.option("--quorum-id", cls=FilterOption, help="Filter by quorum.")
+@click.option("--assignee", cls=FilterOption, metavar="PRINCIPAL", help="Filter by assignee.")
 def lane_list(**options: Any) -> None:
     """List lanes, newest first."""
     _print_listing("lane", inspect().ops.lanes, _describe_lanes, **options)
@@ -466,7 +466,7 @@ def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:
 @click.command(cls=Command)
 @click.argument("job_id", required=False, callback=_reject_short_id)
 @click.option("--claim", "principal", metavar="PRINCIPAL", help="Explain a claim by this principal instead of a job.")
-@click.option("--kind", help="Kind that the claim requests. Default: any.")
+@click.option("--kind", cls=FilterOption, help="Kind that the claim requests. Default: any.")
 @click.option("--holder", help="Process that makes the claim.")
 def explain(job_id: str | None, principal: str | None, kind: str | None, holder: str | None) -> None:
     """Explain why a job is not claimable or a claim finds nothing.

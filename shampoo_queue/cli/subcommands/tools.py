@@ -11,7 +11,7 @@ import click
 
 from shampoo_queue import ToolResult, contract
 from shampoo_queue.cli import streams
-from shampoo_queue.cli.invocation import Command, Group, SharedOption, current
+from shampoo_queue.cli.invocation import Command, FilterOption, Group, SharedOption, current
 from shampoo_queue.cli.output import emit, is_interactive
 from shampoo_queue.cli.shared_options import caller_options, connect, parse_int, read_stdin
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownTool
@@ -27,6 +27,7 @@ METAVARS = {"string": "TEXT", "integer": "NUMBER", "number": "NUMBER", "boolean"
 MAX_ARGS_BYTES = 8 * contract.limit("payload")
 
 # For each tool that searches, the field that is empty or false if it finds nothing.
+_FILTERS = ("kind", "lane_id", "owner", "project", "quorum_id", "state", "status")  # of job_list and lane_list
 _FOUND_FIELDS = {"job_claim": "claimed", "job_list": "jobs", "lane_list": "lanes", "queue_status": "kinds"}
 
 
@@ -108,7 +109,9 @@ def build_option(tool: contract.Tool, name: str) -> click.Option:
         description = description.replace("untagged", default)
     if _reads_stdin(tool, name):
         description += " ('-' reads stdin)"
-    return click.Option(
+    is_filter = tool.name in ("job_list", "lane_list") and name in _FILTERS
+    option_class = FilterOption if is_filter else click.Option
+    return option_class(
         [f"--{name.replace('_', '-')}", name],
         metavar=METAVARS.get(non_null_schema(tool, name).get("type", ""), "JSON"),
         help=description,

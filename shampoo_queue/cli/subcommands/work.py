@@ -14,7 +14,7 @@ from shampoo_queue.app.functions import warn_of_bad_annotations
 from shampoo_queue.app.loading import ImportFailed, load_function, load_worker
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.hosting.runner import EPILOG, Runner, worker_options
-from shampoo_queue.cli.invocation import Command, ExitStatus, current
+from shampoo_queue.cli.invocation import Command, ExitStatus, FilterOption, current
 from shampoo_queue.cli.output import exit_now
 from shampoo_queue.cli.shared_options import duration, export_connection, raise_open_file_limit, require_extra
 from shampoo_queue.contract.errors import ConfigurationError
@@ -156,7 +156,7 @@ def _exit_stuck() -> None:
 @click.command(
     cls=Command, params=worker_options(), epilog=EPILOG, several_profiles=True, context_settings={"show_default": True}
 )
-@click.option("--kind", default="delivery", help="Kind of job to deliver.")
+@click.option("--kind", cls=FilterOption, default=["delivery"], help="Kind of job to deliver.")
 @click.option(
     "--allow-network",
     "networks",
