@@ -14,8 +14,12 @@ from django.utils.module_loading import autodiscover_modules
 from shampoo_queue.client.environment import LOCAL_SCHEMES, read_url
 from shampoo_queue.django.backend import APP_NAME, ShampooBackend
 from shampoo_queue.django.compat import NEWEST_API
+from shampoo_queue.django.discovery import list_tasks
+from shampoo_queue.django.execution import set_up_django
+from shampoo_queue.django.policies import get_task_options
 
 LOCKING_MODES = ("IMMEDIATE", "EXCLUSIVE")  # these take the write lock at the start, and can therefore wait for it
+RETRY_OPTIONS = ("retry_on", "backoff")
 
 
 class ShampooConfig(AppConfig):
@@ -56,6 +60,31 @@ def check_backends(**kwargs: Any) -> Iterator[checks.CheckMessage]:
                 f"TASKS[{backend.alias!r}] accepts any queue name, but workers know only those in task declarations.",
                 hint="List the names in QUEUES, or pass the others to shampoo_work with --queue.",
                 id="shampoo.W001",
+            )
+        yield from _check_retry_options(backend)
+
+
+def _check_retry_options(backend: ShampooBackend) -> Iterator[checks.CheckMessage]:
+    """Warn about options that retry nothing, because a task without ``max_attempts`` fails at its first error."""
+    defaults = backend.config.task_defaults
+    if "max_attempts" in defaults or backend.config.retries:
+        return
+    set_up_django()  # a task may be declared beside a view
+    tasks = {task.module_path: get_task_options(task.module_path) for task in list_tasks(backend.alias)}
+    for name in RETRY_OPTIONS:
+        for path, options in tasks.items():
+            if options.get(name) and "max_attempts" not in options:
+                yield checks.Warning(
+                    f"The task {path} has the option {name!r}, but is never retried.",
+                    hint="Add max_attempts to its task_options, for example max_attempts=3.",
+                    id="shampoo.W005",
+                )
+        is_used = any("max_attempts" in options and name not in options for options in tasks.values())
+        if defaults.get(name) and not is_used:
+            yield checks.Warning(
+                f"TASKS[{backend.alias!r}] has the option {name!r}, but no task that it applies to is retried.",
+                hint="Add 'max_attempts' to its OPTIONS, for example 'max_attempts': 3.",
+                id="shampoo.W005",
             )
 
 

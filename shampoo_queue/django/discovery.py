@@ -23,9 +23,14 @@ def record_task(task: Task) -> None:
         _declared[task.module_path] = task
 
 
+def list_tasks(alias: str) -> list[Task]:
+    """Return the tasks that were declared for a backend."""
+    return [task for task in _declared.values() if task.backend == alias]
+
+
 def list_queue_names(alias: str) -> set[str]:
     """Return the queues that a backend's tasks were declared with."""
-    return {task.queue_name for task in _declared.values() if task.backend == alias}
+    return {task.queue_name for task in list_tasks(alias)}
 
 
 def find_task(path: str) -> Task | None:

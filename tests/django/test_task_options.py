@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import Iterator
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
@@ -14,6 +16,7 @@ from django.test import override_settings
 
 from shampoo_queue import ConfigurationError
 from shampoo_queue.django import policies, task_options
+from shampoo_queue.django.apps import check_backends
 from tests.django.helpers import Site
 from tests.support.cli import Cli
 from tests.support.queue import Clock
@@ -127,6 +130,41 @@ def test_other_backends_ignore_the_options(site: Site) -> None:
 def test_retries_option_is_deprecated(site: Site) -> None:
     site.configure(retries=1)
     assert {"max_attempts" in str(each) for each in checks.run_checks() if each.id == "shampoo.W004"} == {True}
+
+
+@pytest.mark.parametrize(
+    ("defaults", "own", "subjects"),
+    [
+        ({}, {"retry_on": OSError}, ["tasks.fail has the option 'retry_on'"]),
+        ({"retries": 0}, {"backoff": [1]}, ["tasks.fail has the option 'backoff'"]),
+        ({"backoff": [1]}, {}, ["TASKS['default'] has the option 'backoff'"]),
+        ({"backoff": [1]}, {"max_attempts": 2, "backoff": [2]}, ["TASKS['default'] has the option 'backoff'"]),
+        ({"backoff": [1], "retry_on": OSError}, {"max_attempts": 2}, []),
+        ({"max_attempts": 2}, {"retry_on": OSError}, []),
+        ({"retries": 1, "backoff": [1]}, {"retry_on": OSError}, []),
+        ({}, {"retry_on": [], "no_retry_on": OSError}, []),
+    ],
+)
+def test_check_reports_options_that_retry_nothing(site: Site, defaults: Any, own: Any, subjects: list[str]) -> None:
+    site.configure(**defaults)
+    task_options(**own)(site.tasks.fail)
+    task_options(backoff=[1])(site.tasks.declared_elsewhere)
+    warnings = [each for each in checks.run_checks() if each.id == "shampoo.W005" and "'second'" not in each.msg]
+    for warning, subject in zip(warnings, subjects, strict=True):
+        assert subject in warning.msg
+        assert "max_attempts" in warning.hint
+
+
+def test_check_sees_a_task_beside_a_view(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "late_urls.py").write_text(
+        "from shampoo_queue.django import task_options\n"
+        "from tests.django.shop.tasks import fail\n"
+        "task_options(max_attempts=2)(fail)\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    site.configure(backoff=[1])
+    with override_settings(ROOT_URLCONF="late_urls"), patch.dict(sys.modules):
+        assert not [each for each in check_backends() if "'default'" in each.msg]
 
 
 def test_log_names_the_task_and_has_its_traceback(site: Site, caplog: pytest.LogCaptureFixture) -> None:
