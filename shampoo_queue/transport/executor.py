@@ -50,7 +50,7 @@ from shampoo_queue.transport.rollback import RollbackDetector
 from shampoo_queue.transport.scripting import Scripting
 from shampoo_queue.transport.secret_files import reread
 from shampoo_queue.transport.topology import Endpoint, Route, resolve_route
-from shampoo_queue.transport.urls import split_scheme
+from shampoo_queue.transport.urls import redacted, split_scheme
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.trace import find_api, span
 
@@ -59,6 +59,7 @@ log = logging.getLogger("shampoo_queue")
 CHECK_SECONDS = 0.25  # how often an attempt without a reply checks its deadline and looks for another primary
 MIN_WAIT_SECONDS = 1.0  # a server that takes less than this is not silent, however small retry_seconds is
 POLL_SECONDS = 0.005  # while waiting for a search
+URL_FILE_SECONDS = 1.0  # the least time between two checks for a move to another server
 
 DESCRIBE_SERVER: list[tuple[str, ...]] = [("INFO",), ("HELLO",), ("CONFIG", "GET", "maxmemory-policy", "save")]
 
@@ -76,6 +77,7 @@ class RedisTransport(Transport):
         route = resolve_route(target, profile, self.asynchronous)
         self._use(route)
         self._replied_at = -math.inf  # when a pipeline last got all its replies
+        self._check_url_at = now() + URL_FILE_SECONDS
         self._durability: DurabilityCheck | None = None
         if level.name != "memory":
             self._durability = DurabilityCheck(level, profile, self._max_block_seconds)
@@ -93,6 +95,7 @@ class RedisTransport(Transport):
 
     async def recover(self, error: Exception) -> None:
         """Try to locate or restart the server after a failed attempt."""
+        self._reload_url()
         try:
             await self._call_route(self.route.recover, error)
         except (RedisError, OSError, EngineError, Unavailable) as failure:
@@ -106,6 +109,7 @@ class RedisTransport(Transport):
 
     def create_pipeline(self, calls: list[Call]) -> Pipeline:
         """Return one attempt at these calls."""
+        self._follow_move()
         return Pipeline(calls, self._find_endpoint(calls), self._durability, self._detector)
 
     async def locate(self, pipeline: Pipeline) -> None:
@@ -165,6 +169,17 @@ class RedisTransport(Transport):
         self._max_block_seconds = 0.8 * (route.socket_timeout or math.inf)
         self.url = route.name
         self.route = route
+
+    def _follow_move(self) -> None:
+        """Switch if the URL's file names another server. The old one may still answer reads, with outdated data.
+
+        A new password alone waits for the next connection, because the open ones still work.
+        """
+        if now() < self._check_url_at:
+            return
+        self._check_url_at = now() + URL_FILE_SECONDS
+        if redacted(reread(self.route.url)) != redacted(self.route.url):
+            self._reload_url()
 
     def _reload_url(self) -> None:
         """Switch to the URL that its file holds now. If that is unusable, keep the previous one."""

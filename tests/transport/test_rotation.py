@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+import math
 from pathlib import Path
 
 import pytest
 
 from shampoo_queue import ConfigurationError, Shampoo
+from shampoo_queue.transport import executor
 from tests.support.client_modes import ClientMode
 from tests.support.servers import HOST
 from tests.transport.helpers import StartServer, drop_connections, run_one_job, spin
@@ -49,6 +51,40 @@ def test_url_file_is_read_for_each_connection(
     assert other.call("DBSIZE")
     assert "SHAMPOO_URL_FILE has an invalid URL" in caplog.text
     assert "s3cret" not in caplog.text
+
+
+@pytest.fixture
+def url_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("SHAMPOO_URL_FILE", str(tmp_path / "url"))
+    monkeypatch.setattr(executor, "CHECK_SECONDS", 60)  # a slow reply would also make a client read the file
+    return tmp_path / "url"
+
+
+def test_write_to_a_paused_server_follows_the_file(
+    start_server: StartServer, mode: ClientMode, url_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(executor, "URL_FILE_SECONDS", math.inf, raising=False)
+    old, new = start_server(), start_server()
+    url_file.write_text(old.url)
+    shampoo = mode.connect(None)
+    shampoo.ops.pause_profile("moving")
+    url_file.write_text(new.url)
+    run_one_job(shampoo)
+    assert new.call("DBSIZE")
+
+
+def test_reads_follow_the_file_to_another_server_but_keep_a_working_password(
+    start_server: StartServer, mode: ClientMode, url_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(executor, "URL_FILE_SECONDS", 0, raising=False)
+    old, new = start_server("--requirepass", "first"), start_server()
+    run_one_job(mode.connect(new.url))
+    url_file.write_text(f"redis://:first@{HOST}:{old.port}")
+    reader = mode.connect(None)
+    url_file.write_text(f"redis://:not-valid-yet@{HOST}:{old.port}")
+    assert not reader.ops.jobs().entries
+    url_file.write_text(new.url)
+    assert len(reader.ops.jobs().entries) == 1
 
 
 def test_missing_token_file_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
