@@ -23,8 +23,8 @@ class TaskOptions(TypedDict, total=False):
 
     Attributes:
         max_attempts: How often the task may run. Without it, a task that raises fails at once.
-        backoff: Seconds before each retry.
-        retry_on: The only exceptions that are retried.
+        backoff: Seconds before each retry. It adds no attempts: with ``max_attempts=3``, only two delays are used.
+        retry_on: The only exceptions that are retried. It needs ``max_attempts``.
         no_retry_on: Exceptions that fail the task at once.
         time_limit: Seconds after which an attempt counts as having raised `TimeoutError`.
         ttl_seconds: No attempt starts later than this after the task is due. It fails instead.

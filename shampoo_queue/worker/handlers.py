@@ -45,7 +45,8 @@ class ExecutionOptions(TypedDict, total=False):
         time_limit: Seconds after which the handler counts as having raised `TimeoutError`, and is cancelled or killed.
             A thread, or a task that ignores cancellation, sees `Job.lost` and is replaced if it does not return.
         backoff: Seconds before each retry, with 20% jitter. The last value repeats. By default 5 s, 30 s, 3 min and
-            15 min, and then twice as long each time, up to 6 h.
+            15 min, and then twice as long each time, up to 6 h. It adds no attempts: with ``max_attempts=3``, only
+            the first two delays are used.
         retry_on: An exception class, or a list of them. Only these and their subclasses are retried, and any other
             exception fails the job at once. By default all are retried. `Fail`, `Release` and `Defer` keep their
             meaning, and a job whose process dies is always retried.

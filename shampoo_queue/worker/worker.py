@@ -257,9 +257,10 @@ class Worker:
             holder: This process's name in the history. Defaults to host and pid.
             concurrency: Overrides the constructor's value. If the worker has only one kind, a thread or async kind
                 that sets no ``concurrency``, this is also that kind's limit.
-            projects: Overrides the constructor's value.
+            projects: Overrides the constructor's value. It does not choose where follow-up jobs are created.
             burst: Return as soon as no job is running or due. It waits for jobs that are held back by a concurrency
-                or rate limit or a group delay, but not for delayed, blocked or paused ones.
+                or rate limit or a group delay, but not for delayed, blocked or paused ones. It also waits for the
+                calls of job hooks, even if they keep failing, so a timer that starts it should limit its time.
             grace_seconds: Overrides the constructor's value.
             claim_ahead: Overrides the constructor's value.
             signals: In the main thread, stop on SIGTERM, SIGINT or SIGHUP. Another signal, at least a second

@@ -7,6 +7,7 @@ metadata:
 spec:
   scaleTargetRef:
     name: worker
+  # Keep 1 if your code declares cron jobs: only workers fire those, so with no worker left they do not fire.
   minReplicaCount: 1
   maxReplicaCount: 20
   pollingInterval: 15

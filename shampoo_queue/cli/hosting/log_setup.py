@@ -21,7 +21,12 @@ def log_options() -> list[click.Parameter]:
     levels = click.Choice(("debug", "info", "warning", "error"))
     formats = click.Choice(("text", "json"))
     return [
-        click.Option(["--log-level"], type=levels, help="Minimum level to log; info logs every job or request."),
+        click.Option(
+            ["--log-level"],
+            type=levels,
+            help="Minimum level to log; info logs every job or request. If your application configures logging, "
+            "its loggers and handlers keep their own levels.",
+        ),
         click.Option(["--log-format"], type=formats, default="text", help="Format of the log on stderr."),
     ]
 

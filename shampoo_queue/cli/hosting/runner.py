@@ -47,8 +47,17 @@ def worker_options() -> list[click.Parameter]:
     """Build the options for a `Runner`."""
     return [
         *caller_options(),
-        click.Option(["--project", "projects"], multiple=True, help="Run only this project's jobs. Can be repeated."),
-        click.Option(["--burst"], is_flag=True, help="Exit when every due job has been tried."),
+        click.Option(
+            ["--project", "projects"],
+            multiple=True,
+            help="Run only this project's jobs. Can be repeated. It does not choose where follow-up jobs are created.",
+        ),
+        click.Option(
+            ["--burst"],
+            is_flag=True,
+            help="Exit when every due job has been tried. It also waits for the calls of job hooks, even if they keep "
+            "failing, so a timer that starts it should limit its time.",
+        ),
         click.Option(
             ["--grace-seconds"], type=click.FloatRange(min=0), metavar="SECONDS", help="Shutdown grace period."
         ),

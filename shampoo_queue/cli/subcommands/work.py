@@ -174,7 +174,12 @@ def _exit_stuck() -> None:
     show_envvar=True,
     help="Instead of a file, ask this function for the secret of each delivery.",
 )
-@click.option("--per-host", default=4, help="Parallel deliveries per project and host or group, across all pumps.")
+@click.option(
+    "--per-host",
+    default=4,
+    help="Parallel deliveries per project and host or group, across all pumps. "
+    "It does not raise the limit of a group that a job was created with, which is 1 by default.",
+)
 @click.option("--concurrency", type=click.IntRange(1, 10_000), default=1000, help="Parallel deliveries in total.")
 @click.option(
     "--retry-schedule",
