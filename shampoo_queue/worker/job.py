@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from decimal import Decimal
+from functools import cache
+from numbers import Real
 from typing import Any, ClassVar, Literal, TypeVar
 
 from shampoo_queue.client import Client
@@ -15,6 +19,9 @@ from shampoo_queue.operations.calls.arguments import check_progress, encode_job_
 from shampoo_queue.util.trace import decode_fields
 
 MAX_DELAY = limit("delay")  # seconds
+MIN_PERCENTAGE = 2  # a progress below this may be a sum of rounded fractions
+
+log = logging.getLogger("shampoo_queue.worker")
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,6 +217,27 @@ class LeaseHandle:
         self.check()
 
 
+def _clamp_fraction(fraction: Any, kind: str) -> float:
+    """Return a progress from 0 to 1. Adding 1/9 nine times gives a little more than 1, which must not fail a job."""
+    is_real = isinstance(fraction, Real | Decimal) and not isinstance(fraction, bool)
+    if not is_real:
+        raise InvalidArgument(f"fraction must be a number from 0 to 1, not {type(fraction).__name__}")
+    if isinstance(fraction, Decimal) and fraction.is_nan():  # comparing it would raise
+        return 0.0
+    if fraction >= MIN_PERCENTAGE:
+        _warn_of_percentage(kind)
+    if fraction >= 1:
+        return 1.0
+    if fraction > 0:
+        return float(fraction)
+    return 0.0  # also for NaN
+
+
+@cache  # so that it warns once for each kind
+def _warn_of_percentage(kind: str) -> None:
+    log.warning("a job of kind %r reported a progress of 2 or more, which counts as 1: pass 0.4 for 40%%", kind)
+
+
 @dataclass(slots=True, eq=False)
 class Job:
     """A claimed job. To unit test a handler without a queue, build one by hand: ``Job(payload="{}")``.
@@ -292,13 +320,16 @@ class Job:
 
         The latest report is sent in the background, so this is safe in a tight loop and on an event loop.
 
+        The fraction may be any real number or `Decimal`. One that is out of range counts as 0 or 1, and NaN as 0.
+        A fraction of 2 or more is probably a percentage, so the worker warns of it, once for each kind.
+
         Raises:
             Lost: The handler must stop, for example because the job was cancelled.
-            InvalidArgument: The fraction is out of range.
+            InvalidArgument: The fraction is not a number.
         """
         if self.lost:
             raise Lost("this attempt has ended")
-        self._lease_handle.report(check_progress(fraction, message))
+        self._lease_handle.report(check_progress(_clamp_fraction(fraction, self.kind), message))
 
     def log(self, text: str, *, newline: bool = True) -> None:
         """Add text to the job's log, which everyone who can see the job can read.

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import time
+from decimal import Decimal
+from fractions import Fraction
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import Denied, InvalidArgument, JobAlreadyTerminal, JobNotFound, LeaseExpired
 from shampoo_queue.worker import Job, Worker, current_job
+from shampoo_queue.worker.job import LeaseHandle
 from tests.support.cli import Cli
 from tests.support.servers import wait_until
 from tests.worker.helpers import Harness, WorkerClock, each_pool
@@ -67,10 +71,37 @@ def test_progress_belongs_to_one_attempt(harness: Harness) -> None:
     assert harness.job(job_id).progress is None
 
 
-@pytest.mark.parametrize("fraction", [-0.1, 50, float("nan"), "1", None])
+@pytest.mark.parametrize("fraction", ["1", None, True, 1j])
 def test_invalid_fraction_is_rejected(fraction: Any) -> None:
     with pytest.raises(InvalidArgument, match="from 0 to 1"):
         Job().progress(fraction)
+
+
+@pytest.mark.parametrize(
+    ("fraction", "reported"),
+    [
+        (1.0000000000000002, 1.0),
+        (-0.1, 0.0),
+        (10**400, 1.0),
+        (float("-inf"), 0.0),
+        (float("nan"), 0.0),
+        (Fraction(1, 4), 0.25),
+        (Decimal("0.25"), 0.25),
+        (Decimal("NaN"), 0.0),
+        (Decimal("sNaN"), 0.0),
+    ],
+    ids=lambda value: str(value)[:20],
+)
+def test_any_real_number_is_clamped(fraction: Any, reported: float) -> None:
+    handle = Mock(LeaseHandle, is_lost=lambda: False)
+    Job(_lease_handle=handle).progress(fraction)
+    handle.report.assert_called_once_with(Progress(reported, ""))
+
+
+def test_percentage_is_warned_of_once_for_each_kind(caplog: pytest.LogCaptureFixture) -> None:
+    for kind, fraction in [("rounded", 1.99), ("percent", 2), ("percent", 40), ("counted", 300)]:
+        Job(kind=kind).progress(fraction)
+    assert [message.split("'")[1] for message in caplog.messages] == ["percent", "counted"]
 
 
 def test_cancel_needs_the_right_to_create_the_job(harness: Harness) -> None:
