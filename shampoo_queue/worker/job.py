@@ -338,14 +338,14 @@ class Job:
         256 KiB wait. Text that cannot be stored, as after a lost lease, is dropped without an error.
 
         Args:
-            text: Any amount of text.
+            text: Any amount of text. Bytes are decoded as UTF-8, and anything else, such as an exception, is
+                converted with `str`.
             newline: Whether to add a newline if the text does not end with one.
-
-        Raises:
-            TypeError: ``text`` is not a string.
         """
-        if not isinstance(text, str):
-            raise TypeError(f"job.log() takes a str, not {type(text).__name__}")
+        if isinstance(text, bytes | bytearray):
+            text = text.decode(errors="replace")
+        elif not isinstance(text, str):
+            text = str(text)
         if newline and not text.endswith("\n"):
             text += "\n"
         self._lease_handle.write_log(text.encode(errors="replace"))

@@ -193,6 +193,15 @@ def test_append_without_a_reply_holds_up_neither_renewals_nor_the_outcome(
             reply.set()
 
 
-def test_log_takes_only_text() -> None:
-    with pytest.raises(TypeError, match="takes a str, not bytes"):
-        Job().log(b"text")  # type: ignore[arg-type]
+def test_other_values_are_logged_as_text(harness: Harness) -> None:
+    values: list[Any] = [OSError("disk full"), b"caf\xc3\xa9 \xff\n", bytearray(b"raw"), 7]
+    worker = Worker()
+
+    @worker.handles("k")
+    def handle(job: Job) -> None:
+        for value in values:
+            job.log(value)
+
+    job_id = harness.create()
+    harness.burst(worker)
+    assert harness.log(job_id) == "disk full\ncafé \ufffd\nraw\n7\n"
