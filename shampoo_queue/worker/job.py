@@ -80,9 +80,9 @@ def mark_implicit(decision: DecisionT) -> DecisionT:
 
 def _check_delay(name: str, delay: Duration) -> float:
     seconds = to_seconds(delay)
-    if not (is_number(seconds) and 0 <= seconds <= MAX_DELAY):
+    if not (is_number(seconds) and seconds <= MAX_DELAY):
         raise ValueError(f"{name} must be a number from 0 to {MAX_DELAY:,}")
-    return seconds
+    return max(seconds, 0.0)  # `reset_at - now` is negative once that time has passed
 
 
 class Fail(Decision):
@@ -107,7 +107,7 @@ class Release(Decision):
 
     Args:
         reason: Recorded in the job's history.
-        delay_seconds: How long until the job can be claimed again, up to one year.
+        delay_seconds: How long until the job can be claimed again, up to one year. A negative delay counts as 0.
         error: What went wrong in this attempt, stored with the job.
         group_delay_seconds: How long no worker claims any job of this job's concurrency group, if it has one.
 
@@ -125,7 +125,7 @@ class Defer(Decision):
 
     Args:
         reason: Recorded in the job's history.
-        delay_seconds: How long until the job can be claimed again, up to one year.
+        delay_seconds: How long until the job can be claimed again, up to one year. A negative delay counts as 0.
         group: Moves the job to this concurrency group. By default it keeps its group and limit.
         group_limit: The limit for ``group``. Defaults to 1.
         error: Why the job cannot start, stored with the job and logged.

@@ -31,7 +31,7 @@ def test_deferral_is_no_failure(harness: Harness, pool: Any, caplog: pytest.LogC
 
 
 @pytest.mark.parametrize(
-    "arguments", [{"delay_seconds": -1}, {"group": ""}, {"group_limit": 2}, {"group_delay_seconds": "1"}]
+    "arguments", [{"delay_seconds": 1e9}, {"group": ""}, {"group_limit": 2}, {"group_delay_seconds": "1"}]
 )
 def test_invalid_deferral_is_rejected_in_the_handler(arguments: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=next(iter(arguments))):

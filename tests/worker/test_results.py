@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any
 
 import pytest
 
 from shampoo_queue import JobFailed
 from shampoo_queue.contract import limit
-from shampoo_queue.worker import Fail, Job, Release, Result, Worker
+from shampoo_queue.worker import Defer, Fail, Job, Release, Result, Worker
 from shampoo_queue.worker.handler_results import Unstored
 from tests.worker.handlers import ERRORS, Gate
 from tests.worker.helpers import Harness, each_pool, make_worker
@@ -125,10 +126,25 @@ def test_invalid_json_payload_raises_fail() -> None:
         Job(payload="{").json()
 
 
-@pytest.mark.parametrize("delay", [-1, float("nan"), float("inf"), 31_536_001, True, "5", None])
+@pytest.mark.parametrize("delay", [float("nan"), float("inf"), 31_536_001, True, "5", None])
 def test_release_rejects_an_invalid_delay(delay: Any) -> None:
     with pytest.raises(ValueError, match="delay_seconds must be"):
         Release(delay_seconds=delay)
+
+
+@pytest.mark.parametrize(("decision", "event"), [(Release, "released"), (Defer, "deferred")])
+def test_negative_delay_counts_as_zero(harness: Harness, decision: type[Release], event: str) -> None:
+    delays = [-0.5]
+    worker = Worker()
+
+    @worker.handles("k")
+    def handle(job: Job) -> None:
+        if delays:
+            raise decision(delay_seconds=delays.pop(), group_delay_seconds=timedelta(seconds=-3))
+
+    job_id = harness.create()
+    harness.burst(worker)
+    assert harness.events(job_id)[-3:] == [event, "claimed", "completed"]
 
 
 @pytest.mark.parametrize("action", ['["raise", "empty"]', '["release", 0, "later"]'])
