@@ -28,6 +28,7 @@ from shampoo_queue.django.discovery import class_path, find_task, list_queue_nam
 from shampoo_queue.django.payloads import UnknownTask, decode_error, decode_result, read_task_path, update_result
 from shampoo_queue.django.policies import list_cron_tasks, pick
 from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result, django_connections
+from shampoo_queue.worker.handler_results import trim_traceback
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, Handler, RetryFilter, backoff_seconds
 from shampoo_queue.worker.invoke import call_unwrapping
 from shampoo_queue.worker.job import mark_implicit
@@ -193,7 +194,8 @@ def _call(result: TaskResult) -> Any:
 
 
 def _describe(error: BaseException) -> AttemptError:
-    summary = traceback.TracebackException.from_exception(error)  # this copes with a `__str__` that raises
+    # This class copes with a `__str__` that raises.
+    summary = traceback.TracebackException(type(error), error, trim_traceback(error))
     return AttemptError(class_path(type(error)), str(summary), "".join(summary.format()))
 
 
@@ -231,6 +233,7 @@ def _send_finished(job: Job, stored: JobResult) -> None:
     try:
         raise failure  # noqa: TRY301 - receivers, such as Django's own logging, take it from `sys.exc_info()`
     except BaseException:
+        failure.__traceback__ = trim_traceback(failure)
         _notify(backend, ending.result)
 
 

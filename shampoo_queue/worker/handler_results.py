@@ -6,6 +6,7 @@ import inspect
 import traceback
 from contextlib import suppress
 from dataclasses import replace
+from types import TracebackType
 from typing import Literal, NamedTuple
 
 from shampoo_queue.contract import AttemptError, JobClaimResult, limit
@@ -15,6 +16,8 @@ from shampoo_queue.operations.jobs.outcomes import COMPLETE, RESULT_NOT_STORED, 
 from shampoo_queue.util.masking import mask_start
 from shampoo_queue.worker.handlers import RETRY_ALL, Handler, RetryFilter, backoff_seconds
 from shampoo_queue.worker.job import Decision, DeferInPlace, Fail, Release, Result
+
+_CALLING_PACKAGES = ("shampoo_queue.", "asgiref.")
 
 
 class Unstored(NamedTuple):
@@ -222,14 +225,22 @@ def _safe_str(value: object, max_length: int = limit("reason")) -> str:
         return f"(str() raised {type(error).__name__})"
 
 
+def trim_traceback(error: BaseException) -> TracebackType | None:
+    """Return an exception's traceback without the leading frames of this package and of asgiref.
+
+    Those are the same for every job. If there are no others, the error may be ours, so all of them are kept.
+    """
+    start = error.__traceback__
+    while start and str(start.tb_frame.f_globals.get("__name__")).startswith(_CALLING_PACKAGES):
+        start = start.tb_next
+    return start or error.__traceback__
+
+
 def _describe(error: BaseException) -> AttemptError:
     """Return an exception's type, message and traceback, including its causes but no local variables."""
     name = "an exception"
     text = ""
     with suppress(BaseException):  # both can run the exception's own code
         name = str(type(error).__name__)
-        start = error.__traceback__
-        while start and start.tb_next and start.tb_frame.f_globals.get("__name__", "").startswith("shampoo_queue."):
-            start = start.tb_next  # the worker's own frames are the same for every job
-        text = "".join(traceback.format_exception(type(error), error, start)).rstrip()
+        text = "".join(traceback.format_exception(type(error), error, trim_traceback(error))).rstrip()
     return AttemptError(name, _safe_str(error, limit("error_message")), text)

@@ -15,7 +15,7 @@ from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.shortening import shorten_traceback
 from shampoo_queue.util.trace import attach_context, find_api
-from shampoo_queue.worker.handler_results import HandlerResult
+from shampoo_queue.worker.handler_results import HandlerResult, trim_traceback
 from shampoo_queue.worker.state.leases import Lease
 
 log = logging.getLogger("shampoo_queue.worker")
@@ -192,9 +192,11 @@ def log_failure(claim: JobClaimResult, result: HandlerResult, level: int, profil
         extra["profile"] = profile
     if claim.meta.group:
         job += f" in group {quote(claim.meta.group)}"
-    log.log(
-        level, "job %s, attempt %d: %s", job, claim.total_attempts, quote(result.reason), exc_info=error, extra=extra
-    )
+    exc_info = None
+    if error is not None:
+        exc_info = (type(error), error, trim_traceback(error))
+    reason = quote(result.reason)
+    log.log(level, "job %s, attempt %d: %s", job, claim.total_attempts, reason, exc_info=exc_info, extra=extra)
 
 
 def quote(value: object) -> str:

@@ -175,7 +175,9 @@ def test_log_names_the_task_and_has_its_traceback(site: Site, caplog: pytest.Log
     finally:
         logger.removeHandler(caplog.handler)
     assert f"job {result.id} of task tests.django.shop.tasks.fail, attempt 1" in caplog.text
-    assert "in fail\n" in caplog.text
+    for text in (caplog.text, result.errors[0].traceback):
+        assert "in fail\n" in text
+        assert "in run_task\n" not in text
 
 
 def test_tasks_whose_workers_crash_do_not_share_a_row_of_failures(site: Site, clock: Clock) -> None:

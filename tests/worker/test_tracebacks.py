@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
@@ -12,7 +13,7 @@ import pytest
 
 from shampoo_queue.worker import Fail, Job, Release, Worker
 from tests.worker.handlers import Gate
-from tests.worker.helpers import Harness, WorkerClock, make_worker
+from tests.worker.helpers import Harness, WorkerClock, each_pool, make_worker
 
 Call = Callable[[], None]
 
@@ -135,6 +136,39 @@ def test_log_has_the_traceback_that_a_decision_stores(
         assert "in handle\n" in text
         assert "HandlerTraceback" not in text
         assert ("ConnectionError: refused" in text) == (form in ("while handling", "from error"))
+
+
+def list_functions(traceback_text: str) -> list[str]:
+    return re.findall(r'^ *File ".*", line \d+, in (.*)', traceback_text, re.MULTILINE)
+
+
+@each_pool
+def test_log_starts_at_the_jobs_own_frame(harness: Harness, caplog: pytest.LogCaptureFixture, pool: str) -> None:
+    job_id = harness.create("raise", "empty")
+    harness.burst(make_worker(pool, attempts=1))
+    logged = list_functions(caplog.text)
+    assert logged[0] == ("handle_async" if pool == "async" else "handle")
+    assert logged == list_functions(harness.job(job_id).errors[-1].detail)
+
+
+def test_leading_frames_of_asgiref_are_dropped_too(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
+    namespace: dict[str, Any] = {"__name__": "asgiref.sync", "throw": throw}
+    exec("def call(job): throw(KeyError())", namespace)
+    worker = Worker()
+    worker.handles("k", attempts=1)(namespace["call"])
+    job_id = harness.create()
+    harness.burst(worker)
+    assert list_functions(caplog.text) == list_functions(harness.job(job_id).errors[-1].detail) == ["throw"]
+
+
+def test_traceback_with_only_our_frames_is_kept(harness: Harness, caplog: pytest.LogCaptureFixture) -> None:
+    worker = Worker()
+    worker.handles("k", attempts=1)(Job.progress)
+    job_id = harness.create()
+    harness.burst(worker)
+    logged = list_functions(caplog.text)
+    assert "invoke" in logged
+    assert logged == list_functions(harness.job(job_id).errors[-1].detail)
 
 
 def test_log_has_the_stack_at_a_time_limit(
