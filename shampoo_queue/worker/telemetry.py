@@ -126,7 +126,9 @@ def describe_lease(lease: Lease) -> RunningJob:
     )
 
 
-def record_job_end(lease: Lease, outcome: str, level: int = logging.INFO, reason: str = "") -> None:
+def record_job_end(
+    lease: Lease, outcome: str, level: int = logging.INFO, reason: str = "", delay_seconds: float = 0.0
+) -> None:
     """End an attempt's span and log one line. Do not pass a handler's reason: it may quote the payload."""
     if lease.span is not None:
         lease.span.set_attribute("shampoo.job.outcome", outcome)
@@ -154,6 +156,9 @@ def record_job_end(lease: Lease, outcome: str, level: int = logging.INFO, reason
     if lease.profile:
         line += f" profile={lease.profile}"
         extra["profile"] = lease.profile
+    if outcome == "released":
+        extra["delay_seconds"] = round(delay_seconds, 1)
+        line += f" delay_seconds={extra['delay_seconds']}"
     log.log(level, "job ended %s", line, extra=extra)
 
 

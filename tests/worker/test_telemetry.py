@@ -36,6 +36,9 @@ def test_each_attempt_logs_one_line_without_the_payload(harness: Harness, caplog
         extra = extras[job_id]
         assert (extra["kind"], extra["attempt"], extra["outcome"]) == ("k", 1, outcome)
         line = f"job ended id={job_id} kind=k attempt=1 seconds={extra['seconds']} outcome={outcome}"
+        if outcome == "released":
+            assert extra["delay_seconds"] == pytest.approx(harness.delay_seconds(job_id), abs=0.06)
+            line += f" delay_seconds={extra['delay_seconds']}"
         assert line in [record.getMessage() for record in records]
     assert [record.levelno for record in records] == [logging.INFO] * 3
     assert not any(record.exc_info for record in records)

@@ -116,7 +116,7 @@ class Reporter:
     def _report_done(self, lease: Lease, outcome: JobOutcome) -> None:
         level = logging.DEBUG if outcome.outcome == "deferred" else logging.INFO
         if lease.span or log.isEnabledFor(level):
-            self.later(record_job_end, lease, outcome.outcome, level)
+            self.later(record_job_end, lease, outcome.outcome, level, "", outcome.delay_seconds)
         for hook in self._hooks.on_done:
             result = JobResult(
                 outcome.outcome, lease.elapsed_seconds(now()), outcome.result_ref, outcome.reason, outcome.error
