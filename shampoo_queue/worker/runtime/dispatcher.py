@@ -82,9 +82,10 @@ class Dispatcher:
         watchdog_seconds = systemd.watchdog_seconds()
         if watchdog_seconds:
             self._timers.append(PeriodicThread("watchdog", watchdog_seconds, self._ping_watchdog))
+        self._monitor: LoopMonitor | None = None
         if loop:
-            monitor = LoopMonitor(loop, self._slots, partial(self._post, self._machines[0].fail))
-            self._timers.append(PeriodicThread("loop-monitor", PING_SECONDS, monitor.ping))
+            self._monitor = LoopMonitor(loop, self._slots, partial(self._post, self._machines[0].fail), self._wake)
+            self._timers.append(PeriodicThread("loop-monitor", PING_SECONDS, self._monitor.ping))
 
     # Called from any thread
 
@@ -131,6 +132,9 @@ class Dispatcher:
     def _post(self, event: Callable[..., object], /, *arguments: object) -> None:
         """Have the dispatcher thread make a call, with the time as its last argument. Takes no lock."""
         self._inbox.append((event, arguments))
+        self._wake()
+
+    def _wake(self) -> None:
         if not self._wakeup_pending:
             self._wakeup_pending = True
             self._wakeups.put(None)
@@ -167,6 +171,8 @@ class Dispatcher:
         self._profiles[lease.profile].machine.jobs.handler_returned(lease, result, at)
 
     def _step_all(self) -> None:
+        if self._monitor:
+            self._slots.set_loop_blocked(self._monitor.is_blocked)
         # The first to claim gets the free slots. Any fixed order or rotation could starve one kind of some profile.
         shuffle(self._active)
         self._wake_at = inf

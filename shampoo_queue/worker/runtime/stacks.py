@@ -14,16 +14,37 @@ from shampoo_queue.worker.telemetry import log
 
 PING_SECONDS = 0.5
 BLOCKED_LOOP_PINGS = 10  # counted rather than timed, so that a suspended process does not look blocked
+BLOCKED_LOOP_WARNING = (
+    "the event loop is blocked, so this worker claims no async jobs until it runs again; "
+    "set time_limit if a job can hang"
+)
 
 
 class LoopMonitor:
-    """Warns about a blocked event loop, and calls ``fail`` if a handler that was told to stop is blocking it."""
+    """Warns about a blocked event loop.
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, slots: Slots, fail: Callable[[str], None]) -> None:
+    Args:
+        fail: Called if a handler that was told to stop is blocking the loop.
+        on_unblocked: Called on the loop when it runs again.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        slots: Slots,
+        fail: Callable[[str], None],
+        on_unblocked: Callable[[], None],
+    ) -> None:
         self._loop = loop
         self._slots = slots
         self._fail = fail
+        self._on_unblocked = on_unblocked
         self._unanswered_pings = 0
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the loop has jobs, and has not answered for five seconds."""
+        return self._unanswered_pings >= BLOCKED_LOOP_PINGS
 
     def ping(self) -> None:
         """Call this every `PING_SECONDS`, from another thread."""
@@ -35,11 +56,17 @@ class LoopMonitor:
             self._unanswered_pings = 0
         if self._unanswered_pings == BLOCKED_LOOP_PINGS:
             stack = _format_thread(max(tasks, key=lambda lease: lease.started))
-            log.warning("the event loop is blocked, so no async handler can run\n%s", stack)
-        if self._unanswered_pings >= BLOCKED_LOOP_PINGS and any(lease in self._slots.abandoned for lease in tasks):
+            log.warning("%s\n%s", BLOCKED_LOOP_WARNING, stack)
+        if self.is_blocked and any(lease in self._slots.abandoned for lease in tasks):
             self._fail("a stuck handler is blocking the event loop")
         # An idle loop is pinged too: until it wakes, it holds on to its last cancelled timer, and so to a job.
-        self._loop.call_soon_threadsafe(setattr, self, "_unanswered_pings", 0)
+        self._loop.call_soon_threadsafe(self._answer)
+
+    def _answer(self) -> None:
+        was_blocked = self.is_blocked
+        self._unanswered_pings = 0
+        if was_blocked:
+            self._on_unblocked()
 
 
 def format_stack(lease: Lease) -> str:

@@ -8,7 +8,7 @@ from shampoo_queue.worker import WorkerFailed
 from shampoo_queue.worker.runtime import dispatcher, stacks
 from shampoo_queue.worker.state import jobs, machine, slots
 from tests.support.servers import wait_until
-from tests.worker.handlers import Gate
+from tests.worker.handlers import Gate, handle
 from tests.worker.helpers import Harness, WorkerClock, make_worker
 
 
@@ -64,6 +64,26 @@ def test_blocked_loop_ends_the_run_and_defers_unstarted_jobs(
         with pytest.raises(WorkerFailed, match="blocking the event loop"):
             run.join()
     assert ", in _block" in caplog.text
+
+
+def test_blocked_loop_claims_no_async_job_until_it_runs_again(
+    harness: Harness, gate: Gate, caplog: pytest.LogCaptureFixture
+) -> None:
+    worker = make_worker("async")
+    worker.handles("thread")(handle)
+    harness.create("block", gate.path)
+    with harness.run(worker):
+        try:
+            gate.await_arrival()
+            wait_until(lambda: "the event loop is blocked" in caplog.text, "the worker has warned")
+            harness.wait(harness.create(kind="thread"))  # now no claim from before the warning is in flight
+            waiting = harness.create()
+            assert harness.wait(harness.create(kind="thread")).state == "completed"
+            assert harness.events(waiting) == ["created"]
+        finally:
+            gate.open()
+        assert harness.wait(waiting).state == "completed"
+    assert "claims no async jobs until it runs again; set time_limit" in caplog.text
 
 
 def test_slots_that_stay_busy_without_a_time_limit_are_reported(

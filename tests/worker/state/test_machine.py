@@ -327,3 +327,17 @@ def test_profiles_run_one_suspect_between_them() -> None:
     assert other.start(claim(expiries=2))
     assert len(silent.start(claim(expiries=2), claim())) == 1
     assert [outcome.outcome for outcome in silent.reply().outcomes] == ["deferred"]
+
+
+def test_burst_outlasts_a_loop_that_is_still_reported_as_blocked() -> None:
+    driver = Driver(Handler("k", handle_async), burst=True)
+    (blocker,) = driver.start(claim())
+    driver.machine.slots.set_loop_blocked(True)
+    driver.finish(blocker)
+    (command,) = driver.take(FinishAndClaim)
+    assert command.spec and command.spec.free == (0,)
+    driver.machine.slots.set_loop_blocked(False)
+    driver.answer(command)
+    assert not driver.take(CheckBacklog)  # it would find due jobs, and blame a limit for them
+    spec = driver.reply().spec
+    assert spec and spec.free == (8,)
