@@ -130,6 +130,8 @@ class Simulation:
             self.loop.call_later(at, self._create, plans)
         for at, name in scenario.incidents:
             self.loop.call_later(at, self._cause, name)
+        for at, principal, duration_ms in scenario.blocked_loops:
+            self.loop.call_later(at, self._block_loop, principal, duration_ms)
         self.loop.spawn(self._prune())
         self._run_for(ACTIVE_MS)
         last_arrival = max(at for at, _ in scenario.arrivals)
@@ -246,6 +248,11 @@ class Simulation:
             case "pause project":
                 project = random.choice(self._scenario.projects)
                 self.loop.spawn(self._pause(project, self._ops.pause, self._ops.resume, "project"))
+
+    def _block_loop(self, principal: str, duration_ms: int) -> None:
+        drivers = [driver for driver in self._drivers if driver.worker.deployment.principal == principal]
+        if drivers:
+            drivers[0].block_loop(duration_ms)
 
     def _race(self, deployment: Deployment) -> Process[None]:
         """Claim a job with the plain tool, just as workers are woken for the next arrival."""

@@ -81,6 +81,7 @@ class Scenario:
         arrivals: Batches of jobs, each after the time at which it is created.
         incidents: Names from `FAULTS` and `ROUTINE_INCIDENTS`, each after its time. One that ends in "of short"
             strikes a worker of that principal.
+        blocked_loops: When the event loop of a principal's first worker is blocked, and for how long.
     """
 
     def __init__(self, random: Random) -> None:
@@ -107,6 +108,7 @@ class Scenario:
             self._add_crowd()
         self._add_short_jobs()
         self._add_single_slot()
+        self.blocked_loops = self._draw_blocked_loops()
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
@@ -375,6 +377,19 @@ class Scenario:
         for job in jobs[60::70]:
             job.duration_ms = random.randrange(440, 510)
         self.arrivals.append((random.randrange(4000, 20_000), jobs))
+
+    def _draw_blocked_loops(self) -> list[tuple[int, str, int]]:
+        """Block a loop just after jobs arrive for it, so also while it claims ahead."""
+        random = Random(self.arrivals[0][0] * 6121 + 5)  # its own, as in `_add_ttls`
+        if random.random() >= 0.2:
+            return []
+        blocks = []
+        for deployment in self.deployments:
+            times = [at for at, plans in self.arrivals if any(plan.kind in deployment.handlers for plan in plans)]
+            if times and random.random() < 0.7:
+                at = random.choice(times) + random.randrange(20, 300)
+                blocks.append((at, deployment.principal, random.randrange(500, 20_000)))
+        return blocks
 
     def _add_ttls(self) -> None:
         """Draw from a generator of their own, which leaves the seeds that have found bugs without any."""
