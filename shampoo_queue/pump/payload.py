@@ -10,16 +10,22 @@ import base64
 import ipaddress
 import json
 import re
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any, NamedTuple
 from urllib.parse import unquote_to_bytes
 
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
+from shampoo_queue.util.masking import is_secret_name
 
 METHODS = ("DELETE", "GET", "PATCH", "POST", "PUT")
 DEFAULT_PORTS = {"http": 80, "https": 443}
 MAX_HEADERS = 64
 MIN_SECRET_BYTES = 4  # masking a placeholder, as in "KEY:x", would garble the response
+MIN_HEADER_SECRET_BYTES = 8  # a shorter value is usually a word, as in the cookie theme=dark
+MAX_MASKED_COOKIES = 16
+# Each costs a search of the response, in which no other delivery proceeds. A payload could otherwise ask for hundreds.
+MAX_PAYLOAD_SECRETS = 16
 
 _URI = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/?#]*)(/?[^?#]*)(\?[^#]*)?(#.*)?")
 _AUTHORITY = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(?::([0-9]{0,5}))?")
@@ -33,6 +39,8 @@ _RESERVED = re.compile(
     "|proxy-.*|webhook-.*|shampoo-.*",
     re.IGNORECASE,
 )
+
+Headers = tuple[tuple[str, str], ...]
 
 
 class BadPayload(Exception):
@@ -63,13 +71,13 @@ class Origin(NamedTuple):
 class Delivery(NamedTuple):
     """A validated request. ``repr`` shows only the origin, to protect secrets.
 
-    ``target`` is the path and query. ``secrets`` has each form in which a response might quote the URI's credentials.
+    ``target`` is the path and query. ``secrets`` has each form in which a response might quote a credential.
     """
 
     origin: Origin
     target: str
     method: str
-    headers: tuple[tuple[str, str], ...]
+    headers: Headers
     body: bytes
     secrets: tuple[bytes, ...] = ()
 
@@ -96,19 +104,23 @@ def parse(payload: str) -> Delivery:
     if not isinstance(body, str):
         raise BadPayload("body must be a string")
     headers = _parse_headers(fields.get("headers", {}), _default_content_type(fields))
-    secrets: tuple[bytes, ...] = ()
+    credentials = [(name, value) for name, value in headers if is_secret_name(name)]
+    secrets = _order_secrets(_list_header_secrets(credentials))[:MAX_PAYLOAD_SECRETS]
     if userinfo:
-        if any(name.lower() == "authorization" for name, _ in headers):
-            raise BadPayload("uri has credentials and headers has Authorization: remove one of them")
-        token = _encode_basic(userinfo)
-        headers += (("Authorization", f"Basic {token}"),)
-        secrets = _list_secrets(userinfo, token)
+        headers = _add_basic(headers, userinfo)
+        secrets = _order_secrets(_list_userinfo_secrets(userinfo)) + secrets
         if "body" not in fields:
             body = _remove_userinfo(payload, userinfo)
     try:
         return Delivery(origin, target, method, headers, body.encode(), secrets)
     except UnicodeEncodeError:
         raise BadPayload("body contains a lone surrogate and cannot be encoded as UTF-8") from None
+
+
+def _add_basic(headers: Headers, userinfo: str) -> Headers:
+    if any(name.lower() == "authorization" for name, _ in headers):
+        raise BadPayload("uri has credentials and headers has Authorization: remove one of them")
+    return (*headers, ("Authorization", f"Basic {_encode_basic(userinfo)}"))
 
 
 def _encode_basic(userinfo: str) -> str:
@@ -119,12 +131,38 @@ def _encode_basic(userinfo: str) -> str:
     return base64.b64encode(unquote_to_bytes(f"{user}:{password}")).decode()
 
 
-def _list_secrets(userinfo: str, token: str) -> tuple[bytes, ...]:
-    forms = {token.rstrip("=").encode()}
+def _list_userinfo_secrets(userinfo: str) -> set[bytes]:
+    forms = {_encode_basic(userinfo).rstrip("=").encode()}
     for part in (userinfo, *userinfo.split(":", 1)):
         decoded = unquote_to_bytes(part)
         if len(decoded) >= MIN_SECRET_BYTES:
-            forms |= {part.encode(), decoded, json.dumps(decoded.decode(errors="replace"))[1:-1].encode()}
+            forms |= {part.encode(), decoded, _escape_as_json(decoded.decode(errors="replace"))}
+    return forms
+
+
+def _list_header_secrets(headers: Iterable[tuple[str, str]]) -> set[bytes]:
+    secrets = []
+    for name, value in headers:
+        if name.lower() == "cookie":
+            cookies = value.split(";", MAX_MASKED_COOKIES)
+            secrets += [cookie.partition("=")[2].strip('"') for cookie in cookies]
+        elif name.lower() == "authorization":
+            secrets.append(value.split(" ", 1)[-1])  # the scheme, such as Bearer, helps to explain an error
+        else:
+            secrets += [value, value.split(" ", 1)[-1]]
+    forms = set()
+    for secret in secrets:
+        if len(secret) >= MIN_HEADER_SECRET_BYTES:
+            forms |= {secret.encode(), _escape_as_json(secret)}
+    return forms
+
+
+def _escape_as_json(text: str) -> bytes:
+    return json.dumps(text)[1:-1].encode()
+
+
+def _order_secrets(forms: set[bytes]) -> tuple[bytes, ...]:
+    """Return the longest first, because one may contain another."""
     forms |= {form.replace(b"/", b"\\/") for form in forms}  # as some JSON encoders write it
     return tuple(sorted(forms, key=len, reverse=True))
 
@@ -184,7 +222,7 @@ def _parse_origin(scheme: str, authority: str) -> Origin:
     return Origin(scheme, host, port)
 
 
-def _parse_headers(headers: Any, content_type: str) -> tuple[tuple[str, str], ...]:
+def _parse_headers(headers: Any, content_type: str) -> Headers:
     if not isinstance(headers, dict):
         raise BadPayload("headers must be an object of strings")
     if len(headers) > MAX_HEADERS:

@@ -25,6 +25,7 @@ _PUNCTUATION = "\\':,)]}>"
 # How the names of secret headers and fields end. A field's name also occurs in prose, such as "invalid token: ...".
 _HEADER = r"authorization|cookie|api[-_]?key|(?<!idempotency)-(?:key|token|secret|password|auth|signature)"
 _FIELD = rf"{_HEADER}|token|secret|password|passwd|(?:access|secret|private)_?key"
+_SECRET_NAME = re.compile(rf"(?:{_FIELD})$", re.IGNORECASE)
 _HINTS = re.compile("auth|cookie|key|token|secret|passw|signature|bearer")
 _QUOTED_VALUE = re.compile(
     rf"""
@@ -78,6 +79,11 @@ def mask_credentials(text: str, *, truncated: bool = False, is_public: Callable[
     if has_secret_names:
         text = _BARE_VALUE.sub(rf"\g<header>\g<field>\g<number>\g<scheme>{MASK}", text)
     return text
+
+
+def is_secret_name(name: str) -> bool:
+    """Return whether `mask_credentials` hides the value of a header or field with this name."""
+    return bool(_SECRET_NAME.search(name))
 
 
 def mask_start(text: str, max_length: int) -> str:

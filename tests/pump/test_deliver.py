@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import json
 import ssl
 import subprocess
 import time
@@ -17,6 +18,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.pump.deliver import DeliveryResult, Sender, parse_retry_after
+from shampoo_queue.pump.payload import parse
 from shampoo_queue.version import __version__
 from tests.pump.helpers import LOOPBACK, resolve_to_loopback, send, send_with
 from tests.pump.sink import Behavior, Request, Sink, after, closed_port, endless, hang, raw, status
@@ -179,6 +181,35 @@ def test_uri_credentials_are_sent_but_removed_from_the_response(sink: Sink) -> N
     result = send(uri.replace("://", "://customer:pa%2Fss%C3%A9@"))
     assert sink.requests[0].headers["authorization"] == f"Basic {token}"
     assert " ".join(result.body.split()) == "Basic ***== is *** with ***, *** or *** ***"
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "quoted", "stored"),
+    [
+        ("Authorization", "Bearer the-token", "Bearer the-token is the-token", "Bearer *** is ***"),
+        ("X-Api-Key", 'the/"key"', 'the/"key" the/\\"key\\" the\\/\\"key\\"', "*** *** ***"),
+        ("x_api_key", "the-old-key", "the-old-key", "***"),
+        ("X-Password", "open sesame", "open sesame", "***"),
+        ("X-Auth-Token", "Token the-token", "the-token", "***"),
+        ("Cookie", 'theme=dark; id="the-session"', "dark the-session", "dark ***"),
+        ("X-Api-Key", "k" * 2000, "k" * 2000 + " has expired", "*** has expired"),
+        ("X-Api-Key", "a", "a bad tax rate", "a bad tax rate"),
+        ("Idempotency-Key", "order-21-paid", "order-21-paid", "order-21-paid"),
+        ("X-Author", "Ann Robertson", "Ann Robertson", "Ann Robertson"),
+    ],
+    ids=lambda text: text[:16],
+)
+def test_quoted_header_is_masked_if_previews_hide_it(
+    sink: Sink, name: str, value: str, quoted: str, stored: str
+) -> None:
+    result = send(sink.on("/", status(400, body=quoted.encode())), headers={name: value}, body="x")
+    assert (result.body, sink.requests[0].headers[name.lower()]) == (stored, value)
+
+
+def test_many_credentials_cost_few_searches_of_the_response() -> None:
+    headers = {f"X-{number}-Token": f"{number} /{'a' * 15_000}" for number in range(63)}
+    headers["Cookie"] = ";".join(f"c={number:020}" for number in range(2000))
+    assert len(parse(json.dumps({"uri": "https://example.com", "headers": headers})).secrets) == 16
 
 
 def test_connection_failure_is_retried() -> None:
