@@ -85,6 +85,7 @@ nav:
       - Agent fleets: how-to/agents.md
       - Webhooks: how-to/webhooks.md
       - Sign webhooks: how-to/sign-webhooks.md
+      - Change a webhook's address: how-to/webhook-destinations.md
       - On call: how-to/on-call.md
       - From Celery or RQ: how-to/celery-and-rq.md
       - From Celery in Django: how-to/celery-in-django.md

@@ -9,6 +9,6 @@
 from shampoo_queue.pump.deliver import Sender
 from shampoo_queue.pump.network import parse_networks
 from shampoo_queue.pump.pump import Pump
-from shampoo_queue.pump.signing import Signer
+from shampoo_queue.pump.signing import Destination, Signer
 
-__all__ = ["Pump", "Sender", "Signer", "parse_networks"]
+__all__ = ["Destination", "Pump", "Sender", "Signer", "parse_networks"]

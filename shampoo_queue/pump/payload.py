@@ -2,6 +2,8 @@
 
 A payload is a JSON object with ``uri`` and optional ``method``, ``headers`` and ``body``. Other keys are ignored.
 Without ``body``, the payload itself is sent byte for byte, except for the credentials in its URI.
+
+A `Destination` has a ``uri`` and ``headers`` too, which follow the same rules.
 """
 
 from __future__ import annotations
@@ -23,9 +25,11 @@ DEFAULT_PORTS = {"http": 80, "https": 443}
 MAX_HEADERS = 64
 MIN_SECRET_BYTES = 4  # masking a placeholder, as in "KEY:x", would garble the response
 MIN_HEADER_SECRET_BYTES = 8  # a shorter value is usually a word, as in the cookie theme=dark
+MIN_PATH_SECRET_BYTES = 16  # a shorter part of a path is usually a word, which helps to explain a 404
 MAX_MASKED_COOKIES = 16
 # Each costs a search of the response, in which no other delivery proceeds. A payload could otherwise ask for hundreds.
 MAX_PAYLOAD_SECRETS = 16
+MAX_DESTINATION_SECRETS = 64
 
 _URI = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/?#]*)(/?[^?#]*)(\?[^#]*)?(#.*)?")
 _AUTHORITY = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(?::([0-9]{0,5}))?")
@@ -33,6 +37,8 @@ _HOST = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,256}")
 _HEADER_VALUE = re.compile(r"([!-~]([ -~]*[!-~])?)?")
 _JSON_STRING = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?')
+# The headers that a destination replaces. A receiver may need others that previews hide, such as X-Event-Key.
+_CREDENTIAL = re.compile("(authorization|cookie|api-?key)$")
 # Headers that control HTTP framing, or that the pump sets itself.
 _RESERVED = re.compile(
     "host|content-length|transfer-encoding|connection|keep-alive|te|trailer|upgrade|expect"
@@ -68,10 +74,15 @@ class Origin(NamedTuple):
         return f"{host}:{self.port}"
 
 
+NO_ORIGIN = Origin("https", "", 443)  # of a payload that leaves its address to a `Destination`
+
+
 class Delivery(NamedTuple):
     """A validated request. ``repr`` shows only the origin, to protect secrets.
 
     ``target`` is the path and query. ``secrets`` has each form in which a response might quote a credential.
+    ``has_own_body`` is false if the payload itself is the body. ``is_to_destination`` is true if a `Destination` has
+    given the address.
     """
 
     origin: Origin
@@ -80,23 +91,28 @@ class Delivery(NamedTuple):
     headers: Headers
     body: bytes
     secrets: tuple[bytes, ...] = ()
+    has_own_body: bool = True
+    is_to_destination: bool = False
 
     def __repr__(self) -> str:
         return f"<Delivery to {self.origin}>"
 
 
-def parse(payload: str) -> Delivery:
+def parse(payload: str, *, needs_uri: bool = True) -> Delivery:
     """Return the request that a payload describes, or raise `BadPayload`."""
     try:
         fields = load_object(payload, parse_int=len)  # No field is a number, and converting a huge one is slow.
     except InvalidJson as error:
         raise BadPayload(f'{error}; it must be a JSON object such as {{"uri": "https://example.com/hook"}}') from None
     uri = fields.get("uri")
-    if uri is None:
-        raise BadPayload("uri is missing")
-    if not isinstance(uri, str):
+    if isinstance(uri, str):
+        origin, target, userinfo = _parse_uri(uri)
+    elif uri is not None:
         raise BadPayload("uri must be a string")
-    origin, target, userinfo = _parse_uri(uri)
+    elif needs_uri:
+        raise BadPayload("uri is missing")
+    else:
+        origin, target, userinfo = NO_ORIGIN, "", ""
     method = fields.get("method", "POST")
     if method not in METHODS:
         raise BadPayload(f"method must be one of {', '.join(METHODS)}")
@@ -112,9 +128,39 @@ def parse(payload: str) -> Delivery:
         if "body" not in fields:
             body = _remove_userinfo(payload, userinfo)
     try:
-        return Delivery(origin, target, method, headers, body.encode(), secrets)
+        return Delivery(origin, target, method, headers, body.encode(), secrets, has_own_body="body" in fields)
     except UnicodeEncodeError:
         raise BadPayload("body contains a lone surrogate and cannot be encoded as UTF-8") from None
+
+
+def parse_destination(uri: object, headers: object) -> Delivery:
+    """Return an empty request to a `Destination`, for `readdress`. Raises `BadPayload`."""
+    if not isinstance(uri, str):
+        raise BadPayload("uri must be a string")
+    origin, target, userinfo = _parse_uri(uri)
+    pairs = _parse_headers(headers, content_type="")
+    forms = _list_header_secrets((name, value) for name, value in pairs if name.lower() != "content-type")
+    forms |= _list_target_secrets(target)
+    if userinfo:
+        pairs = _add_basic(pairs, userinfo)
+        forms |= _list_userinfo_secrets(userinfo)
+    secrets = _order_secrets(forms)[:MAX_DESTINATION_SECRETS]
+    return Delivery(origin, target, "POST", pairs, b"", secrets, is_to_destination=True)
+
+
+def readdress(delivery: Delivery, destination: Delivery) -> Delivery:
+    """Return a delivery with a destination's address and credentials in place of its own. Raises `BadPayload`."""
+    if not delivery.has_own_body:  # the payload would be sent instead, with the old address and credentials in it
+        raise BadPayload('body is missing: a delivery to a Destination needs one, which may be ""')
+    replaced = {_fold_name(name) for name, _ in destination.headers}
+    headers = []
+    for name, value in delivery.headers:
+        if not (_fold_name(name) in replaced or _CREDENTIAL.search(_fold_name(name))):
+            headers.append((name, value))
+    headers += destination.headers
+    # The destination's come first. Otherwise a job's creator could have the start of a token masked, and read the rest.
+    secrets = destination.secrets + delivery.secrets
+    return destination._replace(method=delivery.method, headers=tuple(headers), body=delivery.body, secrets=secrets)
 
 
 def _add_basic(headers: Headers, userinfo: str) -> Headers:
@@ -134,10 +180,25 @@ def _encode_basic(userinfo: str) -> str:
 def _list_userinfo_secrets(userinfo: str) -> set[bytes]:
     forms = {_encode_basic(userinfo).rstrip("=").encode()}
     for part in (userinfo, *userinfo.split(":", 1)):
-        decoded = unquote_to_bytes(part)
-        if len(decoded) >= MIN_SECRET_BYTES:
-            forms |= {part.encode(), decoded, _escape_as_json(decoded.decode(errors="replace"))}
+        forms |= _list_forms(part, MIN_SECRET_BYTES)
     return forms
+
+
+def _list_target_secrets(target: str) -> set[bytes]:
+    path, _, query = target.partition("?")
+    values = [parameter.split("=", 1)[-1] for parameter in query.split("&")]
+    forms = set()
+    for part in (*path.split("/"), *values):
+        forms |= _list_forms(part, MIN_PATH_SECRET_BYTES)
+    return forms
+
+
+def _list_forms(part: str, min_bytes: int) -> set[bytes]:
+    """Return the ways to quote a percent-encoded part of a URI, or none if it is too short."""
+    decoded = unquote_to_bytes(part)
+    if len(decoded) < min_bytes:
+        return set()
+    return {part.encode(), decoded, _escape_as_json(decoded.decode(errors="replace"))}
 
 
 def _list_header_secrets(headers: Iterable[tuple[str, str]]) -> set[bytes]:
@@ -238,11 +299,15 @@ def _parse_headers(headers: Any, content_type: str) -> Headers:
     return tuple(fields.values())
 
 
-def _check_header(name: str, value: Any) -> None:
-    if not _HEADER_NAME.fullmatch(name):
+def _fold_name(name: str) -> str:
+    """CGI and WSGI servers treat underscores and hyphens alike, so ``X_Key`` is the same header as ``x-key``."""
+    return name.lower().replace("_", "-")
+
+
+def _check_header(name: Any, value: Any) -> None:
+    if not (isinstance(name, str) and _HEADER_NAME.fullmatch(name)):
         raise BadPayload("invalid header name")
-    # CGI and WSGI servers treat underscores and hyphens alike.
-    if _RESERVED.fullmatch(name.replace("_", "-")):
+    if _RESERVED.fullmatch(_fold_name(name)):
         raise BadPayload(f"the header {name} may not be set")
     if not isinstance(value, str):
         raise BadPayload(f"the header {name} must be a string")

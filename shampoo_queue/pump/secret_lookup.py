@@ -6,15 +6,17 @@ import asyncio
 import inspect
 import logging
 import traceback
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import copy_context
+from dataclasses import dataclass
 from pathlib import Path
 from typing import cast
 
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.pacing import Turns
-from shampoo_queue.pump.signing import MIN_KEY_BYTES, FindSecret, Key, decode_keys
+from shampoo_queue.pump.payload import NO_ORIGIN, BadPayload, Delivery, parse_destination, readdress
+from shampoo_queue.pump.signing import MIN_KEY_BYTES, Destination, FindSecret, Key, decode_keys
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.django_connections import RequestScope
 from shampoo_queue.worker.runtime.helper_threads import SerialThread
@@ -27,6 +29,29 @@ log = logging.getLogger(__name__)
 
 class LookupFailed(Exception):
     """The function gave no usable result. The message is safe to store and log."""
+
+
+@dataclass(frozen=True, repr=False)
+class FoundSecret:
+    """What the function has returned, once it is checked. It has no keys if that was None."""
+
+    keys: list[Key]
+
+    def address(self, delivery: Delivery) -> Delivery:
+        """Return the request to send. Raises `BadPayload`."""
+        if delivery.origin == NO_ORIGIN:
+            raise BadPayload("uri is missing, and the secret lookup returned a secret instead of a Destination")
+        return delivery
+
+
+@dataclass(frozen=True, repr=False)
+class FoundDestination(FoundSecret):
+    """A `Destination`, once it is checked."""
+
+    destination: Delivery
+
+    def address(self, delivery: Delivery) -> Delivery:
+        return readdress(delivery, self.destination)
 
 
 class SecretLookup:
@@ -50,8 +75,8 @@ class SecretLookup:
                 self._idle_threads.append(thread)
             yield
 
-    async def find_keys(self, job: Job) -> list[Key]:
-        """Return a job's signing keys, or none if the function returns None. Raises `LookupFailed` or `NoTurn`."""
+    async def find(self, job: Job) -> FoundSecret:
+        """Return what the function has for a job. Raises `LookupFailed` or `NoTurn`."""
         if self._is_async:
             value = self._call(job)
         else:
@@ -63,14 +88,14 @@ class SecretLookup:
                 value = await _wait_for(asyncio.create_task(self._await(value)))
         if isinstance(value, LookupFailed):
             raise value
-        keys = cast("list[Key]", value)
-        if not self._has_warned and any(key.is_short for key in keys):
+        found = cast(FoundSecret, value)
+        if not self._has_warned and any(key.is_short for key in found.keys):
             self._has_warned = True
             log.warning("the secret of job %s is shorter than %d bytes, and others may be", job.job_id, MIN_KEY_BYTES)
-        return keys
+        return found
 
     def _call(self, job: Job) -> object:
-        """Return the keys, a `LookupFailed`, or the function's awaitable."""
+        """Return a `FoundSecret`, a `LookupFailed`, or the function's awaitable."""
         try:
             value = self._function(job)
             return value if inspect.isawaitable(value) else _decode(value)  # a lazy value can raise too
@@ -114,12 +139,32 @@ class SecretLookup:
         return LookupFailed(f"raised {type(error).__name__} ({place or 'it must take one argument, the job'})")
 
 
-def _decode(value: object) -> list[Key] | LookupFailed:
+def _decode(value: object) -> FoundSecret | LookupFailed:
+    if isinstance(value, Destination):
+        return _decode_destination(value)
     try:
-        return decode_keys("", value)
+        return FoundSecret(decode_keys("", value))
     except ConfigurationError:
-        expected = "a base64 secret, a list of two, or None"
+        expected = "a base64 secret, a list of two, a Destination or None"
         return LookupFailed(f"returned an invalid {type(value).__name__} instead of {expected}")
+
+
+def _decode_destination(destination: Destination) -> FoundDestination | LookupFailed:
+    headers: object = destination.headers
+    if isinstance(headers, Mapping):
+        headers = {_evaluate(name): _evaluate(value) for name, value in headers.items()}
+    try:
+        keys = decode_keys("", destination.secret or "")  # None would mean an unsigned request
+        return FoundDestination(keys, parse_destination(_evaluate(destination.uri), headers))
+    except ConfigurationError:
+        return LookupFailed("returned an invalid Destination: secret must be a base64 secret or a list of two")
+    except BadPayload as problem:
+        return LookupFailed(f"returned an invalid Destination: {problem}")
+
+
+def _evaluate(value: object) -> object:
+    """Turn a lazy string, such as Django's `SimpleLazyObject`, into a plain one. It may query a database."""
+    return value[:] if isinstance(value, str) else value
 
 
 async def _wait_for(call: asyncio.Future[object]) -> object:

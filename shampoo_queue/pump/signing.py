@@ -8,6 +8,7 @@ import os
 import stat
 import time
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
@@ -24,9 +25,32 @@ MAX_SECRETS = 2  # the old and the new secret during a rotation
 MIN_KEY_BYTES = 24
 RELOAD_SECONDS = 1.0  # minimum interval between checks of the secrets file
 
-FindSecret = Callable[[Job], str | list[str] | Awaitable[str | list[str] | None] | None]
-
 log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, repr=False)
+class Destination:
+    """Where one attempt goes, and with which credentials. The function of `Signer.lookup` may return one.
+
+    The job's payload needs a ``body``, but no ``uri`` if the job has a group. A 401 is retried, because the next
+    attempt can have another key. If a destination is invalid, nothing is sent, and the attempt is retried.
+    ``repr`` shows none of its values.
+
+    Attributes:
+        uri: Replaces the payload's ``uri``, and passes the same address filter. That URL's password and the payload's
+            ``Authorization``, ``Cookie`` and API key headers are not sent.
+        secret: The signing secret, or a list of two during a rotation.
+        headers: Sent with the payload's other headers. Each replaces one of the same name, ignoring case and ``_``
+            against ``-``.
+    """
+
+    uri: str
+    secret: str | list[str]
+    headers: Mapping[str, str] = field(default_factory=dict)
+
+
+LookupResult = str | list[str] | Destination | None
+FindSecret = Callable[[Job], LookupResult | Awaitable[LookupResult]]
 
 
 class MissingSecret(Exception):
@@ -86,8 +110,9 @@ class Signer:
 
         Args:
             find_secret: A plain or async function that takes the `Job`. It returns a secret, a list of two during a
-                rotation, or None to fail the job unsent. If it raises, takes over ten seconds or returns anything
-                else, the attempt fails unsent and is retried. A plain function runs in one of eight threads.
+                rotation, a `Destination`, or None to fail the job unsent. If it raises, takes over ten seconds or
+                returns anything else, the attempt fails unsent and is retried. A plain function runs in one of eight
+                threads.
 
         Raises:
             ConfigurationError: The argument is not callable.

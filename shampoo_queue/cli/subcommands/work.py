@@ -172,7 +172,7 @@ def _exit_stuck() -> None:
     metavar="MODULE:FUNCTION",
     envvar="SHAMPOO_PUMP_SECRETS_FROM",
     show_envvar=True,
-    help="Instead of a file, ask this function for the secret of each delivery.",
+    help="Instead of a file, ask this function for the secret or Destination of each attempt.",
 )
 @click.option(
     "--per-host",
@@ -211,7 +211,8 @@ def pump(networks: tuple[str, ...], secrets: str | None, secrets_from: str | Non
     of two secrets during rotation, or null for unsigned requests. "*" is the fallback. It is reloaded when it changes.
 
     Receivers that share a secret can forge requests to each other. To give each its own, use --secrets-from. That
-    function takes the job, and returns a secret, a list of two, or None to fail the job unsent.
+    function takes the job, and returns a secret, a list of two, or None to fail the job unsent. It may also return a
+    shampoo_queue.pump.Destination, whose address and credentials replace the payload's. A 401 is then retried.
     """
     if secrets and secrets_from is not None:
         raise ConfigurationError("give --secrets or --secrets-from, not both; check their environment variables too")
