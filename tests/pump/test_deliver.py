@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import socket
 import ssl
 import subprocess
 import time
 import tracemalloc
 import zlib
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from email.utils import formatdate
 from pathlib import Path
@@ -289,6 +291,29 @@ def test_tls_rejects_an_untrusted_certificate(certificate: Path) -> None:
         result = send(f"https://localhost:{sink.port}/")
         assert result == DeliveryResult("retry", "network: the certificate is not trusted")
         assert not sink.requests
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("version", "reason"),
+    [
+        (ssl.TLSVersion.TLSv1_3, "network: the receiver demands a client certificate"),
+        (ssl.TLSVersion.TLSv1_2, "network: TLS handshake failed"),  # its alert does not say why
+    ],
+)
+def test_demand_for_a_client_certificate_is_named(certificate: Path, version: ssl.TLSVersion, reason: str) -> None:
+    context = _server_context(certificate)
+    context.maximum_version = version
+    context.verify_mode = ssl.CERT_REQUIRED
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as executor:
+        listener.settimeout(60)
+        uri = f"https://localhost:{listener.getsockname()[1]}/"
+        result = executor.submit(send, uri, ca_file=str(certificate / "cert.pem"), resolve=resolve_to_loopback)
+        connection, _ = listener.accept()
+        with connection.dup():  # closing it with unread data would reset it, perhaps before the alert is read
+            with pytest.raises(ssl.SSLError):
+                context.wrap_socket(connection, server_side=True)
+            assert result.result() == DeliveryResult("retry", reason)
 
 
 @pytest.mark.integration
