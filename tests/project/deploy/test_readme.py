@@ -62,6 +62,11 @@ def test_compose_waits_for_exactly_the_services_with_a_health_check() -> None:
         assert add_dependencies(names.split() or SERVICES) == checked
 
 
+def test_failed_start_stops_a_script() -> None:
+    """Under ``set -e``, the failure of a command before ``&&`` is ignored."""
+    assert not re.findall("docker compose up.*&&", README)
+
+
 def test_restarting_one_server_spares_the_proxy() -> None:
     (arguments,) = re.findall(r"docker compose restart ([^`\n]+)", README)
     assert "--no-deps" in arguments.split()
