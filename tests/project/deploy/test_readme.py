@@ -78,8 +78,8 @@ def test_shell_examples_are_valid_bash() -> None:
 
 
 @pytest.mark.integration
-def test_git_ignores_the_token_files(tmp_path: Path) -> None:
-    names = re.findall(r"> (\S+\.token)", README)
+def test_git_ignores_the_files_with_credentials(tmp_path: Path) -> None:
+    names = [*re.findall(r"> (\S+\.token)", README), "admin.password", "users.acl", "sentinel-users.acl"]
     paths = [folder + name for folder in ("", "deploy/") for name in names]
     shutil.copy(ROOT / ".gitignore", tmp_path)
     run("git", "init", cwd=tmp_path)
