@@ -45,9 +45,11 @@ def close_after_error() -> None:
     """Clean up connections that have met an error. Without CONN_MAX_AGE, `RequestScope` would reconnect each time."""
     if not uses_django():
         return
-    from django import db
+    from django import VERSION, db
 
-    for connection in db.connections.all(initialized_only=True):
+    # Before 4.1, Django cannot leave out the databases that this thread has never used.
+    options = {"initialized_only": True} if VERSION >= (4, 1) else {}
+    for connection in db.connections.all(**options):
         if connection.errors_occurred:
             connection.close_if_unusable_or_obsolete()
 
