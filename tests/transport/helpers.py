@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
+import redis
+
+from shampoo_queue.transport.embedded import EmbeddedServer
 from tests.support.servers import HOST, Server, wait_until
 
 StartServer = Callable[..., Server]
@@ -44,6 +48,13 @@ def count_connections(server: Server) -> int:
 def drop_connections(server: Server) -> None:
     """Close every client connection from the server's side."""
     server.call("CLIENT", "KILL", "TYPE", "normal")
+
+
+def wait_for_disk(folder: Path) -> None:
+    """Wait until an embedded server has stored every write. With ``everysec``, SIGKILL could lose the latest."""
+    with redis.Redis(unix_socket_path=EmbeddedServer(folder).socket_path, socket_timeout=100) as client:
+        client.set("written", "yes")  # WAITAOF waits for this connection's last write, and so for all before it
+        assert client.waitaof(1, 0, 60_000) == [1, 0]
 
 
 def replicate(replica: Server, primary_port: int) -> None:

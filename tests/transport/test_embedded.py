@@ -23,6 +23,7 @@ from shampoo_queue.contract.errors import EngineError, Unavailable
 from shampoo_queue.transport import embedded
 from shampoo_queue.transport.embedded import EmbeddedServer, default_path
 from tests.support.servers import wait_until
+from tests.transport.helpers import wait_for_disk
 
 ROOT = Path(__file__).resolve().parents[2]
 PEER = """
@@ -242,13 +243,14 @@ def test_connect_survives_a_server_exit_before_the_handshake(folder: Path, monke
             assert len(started_pids(folder)) == 2
 
 
-def test_restart_after_sigkill_keeps_acknowledged_writes_and_ignores_the_stale_socket(
+def test_restart_after_sigkill_keeps_stored_writes_and_ignores_the_stale_socket(
     folder: Path, server: EmbeddedServer
 ) -> None:
     for number in range(3):
         server.ensure()
         with client(server) as connection:
             assert connection.incr("count") == number + 1
+        wait_for_disk(folder)
         os.kill(pid_of(server), signal.SIGKILL)
         wait_until(lambda: is_unlocked(folder), "the server exits")
         assert (folder / "valkey.sock").exists()

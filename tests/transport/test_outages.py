@@ -19,6 +19,7 @@ from tests.transport.helpers import (
     drop_connections,
     run_one_job,
     spin,
+    wait_for_disk,
 )
 
 
@@ -98,5 +99,6 @@ def test_connection_closed_while_idle_needs_no_retry(private_queue: Queue, serve
 def test_embedded_server_is_restarted_after_a_crash(tmp_path: Path, mode: ClientMode) -> None:
     shampoo = mode.connect(f"embedded://{tmp_path}", retry_seconds=45)
     run_one_job(shampoo)
+    wait_for_disk(tmp_path)
     os.kill(int((tmp_path / "server.lock").read_text()), signal.SIGKILL)
     run_one_job(shampoo)

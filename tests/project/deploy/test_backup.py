@@ -32,7 +32,8 @@ def copy_aof(source: Server, target: Server) -> None:
 @pytest.mark.parametrize("kind", SERVERS)
 @pytest.mark.parametrize("method", ["rdb", "aof"])
 def test_backup_restores_a_consistent_earlier_state(tmp_path: Path, kind: str, method: str) -> None:
-    options = ("--appendonly", "yes") if method == "aof" else ()
+    # With everysec and a slow disk, the first claim might not be in the file yet.
+    options = ("--appendonly", "yes", "--appendfsync", "always") if method == "aof" else ()
     with Server(program(kind), tmp_path, *options) as source, Server(program(kind), tmp_path, *options) as target:
         target.stop()
         with closing(open_queue(source.url)) as queue:
