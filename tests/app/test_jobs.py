@@ -167,6 +167,7 @@ class Images:
     def purge(cls, keep_days=30): ...  # as @app.job sees it below @classmethod
     def count(self, cls): return cls
     def annotated(cls: str): return cls
+    def static(cls): return cls
     def second(name, cls=None): return name
     @classmethod
     def bound(cls, name): return name
@@ -200,6 +201,7 @@ def test_unbound_class_method_is_rejected(app: App, method: str) -> None:
         "Images().count",
         "decorate(Images().count)",
         "Images.annotated",
+        "staticmethod(Images.static)",
         "Images.second",
         "Images.bound",
         "plain",

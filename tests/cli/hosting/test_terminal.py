@@ -100,7 +100,7 @@ def test_worker_that_a_script_runs_restores_the_terminal_too(harness: Harness) -
 
 
 NEIGHBOR = """
-import subprocess, sys, termios
+import signal, subprocess, sys, termios
 
 def set_echo(is_on):
     modes = termios.tcgetattr(0)
@@ -109,7 +109,8 @@ def set_echo(is_on):
     return modes
 
 set_echo({has_echo})
-worker = subprocess.Popen(sys.argv[1:], stdin={stdin}, stderr=subprocess.PIPE)
+signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # so that a background worker could change the modes
+worker = subprocess.Popen(sys.argv[1:], {option}, stderr=subprocess.PIPE)
 assert b"started" in worker.stderr.readline()
 modes = set_echo(not {has_echo})
 worker.terminate()
@@ -120,15 +121,20 @@ assert termios.tcgetattr(0) == modes
 
 @pytest.mark.integration
 @pytest.mark.parametrize(
-    "has_echo, stdin, module",
-    [(True, None, "os"), (True, "subprocess.DEVNULL", "readline"), (False, None, "readline")],
-    ids=["password prompt", "password prompt of a shell script", "REPL"],
+    "has_echo, option, module",
+    [
+        (True, "stdin=None", "os"),
+        (True, "stdin=subprocess.DEVNULL", "readline"),
+        (False, "stdin=None", "readline"),
+        (True, "process_group=0", "readline"),
+    ],
+    ids=["password prompt", "password prompt of a shell script", "REPL", "background job"],
 )
 def test_exit_leaves_the_modes_of_another_program_alone(
-    harness: Harness, has_echo: bool, stdin: str | None, module: str
+    harness: Harness, has_echo: bool, option: str, module: str
 ) -> None:
     Path("tasks.py").write_text(f"{TASKS}import {module}; worker.handles('k')(bool)")
-    neighbor = [sys.executable, "-c", NEIGHBOR.format(has_echo=has_echo, stdin=stdin)]
+    neighbor = [sys.executable, "-c", NEIGHBOR.format(has_echo=has_echo, option=option)]
     with run_in_terminal(
         [*neighbor, *PROGRAM, "work", "tasks", "--as", "w"], Cli(harness.queue).environment()
     ) as terminal:
