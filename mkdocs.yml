@@ -89,6 +89,7 @@ nav:
       - On call: how-to/on-call.md
       - From Celery or RQ: how-to/celery-and-rq.md
       - From Celery in Django: how-to/celery-in-django.md
+      - What you may miss: how-to/missing-features.md
   - Build:
       - The nine tools by hand: tutorial-tools.md
       - how-to/connect.md
@@ -96,6 +97,7 @@ nav:
       - how-to/job-options.md
       - how-to/dependencies.md
       - how-to/schedules.md
+      - how-to/flask.md
       - how-to/testing.md
       - how-to/http-and-mcp.md
       - how-to/other-languages.md

@@ -189,7 +189,7 @@ def test_defaults_and_request_id_examples(monkeypatch: pytest.MonkeyPatch) -> No
 
 def test_flask_jobs_run_in_the_newest_application(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("REDIS_URL", "redis://unused.invalid")
-    *_, jobs, website, _worker = find_blocks("docs/how-to/app.md", "python")
+    jobs, website, _worker = find_blocks("docs/how-to/flask.md", "python")
     app = import_example("jobs", jobs, monkeypatch).app
     Path("website.py").write_text(website)
     create_app = runpy.run_path("website.py")["create_app"]
@@ -204,7 +204,7 @@ def test_flask_jobs_run_in_the_newest_application(monkeypatch: pytest.MonkeyPatc
 def test_flask_worker_calls_the_factory(decorator: str, monkeypatch: pytest.MonkeyPatch) -> None:
     url = "embedded://./flask-data"
     monkeypatch.setenv("REDIS_URL", url)
-    *_, jobs, website, worker = find_blocks("docs/how-to/app.md", "python")
+    jobs, website, worker = find_blocks("docs/how-to/flask.md", "python")
     Path("jobs.py").write_text(jobs.replace("@app.job", decorator))
     Path("website.py").write_text(website)
     Path("worker.py").write_text(worker)
