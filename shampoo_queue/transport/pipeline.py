@@ -102,7 +102,9 @@ class Pipeline:
 
     def fail(self, error: Exception) -> None:
         """Fail every call that has no confirmed reply yet."""
-        if self._producing:  # The error ended `more`, whose remaining calls would silently go missing.
+        # If the error came from `more`, the generator of further batches, that generator has ended. A retry could not
+        # get its remaining calls, and would report success without them. So the caller must see the error.
+        if self._producing:
             raise error
         if not self.connected:
             error = clarify_connect_error(error)

@@ -96,7 +96,8 @@ class Scripting:
         self._evalsha_until = until
 
     def _encode(self, request: ScriptCall, command: tuple[str, str]) -> bytes:
-        # Profiles share the script cache, so a new one may never see NOSCRIPT. But it always needs a principal.
+        # A profile's redis-cli commands are usually installed after a NOSCRIPT reply. A new profile may never get one,
+        # because another has loaded the same scripts. Every profile must add a principal, so install them then too.
         if request.script in ("principal_add", "principal_add_first") and command[0] == "EVALSHA":
             self._request_cli(as_function=False)
         try:

@@ -135,7 +135,9 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   local key = ctx.prefix .. 'job:' .. job_id
   local state, prev, attempts, ready_at, created_at =
     unpack(checked(try_call('HMGET', key, 'state', 'last_event', 'attempts', 'ready_at', 'created_at')))
-  local fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at -- the first six imply `attempts`
+  -- Whatever gives a job one of the fields from `fence` to `start_by` also sets `attempts`. So a job without
+  -- `attempts`, such as a new one with no options, has none of them, and its claim can skip the second read.
+  local fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at
   local attempt_limit = Limits.attempts
   if attempts then
     fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at = unpack(

@@ -150,8 +150,10 @@ function Subscriptions.idle_lists(ctx, queue, is_suspect)
   local position = 0
   local page = {}
   local is_last_page = true
-  -- The caller may empty a list that it gets, which moves the later ones up. So a page starts after those that were
-  -- skipped, and may repeat one that was returned.
+  -- The names of the lists are read from `idle:<ID>` in pages, by offset. If the caller wakes a list's last worker,
+  -- that name is removed, and the later ones move up. So the offset counts only the names that were skipped: after 16
+  -- names of which 10 were returned, the next page starts at 6. A returned name that is still there comes up again,
+  -- and is then skipped.
   local skipped, returned
 
   local function turn_page()

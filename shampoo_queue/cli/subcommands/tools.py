@@ -159,7 +159,8 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
         client = queue.client(environment.principal)
     if tool.name in JOB_CREATORS and arguments.get("project") is None and arguments.get("lane_id") is None:
         arguments["project"] = client.project
-    projects = [arguments.get("project")] if tool.name in JOB_CREATORS else []  # for the hint that names `init`
+    # If the principal may not create a job in this project, the error suggests a `shampoo init` command that names it.
+    projects = [arguments.get("project")] if tool.name in JOB_CREATORS else []
     call = call_tool(client.caller, tool.name, arguments, request_id=invocation.request_id, fence=fence, holder=holder)
     try:
         result = client.execute(call, projects)
