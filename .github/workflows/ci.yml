@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  LAST_RELEASE: 9c5bd47813791c8bac0b64e20a8af938be3d6058 # 1.3.0
+  LAST_RELEASE: 08052c1a380f4b9678be537b6977711a3a7efe06 # 1.3.1
 
 jobs:
   # The steps are in .ci/run, so that they are the same here and on any Debian machine.
