@@ -82,7 +82,7 @@ FAULTS = {
     "no refunds": Fault("claimable for", 21, "engine/lifecycle/transitions.lua", "    refund(job)\n", ""),
     "late retries": Fault("after its TTL", 27, "engine/claim/leases.lua", "  if queue.wakeups > 0", LIFT_DEADLINE),
     "claims for a blocked loop": Fault(
-        "loop is blocked", 4, f"{STATE}.slots.Slots.set_loop_blocked", "", lambda *_: None
+        "loop is blocked", 14, f"{STATE}.slots.Slots.set_loop_blocked", "", lambda *_: None
     ),
     "back of the queue": Fault("lost its place", 28, "engine/lifecycle/transitions.lua", "options.keep_place", "false"),
 }

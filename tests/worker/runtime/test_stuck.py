@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import closing
+from unittest.mock import Mock
+
 import pytest
 
 from shampoo_queue.worker import WorkerFailed
+from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.runtime import dispatcher, stacks
 from shampoo_queue.worker.state import jobs, machine, slots
 from tests.support.servers import wait_until
-from tests.worker.handlers import Gate, handle
+from tests.worker.handlers import Gate, handle, handle_async
 from tests.worker.helpers import Harness, WorkerClock, make_worker
+from tests.worker.state.machine_driver import Driver, claim
 
 
 @pytest.fixture(autouse=True)
@@ -84,6 +90,20 @@ def test_blocked_loop_claims_no_async_job_until_it_runs_again(
             gate.open()
         assert harness.wait(waiting).state == "completed"
     assert "claims no async jobs until it runs again; set time_limit" in caplog.text
+
+
+def test_monitor_reports_at_once_that_the_loop_runs_again() -> None:
+    driver = Driver(Handler("k", handle_async))
+    driver.start(claim())
+    on_unblocked = Mock()
+    with closing(asyncio.new_event_loop()) as loop:
+        monitor = stacks.LoopMonitor(loop, driver.machine.slots, Mock(), on_unblocked)
+        for pings, is_blocked in ((9, False), (10, True)):
+            for _ in range(pings):
+                monitor.ping()
+            assert monitor.is_blocked == is_blocked
+            loop.run_until_complete(asyncio.sleep(0))
+            assert (monitor.is_blocked, on_unblocked.call_count) == (False, int(is_blocked))
 
 
 def test_slots_that_stay_busy_without_a_time_limit_are_reported(
