@@ -27,7 +27,7 @@ MIN_SECRET_BYTES = 4  # masking a placeholder, as in "KEY:x", would garble the r
 MIN_HEADER_SECRET_BYTES = 8  # a shorter value is usually a word, as in the cookie theme=dark
 MIN_PATH_SECRET_BYTES = 16  # a shorter part of a path is usually a word, which helps to explain a 404
 MAX_MASKED_COOKIES = 16
-# Each costs a search of the response, in which no other delivery proceeds. A payload could otherwise ask for hundreds.
+# Each secret costs a search of the response, which blocks the event loop, so their number is limited.
 MAX_PAYLOAD_SECRETS = 16
 MAX_DESTINATION_SECRETS = 64
 

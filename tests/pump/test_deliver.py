@@ -208,6 +208,25 @@ def test_quoted_header_is_masked_if_previews_hide_it(
     assert (result.body, sink.requests[0].headers[name.lower()]) == (stored, value)
 
 
+@pytest.mark.parametrize(
+    ("quoted", "stored"),
+    [
+        pytest.param(f"{'k' * 64}{'.' * 36} is wrong", "*** is wrong", id="only its beginning is compared"),
+        pytest.param(f"{'k' * 100} " * 90, "*** " * 67 + "***", id="the rest of a long response is not searched"),
+    ],
+)
+def test_search_for_a_secret_is_limited(sink: Sink, quoted: str, stored: str) -> None:
+    result = send(sink.on("/", status(400, body=quoted.encode())), headers={"X-Api-Key": "k" * 100}, body="x")
+    assert result.body == stored
+
+
+def test_payload_cannot_split_the_password_of_the_proxy(sink: Sink) -> None:
+    sink.on("http://localhost/", status(502, body=b"rejected proxy-password"))
+    proxy = f"http://me:proxy-password@127.0.0.1:{sink.port}"
+    result = send("http://localhost/", proxy=proxy, resolve=resolve_to_loopback, headers={"X-Token": "proxy-pa"})
+    assert result.body == "rejected ***"
+
+
 def test_many_credentials_cost_few_searches_of_the_response() -> None:
     headers = {f"X-{number}-Token": f"{number} /{'a' * 15_000}" for number in range(63)}
     headers["Cookie"] = ";".join(f"c={number:020}" for number in range(2000))
