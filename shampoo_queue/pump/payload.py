@@ -36,6 +36,7 @@ _AUTHORITY = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(?::([0-9]{0,5}))?
 _HOST = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,256}")
 _HEADER_VALUE = re.compile(r"([!-~]([ -~]*[!-~])?)?")
+_SCHEME = re.compile("^(basic|bearer) ", re.IGNORECASE)
 _JSON_STRING = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?')
 # The headers that a destination replaces. A receiver may need others that previews hide, such as X-Event-Key.
 _CREDENTIAL = re.compile("(authorization|cookie|api-?key)$")
@@ -124,7 +125,7 @@ def parse(payload: str, *, needs_uri: bool = True) -> Delivery:
     secrets = _order_secrets(_list_header_secrets(credentials))[:MAX_PAYLOAD_SECRETS]
     if userinfo:
         headers = _add_basic(headers, userinfo)
-        secrets = _order_secrets(_list_userinfo_secrets(userinfo)) + secrets
+        secrets = _order_secrets({*secrets, *_list_userinfo_secrets(userinfo)})
         if "body" not in fields:
             body = _remove_userinfo(payload, userinfo)
     try:
@@ -186,9 +187,8 @@ def _list_userinfo_secrets(userinfo: str) -> set[bytes]:
 
 def _list_target_secrets(target: str) -> set[bytes]:
     path, _, query = target.partition("?")
-    values = [parameter.split("=", 1)[-1] for parameter in query.split("&")]
     forms = set()
-    for part in (*path.split("/"), *values):
+    for part in (*re.split("[/;]", path), *map(_remove_name, query.split("&"))):
         forms |= _list_forms(part, MIN_PATH_SECRET_BYTES)
     return forms
 
@@ -205,17 +205,20 @@ def _list_header_secrets(headers: Iterable[tuple[str, str]]) -> set[bytes]:
     secrets = []
     for name, value in headers:
         if name.lower() == "cookie":
-            cookies = value.split(";", MAX_MASKED_COOKIES)
-            secrets += [cookie.partition("=")[2].strip('"') for cookie in cookies]
-        elif name.lower() == "authorization":
-            secrets.append(value.split(" ", 1)[-1])  # the scheme, such as Bearer, helps to explain an error
+            secrets += [_remove_name(cookie).strip(' "') for cookie in value.split(";", MAX_MASKED_COOKIES)]
         else:
-            secrets += [value, value.split(" ", 1)[-1]]
+            # The first word may be a scheme, which a receiver need not quote. A known one stays visible.
+            secrets += [_SCHEME.sub("", value, count=1), value.split(" ", 1)[-1]]
     forms = set()
-    for secret in secrets:
+    for secret in set(secrets):
         if len(secret) >= MIN_HEADER_SECRET_BYTES:
             forms |= {secret.encode(), _escape_as_json(secret)}
     return forms
+
+
+def _remove_name(pair: str) -> str:
+    """Return the value in ``name=value``. A bare token stays, even if it ends with the padding of base64."""
+    return pair.rstrip("=").split("=", 1)[-1]
 
 
 def _escape_as_json(text: str) -> bytes:

@@ -194,6 +194,8 @@ def test_uri_credentials_are_sent_but_removed_from_the_response(sink: Sink) -> N
         ("X-Password", "open sesame", "open sesame", "***"),
         ("X-Auth-Token", "Token the-token", "the-token", "***"),
         ("Cookie", 'theme=dark; id="the-session"', "dark the-session", "dark ***"),
+        ("Cookie", "dGhlLXNlc3Npb24=", "dGhlLXNlc3Npb24=", "***="),
+        ("Authorization", "the-key-itself v2", "the-key-itself v2", "***"),
         ("X-Api-Key", "k" * 2000, "k" * 2000 + " has expired", "*** has expired"),
         ("X-Api-Key", "a", "a bad tax rate", "a bad tax rate"),
         ("Idempotency-Key", "order-21-paid", "order-21-paid", "order-21-paid"),
@@ -218,6 +220,11 @@ def test_quoted_header_is_masked_if_previews_hide_it(
 def test_search_for_a_secret_is_limited(sink: Sink, quoted: str, stored: str) -> None:
     result = send(sink.on("/", status(400, body=quoted.encode())), headers={"X-Api-Key": "k" * 100}, body="x")
     assert result.body == stored
+
+
+def test_user_name_does_not_split_a_key_that_contains_it(sink: Sink) -> None:
+    uri = sink.on("/", status(401, body=b"acme_live_9f8e7d6c")).replace("//", "//acme:pw@")
+    assert send(uri, headers={"X-Api-Key": "acme_live_9f8e7d6c"}, body="x").body == "***"
 
 
 def test_payload_cannot_split_the_password_of_the_proxy(sink: Sink) -> None:

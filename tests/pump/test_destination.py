@@ -166,10 +166,12 @@ def test_lazy_values_are_read_in_the_thread_of_the_lookup(deliver: Deliver, sink
 
 
 def test_quoted_credentials_are_masked_before_those_of_the_payload(deliver: Deliver, sink: Sink) -> None:
-    target = "/services/part-of-the-path?v=2&code=part%2Fof%2Fthe%2Fquery"
+    target = "/services/part-of-the-path;v=1?YS1iYXJlLXRva2VuIQ==&v=2&code=part%2Fof%2Fthe%2Fquery"
     quoted = f"{target} part/of/the/query {TOKEN} the-password application/json key-of-the-payload"
     uri = sink.on(target, status(404, body=quoted.encode())).replace("//", "//ann:the-password@")
     destination = Destination(uri, SECRET, {"X-Pass": TOKEN, "Content-Type": "application/json"})
     headers = {"X-Guess-Token": f"query {TOKEN[:8]}", "X-Auth-Token": "key-of-the-payload"}
     job = deliver(destination, headers=headers, body="x")
-    assert job.errors[0].detail.splitlines()[1] == "/services/***?v=2&code=*** *** *** *** application/json ***"
+    assert (
+        job.errors[0].detail.splitlines()[1] == "/services/***;v=1?***==&v=2&code=*** *** *** *** application/json ***"
+    )
