@@ -13,6 +13,7 @@ import ipaddress
 import json
 import re
 from collections.abc import Iterable
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any, NamedTuple
 from urllib.parse import unquote_to_bytes
@@ -78,7 +79,8 @@ class Origin(NamedTuple):
 NO_ORIGIN = Origin("https", "", 443)  # of a payload that leaves its address to a `Destination`
 
 
-class Delivery(NamedTuple):
+@dataclass(frozen=True, slots=True)  # not a tuple, whose items Sentry would report instead of its repr
+class Delivery:
     """A validated request. ``repr`` shows only the origin, to protect secrets.
 
     ``target`` is the path and query. ``secrets`` has each form in which a response might quote a credential.
@@ -161,7 +163,7 @@ def readdress(delivery: Delivery, destination: Delivery) -> Delivery:
     headers += destination.headers
     # The destination's come first. Otherwise a job's creator could have the start of a token masked, and read the rest.
     secrets = destination.secrets + delivery.secrets
-    return destination._replace(method=delivery.method, headers=tuple(headers), body=delivery.body, secrets=secrets)
+    return replace(destination, method=delivery.method, headers=tuple(headers), body=delivery.body, secrets=secrets)
 
 
 def _add_basic(headers: Headers, userinfo: str) -> Headers:

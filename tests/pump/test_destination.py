@@ -11,8 +11,11 @@ from typing import Any
 
 import pytest
 from django.utils.functional import SimpleLazyObject
+from sentry_sdk.serializer import serialize
+from sentry_sdk.utils import event_from_exception
 from standardwebhooks import Webhook
 
+from shampoo_queue import Fail, Job
 from shampoo_queue.contract import JobInfo
 from shampoo_queue.pump import Destination, Pump, Sender, Signer
 from tests.pump.helpers import LOOPBACK, Producer
@@ -175,3 +178,25 @@ def test_quoted_credentials_are_masked_before_those_of_the_payload(deliver: Deli
     assert (
         job.errors[0].detail.splitlines()[1] == "/services/***;v=1?***==&v=2&code=*** *** *** *** application/json ***"
     )
+
+
+def test_sentry_finds_no_credential_in_local_variables(producer: Producer, sink: Sink) -> None:
+    destination = Destination(sink.on(f"/{TOKEN}", 404), SECRET, {"X-Api-Key": TOKEN})
+    pump = Pump(Signer.lookup(lambda _job: destination), sender=Sender(allowed=LOOPBACK))
+    events = []
+
+    @pump.worker.middleware
+    def report(_job: Job) -> Iterator[None]:
+        try:
+            yield
+        except Fail as error:
+            event, _ = event_from_exception(error)
+            events.append(serialize(dict(event)))
+            raise
+
+    producer.client.enqueue(kind="delivery", project="p", group="ann", payload={"body": "x"})
+    pump.run(producer.queue.shampoo, "w", burst=True)
+    frames = events[0]["exception"]["values"][0]["stacktrace"]["frames"]
+    (variables,) = [str(frame["vars"]) for frame in frames if frame["function"] == "_handle"]
+    assert "<Delivery to http://" in variables
+    assert TOKEN not in variables
