@@ -321,20 +321,24 @@ def test_tls_rejects_an_untrusted_certificate(certificate: Path) -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize(
-    ("version", "reason"),
+    ("version", "is_proxy", "reason"),
     [
-        (ssl.TLSVersion.TLSv1_3, "network: the receiver demands a client certificate"),
-        (ssl.TLSVersion.TLSv1_2, "network: TLS handshake failed"),  # its alert does not say why
+        (ssl.TLSVersion.TLSv1_3, False, "network: the receiver demands a client certificate"),
+        (ssl.TLSVersion.TLSv1_3, True, "network: the receiver or the proxy demands a client certificate"),
+        (ssl.TLSVersion.TLSv1_2, False, "network: TLS handshake failed"),  # its alert does not say why
     ],
 )
-def test_demand_for_a_client_certificate_is_named(certificate: Path, version: ssl.TLSVersion, reason: str) -> None:
+def test_demand_for_a_client_certificate_is_named(
+    certificate: Path, version: ssl.TLSVersion, is_proxy: bool, reason: str
+) -> None:
     context = _server_context(certificate)
     context.maximum_version = version
     context.verify_mode = ssl.CERT_REQUIRED
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as executor:
         listener.settimeout(60)
         uri = f"https://localhost:{listener.getsockname()[1]}/"
-        result = executor.submit(send, uri, ca_file=str(certificate / "cert.pem"), resolve=resolve_to_loopback)
+        options: dict[str, Any] = {"ca_file": str(certificate / "cert.pem"), "proxy": uri if is_proxy else None}
+        result = executor.submit(send, uri, resolve=resolve_to_loopback, **options)
         connection, _ = listener.accept()
         with connection.dup():  # closing it with unread data would reset it, perhaps before the alert is read
             with pytest.raises(ssl.SSLError):
