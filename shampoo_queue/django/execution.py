@@ -233,7 +233,7 @@ def _send_finished(job: Job, stored: JobResult) -> None:
     try:
         raise failure  # noqa: TRY301 - receivers, such as Django's own logging, take it from `sys.exc_info()`
     except BaseException:
-        failure.__traceback__ = trim_traceback(failure)
+        failure.with_traceback(trim_traceback(failure))  # an assignment would raise for a frozen dataclass
         _notify(backend, ending.result)
 
 

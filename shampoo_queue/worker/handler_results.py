@@ -17,7 +17,8 @@ from shampoo_queue.util.masking import mask_start
 from shampoo_queue.worker.handlers import RETRY_ALL, Handler, RetryFilter, backoff_seconds
 from shampoo_queue.worker.job import Decision, DeferInPlace, Fail, Release, Result
 
-_CALLING_PACKAGES = ("shampoo_queue.", "asgiref.")
+# Those that call a job. Django calls an async task through asgiref, which uses a future.
+_CALLING_PACKAGES = ("shampoo_queue.", "django.tasks.", "django_tasks.", "asgiref.", "concurrent.futures.")
 
 
 class Unstored(NamedTuple):
@@ -226,12 +227,15 @@ def _safe_str(value: object, max_length: int = limit("reason")) -> str:
 
 
 def trim_traceback(error: BaseException) -> TracebackType | None:
-    """Return an exception's traceback without the leading frames of this package and of asgiref.
+    """Return an exception's traceback without the leading frames of the packages that call a job.
 
     Those are the same for every job. If there are no others, the error may be ours, so all of them are kept.
+    A decision is no bug: the `Fail` for an invalid payload keeps only the frame that raised it.
     """
     start = error.__traceback__
     while start and str(start.tb_frame.f_globals.get("__name__")).startswith(_CALLING_PACKAGES):
+        if start.tb_next is None and isinstance(error, Decision):
+            break
         start = start.tb_next
     return start or error.__traceback__
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+import re
 import sys
+import traceback
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
@@ -17,6 +19,7 @@ from django.test import override_settings
 from shampoo_queue import ConfigurationError
 from shampoo_queue.django import policies, task_options
 from shampoo_queue.django.apps import check_backends
+from shampoo_queue.django.compat import api_of
 from tests.django.helpers import Site
 from tests.support.cli import Cli
 from tests.support.queue import Clock
@@ -175,9 +178,23 @@ def test_log_names_the_task_and_has_its_traceback(site: Site, caplog: pytest.Log
     finally:
         logger.removeHandler(caplog.handler)
     assert f"job {result.id} of task tests.django.shop.tasks.fail, attempt 1" in caplog.text
-    for text in (caplog.text, result.errors[0].traceback):
-        assert "in fail\n" in text
-        assert "in run_task\n" not in text
+    assert "in fail\n" in caplog.text
+
+
+@pytest.mark.parametrize(("task", "arguments"), [("fail", ["plain"]), ("fail", ["frozen"]), ("fail_async", [])])
+def test_tracebacks_start_at_the_task(site: Site, task: str, arguments: list[str]) -> None:
+    tracebacks = []
+
+    def record(**_: Any) -> None:
+        tracebacks.append(traceback.format_exc())  # as Django's own receiver logs it
+
+    api_of(site.tasks.fail).signals.task_finished.connect(record)
+    try:
+        result = site.run(getattr(site.tasks, task), *arguments)
+    finally:
+        api_of(site.tasks.fail).signals.task_finished.disconnect(record)
+    tracebacks.append(result.errors[0].traceback)
+    assert [re.findall(r", line \d+, in (\w+)", text) for text in tracebacks] == [[task], [task]]
 
 
 def test_tasks_whose_workers_crash_do_not_share_a_row_of_failures(site: Site, clock: Clock) -> None:

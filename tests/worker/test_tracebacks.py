@@ -171,6 +171,14 @@ def test_traceback_with_only_our_frames_is_kept(harness: Harness, caplog: pytest
     assert logged == list_functions(harness.job(job_id).errors[-1].detail)
 
 
+def test_invalid_payload_shows_only_the_frame_that_refused_it(harness: Harness) -> None:
+    worker = Worker()
+    worker.handles("k")(Job.json)
+    job_id = harness.conductor.job_create(kind="k", project="p", payload="{").job_id
+    harness.burst(worker)
+    assert list_functions(harness.job(job_id).errors[-1].detail) == ["json"]
+
+
 def test_log_has_the_stack_at_a_time_limit(
     harness: Harness, caplog: pytest.LogCaptureFixture, gate: Gate, worker_clock: WorkerClock
 ) -> None:

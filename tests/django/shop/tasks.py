@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from dataclasses import dataclass
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
@@ -19,6 +20,11 @@ calls: list[Any] = []
 class OutOfStock(LookupError):
     class Forever(ArithmeticError):
         pass
+
+
+@dataclass(frozen=True)
+class Declined(Exception):
+    reason: str
 
 
 @api.task
@@ -45,7 +51,12 @@ def fail(how: str) -> Any:
     returned = {"object": object(), "nan": float("nan"), "huge": "x" * 2**21}
     if how in returned:
         return returned[how]
-    raise {"plain": OutOfStock, "nested": OutOfStock.Forever, "local": Local}[how]("no soap")
+    raise {"plain": OutOfStock, "nested": OutOfStock.Forever, "local": Local, "frozen": Declined}[how]("no soap")
+
+
+@api.task
+async def fail_async() -> None:
+    raise OutOfStock("no soap")
 
 
 @api.task(takes_context=True)
