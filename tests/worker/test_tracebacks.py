@@ -188,6 +188,7 @@ def test_log_has_the_stack_at_a_time_limit(
         worker_clock.advance(60)
         stack = harness.wait(job_id).errors[-1].detail
     assert "in _block\n" in stack
+    assert list_functions(stack)[0] == "handle"
     assert stack in caplog.text
 
 

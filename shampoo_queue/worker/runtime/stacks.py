@@ -6,8 +6,10 @@ import asyncio
 import sys
 import traceback
 from collections.abc import Callable
+from itertools import takewhile
 from typing import Any
 
+from shampoo_queue.worker import invoke
 from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.state.slots import Slots
 from shampoo_queue.worker.telemetry import log
@@ -88,4 +90,6 @@ def _format_thread(lease: Lease) -> str:
     frame = sys._current_frames().get(lease.thread_id)  # noqa: SLF001 - public, despite its name
     if frame is None or lease.handler.runs_in == "process":
         return ""
-    return "".join(traceback.format_stack(frame)).rstrip()
+    # The frames around the handler's call are the same for every job, and would fill a screen.
+    frames = takewhile(lambda entry: entry[0].f_globals.get("__name__") != invoke.__name__, traceback.walk_stack(frame))
+    return "".join(traceback.StackSummary.extract(reversed(list(frames))).format()).rstrip()
