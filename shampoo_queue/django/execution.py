@@ -148,8 +148,9 @@ def set_up_django() -> None:
         django.setup()
     # The system checks import this in the first process. Without it, a task that is declared beside a view would
     # run in a plain worker, but be unknown with --processes, with --reload and in a handler process.
-    if getattr(settings, "ROOT_URLCONF", None):
-        import_module(settings.ROOT_URLCONF)
+    urlconf = getattr(settings, "ROOT_URLCONF", None)
+    if urlconf and isinstance(urlconf, str):  # it may also be the module itself
+        import_module(urlconf)
 
 
 def run_task(job: Job) -> Result:

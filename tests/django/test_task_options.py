@@ -170,6 +170,11 @@ def test_check_sees_a_task_beside_a_view(site: Site, tmp_path: Path, monkeypatch
         assert not [each for each in check_backends() if "'default'" in each.msg]
 
 
+def test_check_accepts_a_module_as_the_urlconf(site: Site) -> None:
+    with override_settings(ROOT_URLCONF=site.tasks):
+        assert not list(check_backends())
+
+
 def test_log_names_the_task_and_has_its_traceback(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     logger = logging.getLogger("shampoo_queue.worker")
     logger.addHandler(caplog.handler)
