@@ -276,6 +276,8 @@ FILTERS = {
     "explain --claim w": "--kind",
     "pause": PAUSE_TARGETS,
     "resume": PAUSE_TARGETS,
+    "settings": "--project",
+    "call job_claim": "--kind",
     "call job_list": "--status --kind --project --lane-id --owner",
     "call lane_list": "--state --project --quorum-id",
     "pump --burst": "--kind",

@@ -196,7 +196,9 @@ def kind_list() -> None:
 
 
 @click.command(cls=Command)
-@click.option("--project", metavar="PROJECT", help="Use this project's settings ('' for untagged work).")
+@click.option(
+    "--project", cls=FilterOption, metavar="PROJECT", help="Use this project's settings ('' for untagged work)."
+)
 @click.argument("assignments", nargs=-1, metavar="[NAME=VALUE]...")
 def settings(project: str | None, assignments: tuple[str, ...]) -> None:
     """Show or change quotas and retention limits.

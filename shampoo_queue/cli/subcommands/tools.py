@@ -27,8 +27,9 @@ METAVARS = {"string": "TEXT", "integer": "NUMBER", "number": "NUMBER", "boolean"
 MAX_ARGS_BYTES = 8 * contract.limit("payload")
 
 # For each tool that searches, the field that is empty or false if it finds nothing.
-_FILTERS = ("kind", "lane_id", "owner", "project", "quorum_id", "state", "status")  # of job_list and lane_list
 _FOUND_FIELDS = {"job_claim": "claimed", "job_list": "jobs", "lane_list": "lanes", "queue_status": "kinds"}
+_SELECTING_TOOLS = ("job_claim", "job_list", "lane_list")
+_FILTERS = ("kind", "lane_id", "owner", "project", "quorum_id", "state", "status")  # of those tools
 
 
 @click.command(cls=Command)
@@ -109,7 +110,7 @@ def build_option(tool: contract.Tool, name: str) -> click.Option:
         description = description.replace("untagged", default)
     if _reads_stdin(tool, name):
         description += " ('-' reads stdin)"
-    is_filter = tool.name in ("job_list", "lane_list") and name in _FILTERS
+    is_filter = tool.name in _SELECTING_TOOLS and name in _FILTERS
     option_class = FilterOption if is_filter else click.Option
     return option_class(
         [f"--{name.replace('_', '-')}", name],
