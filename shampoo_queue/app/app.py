@@ -233,7 +233,7 @@ class App:
 
     @property
     def queue(self) -> Shampoo:
-        """The underlying queue. If this has to connect, it fails at once during an outage, like `Shampoo.connect`."""
+        """The underlying queue. Like `Shampoo.connect`, it does not wait for Redis to restart if it has to connect."""
         return self.connection.open(Shampoo)[0]
 
     @property

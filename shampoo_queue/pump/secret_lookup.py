@@ -164,6 +164,7 @@ def _decode_destination(destination: Destination) -> FoundDestination | LookupFa
 
 def _evaluate(value: object) -> object:
     """Turn a lazy string, such as Django's `SimpleLazyObject`, into a plain one. It may query a database."""
+    # A lazy string passes this check too, and its slice is the real one.
     return value[:] if isinstance(value, str) else value
 
 

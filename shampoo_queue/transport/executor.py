@@ -85,7 +85,9 @@ class RedisTransport(Transport):
         self.rollbacks = self._detector.rollbacks
 
     async def start(self, waits_for_restart: bool = False) -> None:
-        """Connect to the server and check it. Wait up to ``retry_seconds`` for a failover, or also for a restart.
+        """Connect to the server and check it.
+
+        Wait up to ``retry_seconds`` for a failover, and with ``waits_for_restart`` for a restart too.
 
         Raises:
             Unavailable: The server is unreachable.

@@ -321,7 +321,7 @@ class Job:
         The latest report is sent in the background, so this is safe in a tight loop and on an event loop.
 
         The fraction may be any real number or `Decimal`. One that is out of range counts as 0 or 1, and NaN as 0.
-        A fraction of 2 or more is probably a percentage, so the worker warns of it, once for each kind.
+        A fraction of 2 or more is probably a percentage, so each process warns of it, once for each kind.
 
         Raises:
             Lost: The handler must stop, for example because the job was cancelled.

@@ -255,12 +255,12 @@ class Worker:
             shampoo: The queue, or one for each of several profiles, which then share the worker's limits.
             principal: The principal that claims the jobs. Defaults to that of `Shampoo.client`.
             holder: This process's name in the history. Defaults to host and pid.
-            concurrency: Overrides the constructor's value. If the worker has only one kind, a thread or async kind
-                that sets no ``concurrency``, this is also that kind's limit.
+            concurrency: Overrides the constructor's value. If the worker has only one kind, this is also that kind's
+                limit, unless the kind sets its own or runs in processes.
             projects: Overrides the constructor's value. It does not choose where follow-up jobs are created.
             burst: Return as soon as no job is running or due. It waits for jobs that are held back by a concurrency
                 or rate limit or a group delay, but not for delayed, blocked or paused ones. It also waits for the
-                calls of job hooks, even if they keep failing, so a timer that starts it should limit its time.
+                calls of job hooks, even if they keep failing, so give a scheduled run a time limit.
             grace_seconds: Overrides the constructor's value.
             claim_ahead: Overrides the constructor's value.
             signals: In the main thread, stop on SIGTERM, SIGINT or SIGHUP. Another signal, at least a second
@@ -420,12 +420,14 @@ class Worker:
             names += f" and {len(kinds) - MAX_NAMED_KINDS} more"
         remedies = sorted({self._limit_advice[kind] for kind in kinds})
         if len(self._handlers) > 1 and any(self._handlers[kind].runs_in != "process" for kind in kinds):
-            remedies.append("a worker for one kind, with --kind KIND --concurrency N")
+            remedies.append("one worker per kind: --kind KIND --concurrency N")
         reachable = sum(handler.concurrency for handler in self._handlers.values())
         level = logging.WARNING if reachable < concurrency else logging.INFO
-        message = "concurrency is %s, but each of these kinds runs at most %d jobs at once: %s. To run more, use %s"
+        message = (
+            "concurrency is %s, but a kind that sets no limit runs at most %d jobs at once: %s. To run more, use %s"
+        )
         enable_loggers()
-        lifecycle_log.log(level, message, concurrency, DEFAULT_CONCURRENCY, names, ", or ".join(remedies))
+        lifecycle_log.log(level, message, concurrency, DEFAULT_CONCURRENCY, names, "; or ".join(remedies))
 
     def _check_can_start(self) -> None:
         require_native_threads()

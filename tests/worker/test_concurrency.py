@@ -63,7 +63,7 @@ def test_lone_kind_that_keeps_its_default_is_named(
     harness: Harness, caplog: pytest.LogCaptureFixture, worker: Worker, concurrency: int | None
 ) -> None:
     assert worker.run(harness.shampoo, "w", burst=True, concurrency=concurrency).slots == {"k0": 8}
-    problem = "concurrency is 24, but each of these kinds runs at most 8 jobs at once: k0"
+    problem = "concurrency is 24, but a kind that sets no limit runs at most 8 jobs at once: k0"
     assert list_notices(caplog) == [("WARNING", f"{problem}. To run more, use @worker.handles(KIND, concurrency=N)")]
 
 

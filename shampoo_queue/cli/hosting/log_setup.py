@@ -25,7 +25,7 @@ def log_options() -> list[click.Parameter]:
             ["--log-level"],
             type=levels,
             help="Minimum level to log; info logs every job or request. If your application configures logging, "
-            "its loggers and handlers keep their own levels.",
+            "its levels stay, and this sets only that of the shampoo_queue logger.",
         ),
         click.Option(["--log-format"], type=formats, default="text", help="Format of the log on stderr."),
     ]

@@ -56,7 +56,7 @@ def worker_options() -> list[click.Parameter]:
             ["--burst"],
             is_flag=True,
             help="Exit when every due job has been tried. It also waits for the calls of job hooks, even if they keep "
-            "failing, so a timer that starts it should limit its time.",
+            "failing, so give a run that a timer starts a time limit.",
         ),
         click.Option(
             ["--grace-seconds"], type=click.FloatRange(min=0), metavar="SECONDS", help="Shutdown grace period."

@@ -36,7 +36,7 @@ GC_THRESHOLD = 10_000
     "--concurrency",
     type=click.IntRange(min=1),
     help="Maximum running jobs per process, across all kinds. Each kind also has its own limit, 8 by default. "
-    "This option replaces that default only on a worker of one thread or async kind.",
+    "If the worker has only one kind, this replaces that default, unless the kind runs in processes.",
 )
 @click.option("--reload", is_flag=True, help="For development: restart when a Python file in this directory changes.")
 @click.option("--exec", "command", metavar="COMMAND", help="Run this shell command for each job. Needs --kind.")
