@@ -210,15 +210,19 @@ def test_quoted_header_is_masked_if_previews_hide_it(
     assert (result.body, sink.requests[0].headers[name.lower()]) == (stored, value)
 
 
+LONG_KEY = "k" * 90 + "/" * 10
+
+
 @pytest.mark.parametrize(
     ("quoted", "stored"),
     [
-        pytest.param(f"{'k' * 64}{'.' * 36} is wrong", "*** is wrong", id="only its beginning is compared"),
-        pytest.param(f"{'k' * 100} " * 90, "*** " * 67 + "***", id="the rest of a long response is not searched"),
+        pytest.param(f"{LONG_KEY} is wrong", "*** is wrong", id="its escaped form begins the same"),
+        pytest.param(f"{LONG_KEY} " * 90, "*** " * 67 + "***", id="the rest of a long response is not searched"),
+        pytest.param(f"{LONG_KEY} " * 2 + LONG_KEY[:70], "*** *** ***", id="the response ends within it"),
     ],
 )
 def test_search_for_a_secret_is_limited(sink: Sink, quoted: str, stored: str) -> None:
-    result = send(sink.on("/", status(400, body=quoted.encode())), headers={"X-Api-Key": "k" * 100}, body="x")
+    result = send(sink.on("/", status(400, body=quoted.encode())), headers={"X-Api-Key": LONG_KEY}, body="x")
     assert result.body == stored
 
 
