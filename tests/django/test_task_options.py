@@ -17,7 +17,7 @@ from django.core import checks
 from django.test import override_settings
 
 from shampoo_queue import ConfigurationError
-from shampoo_queue.django import policies, task_options
+from shampoo_queue.django import discovery, policies, task_options
 from shampoo_queue.django.apps import check_backends
 from shampoo_queue.django.compat import api_of
 from tests.django.helpers import Site
@@ -152,6 +152,7 @@ def test_check_reports_options_that_retry_nothing(site: Site, defaults: Any, own
     site.configure(**defaults)
     task_options(**own)(site.tasks.fail)
     task_options(backoff=[1])(site.tasks.declared_elsewhere)
+    discovery._declared.pop(site.tasks.declared_elsewhere.module_path, None)  # another test sends it to our backend
     warnings = [each for each in checks.run_checks() if each.id == "shampoo.W005" and "'second'" not in each.msg]
     for warning, subject in zip(warnings, subjects, strict=True):
         assert subject in warning.msg
