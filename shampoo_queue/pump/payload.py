@@ -79,7 +79,7 @@ class Origin(NamedTuple):
 NO_ORIGIN = Origin("https", "", 443)  # of a payload that leaves its address to a `Destination`
 
 
-@dataclass(frozen=True, slots=True)  # not a tuple, whose items Sentry would report instead of its repr
+@dataclass(slots=True)  # not a tuple, whose items Sentry would report instead of its repr
 class Delivery:
     """A validated request. ``repr`` shows only the origin, to protect secrets.
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import lru_cache
 
 MASK = "***"
 
@@ -81,6 +82,7 @@ def mask_credentials(text: str, *, truncated: bool = False, is_public: Callable[
     return text
 
 
+@lru_cache(maxsize=1024)  # the pump asks for each header of each delivery
 def is_secret_name(name: str) -> bool:
     """Return whether `mask_credentials` hides the value of a header or field with this name."""
     return bool(_SECRET_NAME.search(name))
