@@ -336,6 +336,6 @@ def test_printed_line_survives_a_kill(harness: Harness, tmp_path: Path, kind: st
     (tmp_path / "printing.py").write_text(PRINTING_APP)
     harness.create(kind=kind)
     command = [*PROGRAM, "work", "printing:worker", "--as", "w", "--burst"]
-    env = Cli(harness.queue).environment({"PYTHONUNBUFFERED": "", **harness.env})
+    env = Cli(harness.queue).environment(harness.env)
     result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, timeout=TIMEOUT, check=False)
     assert result.stdout.startswith(b"the report was sent\n")
