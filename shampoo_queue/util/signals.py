@@ -9,14 +9,18 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 from types import FrameType
 from typing import Any
+from weakref import WeakSet
 
 from shampoo_queue.util.clock import now
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 # One request often arrives twice: sent to the whole process group, and forwarded by a wrapper.
 DUPLICATE_SECONDS = 1.0
+
+_own_handlers: WeakSet[object] = WeakSet()
 
 
 @dataclass
@@ -34,10 +38,12 @@ def install_signal_handlers(callback: Callable[[int], None]) -> dict[signal.Sign
     def handle(signum: int, _frame: FrameType | None) -> None:
         if os.getpid() == pid:
             callback(signum)
-        else:
+        else:  # in a fork, through a handler of the application's that calls the previous one
             signal.signal(signum, signal.SIG_DFL)
             os.kill(os.getpid(), signum)
 
+    _own_handlers.add(handle)
+    _reset_handlers_in_forks()
     previous = {
         signum: signal.signal(signum, handle) or signal.SIG_DFL
         for signum in STOP_SIGNALS
@@ -46,6 +52,30 @@ def install_signal_handlers(callback: Callable[[int], None]) -> dict[signal.Sign
     }
     signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
     return previous
+
+
+@cache  # a hook cannot be removed, so add it once
+def _reset_handlers_in_forks() -> None:
+    """Replace our handlers with the default action in each fork, because Python runs none during native code.
+
+    The signals are blocked until then, because Python discards those that a child gets while it starts.
+    """
+    forking_thread = threading.local()
+
+    def block() -> None:
+        forking_thread.mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+
+    def unblock() -> None:
+        if hasattr(forking_thread, "mask"):  # it has none if these hooks were added during its fork
+            signal.pthread_sigmask(signal.SIG_SETMASK, forking_thread.mask)
+
+    def reset() -> None:
+        for signum in STOP_SIGNALS:
+            if any(handler is signal.getsignal(signum) for handler in _own_handlers):
+                signal.signal(signum, signal.SIG_DFL)
+        unblock()
+
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=reset)
 
 
 @contextmanager

@@ -76,3 +76,74 @@ def test_child_can_write_to_streams_that_were_locked_at_the_fork(
     files = [(tmp_path / f"{name}.log").read_text() for name in ("plain", "readable", "target")]
     for text in (done.stdout, done.stderr, *files):
         assert (text.count("from the parent"), text.count("from the child")) == (1, 1)
+
+
+SIGNALS_IN_FORKS = """
+import os, signal, subprocess, sys
+
+STOP_SIGNALS = signal.SIGTERM, signal.SIGINT, signal.SIGHUP
+early = []
+# This hook is older than the worker's, so it runs first. It reports whether a signal would wait for that one.
+os.register_at_fork(after_in_child=lambda: early.append(get_mask() >= {*STOP_SIGNALS}))
+
+def get_mask():
+    return signal.pthread_sigmask(signal.SIG_BLOCK, ())
+
+@worker.handles("thread", attempts=1)
+@worker.handles("process", attempts=1, runs_in="process")
+def fork(job):
+    assert signal.getsignal(signal.SIGTERM) not in {signal.SIG_DFL, signal.SIG_IGN}
+    signal.pthread_sigmask(signal.SIG_SETMASK, {signal.SIGHUP})
+    child = os.fork()
+    if not child:
+        print("blocked at first:", *early)
+        print("default action:", all(signal.getsignal(signum) == signal.SIG_DFL for signum in STOP_SIGNALS[:2]))
+        print("mask:", *get_mask(), flush=True)
+        os._exit(0)
+    os.waitpid(child, 0)
+    print("parent's mask:", *get_mask(), flush=True)
+    program = "import signal; print('mask of a program:', *signal.pthread_sigmask(signal.SIG_BLOCK, ()))"
+    subprocess.run([sys.executable, "-c", program], preexec_fn=os.getpid)
+"""
+
+
+@each_host
+def test_child_has_the_default_action_for_stop_signals_from_its_start(
+    harness: Harness, tmp_path: Path, kind: str, command: tuple[str, ...]
+) -> None:
+    harness.create(kind=kind)
+    done = run_jobs(harness, tmp_path, SIGNALS_IN_FORKS, command)
+    blocked, *rest = done.stdout.splitlines()
+    assert rest == ["default action: True", "mask: 1", "parent's mask: 1", "mask of a program: 1"]
+    if kind != "process":  # which imports the application only after it has added its own hook
+        assert blocked == "blocked at first: True"
+
+
+CHAINED_HANDLER = """
+import functools, os, signal
+
+@worker.on_startup
+def chain():
+    previous = signal.getsignal(signal.SIGTERM)
+
+    @functools.wraps(previous)
+    def handle(signum, frame):
+        print("cleaned up", flush=True)
+        previous(signum, frame)
+
+    signal.signal(signal.SIGTERM, handle)
+
+@worker.handles("k", attempts=1)
+def fork(job):
+    child = os.fork()
+    if not child:
+        signal.raise_signal(signal.SIGTERM)
+        os._exit(0)
+    print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+"""
+
+
+@pytest.mark.integration
+def test_child_keeps_the_applications_handler_which_may_call_ours(harness: Harness, tmp_path: Path) -> None:
+    harness.create()
+    assert run_jobs(harness, tmp_path, CHAINED_HANDLER).stdout == "cleaned up\n-15\n"
