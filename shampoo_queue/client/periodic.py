@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -20,12 +19,13 @@ from shampoo_queue.operations.queries.records import Scope
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.storage.steps import Command, Operation
 from shampoo_queue.util import trace
+from shampoo_queue.util.safe_logger import SafeLogger
 
 ListProfiles = Callable[[], Awaitable[Mapping[str, AsyncShampoo]]]
 
 QUIET_ERRORS = (Unavailable, EngineError)  # not logged: the host process reports outages, and a pause is deliberate
 
-log = logging.getLogger(__name__)
+log = SafeLogger(__name__)
 
 
 class PeriodicTask(ABC):

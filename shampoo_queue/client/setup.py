@@ -7,7 +7,6 @@ data. Nothing is checked in advance there: the first call is rejected, and is se
 
 from __future__ import annotations
 
-import logging
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -32,8 +31,9 @@ from shampoo_queue.operations.queries.records import list_grants
 from shampoo_queue.storage.steps import Operation, ScriptCall, Step, Stream, T
 from shampoo_queue.transport.durability import defer_not_durable
 from shampoo_queue.transport.executor import RedisTransport
+from shampoo_queue.util.safe_logger import SafeLogger
 
-log = logging.getLogger("shampoo_queue")
+log = SafeLogger("shampoo_queue")
 
 MAX_EXPECTED_PROJECTS = limit("grants") - 3  # leaves room for the connection's own project, "" and "*"
 

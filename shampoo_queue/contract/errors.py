@@ -17,6 +17,7 @@ from __future__ import annotations
 import logging
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, ClassVar
 
 from shampoo_queue.contract.results import FailedAttempt
@@ -433,5 +434,6 @@ def parse_script_error(location: str, message: str, request_id: str | None) -> C
 def log_internal_error(location: str, message: str, request_id: str | None) -> Internal:
     """Log an unexpected failure under a random ID, and return an error that reveals only that ID."""
     log_id = uuid.uuid4().hex[:12]
-    logging.getLogger("shampoo_queue").error("internal error %s in %s: %s", log_id, location, message)
+    with suppress(Exception):  # a worker retries after `Internal`, but a broken log's error would stop it
+        logging.getLogger("shampoo_queue").error("internal error %s in %s: %s", log_id, location, message)
     return Internal(f"see the log for {log_id}", request_id=request_id, outcome_unknown=True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 import traceback
 from collections.abc import Awaitable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
@@ -17,6 +16,7 @@ from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.pacing import Turns
 from shampoo_queue.pump.payload import NO_ORIGIN, BadPayload, Delivery, parse_destination, readdress
 from shampoo_queue.pump.signing import MIN_KEY_BYTES, Destination, FindSecret, Key, decode_keys
+from shampoo_queue.util.safe_logger import SafeLogger
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.django_connections import RequestScope
 from shampoo_queue.worker.runtime.helper_threads import SerialThread
@@ -24,7 +24,7 @@ from shampoo_queue.worker.runtime.helper_threads import SerialThread
 THREADS = 8  # each may hold a database connection
 LOOKUP_SECONDS = 10.0
 
-log = logging.getLogger(__name__)
+log = SafeLogger(__name__)
 
 
 class LookupFailed(Exception):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import logging
 import os
 import stat
 import time
@@ -17,6 +16,7 @@ from standardwebhooks import Webhook
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
+from shampoo_queue.util.safe_logger import SafeLogger
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.telemetry import lifecycle_log
 
@@ -25,7 +25,7 @@ MAX_SECRETS = 2  # the old and the new secret during a rotation
 MIN_KEY_BYTES = 24
 RELOAD_SECONDS = 1.0  # minimum interval between checks of the secrets file
 
-log = logging.getLogger(__name__)
+log = SafeLogger(__name__)
 
 
 @dataclass(frozen=True, repr=False)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 import re
 from abc import abstractmethod
@@ -52,9 +51,10 @@ from shampoo_queue.transport.secret_files import reread
 from shampoo_queue.transport.topology import Endpoint, Route, resolve_route
 from shampoo_queue.transport.urls import redacted, split_scheme
 from shampoo_queue.util.clock import now
+from shampoo_queue.util.safe_logger import SafeLogger
 from shampoo_queue.util.trace import find_api, span
 
-log = logging.getLogger("shampoo_queue")
+log = SafeLogger("shampoo_queue")
 
 CHECK_SECONDS = 0.25  # how often an attempt without a reply checks its deadline and looks for another primary
 MIN_WAIT_SECONDS = 1.0  # a server that takes less than this is not silent, however small retry_seconds is

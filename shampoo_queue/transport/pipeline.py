@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -24,8 +23,9 @@ from shampoo_queue.transport.retry import (
 from shampoo_queue.transport.rollback import RollbackDetector
 from shampoo_queue.transport.topology import Endpoint
 from shampoo_queue.util.clock import now
+from shampoo_queue.util.safe_logger import SafeLogger
 
-log = logging.getLogger("shampoo_queue")
+log = SafeLogger("shampoo_queue")
 
 MAX_CALLS = 100  # bounds the work that one failed durability check sends again
 MAX_IN_FLIGHT = 8  # the next batch is written once fewer replies than this are outstanding

@@ -7,7 +7,6 @@ number from these checks and from durability checks; it cannot notice the loss o
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 import time
@@ -20,8 +19,9 @@ from shampoo_queue.contract.errors import ACL_ADVICE
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_server
 from shampoo_queue.transport.retry import error_code
+from shampoo_queue.util.safe_logger import SafeLogger
 
-log = logging.getLogger("shampoo_queue")
+log = SafeLogger("shampoo_queue")
 
 RoundTrip = Callable[[list[tuple[str, ...]]], Awaitable[list[Any]]]
 

@@ -8,7 +8,6 @@ sent with EVAL, which also caches it.
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 
@@ -20,8 +19,9 @@ from shampoo_queue.transport.pipeline import pack_command
 from shampoo_queue.transport.retry import Call, error_code
 from shampoo_queue.transport.topology import Route
 from shampoo_queue.util.clock import now
+from shampoo_queue.util.safe_logger import SafeLogger
 
-log = logging.getLogger("shampoo_queue")
+log = SafeLogger("shampoo_queue")
 
 MODES = ("auto", "functions", "evalsha")
 FALLBACK_SECONDS = 60.0

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator
 from contextlib import AsyncContextDecorator, ContextDecorator, asynccontextmanager, closing, contextmanager
 from dataclasses import dataclass, field, replace
@@ -14,9 +13,10 @@ from typing import Any, Literal
 from shampoo_queue.client.environment import job_profile
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import ShampooError
+from shampoo_queue.util.safe_logger import SafeLogger
 from shampoo_queue.worker.job import Job
 
-log = logging.getLogger("shampoo_queue.worker")
+log = SafeLogger("shampoo_queue.worker")
 
 Middleware = Callable[[Job], Iterator[None]]
 # What a function that yields returns: by itself, or under @contextmanager or @asynccontextmanager.

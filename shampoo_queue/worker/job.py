@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -16,12 +15,13 @@ from shampoo_queue.contract import AttemptError, JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import check_progress, encode_job_options, is_number
+from shampoo_queue.util.safe_logger import SafeLogger
 from shampoo_queue.util.trace import decode_fields
 
 MAX_DELAY = limit("delay")  # seconds
 MIN_PERCENTAGE = 2  # a progress below this may be a sum of rounded fractions
 
-log = logging.getLogger("shampoo_queue.worker")
+log = SafeLogger("shampoo_queue.worker")
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,13 +13,14 @@ from typing import Any
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.util.clock import now
+from shampoo_queue.util.safe_logger import SafeLogger
 from shampoo_queue.util.shortening import shorten_traceback
 from shampoo_queue.util.trace import attach_context, find_api
 from shampoo_queue.worker.handler_results import HandlerResult, trim_traceback
 from shampoo_queue.worker.state.leases import Lease
 
-log = logging.getLogger("shampoo_queue.worker")
-lifecycle_log = log.getChild("lifecycle")  # start-up and shutdown, shown even where job lines are not
+log = SafeLogger("shampoo_queue.worker")
+lifecycle_log = SafeLogger(f"{log.name}.lifecycle")  # start-up and shutdown, shown even where job lines are not
 
 MAX_TRACEBACK_BYTES = 50_000
 
@@ -173,7 +174,7 @@ def _unwrap_traceback(record: logging.LogRecord) -> bool:
     return True
 
 
-log.addFilter(_unwrap_traceback)
+log.logger.addFilter(_unwrap_traceback)
 
 
 def log_failure(claim: JobClaimResult, result: HandlerResult, level: int, profile: str = "", task: str = "") -> None:
@@ -183,7 +184,7 @@ def log_failure(claim: JobClaimResult, result: HandlerResult, level: int, profil
     error = result.error if sanitized == text else None
     if error is None and sanitized:
         error = HandlerTraceback(f"\n{sanitized}")
-    if log.disabled:  # a handler configured logging after the start
+    if log.logger.disabled:  # a handler configured logging after the start
         enable_loggers()
     extra = {"job_id": claim.job_id, "kind": claim.kind, "attempt": claim.total_attempts, "group": claim.meta.group}
     if result.cause:

@@ -212,7 +212,7 @@ def test_invalid_middleware_hooks_and_recycling_are_rejected(harness: Harness) -
 def test_idle_worker_keeps_nothing_of_a_job(
     harness: Harness, gate: Gate, worker_clock: WorkerClock, monkeypatch: pytest.MonkeyPatch, pool: str, outcome: str
 ) -> None:
-    monkeypatch.setattr(hooks.log, "filters", [lambda _: False])  # pytest would keep the logged tracebacks
+    monkeypatch.setattr(hooks.log.logger, "filters", [lambda _: False])  # pytest would keep the logged tracebacks
     worker = make_worker(pool, lease_seconds=3000, time_limit=60, attempts=1)
     worker.on_done(lambda _job, _result: None)
     local_variables: weakref.WeakSet[Gate] = weakref.WeakSet()

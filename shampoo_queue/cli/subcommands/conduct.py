@@ -124,7 +124,7 @@ def _run_with_workers(conductor: Conductor, queue: Shampoo, project: str, option
     conductor.start()
 
     with ExitStack() as stack:
-        stack.callback(worker_log.setLevel, worker_log.level)
+        stack.callback(worker_log.setLevel, worker_log.logger.level)
         worker_log.setLevel(logging.CRITICAL)  # the conductor reports each job's errors itself
         raise_if_failed = stack.enter_context(workers.running(queue))
         progress: LiveRows | StepPrinter = StepPrinter(plan)

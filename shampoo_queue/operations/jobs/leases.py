@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 from urllib.parse import unquote
@@ -26,8 +25,9 @@ from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.steps import Operation
+from shampoo_queue.util.safe_logger import SafeLogger
 
-log = logging.getLogger("shampoo_queue")
+log = SafeLogger("shampoo_queue")
 _DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "0", "")  # max_attempts, refunded, expiries and trace
 
 _CLAIMS = TypeAdapter(list[JobClaimResult])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections.abc import Callable, Iterable
@@ -11,8 +10,9 @@ from queue import SimpleQueue
 from typing import Any
 
 from shampoo_queue.util import trace
+from shampoo_queue.util.safe_logger import SafeLogger
 
-log = logging.getLogger("shampoo_queue.worker")
+log = SafeLogger("shampoo_queue.worker")
 
 
 def _log_error(error: BaseException) -> None:

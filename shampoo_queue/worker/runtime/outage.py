@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable
 
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.jitter import uniform
+from shampoo_queue.util.safe_logger import SafeLogger
 
-log = logging.getLogger("shampoo_queue.worker")
+log = SafeLogger("shampoo_queue.worker")
 
 LOG_INTERVAL_SECONDS = 30.0
 MIN_DELAY_SECONDS = 0.1
