@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import IO, Any
+from typing import IO, Any, TextIO
 
 from shampoo_queue.util.masking import mask_credentials
 
@@ -100,9 +100,9 @@ def log(*lines: str) -> None:
     log_redacted(*map(redact, lines))
 
 
-def log_redacted(*lines: str) -> None:
+def log_redacted(*lines: str, stream: TextIO | None = None) -> None:
     """Like `log`, for lines whose credentials are masked already."""
-    write_stderr("".join([escape(line) + "\n" for line in lines]))
+    write_stderr("".join([escape(line) + "\n" for line in lines]), stream)
 
 
 def redact(text: str) -> str:
@@ -116,10 +116,15 @@ def _is_public_option(name: str) -> bool:
     return name in PUBLIC_OPTIONS or name == "allow_http"
 
 
-def write_stderr(text: str) -> None:
-    """Write text that is already escaped and redacted, ignoring errors."""
+def write_stderr(text: str, stream: TextIO | None = None) -> None:
+    """Write text that is already escaped and redacted, ignoring errors.
+
+    It goes to ``stream``, an earlier `sys.stderr`, unless that has no buffer, as after `detach`, or is closed.
+    """
+    if stream is None or getattr(stream, "buffer", None) is None or getattr(stream, "closed", False):
+        stream = sys.stderr
     with suppress(OSError):
-        _write(sys.stderr.buffer, text.encode(sys.stderr.encoding, "backslashreplace"))
+        _write(stream.buffer, text.encode(stream.encoding, "backslashreplace"))
 
 
 def _write(stream: IO[bytes], content: bytes) -> None:
@@ -142,6 +147,8 @@ def flush() -> None:
             stream.flush()
         except OSError:
             _discard(stream)
+        except (AttributeError, ValueError):  # a job has left None or a closed stream there
+            pass
 
 
 def wait_for_hangup(seconds: float) -> bool:

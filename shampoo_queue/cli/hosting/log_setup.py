@@ -8,6 +8,7 @@ import sys
 import time
 from datetime import UTC, datetime
 from functools import lru_cache
+from typing import TextIO
 
 import click
 
@@ -37,6 +38,7 @@ class LogHandler(logging.Handler):
     def __init__(self, as_json: bool) -> None:
         super().__init__()
         self._as_json = as_json
+        self.stream: TextIO | None = None  # None follows `sys.stderr`; see `keep_log_stream`
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
@@ -44,7 +46,7 @@ class LogHandler(logging.Handler):
             if record.exc_info:
                 traceback = record.exc_text or logging.Formatter().formatException(record.exc_info)
             if self._as_json:
-                _write_json(record, traceback)
+                streams.write_stderr(_format_json(record, traceback), self.stream)
             else:
                 self._write_text(record, traceback)
         except Exception:
@@ -53,7 +55,7 @@ class LogHandler(logging.Handler):
     def _write_text(self, record: logging.LogRecord, traceback: str) -> None:
         text = f"{_format_second(int(record.created))} {record.levelname} {record.getMessage()}\n{traceback}"
         first, *rest = streams.redact(text).split("\n")
-        streams.log_redacted(first, *[f"  {line}" for line in rest if line])
+        streams.log_redacted(first, *[f"  {line}" for line in rest if line], stream=self.stream)
 
     def replace_console_handlers(self) -> None:
         """Take over the application's logging to stdout and stderr. Its other handlers stay."""
@@ -71,7 +73,7 @@ def _format_second(timestamp: int) -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(timestamp))
 
 
-def _write_json(record: logging.LogRecord, traceback: str) -> None:
+def _format_json(record: logging.LogRecord, traceback: str) -> str:
     entry = {
         "time": datetime.fromtimestamp(record.created, UTC).isoformat(),
         "level": record.levelname,
@@ -81,7 +83,7 @@ def _write_json(record: logging.LogRecord, traceback: str) -> None:
         "traceback": traceback or None,
     }
     entry |= {name: value for name, value in vars(record).items() if name not in _STANDARD_FIELDS}
-    streams.write_stderr(json.dumps({name: _redact(value) for name, value in entry.items()}) + "\n")
+    return json.dumps({name: _redact(value) for name, value in entry.items()}) + "\n"
 
 
 def log_by_default(level: str, log_format: str) -> None:
@@ -95,6 +97,13 @@ def log_by_default(level: str, log_format: str) -> None:
             logging.root.addHandler(handler)
         if logging.root.level == logging.WARNING:
             logging.root.setLevel(level)
+
+
+def keep_log_stream() -> None:
+    """Keep the log on the present `sys.stderr`, so that one job's `redirect_stderr` cannot take the lines of others."""
+    for handler in (logging.lastResort, *logging.root.handlers):
+        if isinstance(handler, LogHandler):
+            handler.stream = sys.stderr
 
 
 def _has_no_other_handler(record: logging.LogRecord) -> bool:

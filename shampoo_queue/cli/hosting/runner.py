@@ -18,7 +18,7 @@ from functools import partial, update_wrapper
 import click
 
 from shampoo_queue import Shampoo
-from shampoo_queue.cli.hosting.log_setup import LogHandler, log_by_default, log_options, log_to_stderr
+from shampoo_queue.cli.hosting.log_setup import LogHandler, keep_log_stream, log_by_default, log_options, log_to_stderr
 from shampoo_queue.cli.hosting.main_loop import join_new_threads, run_until_stopped
 from shampoo_queue.cli.hosting.supervisor import Supervisor, open_supervisor_pipe, start_reporting
 from shampoo_queue.cli.invocation import ExitStatus, current
@@ -98,10 +98,11 @@ class Runner:
             try:
                 existing_threads = set(threading.enumerate())
                 worker, run = load()
+                # As the last hooks, these follow the application's own setup and also run in handler processes.
                 if not (self.quiet or logging.root.handlers):
-                    # As the last hook, this follows the application's own setup and also runs in handler processes.
                     hook = partial(log_by_default, (self.log_level or "info").upper(), self.log_format)
                     worker.on_startup(update_wrapper(hook, log_by_default))
+                worker.on_startup(keep_log_stream)
                 default_level = logging.INFO
                 if self.quiet and not sys.stderr.isatty():
                     default_level = logging.WARNING

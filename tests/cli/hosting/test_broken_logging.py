@@ -13,6 +13,7 @@ from shampoo_queue.client.periodic import PeriodicTask
 from shampoo_queue.contract.errors import log_internal_error
 from shampoo_queue.operations.jobs.batches import worker_finish_and_claim
 from shampoo_queue.worker.runtime import queue_calls, reporter
+from tests.cli.hosting.helpers import COMMAND, run_jobs
 from tests.support.servers import wait_until
 from tests.worker.helpers import Harness, make_worker
 
@@ -77,3 +78,57 @@ def test_record_names_the_function_that_logs(harness: Harness, caplog: pytest.Lo
     harness.create("fail", "no such picture")
     harness.burst(make_worker())
     assert "log_failure" in {record.funcName for record in caplog.records}
+
+
+REPLACE_STREAMS = """
+import io, logging, os, sys
+{at_import}
+
+@worker.on_startup
+def start():
+    {at_startup}
+
+@worker.handles("thread", attempts=1)
+@worker.handles("process", attempts=1, runs_in="process")
+def replace(job):
+    {in_job}
+    logging.getLogger("library").warning("careful")
+    raise ValueError("no such picture")
+"""
+CAPTURE = "sys.stderr = io.StringIO()"
+CLOSE = "sys.stdout = sys.stderr = open(os.devnull, 'w'); sys.stderr.close()"
+SILENCE = "sys.stdout = sys.stderr = None"
+REWRAP = "sys.stderr = io.TextIOWrapper(sys.stderr.detach())"
+REOPEN = "sys.stderr.close(); sys.stderr = open(2, 'w', closefd=False)"
+MOVE = "sys.stderr = open('moved', 'w')"
+
+
+@pytest.mark.parametrize(
+    ("kind", "in_job", "log_format"),
+    [
+        ("thread", CLOSE, "text"),
+        pytest.param("thread", CAPTURE, "json", marks=pytest.mark.integration),
+        pytest.param("process", CAPTURE, "text", marks=pytest.mark.integration),
+        pytest.param("thread", SILENCE, "text", marks=pytest.mark.integration),
+        pytest.param("thread", REWRAP, "text", marks=pytest.mark.integration),
+        pytest.param("thread", REOPEN, "text", marks=pytest.mark.integration),
+    ],
+)
+def test_log_goes_on_after_a_job_has_replaced_stderr(
+    harness: Harness, tmp_path: Path, kind: str, in_job: str, log_format: str
+) -> None:
+    harness.create(kind=kind)
+    source = REPLACE_STREAMS.format(at_import="", at_startup="pass", in_job=in_job)
+    done = run_jobs(harness, tmp_path, source, (*COMMAND, "--log-format", log_format))
+    assert "careful" in done.stderr and "no such picture" in done.stderr
+    assert done.returncode == 0
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("at_import", "at_startup"), [(MOVE, "pass"), ("", MOVE)])
+def test_log_follows_an_application_that_replaces_stderr_as_it_starts(
+    harness: Harness, tmp_path: Path, at_import: str, at_startup: str
+) -> None:
+    harness.create(kind="thread")
+    run_jobs(harness, tmp_path, REPLACE_STREAMS.format(at_import=at_import, at_startup=at_startup, in_job=""))
+    assert "no such picture" in (tmp_path / "moved").read_text()

@@ -1,5 +1,6 @@
 """A job's text reaches the terminal masked, and in linear time: quadratic time would exceed the timeout."""
 
+import io
 import logging
 
 import pytest
@@ -25,3 +26,10 @@ def test_traceback_that_is_already_formatted_is_kept(capsys: pytest.CaptureFixtu
     record = logging.makeLogRecord({"msg": "failed", "exc_info": (OSError, OSError(), None), "exc_text": "Fail: no"})
     LogHandler(as_json=False).handle(record)
     assert capsys.readouterr().err.endswith("failed\n  Fail: no\n")
+
+
+def test_log_leaves_a_stream_that_takes_no_bytes(capsys: pytest.CaptureFixture[str]) -> None:
+    handler = LogHandler(as_json=False)
+    handler.stream = io.StringIO()  # as if stderr was captured while the worker started
+    handler.handle(logging.makeLogRecord({"msg": "failed"}))
+    assert capsys.readouterr().err.endswith(" failed\n")
