@@ -10,6 +10,7 @@ import logging
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -28,6 +29,8 @@ from shampoo_queue.cli.shared_options import caller_options, require_extra
 from shampoo_queue.contract.errors import ConfigurationError, Denied, EngineError, Unauthenticated
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.telemetry import enable_loggers, lifecycle_log, log
+
+EXIT_SECONDS = 5.0  # more than the two that Sentry takes to send its last events
 
 EPILOG = """\b
 Exit status:
@@ -119,9 +122,10 @@ class Runner:
                     pipe.send(None)
                 raise
             stack.close()
-            if worker.stats().abandoned or not join_new_threads(existing_threads):
-                log.warning("handlers or their threads are still running; exiting without them")
-                exit_now(status or ExitStatus.FAILED)
+            if worker.stats().abandoned:
+                _force_exit(status)
+            elif not join_new_threads(existing_threads):
+                _limit_exit(status)
             return status
 
     def _work(self, queues: Sequence[Shampoo], worker: Worker, run: Callable[..., Stats]) -> int:
@@ -177,3 +181,25 @@ class Runner:
             server = HealthServer(self.health_host, self.health_port, clients, stats)
             stack.enter_context(server.running())
             lifecycle_log.info("serving health and metrics on %s port %d", *server.server_address[:2])
+
+
+def _limit_exit(status: int) -> None:
+    """Give Python's own exit, which ends the threads of idle executors, `EXIT_SECONDS` before forcing it."""
+    exiting = threading.Event()
+    # A hook of the public `atexit` would run only after all threads have ended.
+    threading._register_atexit(exiting.set)  # type: ignore[attr-defined]  # noqa: SLF001
+
+    def watch() -> None:
+        exiting.wait()  # the caller of Django's `call_command` may have more to do
+        time.sleep(EXIT_SECONDS)
+        _force_exit(status)
+
+    try:
+        threading.Thread(target=watch, name="shampoo-exit", daemon=True).start()
+    except RuntimeError:  # out of threads
+        _force_exit(status)
+
+
+def _force_exit(status: int) -> None:
+    log.warning("handlers or their threads are still running; exiting without them")
+    exit_now(status or ExitStatus.FAILED)

@@ -73,6 +73,7 @@ def test_module_is_found_in_the_working_directory(harness: Harness, cli: Cli) ->
 def test_unrelated_thread_does_not_force_an_exit(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     exits: list[int] = []
     monkeypatch.setattr("os._exit", exits.append)
+    monkeypatch.setattr("shampoo_queue.cli.hosting.runner._limit_exit", exits.append)
     with ThreadPoolExecutor(1) as executor:
         executor.submit(lambda: None)  # leaves an idle non-daemon thread
         assert cli.run(*WORK_COMMAND, "--burst").status == 0
