@@ -343,7 +343,7 @@ class _InlineLeaseHandle(LeaseHandle):
                 return
 
     def check(self) -> None:
-        require_no_loop()
+        require_no_loop(self._handler)
         self._raise_if_lost()
 
     async def acheck(self) -> None:

@@ -356,7 +356,7 @@ class Job:
         Raises:
             Lost: The handler must stop.
             Unavailable: Redis did not reply, so ownership is unconfirmed.
-            RuntimeError: Called on an event loop; use `acheck` there.
+            RuntimeError: Called on the event loop of an async handler; use `acheck` there.
         """
         self._lease_handle.check()
 

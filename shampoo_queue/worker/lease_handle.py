@@ -11,6 +11,7 @@ from shampoo_queue.client import Client
 from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
 from shampoo_queue.util.clock import now
+from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.job import Job, LeaseHandle, Lost
 from shampoo_queue.worker.log_buffer import LogBuffer
 from shampoo_queue.worker.state.leases import EXPIRED, Lease
@@ -46,9 +47,9 @@ def find_running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-def require_no_loop() -> None:
-    """Raise `RuntimeError` if `Job.check` is called on an event loop."""
-    if find_running_loop():
+def require_no_loop(handler: Handler) -> None:
+    """Refuse `Job.check` on the worker's event loop. A plain handler may have a loop of its own, as with Playwright."""
+    if handler.runs_in == "async" and find_running_loop():
         raise RuntimeError("job.check() would block the event loop: await job.acheck() instead")
 
 
@@ -79,7 +80,7 @@ class WorkerLeaseHandle(LeaseHandle):
         write_log(self._lease, data)
 
     def check(self) -> None:
-        require_no_loop()
+        require_no_loop(self._lease.handler)
         self._renew_now()
 
     async def acheck(self) -> None:

@@ -240,3 +240,18 @@ def test_drain_skips_to_a_deadline(app: App, inline: InlineWorker) -> None:
     overdue = run.options(after=[parent], ttl_seconds=60).enqueue()
     cleanup = run.options(after_any=[overdue]).enqueue()
     assert [job.job_id for job in inline.drain(70)] == [cleanup.job_id]
+
+
+@pytest.mark.usefixtures("inline")
+def test_check_is_refused_only_in_an_async_job(app: App) -> None:
+    @app.job(max_attempts=1)
+    async def check() -> None:
+        current_job().check()
+
+    @app.job(max_attempts=1)
+    def check_on_own_loop() -> None:
+        asyncio.run(check())
+
+    check_on_own_loop.enqueue().result()
+    with pytest.raises(JobFailed, match="acheck"):
+        check.enqueue().result()

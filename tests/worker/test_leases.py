@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
 from contextlib import nullcontext
 from queue import SimpleQueue
@@ -218,6 +219,16 @@ def test_rejected_check_raises_even_if_the_lease_was_settled_meanwhile(
         monkeypatch.setattr(Client, "renew", renew_after_completion)
         with pytest.raises(Lost):
             job.check()
+
+
+def test_plain_handler_may_check_beside_a_loop_of_its_own(harness: Harness) -> None:
+    async def check(job: Job) -> None:
+        job.check()
+
+    worker = Worker()
+    worker.handles("k", attempts=1)(lambda job: asyncio.run(check(job)))
+    harness.create()
+    assert harness.burst(worker).completed == 1
 
 
 def test_check_on_the_event_loop_suggests_acheck(harness: Harness) -> None:
