@@ -11,12 +11,15 @@ from typing import Literal, NamedTuple
 
 from shampoo_queue.contract import AttemptError, JobClaimResult, limit
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.calls.arguments import encode_json
+from shampoo_queue.contract.option_types import to_seconds
+from shampoo_queue.operations.calls.arguments import encode_json, is_number
 from shampoo_queue.operations.jobs.outcomes import COMPLETE, RESULT_NOT_STORED, JobOutcome, check_result
 from shampoo_queue.util.masking import mask_start
 from shampoo_queue.worker.handlers import RETRY_ALL, Handler, RetryFilter, backoff_seconds
 from shampoo_queue.worker.job import Decision, DeferInPlace, Fail, Release, Result
 
+PAST_DEFER_SECONDS = 1.0
+MAX_CLOCK_SKEW_SECONDS = 86_400
 # Those that call a job. Django calls an async task through asgiref, which uses a future.
 _CALLING_PACKAGES = ("shampoo_queue.", "django.tasks.", "django_tasks.", "asgiref.", "concurrent.futures.")
 
@@ -111,7 +114,7 @@ class HandlerResult(NamedTuple):
                 error=origin,
                 traceback_text=cause.detail if cause and has_traceback else "",
                 reason=reason,
-                delay_seconds=error.delay_seconds,
+                delay_seconds=to_seconds(error.delay_seconds),  # a subclass may skip the constructor
                 group=error.group,
                 group_limit=error.group_limit,
                 group_delay_seconds=error.group_delay_seconds,
@@ -129,6 +132,11 @@ class HandlerResult(NamedTuple):
             retryable=retry_filter.allows(type(error)),
         )
 
+    @property
+    def is_delay_implausible(self) -> bool:
+        """Whether the delay is further in the past than a wrong clock would explain."""
+        return is_number(self.delay_seconds) and self.delay_seconds < -MAX_CLOCK_SKEW_SECONDS
+
     def to_outcome(self, claim: JobClaimResult, handler: Handler) -> JobOutcome:
         """Return the outcome to record. Both the handler's ``attempts`` and the job's own limit apply.
 
@@ -138,7 +146,11 @@ class HandlerResult(NamedTuple):
             return JobOutcome(claim, "completed", self.result_ref, self.reason, result_json=self.result)
         reason = self.reason
         delay = self.delay_seconds
+        # With a clock that is ahead, `reset_at - now` is negative too early. Running at once would fail again.
+        is_past = is_number(delay) and delay < 0
         if self.action == "defer":
+            if is_past:
+                delay = PAST_DEFER_SECONDS
             return JobOutcome(
                 claim,
                 "deferred",
@@ -153,7 +165,7 @@ class HandlerResult(NamedTuple):
             )
         has_attempts_left = claim.total_attempts < min(handler.attempts, claim.meta.max_attempts)
         if self.action != "fail" and self.retryable and has_attempts_left:
-            if self.action == "retry":
+            if self.action == "retry" or is_past:
                 delay = backoff_seconds(handler.backoff, claim.total_attempts)
             return JobOutcome(
                 claim, "released", None, reason, delay, group_delay_seconds=self.group_delay_seconds, error=self.cause

@@ -36,7 +36,7 @@ from shampoo_queue.worker.lease_handle import find_running_loop, require_no_loop
 from shampoo_queue.worker.log_buffer import LogBuffer
 from shampoo_queue.worker.pools.tasks import event_loop
 from shampoo_queue.worker.runtime.reporter import call_hook
-from shampoo_queue.worker.telemetry import log_failure
+from shampoo_queue.worker.telemetry import log_failure, warn_of_past_delay
 
 MAX_SKIPS = 1000
 MAX_SKIP_WHILE_RUNNING_MS = limit("lease_max") * 1000 // 2
@@ -233,6 +233,8 @@ class InlineWorker:
                 call_hook(on_lost, job)
             return
         outcome = result.to_outcome(claim, self._handlers[claim.kind])
+        if result.is_delay_implausible:
+            warn_of_past_delay(claim.kind)
         if result.cause:
             log_failure(claim, result, logging.ERROR if outcome.outcome == "failed" else logging.WARNING)
         lease_handle.flush_log()

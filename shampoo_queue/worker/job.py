@@ -63,7 +63,7 @@ class Decision(Exception):
         self.reason = reason
         self.delay_seconds = _check_delay("delay_seconds", delay_seconds)
         self.error = error
-        self.group_delay_seconds = _check_delay("group_delay_seconds", group_delay_seconds)
+        self.group_delay_seconds = max(_check_delay("group_delay_seconds", group_delay_seconds), 0.0)
 
 
 DecisionT = TypeVar("DecisionT", bound=Decision)
@@ -81,8 +81,8 @@ def mark_implicit(decision: DecisionT) -> DecisionT:
 def _check_delay(name: str, delay: Duration) -> float:
     seconds = to_seconds(delay)
     if not (is_number(seconds) and seconds <= MAX_DELAY):
-        raise ValueError(f"{name} must be a number from 0 to {MAX_DELAY:,}")
-    return max(seconds, 0.0)  # `reset_at - now` is negative once that time has passed
+        raise ValueError(f"{name} must be a number of seconds from now, at most {MAX_DELAY:,}")
+    return seconds  # `reset_at - now` is negative once that time has passed, which is no error
 
 
 class Fail(Decision):
@@ -107,7 +107,8 @@ class Release(Decision):
 
     Args:
         reason: Recorded in the job's history.
-        delay_seconds: How long until the job can be claimed again, up to one year. A negative delay counts as 0.
+        delay_seconds: How long until the job can be claimed again, up to one year. If it is negative, the job waits
+            for its kind's backoff.
         error: What went wrong in this attempt, stored with the job.
         group_delay_seconds: How long no worker claims any job of this job's concurrency group, if it has one.
 
@@ -125,7 +126,7 @@ class Defer(Decision):
 
     Args:
         reason: Recorded in the job's history.
-        delay_seconds: How long until the job can be claimed again, up to one year. A negative delay counts as 0.
+        delay_seconds: How long until the job can be claimed again, up to one year. If it is negative, one second.
         group: Moves the job to this concurrency group. By default it keeps its group and limit.
         group_limit: The limit for ``group``. Defaults to 1.
         error: Why the job cannot start, stored with the job and logged.
@@ -164,7 +165,7 @@ def find_decision(group: BaseExceptionGroup[BaseException]) -> Decision | None:
     """Return the decision that an exception group stands for, such as one from an `asyncio.TaskGroup`.
 
     `Fail` always decides. Otherwise any ordinary exception makes the group an error, which is retried as usual. Among
-    the rest, `Release` goes before `Defer`, and then the longest delay wins.
+    the rest, `Release` goes before `Defer`, and then the longest delay wins. A negative one waits, so it beats 0.
     """
     errors = list(_flatten(group))
     decisions = [error for error in errors if isinstance(error, Decision)]
@@ -173,7 +174,7 @@ def find_decision(group: BaseExceptionGroup[BaseException]) -> Decision | None:
             return decision
     if len(decisions) < len(errors):
         return None
-    return max(decisions, key=lambda decision: (decision.action == "release", decision.delay_seconds))
+    return max(decisions, key=lambda each: (each.action == "release", bool(each.delay_seconds), each.delay_seconds))
 
 
 def _flatten(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:

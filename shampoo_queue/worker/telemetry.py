@@ -8,6 +8,7 @@ import re
 from collections.abc import Collection, Iterator
 from contextlib import nullcontext
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Any
 
 from shampoo_queue.client import Client, Shampoo
@@ -161,6 +162,14 @@ def record_job_end(
         extra["delay_seconds"] = round(delay_seconds, 1)
         line += f" delay_seconds={extra['delay_seconds']}"
     log.log(level, "job ended %s", line, extra=extra)
+
+
+@cache  # so that it warns once for each kind
+def warn_of_past_delay(kind: str) -> None:
+    """Warn of a delay such as ``30 - time.time()``, where an API's 30 seconds were taken for a Unix time."""
+    log.warning(
+        "a job of kind %r gave a delay_seconds over a day in the past: is a duration used as a Unix time?", kind
+    )
 
 
 class HandlerTraceback(Exception):

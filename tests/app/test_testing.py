@@ -8,7 +8,7 @@ from contextvars import ContextVar
 
 import pytest
 
-from shampoo_queue import App, JobFailed, current_job
+from shampoo_queue import App, JobFailed, Release, current_job
 from shampoo_queue.worker import Job, Lost, WorkerFailed
 from shampoo_queue.worker.inline import InlineWorker
 
@@ -255,3 +255,13 @@ def test_check_is_refused_only_in_an_async_job(app: App) -> None:
     check_on_own_loop.enqueue().result()
     with pytest.raises(JobFailed, match="acheck"):
         check.enqueue().result()
+
+
+def test_delay_of_over_a_day_ago_warns(app: App, inline: InlineWorker, caplog: pytest.LogCaptureFixture) -> None:
+    @app.job
+    def mix_up_times() -> None:
+        raise Release(delay_seconds=-1.8e9)
+
+    mix_up_times.enqueue()
+    inline.drain()
+    assert caplog.text.count("Unix time") == 1

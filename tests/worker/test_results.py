@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import timedelta
+from math import inf
 from typing import Any
+from uuid import uuid4
 
 import pytest
 
@@ -11,7 +14,7 @@ from shampoo_queue import JobFailed
 from shampoo_queue.contract import limit
 from shampoo_queue.worker import Defer, Fail, Job, Release, Result, Worker
 from shampoo_queue.worker.handler_results import Unstored
-from tests.worker.handlers import ERRORS, Gate
+from tests.worker.handlers import ERRORS, Gate, handle, handle_async
 from tests.worker.helpers import Harness, each_pool, make_worker
 
 
@@ -132,19 +135,65 @@ def test_release_rejects_an_invalid_delay(delay: Any) -> None:
         Release(delay_seconds=delay)
 
 
+@dataclass
+class RateLimited(Defer):
+    """Skips the constructor of `Defer`."""
+
+    delay_seconds: Any
+
+
+@pytest.mark.usefixtures("clock")
+@pytest.mark.parametrize(
+    ("decision", "seconds"),
+    [
+        (Release(delay_seconds=-0.5), pytest.approx(600, rel=0.25)),
+        (Release(delay_seconds=-inf, group_delay_seconds=timedelta(seconds=-3)), pytest.approx(600, rel=0.25)),
+        (Defer(delay_seconds=timedelta(seconds=-0.5), group_delay_seconds=-3), 1),
+        (ExceptionGroup("tasks", [Defer(), Defer(delay_seconds=-2)]), 1),
+        (RateLimited(timedelta(days=-2)), 1),
+        (RateLimited(timedelta(minutes=5)), 300),
+    ],
+)
+def test_negative_delay_does_not_repeat_a_job_at_once(harness: Harness, decision: Exception, seconds: object) -> None:
+    job_id = raise_once(harness, decision)
+    assert harness.job(job_id).state == "queued"
+    assert harness.delay_seconds(job_id) == seconds
+
+
+@pytest.mark.usefixtures("clock")
 @pytest.mark.parametrize(("decision", "event"), [(Release, "released"), (Defer, "deferred")])
-def test_negative_delay_counts_as_zero(harness: Harness, decision: type[Release], event: str) -> None:
-    delays = [-0.5]
+def test_delay_of_zero_repeats_a_job_at_once(harness: Harness, decision: type[Release], event: str) -> None:
+    job_id = raise_once(harness, decision(delay_seconds=0, group_delay_seconds=-3))
+    assert harness.events(job_id)[-3:] == [event, "claimed", "completed"]
+
+
+def raise_once(harness: Harness, decision: Exception) -> str:
+    """Run a burst with a job that raises in its first run, and return the job's ID."""
+    decisions = [decision]
     worker = Worker()
 
-    @worker.handles("k")
+    @worker.handles("k", backoff=[600])
     def handle(job: Job) -> None:
-        if delays:
-            raise decision(delay_seconds=delays.pop(), group_delay_seconds=timedelta(seconds=-3))
+        if decisions:
+            raise decisions.pop()
 
     job_id = harness.create()
     harness.burst(worker)
-    assert harness.events(job_id)[-3:] == [event, "claimed", "completed"]
+    return job_id
+
+
+@each_pool
+def test_delay_of_over_a_day_ago_warns_once_per_kind(
+    harness: Harness, pool: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    delays = {uuid4().hex: seconds for seconds in (-86_400, -86_401, -1.8e9)}
+    worker = Worker()
+    for kind, seconds in delays.items():
+        worker.handles(kind, runs_in=pool, concurrency=1, backoff=[600])(handle_async if pool == "async" else handle)
+        harness.create_many(2, "release", seconds, "later", kind=kind)
+    assert harness.burst(worker).released == 6
+    warnings = "".join(message for message in caplog.messages if "Unix time" in message)
+    assert [warnings.count(kind) for kind in delays] == [0, 1, 1]
 
 
 @pytest.mark.parametrize("action", ['["raise", "empty"]', '["release", 0, "later"]'])

@@ -38,7 +38,7 @@ from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.state.shared import SharedSlots
 from shampoo_queue.worker.state.shutdown import Phase
 from shampoo_queue.worker.state.slots import Slots
-from shampoo_queue.worker.telemetry import Stats, describe_lease, log, log_stop
+from shampoo_queue.worker.telemetry import Stats, describe_lease, log, log_stop, warn_of_past_delay
 
 JOIN_SECONDS = 1.0
 
@@ -168,6 +168,8 @@ class Dispatcher:
             event(*arguments, now())
 
     def _handler_returned(self, lease: Lease, result: HandlerResult, at: float) -> None:
+        if result.is_delay_implausible:
+            self._reporter.later(warn_of_past_delay, lease.handler.kind)
         self._profiles[lease.profile].machine.jobs.handler_returned(lease, result, at)
 
     def _step_all(self) -> None:
