@@ -21,6 +21,7 @@ from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.habits import OPTION_HINTS
 from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.operations.jobs.outcomes import check_result
+from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.worker import Fail, Result
 from shampoo_queue.worker.handler_results import Unstored
 from shampoo_queue.worker.job import Decision, mark_implicit
@@ -102,7 +103,7 @@ class Codec:
         if _is_unbound_class_method(function):  # `enqueue` would take its first argument for `cls`
             advice = "remove cls and make it a plain function, or annotate cls if it is an ordinary argument"
             raise ConfigurationError(f"job {self._name} is a class method: {advice}")
-        self._signature = inspect.signature(function)
+        self._signature = read_signature(function)
         for name, parameter in self._signature.parameters.items():
             if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
                 advice = "use named parameters, and functools.wraps in any decorator"
@@ -263,7 +264,7 @@ def _is_unbound_class_method(function: Callable[..., Any]) -> bool:
         return False
     scope = function.__qualname__.rpartition(".")[0]
     is_in_class = bool(scope) and not scope.endswith("<locals>")
-    first = next(iter(inspect.signature(function).parameters.values()), None)
+    first = next(iter(read_signature(function).parameters.values()), None)
     return is_in_class and first is not None and first.name == "cls" and first.annotation is first.empty
 
 

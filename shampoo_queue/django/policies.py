@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypedDict, TypeVar, Unpack
 
@@ -13,6 +12,7 @@ from shampoo_queue.contract.option_types import Duration
 from shampoo_queue.django.compat import Task, list_apis
 from shampoo_queue.operations import schedules
 from shampoo_queue.operations.calls.arguments import encode_job_options
+from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.worker.handlers import ExceptionClasses, check_handler_options
 
 T = TypeVar("T")
@@ -115,6 +115,6 @@ def check_task_options(options: Mapping[str, Any]) -> None:
 def _check_callable_without_arguments(task: Task) -> None:
     context = [None] if task.takes_context else []
     try:
-        inspect.signature(task.func).bind(*context)
+        read_signature(task.func).bind(*context)
     except TypeError as error:
         raise ConfigurationError(f"every parameter of a cron task needs a default: {error}") from None

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sys
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from math import inf
+from types import ModuleType
 from typing import Annotated, Any
 from uuid import UUID, uuid4
 
@@ -218,6 +220,41 @@ def test_annotation_may_be_defined_later(app: App, monkeypatch: pytest.MonkeyPat
         job.enqueue(1)
     monkeypatch.setattr("tests.app.helpers.Later", int, raising=False)
     assert job.enqueue(1).result() == 1
+
+
+LATER_CLASS = """
+import dataclasses, functools
+
+def logged(function):
+    return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
+
+@app.on_enqueue
+def describe(point: Point | None = None) -> None: ...
+
+@app.job
+def first(points: list[Point]) -> Point | None:
+    return points[0]
+
+@app.job
+@logged
+def echo(point: Point) -> Point:
+    return point
+
+@dataclasses.dataclass
+class Point:
+    x: int
+"""
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="earlier versions evaluate annotations at once")
+def test_unquoted_annotation_may_be_defined_later(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    module = ModuleType("points")
+    monkeypatch.setitem(sys.modules, "points", module)
+    vars(module)["app"] = app
+    exec(compile(LATER_CLASS, "points.py", "exec", dont_inherit=True), vars(module))
+    point = module.Point(1)
+    assert module.first.enqueue([point]).result() == point
+    assert module.echo.enqueue(point).result() == point
 
 
 def test_options_override_defaults_for_one_copy(app: App) -> None:

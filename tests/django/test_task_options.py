@@ -20,7 +20,7 @@ from shampoo_queue import ConfigurationError
 from shampoo_queue.django import discovery, policies, task_options
 from shampoo_queue.django.apps import check_backends
 from shampoo_queue.django.compat import api_of
-from tests.django.helpers import Site
+from tests.django.helpers import Site, api
 from tests.support.cli import Cli
 from tests.support.queue import Clock
 
@@ -157,6 +157,16 @@ def test_check_reports_options_that_retry_nothing(site: Site, defaults: Any, own
     for warning, subject in zip(warnings, subjects, strict=True):
         assert subject in warning.msg
         assert "max_attempts" in warning.hint
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="earlier versions evaluate annotations at once")
+@pytest.mark.usefixtures("site")
+def test_annotation_of_a_cron_task_may_be_defined_later() -> None:
+    module = {"__name__": "reports"}
+    exec(compile("def report() -> Later: ...", "reports.py", "exec", dont_inherit=True), module)
+    with patch.dict(discovery._declared):
+        task = task_options(cron="0 9 * * *")(api.task(module["report"]))
+    assert task in policies.list_cron_tasks()
 
 
 def test_check_sees_a_task_beside_a_view(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,6 +9,7 @@ from typing import TypeVar
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.operations.calls.arguments import is_unicode
+from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.util.trace import MAX_FIELDS_BYTES, encode_fields, export_context
 
 EnqueueHook = Callable[[], Mapping[str, str | None] | None]
@@ -48,7 +49,7 @@ class EnqueueHooks:
 
 def _needs_arguments(hook: EnqueueHook) -> bool:
     try:
-        inspect.signature(hook).bind()
+        read_signature(hook).bind()
     except TypeError:
         return True
     except ValueError:  # some built-in functions have no signature
