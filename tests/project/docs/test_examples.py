@@ -214,7 +214,7 @@ def test_flask_worker_calls_the_factory(decorator: str, monkeypatch: pytest.Monk
         assert queue.ops.job(job_id).result == '"Hello, Ada"'
 
 
-@pytest.mark.parametrize("guide", ["schedules", "workers"])
+@pytest.mark.parametrize("guide", ["inside-a-job", "schedules", "workers"])
 def test_definitions_are_accepted(guide: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for source in find_blocks(f"docs/how-to/{guide}.md", "python"):
         import_example("example", source, monkeypatch)
