@@ -16,6 +16,7 @@ from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 from pydantic import BaseModel
 
 from shampoo_queue.app.markers import COMPUTED, UNSET
+from shampoo_queue.util.type_names import advise_on_type, name_type
 
 MAX_EXACT_INT_BITS = 1024  # far below the length at which the JSON parser gives up
 
@@ -135,11 +136,16 @@ def _check_conversion(sent: object, received: object, path: str) -> None:
     if isinstance(received, Iterator):
         raise ChangedValue(path, f"{sent_name} would arrive as an iterator", "annotate it as a list, and pass one")
     received_name = type(received).__name__
+    if sent_name == received_name or type(sent).__module__ == "numpy":
+        sent_name = name_type(sent)
+        received_name = name_type(received)
     remedy = f"pass {received_name}, or use an annotation that reads this JSON as {sent_name}"
     if received_name.startswith(f"{sent_name}["):  # a generic model, created without its parameters
         remedy = f"create it as {received_name}(...)"
     elif isinstance(sent, BaseModel) or dataclasses.is_dataclass(sent):
         remedy = f"name {sent_name} in the annotation, and give each class in a union its own Literal field"
+    elif not isinstance(sent, float | str):  # converting a numpy.float64 would only give another float
+        remedy = advise_on_type(sent_name, remedy)
     raise ChangedValue(path, f"{sent_name} would arrive as {received_name}", remedy)
 
 

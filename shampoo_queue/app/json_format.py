@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import json
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -12,6 +13,7 @@ from typing import Any, NamedTuple, NotRequired, cast, get_type_hints
 
 from pydantic import PydanticUserError, ValidationError
 from pydantic.fields import FieldInfo
+from pydantic_core import PydanticSerializationError
 from typing_extensions import TypedDict
 
 from shampoo_queue.app import markers
@@ -22,6 +24,7 @@ from shampoo_queue.contract.habits import OPTION_HINTS
 from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.operations.jobs.outcomes import check_result
 from shampoo_queue.util.signatures import read_signature
+from shampoo_queue.util.type_names import advise_on_type
 from shampoo_queue.worker import Fail, Result
 from shampoo_queue.worker.handler_results import Unstored
 from shampoo_queue.worker.job import Decision, mark_implicit
@@ -247,7 +250,9 @@ class Codec:
         try:
             text = self._formats.result.dump(value)
         except Exception as error:
-            return Unstored(f"{type(value).__name__} cannot be converted to JSON ({type(error).__name__})")
+            cause = _name_cause(error)
+            remedy = advise_on_type(cause, "return plain data, or nothing")
+            return Unstored(f"{type(value).__name__} cannot be converted to JSON ({cause}): {remedy}")
         try:
             return Result(check_result(text))
         except InvalidArgument as error:
@@ -268,13 +273,22 @@ def _is_unbound_class_method(function: Callable[..., Any]) -> bool:
     return is_in_class and first is not None and first.name == "cls" and first.annotation is first.empty
 
 
+def _name_cause(error: Exception) -> str:
+    """Name the type that pydantic has no JSON for, or else that of the error, whose message may quote a value."""
+    message = str(error) if isinstance(error, PydanticSerializationError) else ""
+    match = re.search(r"Unable to serialize unknown type: <class '([\w.<>]+)'>$", message)
+    return match[1] if match else type(error).__name__
+
+
 def _describe(error: Exception, subject: str, *, redact: bool = True) -> str:
     """Name the invalid fields. With `redact`, omit the messages that can quote a value, such as a validator's own."""
     if isinstance(error, ChangedValue):
         return str(error)
     if not isinstance(error, ValidationError):
-        problem = type(error).__name__ if redact else str(error)
-        return f"{subject}: cannot be sent as JSON ({problem}): annotate it with a type that pydantic can convert"
+        cause = _name_cause(error)
+        problem = cause if redact else str(error)
+        remedy = advise_on_type(cause, "annotate it with a type that pydantic can convert")
+        return f"{subject}: cannot be sent as JSON ({problem}): {remedy}"
     problems = []
     for item in error.errors()[:5]:
         message = item["msg"]

@@ -8,7 +8,7 @@ import os
 import re
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, TypeGuard
+from typing import Any, NoReturn, TypeGuard
 
 import orjson
 
@@ -18,11 +18,9 @@ from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.contract.text import CONTROLS
 from shampoo_queue.contract.validation import validate_job_options
 from shampoo_queue.util.shortening import cut_middle, shorten_traceback
+from shampoo_queue.util.type_names import advise_on_type, name_type
 
 ScriptArgs = tuple[str, ...]
-
-# For payloads and results. Not orjson, which turns NaN into null and rejects large integers.
-encode_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 _UUID_VARIANT = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 _CONTROL_CHARACTER = re.compile(f"[{CONTROLS}]")
@@ -93,6 +91,15 @@ def encode_payload(payload: Any) -> Any:
             "store the data elsewhere, such as in a file or database, and pass its name or ID"
         )
     return payload
+
+
+def _reject_type(value: object) -> NoReturn:
+    name = name_type(value)
+    raise TypeError(f"Object of type {name} is not JSON serializable: {advise_on_type(name, 'convert it first')}")
+
+
+# For payloads and results. Not orjson, which turns NaN into null and rejects large integers.
+encode_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_reject_type).encode
 
 
 def encode_value(label: str, value: Any) -> str:
