@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import inspect
 import os
+import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
@@ -20,6 +21,7 @@ from shampoo_queue.app.functions import (
     P,
     R,
     T,
+    log,
     warn_of_bad_annotations,
 )
 from shampoo_queue.client import Client, Shampoo
@@ -30,6 +32,7 @@ from shampoo_queue.contract.habits import advise_on_option, explain_missing
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import encode_job_options, is_number
 from shampoo_queue.operations.calls.enqueue_hooks import Hook
+from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.handlers import PROCESS_OPTIONS, ExecutionOptions, check_handler_options
 from shampoo_queue.worker.inline import InlineWorker
@@ -203,6 +206,7 @@ class App:
         if cron is not None:
             self.worker.schedule(job.kind, cron, timezone=timezone, payload="{}", **options)
         self.jobs[job.kind] = job
+        _warn_of_templates(function, options)
         return job
 
     def _apply_defaults(self, settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -273,6 +277,15 @@ def _locate(function: object) -> str:
     if code is None:
         return "@app.job"
     return f"{code.co_name} ({os.path.basename(code.co_filename)}:{code.co_firstlineno})"
+
+
+def _warn_of_templates(function: Callable[..., Any], options: Mapping[str, Any]) -> None:
+    """Warn of an option such as ``unique_key="invoice:{order_id}"``, which makes all orders one job."""
+    for name in ("unique_key", "group"):
+        fields = re.findall(r"\{(\w+)[}.\[!:]", options.get(name) or "")  # as in {order}, {order.id} or {order!r}
+        if any(field in read_signature(function).parameters for field in fields):
+            message = "%s: %s is not a template, so all calls share it: pass it to each with .options(%s=...)"
+            log.warning(message, _locate(function), name, name)
 
 
 def _split_settings(settings: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:

@@ -152,3 +152,16 @@ def test_worker_warns_of_an_import_for_type_checkers(
         Cli(queue).run("work", "shop:app", "--burst")
     assert caplog.text.count("will fail: job total: name 'Decimal' is not defined") == 1
     assert handle.info().status == "completed"
+
+
+@pytest.mark.parametrize("option", ["unique_key", "group"])
+@pytest.mark.parametrize(
+    ("value", "warns"),
+    [("mail:{to}", True), ("{x}:{to.host}", True), ("{to!r}", True), ("{total}", False), ("{shop}:to", False)],
+)
+def test_option_that_looks_like_a_template_warns(
+    option: str, value: str, warns: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    options: Any = {option: value}
+    App().job(**options)(send)
+    assert (f".options({option}=" in caplog.text) == warns
