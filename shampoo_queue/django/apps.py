@@ -16,7 +16,7 @@ from shampoo_queue.django.backend import APP_NAME, ShampooBackend
 from shampoo_queue.django.compat import NEWEST_API
 from shampoo_queue.django.discovery import list_tasks
 from shampoo_queue.django.execution import set_up_django
-from shampoo_queue.django.policies import get_task_options
+from shampoo_queue.django.policies import get_task_options, list_task_options
 
 LOCKING_MODES = ("IMMEDIATE", "EXCLUSIVE")  # these take the write lock at the start, and can therefore wait for it
 RETRY_OPTIONS = ("retry_on", "backoff")
@@ -79,7 +79,8 @@ def _check_retry_options(backend: ShampooBackend) -> Iterator[checks.CheckMessag
                     hint="Add max_attempts to its task_options, for example max_attempts=3.",
                     id="shampoo.W005",
                 )
-        is_used = any("max_attempts" in options and name not in options for options in tasks.values())
+        # Any task can reach this backend, with `using(backend=...)`.
+        is_used = any("max_attempts" in options and name not in options for options in list_task_options())
         if defaults.get(name) and not is_used:
             yield checks.Warning(
                 f"TASKS[{backend.alias!r}] has the option {name!r}, but no task that it applies to is retried.",

@@ -87,6 +87,11 @@ def get_task_options(path: str) -> dict[str, Any]:
     return _options.get(path, {})
 
 
+def list_task_options() -> list[dict[str, Any]]:
+    """Return what `task_options` has recorded for each task, of any backend."""
+    return list(_options.values())
+
+
 def list_cron_tasks() -> list[Task]:
     """Return the tasks that have a schedule."""
     return list(_cron_tasks.values())

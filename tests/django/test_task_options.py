@@ -169,6 +169,13 @@ def test_annotation_of_a_cron_task_may_be_defined_later() -> None:
     assert task in policies.list_cron_tasks()
 
 
+@pytest.mark.parametrize("name", ["fail", "declared_elsewhere"])
+def test_check_counts_tasks_that_may_come_from_another_backend(site: Site, name: str) -> None:
+    site.configure(backoff=[1])
+    task_options(max_attempts=2)(getattr(site.tasks, name))
+    assert not list(check_backends())
+
+
 def test_check_sees_a_task_beside_a_view(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "late_urls.py").write_text(
         "from shampoo_queue.django import task_options\n"
