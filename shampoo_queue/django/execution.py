@@ -21,7 +21,7 @@ from shampoo_queue.app import App
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import JobFailed, Unavailable
-from shampoo_queue.django.backend import ShampooBackend, parse_kind
+from shampoo_queue.django.backend import ShampooBackend, log, parse_kind
 from shampoo_queue.django.backend_options import Options
 from shampoo_queue.django.compat import NEWEST_API, Task, TaskResult, api_of, normalize_json
 from shampoo_queue.django.discovery import class_path, find_task, list_queue_names
@@ -87,6 +87,8 @@ def build_app(backend: ShampooBackend, queue_names: Sequence[str], concurrency: 
     app.worker.on_lost(_forget)
     if backend.config.setup:
         _import_setup(backend)(app)
+    if app.connection.enqueue_hooks.functions:
+        log.warning("the on_enqueue hook from setup never runs for Django tasks: pass its values as task arguments")
     return app
 
 

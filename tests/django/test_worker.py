@@ -13,7 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError
 from django.test import override_settings
 
-from shampoo_queue import Client, Unavailable
+from shampoo_queue import App, Client, Unavailable
 from shampoo_queue.django import execution
 from shampoo_queue.django.compat import NEWEST_API
 from tests.django.helpers import BACKEND, IMMEDIATE, Site, api
@@ -173,3 +173,18 @@ def test_task_of_the_backport_gets_its_classes_signals_and_exceptions(site: Site
         task.get_result("missing")
     with pytest.raises(backport.exceptions.InvalidTaskError):
         task.using(queue_name="unknown")
+
+
+def add_enqueue_hook(app: App) -> None:
+    app.on_enqueue(dict)
+
+
+def add_startup_hook(app: App) -> None:
+    app.worker.on_startup(dict)
+
+
+@pytest.mark.parametrize(("setup", "warnings"), [("add_enqueue_hook", 1), ("add_startup_hook", 0)])
+def test_enqueue_hook_gets_a_warning(site: Site, caplog: pytest.LogCaptureFixture, setup: str, warnings: int) -> None:
+    site.configure(setup=f"{__name__}.{setup}")
+    site.work()
+    assert caplog.text.count("on_enqueue") == warnings

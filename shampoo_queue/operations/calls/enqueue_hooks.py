@@ -20,13 +20,13 @@ class EnqueueHooks:
     """The hooks that the clients of a connection or an app share."""
 
     def __init__(self) -> None:
-        self._hooks: list[EnqueueHook] = []
+        self.functions: list[EnqueueHook] = []
 
     def add(self, hook: Hook) -> Hook:
         """Register a hook. Raises `ConfigurationError` unless it is a plain function without parameters."""
         if not callable(hook) or inspect.iscoroutinefunction(hook) or _needs_arguments(hook):
             raise ConfigurationError("an enqueue hook must be a plain function, not async, that takes no arguments")
-        self._hooks.append(hook)
+        self.functions.append(hook)
         return hook
 
     def export_context(self) -> str:
@@ -35,10 +35,10 @@ class EnqueueHooks:
         Raises:
             InvalidArgument: A hook's result is invalid. The message never repeats a value.
         """
-        if not self._hooks:
+        if not self.functions:
             return export_context()
         fields: dict[str, str] = {}
-        for hook in self._hooks:
+        for hook in self.functions:
             fields.update(_call(hook))
         encoded = encode_fields(fields)
         if len(encoded) > MAX_FIELDS_BYTES:
