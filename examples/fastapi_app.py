@@ -3,8 +3,7 @@
 from fastapi import FastAPI, HTTPException
 from pydantic import BaseModel
 
-from shampoo_queue import App
-from shampoo_queue.contract.errors import JobNotFound
+from shampoo_queue import App, JobNotFound
 
 api = FastAPI()
 app = App()
