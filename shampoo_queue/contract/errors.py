@@ -20,6 +20,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, ClassVar
 
+from shampoo_queue.contract.limits import limit
 from shampoo_queue.contract.results import FailedAttempt
 from shampoo_queue.contract.states import JobStatus
 
@@ -236,7 +237,8 @@ class QuotaExceeded(ToolError, code="quota_exceeded", message="quota exceeded", 
         "jobs": "the project has reached its limit of unfinished jobs",
         "bytes": "the project has reached its limit on the total payload size of unfinished jobs",
         "payload": "the payload is larger than this profile allows",
-        "schedules": "the project has reached its limit of schedules",
+        "schedules": f"the project has reached its limit of {limit('schedules')} schedules; "
+        "for more, use one cron job that enqueues the due rows of a table",
         "memory": "Redis has no memory left for the result; lower the retention limits or raise maxmemory",
     }
 

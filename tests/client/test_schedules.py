@@ -186,7 +186,7 @@ def test_invalid_schedule_is_rejected(owner: Client, change: dict[str, Any]) -> 
 def test_full_project_fires_every_schedule_and_rejects_more(clock: Clock, owner: Client) -> None:
     declared = [OLD | {"kind": f"k{number}"} for number in range(500)]
     fire(owner, *declared)
-    with pytest.raises(QuotaExceeded, match="schedules"):
+    with pytest.raises(QuotaExceeded, match=r"500 schedules.* one cron job"):
         owner.add_schedule("s", **OLD)
     clock.advance(60)
     assert fire(owner, *declared) == 500
