@@ -29,6 +29,7 @@ class Tool:
     lifecycle: str = "Read-only; no event is recorded."  # the state changes it makes
     destructive: bool = False  # whether a call can end something for good, so that an agent may ask first
     idempotent: bool = False  # whether repeating a write changes nothing, even under a new request ID
+    omits: tuple[str, ...] = ()  # the fields of a shared result model that this tool never sets
     errors: tuple[str, ...] = ()  # the error codes that do not follow from `access`, in the order they are checked
     events: tuple[str, ...] = ()  # the events it can record
     example: Mapping[str, Any]  # the arguments of an example call
@@ -62,7 +63,8 @@ class Tool:
     @property
     def result_keys(self) -> tuple[str, ...]:
         """The keys of the JSON result."""
-        return tuple(name for name, field in self.result.model_fields.items() if not field.exclude)
+        fields = self.result.model_fields
+        return tuple(name for name, field in fields.items() if not field.exclude and name not in self.omits)
 
     @property
     def error_codes(self) -> tuple[str, ...]:
@@ -309,6 +311,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         summary="Cancel a job that has not finished.",
         arguments=arguments.JobCancelArguments,
         result=results.JobStateResult,
+        omits=("idempotent",),
         boundaries=_EXPLICIT_GRANT,
         lifecycle="The job becomes failed, even if it is claimed. So do the jobs that depend on it.",
         errors=("job_not_found", "job_already_terminal"),
@@ -322,6 +325,7 @@ EXTENSIONS: tuple[Tool, ...] = (
         summary="Queue a failed, cancelled or exhausted job again.",
         arguments=arguments.JobArguments,
         result=results.JobStateResult,
+        omits=("idempotent",),
         boundaries=_EXPLICIT_GRANT,
         lifecycle="The job becomes queued, with all its attempts. If it never ran, it keeps its original due time.",
         errors=("job_not_found", "job_not_retryable", "unique_key_in_use", "quota_exceeded"),

@@ -13,9 +13,11 @@ from jsonschema import Draft202012Validator  # type: ignore[import-untyped]
 from shampoo_queue import AsyncClient, Client, contract
 from shampoo_queue.contract import TOOLS, argument_schema, result_schema, validate_arguments
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
+from shampoo_queue.contract.tools import EXTENSIONS
 from tests.contract.argument_cases import REQUIRED, TABLE
 from tests.contract.helpers import MISSING, PROJECT, quorum_with, rejected, single_backend
 from tests.contract.specification import LANE_KEYS, SPECIFICATION
+from tests.support.cli import Cli
 from tests.support.queue import Clock, Queue
 
 HERE = Path(__file__).parent
@@ -224,3 +226,13 @@ def test_every_argument_is_described() -> None:
     for tool in contract.BY_NAME.values():
         for name, schema in argument_schema(tool).get("properties", {}).items():
             assert schema.get("description"), (tool.name, name)
+
+
+@pytest.mark.parametrize("engine", ["embedded"], indirect=True)
+def test_cancel_and_retry_list_only_the_keys_that_they_return(queue: Queue) -> None:
+    job_id = queue.principal("c", "p", conductor=True).enqueue(kind="k", project="p").job_id
+    for name in ("job_cancel", "job_retry"):
+        (tool,) = (tool for tool in EXTENSIONS if tool.name == name)
+        call = ("call", name, "--as", "c", "--job-id", job_id)
+        assert tuple(Cli(queue).done(*call)) == tool.result_keys
+        assert Cli(queue).run(*call).status == 1
