@@ -22,7 +22,7 @@ PROGRAMS = {"python": [sys.executable], "shampoo": PROGRAM}
 
 def test_new_address_and_key_reach_a_waiting_retry(queue: Queue, tmp_path: Path) -> None:
     port = free_port()
-    endpoints, receiver, _older_deliveries = find_blocks(PAGE, "python")
+    endpoints, receiver, *_ = find_blocks(PAGE, "python")
     for name, source in {"endpoints.py": endpoints, "customer.py": receiver}.items():
         (tmp_path / name).write_text(source.replace("9000", str(port)))
 
