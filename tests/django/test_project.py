@@ -24,7 +24,7 @@ from tests.support.servers import wait_until
 pytestmark = [pytest.mark.extras, pytest.mark.integration]
 
 PAGE = "docs/how-to/django.md"
-SETTINGS, TASKS, ENQUEUE, ON_COMMIT, SQLITE, TASK_OPTIONS, OPTIONS, _WAGTAIL = (
+SETTINGS, TASKS, ENQUEUE, ON_COMMIT, SHORT_WAIT, SQLITE, TASK_OPTIONS, OPTIONS, _WAGTAIL = (
     block.replace("django.tasks", API_NAME) for block in find_blocks(PAGE, "python")
 )
 EAGER_BACKEND, EAGER_SETTINGS, ALWAYS_EAGER, CONTEXT_TASK, CONTEXT_CALLS, PROGRESS_TASK, PROGRESS_VIEW = (
@@ -80,6 +80,7 @@ def _start_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_guide() -> None:
+    append("mysite/settings.py", SHORT_WAIT)
     # Each process starts the embedded server, and stops it when it exits.
     job_id = run("manage.py", "shell", "--command", ENQUEUE + ON_COMMIT).split()[-1]
     (command,) = find_commands(PAGE, "python")
