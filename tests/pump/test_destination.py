@@ -18,7 +18,7 @@ from standardwebhooks import Webhook
 from shampoo_queue import Fail, Job
 from shampoo_queue.contract import JobInfo
 from shampoo_queue.pump import Destination, Pump, Sender, Signer
-from tests.pump.helpers import LOOPBACK, Producer
+from tests.pump.helpers import LOOPBACK, Producer, run_pump
 from tests.pump.sink import Sink, closed_port, status
 
 SECRET = "whsec_" + base64.b64encode(b"ann" * 10).decode()
@@ -76,6 +76,13 @@ def test_only_the_password_of_the_destination_is_sent(
 ) -> None:
     deliver(Destination(sink.uri().replace("//", f"//{userinfo}"), SECRET), uri="https://ann:old@old.example", body="")
     assert sink.requests[0].headers.get("authorization") == authorization
+
+
+def test_pump_without_a_lookup_needs_a_uri_even_with_a_group(producer: Producer) -> None:
+    job_id = producer.client.enqueue(kind="delivery", project="p", group="ann", payload={"body": "x"}).job_id
+    with run_pump(producer.queue):
+        job = producer.wait(job_id)
+    assert (job.reason, job.attempts) == ("payload: uri is missing", 1)
 
 
 def test_address_passes_the_filter(deliver: Deliver, sink: Sink) -> None:
