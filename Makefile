@@ -1,11 +1,11 @@
 # Targets run in .venv, which is created on first use. `make help` lists the targets.
-PYTHON ?= $(shell for p in python3 python3.14 python3.13 python3.12 python3.11; do \
+PYTHON ?= $(shell for p in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do \
   $$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$p && break; done)
 VENV ?= .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip -q --disable-pip-version-check
 PYTEST = $(BIN)/python $(if $(COVERAGE),-m coverage run) -m pytest -n auto --dist worksteal
-NEWEST_PYTHON ?= python3.14
+NEWEST_PYTHON ?= python3.15
 NEWEST_VENV ?= build/venv-newest
 LOWEST_PYTHON ?= python3.11
 LOWEST_VENV ?= build/venv-lowest
@@ -36,7 +36,7 @@ demo: $(VENV)/.runtime ## run a small fleet on the embedded server
 test: $(VENV)/.test ## run the tests that need only Python; TESTS=path selects some, COVERAGE=1 records coverage
 	$(PYTEST) -m "$(QUICK)" $(TESTS)
 
-test-newest: ## run `make test` on Python 3.14; NEWEST_PYTHON=path selects the interpreter
+test-newest: ## run `make test` on Python 3.15; NEWEST_PYTHON=path selects the interpreter
 	$(MAKE) PYTHON=$(NEWEST_PYTHON) VENV=$(NEWEST_VENV) test
 
 test-lowest: test-lowest-core test-lowest-extras test-lowest-mcp ## test the lowest declared versions on Python 3.11

@@ -33,7 +33,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { target: test-newest, python: "3.14" }
+          - { target: test-newest, python: "3.15" }
           - { target: test-lowest, python: "3.11" }
     steps:
       - uses: actions/checkout@v4

@@ -291,6 +291,7 @@ def test_subprocess_does_not_keep_the_server_alive(folder: Path, peer: Callable[
     os.kill(child, signal.SIGKILL)
 
 
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_forked_child_can_restart_but_not_stop_the_parents_server(folder: Path, server: EmbeddedServer) -> None:
     server.ensure()
     before = pid_of(server)
@@ -310,6 +311,7 @@ def test_forked_child_can_restart_but_not_stop_the_parents_server(folder: Path, 
 
 
 @pytest.mark.integration
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_fork_during_startup_inherits_neither_lock_nor_pipe(folder: Path) -> None:
     children: list[int] = []
     finished = threading.Event()

@@ -11,6 +11,8 @@ import shlex
 import subprocess
 import sys
 import urllib.request
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import module_from_spec
 from itertools import pairwise
 from pathlib import Path
 from types import ModuleType
@@ -143,7 +145,8 @@ def emulate_curl(arguments: list[str], base_url: str) -> Any:
 
 def import_example(name: str, source: str, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
     """Run an example as a module that later examples can import."""
-    module = ModuleType(name)
+    loader = SourceFileLoader(name, f"{name}.py")  # from Python 3.15, a traceback warns of a module without one
+    module = module_from_spec(ModuleSpec(name, loader))
     monkeypatch.setitem(sys.modules, name, module)
     exec(compile(source, f"{name}.py", "exec", dont_inherit=True), vars(module))
     return module
