@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  LAST_RELEASE: 08052c1a380f4b9678be537b6977711a3a7efe06 # 1.3.1
+  LAST_RELEASE: 5f1b08cd85cf9b505859c34f44f373f382cc996a # 1.4.0
 
 jobs:
   # The steps are in .ci/run, so that they are the same here and on any Debian machine.
