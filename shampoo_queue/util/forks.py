@@ -6,8 +6,10 @@ import io
 import logging
 import os
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import cache
+
+LOCK_SECONDS = 1.0
 
 
 @cache  # a hook cannot be removed, so add it once
@@ -20,17 +22,24 @@ def reset_buffers_in_forks() -> None:
 
 
 def _reset_buffers() -> None:
-    outputs = [sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__, logging.lastResort]
+    handlers = [logging.lastResort]
     for logger in (logging.root, *logging.root.manager.loggerDict.values()):
-        outputs += getattr(logger, "handlers", ())  # a placeholder has none
-    for output in outputs:
-        with suppress(Exception):  # it may be detached, or any object of the application's
-            _reset_buffer(output)
+        handlers += getattr(logger, "handlers", ())  # a placeholder has none
+    with ExitStack() as held:
+        # An older fork hook may have started a thread that logs. Freeing a buffer during its write corrupts memory.
+        for lock in {getattr(handler, "lock", None) for handler in handlers}:
+            if lock is not None:
+                if not lock.acquire(timeout=LOCK_SECONDS):
+                    return
+                held.callback(lock.release)
+        for output in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__, *handlers):
+            with suppress(Exception):  # it may be detached, or any object of the application's
+                _reset_buffer(output)
 
 
 def _reset_buffer(output: object) -> None:
-    # A `MemoryHandler` has a target, a `StreamHandler` has a stream, and a text stream has a buffer.
-    for name in ("target", "stream", "buffer"):
+    # A `MemoryHandler` has a target, a `StreamHandler` and a codec's writer have a stream, and a file has a buffer.
+    for name in ("target", "stream", "stream", "buffer"):
         output = getattr(output, name, output)
     for buffer_class in (io.BufferedWriter, io.BufferedRandom):
         if isinstance(output, buffer_class) and not output.closed:

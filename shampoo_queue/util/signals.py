@@ -43,7 +43,7 @@ def install_signal_handlers(callback: Callable[[int], None]) -> dict[signal.Sign
             os.kill(os.getpid(), signum)
 
     _own_handlers.add(handle)
-    _reset_handlers_in_forks()
+    reset_handlers_in_forks()
     previous = {
         signum: signal.signal(signum, handle) or signal.SIG_DFL
         for signum in STOP_SIGNALS
@@ -55,7 +55,7 @@ def install_signal_handlers(callback: Callable[[int], None]) -> dict[signal.Sign
 
 
 @cache  # a hook cannot be removed, so add it once
-def _reset_handlers_in_forks() -> None:
+def reset_handlers_in_forks() -> None:
     """Replace our handlers with the default action in each fork, because Python runs none during native code.
 
     The signals are blocked until then, because Python discards those that a child gets while it starts.

@@ -21,17 +21,19 @@ each_host = pytest.mark.parametrize(
 )
 
 FORK_DURING_WRITES = """
-import logging.handlers, os, signal, sys, threading, warnings
+import codecs, logging.handlers, os, signal, sys, threading, warnings
 
 warnings.simplefilter("ignore", DeprecationWarning)  # printing the one about forks would wait for the lock
 closed = logging.FileHandler("closed.log")
 closed.stream.close()
 plain = logging.FileHandler("plain.log")
+encoded = open("encoded.log", "w")
+logging.getLogger("old").addHandler(logging.StreamHandler(codecs.getwriter("utf-8")(encoded.buffer)))
 readable = logging.FileHandler("readable.log", "a+")
 target = logging.FileHandler("target.log")
 for handler in closed, plain, readable, logging.handlers.MemoryHandler(1, target=target):
     logging.getLogger("library.part").addHandler(handler)
-streams = [sys.stdout, sys.stderr, plain.stream, readable.stream, target.stream]
+streams = [sys.stdout, sys.stderr, plain.stream, encoded, readable.stream, target.stream]
 
 def hold_lock(stream, until):
     raw, is_writing = stream.buffer.raw, threading.Event()
@@ -73,9 +75,51 @@ def test_child_can_write_to_streams_that_were_locked_at_the_fork(
     job_id = harness.create(kind=kind)
     done = run_jobs(harness, tmp_path, FORK_DURING_WRITES, command)
     assert harness.job(job_id).result_ref == "0", done.stderr
-    files = [(tmp_path / f"{name}.log").read_text() for name in ("plain", "readable", "target")]
+    files = [(tmp_path / f"{name}.log").read_text() for name in ("plain", "encoded", "readable", "target")]
     for text in (done.stdout, done.stderr, *files):
         assert (text.count("from the parent"), text.count("from the child")) == (1, 1)
+
+
+WRITER_IN_THE_CHILD = """
+import logging, os, threading
+
+handler = logging.FileHandler("app.log")
+logging.getLogger("app").addHandler(handler)
+raw = handler.stream.buffer.raw
+is_writing = threading.Event()
+
+def print_line(text):
+    print(text, file=handler.stream, flush=True)
+
+def write(data):
+    is_writing.set()
+    threading.Event().wait()
+
+def restart_thread():
+    raw.write = write
+    raw.writable = lambda: os._exit(3)  # resetting the buffer would call this
+    threading.Thread(target={write}, args=["restarted"]).start()
+    is_writing.wait()
+
+os.register_at_fork(after_in_child=restart_thread)
+
+@worker.handles("k", attempts=1)
+def fork(job):
+    child = os.fork()
+    if not child:
+        os._exit(0)
+    return str(os.waitpid(child, 0)[1])
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("command", "write"), [(SCRIPT, 'logging.getLogger("app").error'), (COMMAND, "print_line")])
+def test_buffer_is_not_freed_while_a_thread_of_the_child_writes(
+    harness: Harness, tmp_path: Path, command: tuple[str, ...], write: str
+) -> None:
+    job_id = harness.create()
+    run_jobs(harness, tmp_path, WRITER_IN_THE_CHILD.format(write=write), command)
+    assert harness.job(job_id).result_ref == "0"
 
 
 SIGNALS_IN_FORKS = """
@@ -83,7 +127,7 @@ import os, signal, subprocess, sys
 
 STOP_SIGNALS = signal.SIGTERM, signal.SIGINT, signal.SIGHUP
 early = []
-# This hook is older than the worker's, so it runs first. It reports whether a signal would wait for that one.
+# In a script, this hook runs before the worker's, so signals must still be blocked. Otherwise it runs afterwards.
 os.register_at_fork(after_in_child=lambda: early.append(get_mask() >= {*STOP_SIGNALS}))
 
 def get_mask():
@@ -115,8 +159,7 @@ def test_child_has_the_default_action_for_stop_signals_from_its_start(
     done = run_jobs(harness, tmp_path, SIGNALS_IN_FORKS, command)
     blocked, *rest = done.stdout.splitlines()
     assert rest == ["default action: True", "mask: 1", "parent's mask: 1", "mask of a program: 1"]
-    if kind != "process":  # which imports the application only after it has added its own hook
-        assert blocked == "blocked at first: True"
+    assert blocked == f"blocked at first: {command == SCRIPT}"
 
 
 CHAINED_HANDLER = """
