@@ -6,6 +6,7 @@ would erase what the application prints.
 
 from __future__ import annotations
 
+import faulthandler
 import logging
 import os
 import sys
@@ -191,14 +192,19 @@ class Runner:
 def _limit_exit(status: int) -> None:
     """Give Python's own exit, which ends the threads of idle executors, `EXIT_SECONDS` before forcing it."""
     exiting = threading.Event()
-    # A hook of the public `atexit` would run only after all threads have ended.
-    threading._register_atexit(exiting.set)  # type: ignore[attr-defined]  # noqa: SLF001
+
+    def start_clock() -> None:
+        exiting.set()
+        # Late in the exit, as in a `__del__` that hangs, no Python thread runs. This timer does, and exits with 1.
+        faulthandler.dump_traceback_later(EXIT_SECONDS + 2, file=2, exit=True)
 
     def watch() -> None:
         exiting.wait()  # the caller of Django's `call_command` may have more to do
         time.sleep(EXIT_SECONDS)
         _force_exit(status)
 
+    # A hook of the public `atexit` would run only after all threads have ended.
+    threading._register_atexit(start_clock)  # type: ignore[attr-defined]  # noqa: SLF001
     try:
         threading.Thread(target=watch, name="shampoo-exit", daemon=True).start()
     except RuntimeError:  # out of threads

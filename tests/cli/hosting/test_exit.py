@@ -61,6 +61,14 @@ def test_stuck_exit_is_forced(harness: Harness, tmp_path: Path, afterwards: str)
 
 
 @pytest.mark.integration
+def test_stuck_finalizer_is_ended(harness: Harness, tmp_path: Path) -> None:
+    harness.create()
+    afterwards = "import signal, sys; sys.stuck = type('Stuck', (), {'__del__': signal.pause})()"
+    done = run_jobs(harness, tmp_path, USE_EXECUTORS.format(exit_seconds=1, executor="threads", afterwards=afterwards))
+    assert done.returncode == 1
+
+
+@pytest.mark.integration
 def test_caller_of_the_command_goes_on_until_its_own_exit(harness: Harness, tmp_path: Path) -> None:
     harness.create()
     source = USE_EXECUTORS.format(exit_seconds=0, executor="threads", afterwards="threads.submit(hang)")
