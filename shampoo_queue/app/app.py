@@ -284,7 +284,7 @@ def _warn_of_templates(function: Callable[..., Any], options: Mapping[str, Any])
     for name in ("unique_key", "group"):
         fields = re.findall(r"\{(\w+)[}.\[!:]", options.get(name) or "")  # as in {order}, {order.id} or {order!r}
         if any(field in read_signature(function).parameters for field in fields):
-            message = "%s: %s is not a template, so all calls share it: pass it to each with .options(%s=...)"
+            message = "%s: %s is not a template, so all calls share one value: set it per call with .options(%s=...)"
             log.warning(message, _locate(function), name, name)
 
 

@@ -126,7 +126,8 @@ class Defer(Decision):
 
     Args:
         reason: Recorded in the job's history.
-        delay_seconds: How long until the job can be claimed again, up to one year. If it is negative, one second.
+        delay_seconds: How long until the job can be claimed again, up to one year. If it is negative, the job waits
+            one second.
         group: Moves the job to this concurrency group. By default it keeps its group and limit.
         group_limit: The limit for ``group``. Defaults to 1.
         error: Why the job cannot start, stored with the job and logged.
