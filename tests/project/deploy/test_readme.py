@@ -42,7 +42,7 @@ def test_parser_rejects_invalid_commands(line: str) -> None:
 def test_links_resolve() -> None:
     anchors = {title.lower().replace(" ", "-") for title in re.findall(r"^#+ (.+)$", README, re.MULTILINE)}
     for target in re.findall(r"\]\(([^)]+)\)", README):
-        assert target[1:] in anchors if target.startswith("#") else (DEPLOY / target).exists(), target
+        assert target[1:] in anchors if target.startswith("#") else (DEPLOY / target.partition("#")[0]).exists(), target
 
 
 def test_shell_examples_refer_to_existing_files() -> None:
