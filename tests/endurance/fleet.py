@@ -7,7 +7,6 @@ import json
 import os
 import subprocess
 import sys
-import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
@@ -21,7 +20,7 @@ from shampoo_queue import Shampoo
 from tests.endurance import ledger
 from tests.endurance.checks import MIB, Reading
 from tests.endurance.workload import HEADROOM, PRIMARY, PROBE_PROJECT, PROJECTS, SHARES
-from tests.support.deployment import ConfiguredSentinels, configure_server
+from tests.support.deployment import SentinelGroup
 from tests.support.servers import HOST, Server, free_port, spawn, wait_until
 
 ROOT = Path(__file__).parents[2]
@@ -29,7 +28,6 @@ DURABILITY = "replicated:1"
 # Three servers that write, rewrite and load an append-only file leave two cores too little time for the fleet.
 # A killed server therefore has at most the snapshot of its last full sync, and only replication keeps the jobs.
 NO_PERSISTENCE = ("--appendonly", "no")
-RECOVERY_SECONDS = 180  # Sentinel repeats a tied election after two minutes
 # The kinds of each worker, besides its probes and the schedules' jobs.
 WORKERS = {
     "worker-1": ("direct", "threaded"),
@@ -44,46 +42,6 @@ _OPENER = build_opener(ProxyHandler({}))
 def _fetch(url: str, headers: dict[str, str] | None = None) -> str:
     with _OPENER.open(Request(url, headers=headers or {}), timeout=5) as response:
         return str(response.read().decode())
-
-
-class Deployment(ConfiguredSentinels):
-    """A primary, two replicas and three sentinels, with the shipped configuration apart from `NO_PERSISTENCE`."""
-
-    replica_count = 2
-
-    def __init__(self, binary: str, directory: Path) -> None:
-        super().__init__(binary, directory, *NO_PERSISTENCE)
-        second_replica = configure_server(binary, directory, "sentinel/server.conf", *NO_PERSISTENCE)
-        self.nodes = [self.primary, self.replica, second_replica]
-        self.servers = [*self.sentinels, *self.nodes]
-
-    def _start(self) -> None:
-        self.primary.start()
-        self.nodes[2].start()
-        self.nodes[2].call("REPLICAOF", HOST, self.primary.port)
-        self.nodes[2].call("CONFIG", "REWRITE")
-        wait_until(lambda: self._count_replicas() == 1, "the second replica follows the primary")
-        super()._start()
-
-    def await_primary(self) -> None:
-        """Wait until the sentinels agree on a primary that has a replica, and so can acknowledge writes."""
-        wait_until(lambda: self._find_primary() and self._count_replicas() > 0, "a primary answers", RECOVERY_SECONDS)
-
-    def await_replicas(self) -> None:
-        """Wait until the deployment can survive another kill."""
-        wait_until(lambda: self._find_primary() and self._count_replicas() == 2, "two replicas", RECOVERY_SECONDS)
-
-    def _find_primary(self) -> bool:
-        time.sleep(0.2)  # faster polling would take CPU from the recovery
-        for node in self.nodes:
-            if node.running and self._agree(node):
-                self.primary = node
-                return True
-        return False
-
-    def _count_replicas(self) -> int:
-        info = self.primary.call("INFO", "replication")
-        return sum(info[f"slave{index}"]["state"] == "online" for index in range(info["connected_slaves"]))
 
 
 class Program:
@@ -134,7 +92,7 @@ class Fleet:
     def __init__(self, stack: ExitStack, binary: str, directory: Path) -> None:
         self._stack = stack
         self._directory = directory
-        self.redis = stack.enter_context(Deployment(binary, directory))
+        self.redis = stack.enter_context(SentinelGroup(binary, directory, *NO_PERSISTENCE))
         self.members: dict[str, Server | Program] = {}
         for prefix, servers in (("redis", self.redis.nodes), ("sentinel", self.redis.sentinels)):
             self.members |= {f"{prefix}-{number}": server for number, server in enumerate(servers, 1)}

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import shlex
+import time
 from pathlib import Path
 
-from tests.support.servers import SentinelTrio, Server, free_port
+from tests.support.servers import HOST, SentinelTrio, Server, free_port, wait_until
 
 CONFIGS = Path(__file__).parents[2] / "deploy" / "redis"
+RECOVERY_SECONDS = 180  # Sentinel repeats a tied election after two minutes
 
 
 def read_directives(path: Path) -> list[str]:
@@ -44,3 +46,43 @@ class ConfiguredSentinels(SentinelTrio):
         if self.sentinel_secret:
             options = ["--include", str(self.sentinel_secret), *options]
         return tuple(str(self.primary.port) if word == "6379" else word for word in options)
+
+
+class SentinelGroup(ConfiguredSentinels):
+    """A primary, two replicas and three sentinels, as the shipped files advise."""
+
+    replica_count = 2
+
+    def __init__(self, binary: str, directory: Path, *options: str) -> None:
+        super().__init__(binary, directory, *options)
+        second_replica = configure_server(binary, directory, "sentinel/server.conf", *options)
+        self.nodes = [self.primary, self.replica, second_replica]
+        self.servers = [*self.sentinels, *self.nodes]
+
+    def _start(self) -> None:
+        self.primary.start()
+        self.nodes[2].start()
+        self.nodes[2].call("REPLICAOF", HOST, self.primary.port)
+        self.nodes[2].call("CONFIG", "REWRITE")
+        wait_until(lambda: self._count_replicas() == 1, "the second replica follows the primary")
+        super()._start()
+
+    def await_primary(self) -> None:
+        """Wait until the sentinels agree on a primary that has a replica, and so can acknowledge writes."""
+        wait_until(lambda: self._find_primary() and self._count_replicas() > 0, "a primary answers", RECOVERY_SECONDS)
+
+    def await_replicas(self) -> None:
+        """Wait until the deployment can survive another kill."""
+        wait_until(lambda: self._find_primary() and self._count_replicas() == 2, "two replicas", RECOVERY_SECONDS)
+
+    def _find_primary(self) -> bool:
+        time.sleep(0.2)  # faster polling would take CPU from the recovery
+        for node in self.nodes:
+            if node.running and self._agree(node):
+                self.primary = node
+                return True
+        return False
+
+    def _count_replicas(self) -> int:
+        info = self.primary.call("INFO", "replication")
+        return sum(info[f"slave{index}"]["state"] == "online" for index in range(info["connected_slaves"]))

@@ -30,7 +30,7 @@ class Load:
 
     def __init__(
         self,
-        url: str,
+        url: str | None,
         profile: str,
         threads: int = 3,
         retry_seconds: float = 30,
@@ -99,7 +99,7 @@ class Load:
             assert sorted(event.entity_id for event in history if event.event == name) == sorted(self.created), name
         assert admin.doctor(queue.shampoo) == []
 
-    def _run(self, index: int, url: str) -> None:
+    def _run(self, index: int, url: str | None) -> None:
         try:
             with Shampoo.connect(url, **self._options) as shampoo:
                 conductor, worker = shampoo.client("c"), shampoo.client("w", holder=f"thread-{index}")
@@ -129,7 +129,7 @@ class Load:
 class RetryingLoad(Load):
     """A load that handles `Unavailable` as an application should: it repeats the call with the same request ID."""
 
-    def __init__(self, url: str, profile: str, threads: int = 3, **options: Any) -> None:
+    def __init__(self, url: str | None, profile: str, threads: int = 3, **options: Any) -> None:
         super().__init__(url, profile, threads, retry_seconds=0.2, **options)
         self._messages: list[str] = []
 

@@ -1,0 +1,424 @@
+"""Planned maintenance by the guides, with the shipped configuration files and under load.
+
+Each procedure runs in the order of its page, and must lose no acknowledged job. The slow variants leave out one
+precaution and must lose jobs, which shows that the precaution is needed and that the test can fail.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from shampoo_queue import Client, JobNotFound, Shampoo, Unavailable
+from tests.conftest import program
+from tests.project.deploy.helpers import SERVERS, run
+from tests.project.docs.pages import PAGES
+from tests.support.cli import PROGRAM
+from tests.support.cluster import owns_slot
+from tests.support.deployment import CONFIGS, RECOVERY_SECONDS, SentinelGroup, configure_server
+from tests.support.load import Load, RetryingLoad
+from tests.support.programs import require
+from tests.support.servers import HOST, Cluster, Server, wait_until
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
+
+PROFILE = "default"
+BACKUP = "docs/how-to/backup.md"
+CHECKLIST = "docs/how-to/deploy.md"
+# Test servers skip the wait for their replicas when they stop. These tests need Redis's default.
+GRACEFUL_STOP = ("--shutdown-timeout", "10")
+# Longer than the sentinels or the cluster take to act, with the shipped timeouts of five seconds.
+HESITATION_SECONDS = 12
+
+Action = Callable[[str], object]
+
+
+@pytest.fixture(params=SERVERS)
+def binary(request: pytest.FixtureRequest) -> str:
+    return program(request.param)
+
+
+def also_without(precaution: str) -> pytest.MarkDecorator:
+    """Run a test as the page is written, and again with ``skipped`` set to one of its phrases."""
+    careless = pytest.param(precaution, id="careless", marks=pytest.mark.slow)
+    return pytest.mark.parametrize("skipped", [pytest.param("", id="as-written"), careless])
+
+
+def follow(page: str, heading: str, actions: dict[str, Action], skipped: str = "") -> None:
+    """Find each phrase in a section's numbered steps, and pass it to its action, in the order of the page."""
+    section = PAGES[page].partition(f"# {heading}\n")[2].partition("\n##")[0]
+    steps = " ".join(section.partition("\n1. ")[2].split())
+    assert [phrase for phrase in actions if phrase not in steps] == []
+    for phrase in sorted(actions, key=steps.index):
+        if phrase != skipped:
+            actions[phrase](phrase.strip("`"))
+
+
+def send_to(*servers: Server) -> Action:
+    """Return an action that sends its phrase as a Redis command."""
+    return lambda command: [server.call(*command.split()) for server in servers]
+
+
+def run_at(url: str) -> Action:
+    """Return an action that runs its phrase as a `shampoo` command."""
+    return lambda command: run(*PROGRAM, *command.split()[1:], "--url", url)
+
+
+def await_info(*servers: Server) -> Action:
+    """Return an action that waits until every server's INFO has its phrase, such as ``role:master``."""
+
+    def wait(line: str) -> None:
+        name, value = line.split(":")
+        wait_until(lambda: all(str(read_info(server).get(name)) == value for server in servers), line)
+
+    return wait
+
+
+def stop(*servers: Server) -> Action:
+    def stop_all(_: str) -> None:
+        for server in servers:
+            server.stop()
+
+    return stop_all
+
+
+def start(*servers: Server) -> Action:
+    def start_all(_: str) -> None:
+        for server in servers:
+            server.start()
+
+    return start_all
+
+
+def configure(server: Server) -> Action:
+    """Return an action that appends its phrase to a server's configuration file."""
+    file = server.folder / "server.conf"
+    return lambda line: file.write_text(f"{file.read_text()}\n{line}\n")
+
+
+def read_info(server: Server) -> Any:
+    return server.call("INFO", "replication", "persistence")
+
+
+def hesitate() -> None:
+    """Take as long as a person does between two steps. A script alone would outrun every failover."""
+    time.sleep(HESITATION_SECONDS)
+
+
+def await_offset(primary: Server, *replicas: Server) -> None:
+    offset = read_info(primary)["master_repl_offset"]
+    wait_until(lambda: all(read_info(each)["master_repl_offset"] >= offset for each in replicas), "replicas catch up")
+
+
+def find_replicas(primary: Server, nodes: Sequence[Server]) -> list[Server]:
+    return [node for node in nodes if read_info(node).get("master_port") == primary.port]
+
+
+def find_owner(cluster: Cluster) -> Server:
+    """Return the running node that stores the profile."""
+    running = [node for node in cluster.nodes if node.running]
+    slot = running[0].call("CLUSTER", "KEYSLOT", PROFILE)
+    wait_until(lambda: sum(owns_slot(node, slot) for node in running) == 1, "one node owns the profile")
+    return next(node for node in running if owns_slot(node, slot))
+
+
+def count_lost(server: Server, job_ids: Iterable[str]) -> int:
+    prefix = f"shampoo:{{{PROFILE}}}:job:"
+    return len({prefix + job_id for job_id in job_ids} - set(server.call("KEYS", f"{prefix}*")))
+
+
+class LightLoad(RetryingLoad):
+    """Up to 50 jobs a second. It carries on if a job vanishes, so that the test can count the losses."""
+
+    def _run_round(self, payload: str, conductor: Client, worker: Client) -> None:
+        time.sleep(0.02)
+        with suppress(JobNotFound):
+            super()._run_round(payload, conductor, worker)
+
+
+@contextmanager
+def run_load(url: str, *, from_file: bool = False) -> Iterator[Load]:
+    """Run jobs for the length of a block. With ``from_file``, the clients follow SHAMPOO_URL_FILE."""
+    with Shampoo.connect(url) as shampoo:
+        shampoo.registry.add_principal("c", conductor=True, grants=["p"])
+        shampoo.registry.add_principal("w", grants=["p"])
+    with LightLoad(None if from_file else url, PROFILE, threads=1, leases_may_expire=True) as load:
+        yield load
+    assert not load.errors
+
+
+@contextmanager
+def create_cluster(binary: str, folder: Path, *options: str, replicas: int | None = None) -> Iterator[Cluster]:
+    """Run the command at the top of cluster.conf, by default with its own number of replicas."""
+    text = (CONFIGS / "cluster.conf").read_text("utf-8")
+    if replicas is None:
+        replicas = int(re.findall(r"--cluster-replicas (\d)", text)[0])
+        assert len(re.findall(r"H\d:6379", text)) == 3 + 3 * replicas
+    nodes = [
+        configure_server(binary, folder, "cluster.conf", *GRACEFUL_STOP, *options) for _ in range(3 + 3 * replicas)
+    ]
+    cluster = Cluster(binary, folder)
+    cluster.servers = cluster.nodes = nodes
+    try:
+        for node in nodes:
+            node.start()
+        addresses = [f"{HOST}:{node.port}" for node in nodes]
+        run(
+            require("redis-cli"),
+            "--cluster",
+            "create",
+            *addresses,
+            "--cluster-replicas",
+            str(replicas),
+            "--cluster-yes",
+        )
+        cluster.start()  # the nodes are running, so this only waits until they are ready
+        yield cluster
+    finally:
+        for node in nodes:
+            node.kill()
+
+
+def turn_on_append_only_file(server: Server) -> None:
+    actions = {
+        "`CONFIG SET appendonly yes`": send_to(server),
+        "`aof_rewrite_in_progress:0`": lambda _: wait_until(lambda: is_rewritten(server), "the file is written"),
+        "`aof_last_bgrewrite_status:ok`": await_info(server),
+        "`appendonly yes`": configure(server),
+    }
+    follow(CHECKLIST, "Change a Redis setting", actions)
+
+
+def is_rewritten(server: Server) -> bool:
+    info = read_info(server)
+    return not info["aof_rewrite_in_progress"] and not info["aof_rewrite_scheduled"]
+
+
+def restart_with_failover(primary: Server, replicas: list[Server], handover: dict[str, Action]) -> Server:
+    """Restart a primary and its replicas by the checklist, and return the new primary."""
+
+    def restart_replicas(_: str) -> None:
+        for replica in replicas:
+            replica.restart()
+            await_info(replica)("master_link_status:up")
+
+    def find_promoted() -> list[Server]:
+        promoted = [replica for replica in replicas if read_info(replica)["role"] == "master"]
+        return [server for server in promoted if find_replicas(server, replicas)]
+
+    actions: dict[str, Action] = {
+        "restart the replicas, one at a time": restart_replicas,
+        "`master_repl_offset`": lambda _: await_offset(primary, *replicas),
+        "`role:master`": lambda _: wait_until(lambda: bool(find_promoted()), "a replica takes over", RECOVERY_SECONDS),
+        "restart the old primary": lambda _: primary.restart(),
+    }
+    follow(CHECKLIST, "Upgrade or restart Redis", actions | handover)
+    await_info(primary)("master_link_status:up")
+    return find_promoted()[0]
+
+
+def test_stopping_the_primary_under_sentinel_loses_no_job(binary: str, tmp_path: Path) -> None:
+    with SentinelGroup(binary, tmp_path, *GRACEFUL_STOP) as group, run_load(group.url) as load:
+        old, *replicas = group.nodes
+        new = restart_with_failover(old, replicas, {"stop the primary through its supervisor": stop(old)})
+        load.wait_for_progress()
+        assert count_lost(new, load.created) == 0
+
+
+def test_coordinated_failover_loses_no_job(tmp_path: Path) -> None:
+    with SentinelGroup(program("valkey"), tmp_path, *GRACEFUL_STOP) as group, run_load(group.url) as load:
+
+        def fail_over(command: str) -> None:
+            # A sentinel replies NOGOODSLAVE until it has reconnected to a restarted replica.
+            wait_until(lambda: bool(group.sentinels[0].call(*command.split())), "the failover starts")
+
+        old, *replicas = group.nodes
+        new = restart_with_failover(old, replicas, {"`SENTINEL FAILOVER shampoo COORDINATED`": fail_over})
+        load.wait_for_progress()
+        assert count_lost(new, load.created) == 0
+
+
+@pytest.mark.slow
+def test_plain_sentinel_failover_loses_jobs(binary: str, tmp_path: Path) -> None:
+    with SentinelGroup(binary, tmp_path, *GRACEFUL_STOP) as group, run_load(group.url) as load:
+        wait_until(lambda: bool(group.sentinels[0].call("SENTINEL", "FAILOVER", "shampoo")), "the failover starts")
+        await_info(group.primary)("role:slave")
+        group.await_replicas()
+        assert count_lost(group.primary, load.created) > 0
+
+
+def test_cluster_failover_loses_no_job(binary: str, tmp_path: Path) -> None:
+    with create_cluster(binary, tmp_path) as cluster, run_load(cluster.url) as load:
+        old = find_owner(cluster)
+        replicas = find_replicas(old, cluster.nodes)
+        new = restart_with_failover(old, replicas, {"`CLUSTER FAILOVER`": send_to(replicas[0])})
+        load.wait_for_progress()
+        assert count_lost(new, load.created) == 0
+
+
+@pytest.mark.parametrize(
+    ("replicas", "options", "takes_writes"),
+    [
+        pytest.param(None, (), True, id="as-written"),
+        pytest.param(1, ("--min-replicas-to-write", "0"), True, id="one-replica", marks=pytest.mark.slow),
+        pytest.param(1, (), False, id="careless", marks=pytest.mark.slow),
+    ],
+)
+def test_cluster_takes_writes_after_a_primary_dies(
+    binary: str, tmp_path: Path, replicas: int | None, options: tuple[str, ...], takes_writes: bool
+) -> None:
+    with create_cluster(binary, tmp_path, *options, replicas=replicas) as cluster:
+        with run_load(cluster.url) as load:
+            old = find_owner(cluster)
+        await_offset(old, *find_replicas(old, cluster.nodes))  # a crash may lose writes that no replica has
+        old.kill()
+        assert count_lost(find_owner(cluster), load.created) == 0
+        outcome = nullcontext() if takes_writes else pytest.raises(Unavailable, match="replica")
+        with Shampoo.connect(cluster.url, retry_seconds=30) as shampoo, outcome:
+            assert shampoo.client("c").job_create(kind="k", project="p").state == "queued"
+
+
+@pytest.fixture
+def url_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("SHAMPOO_URL_FILE", str(tmp_path / "url"))
+    return tmp_path / "url"
+
+
+def plan_move(source: Server, source_url: str, target: Server, target_url: str, url_file: Path) -> dict[str, Action]:
+    """Return the steps that every move has."""
+
+    def await_link(line: str) -> None:
+        await_info(target)(line)
+        hesitate()
+
+    return {
+        "`REPLICAOF HOST PORT`": lambda _: target.call("REPLICAOF", HOST, source.port),
+        "`master_link_status:up`": await_link,
+        "`shampoo pause --whole-profile`": run_at(source_url),
+        "`master_repl_offset`": lambda _: await_offset(source, target),
+        "`REPLICAOF NO ONE`": send_to(target),
+        "`shampoo doctor`": run_at(target_url),
+        "`shampoo resume --whole-profile`": run_at(target_url),
+        "Switch clients": lambda _: url_file.write_text(target_url),
+    }
+
+
+@also_without("stop all of them")
+def test_move_to_sentinel(binary: str, tmp_path: Path, url_file: Path, skipped: str) -> None:
+    with configure_server(binary, tmp_path, "single.conf") as source, SentinelGroup(binary, tmp_path) as group:
+        url_file.write_text(source.url)
+        actions = plan_move(source, source.url, group.primary, group.url, url_file)
+        actions["stop all of them"] = stop(*group.sentinels)
+        actions["each of its own replicas"] = lambda _: await_offset(source, *find_replicas(group.primary, group.nodes))
+        actions["start them again"] = start(*group.sentinels)
+        if skipped:
+            del actions["`master_repl_offset`"]  # once demoted by its sentinels, the target would never catch up
+        with run_load(source.url, from_file=True) as load:
+            follow(BACKUP, "To another server", actions, skipped)
+            hesitate()
+            load.wait_for_progress()
+        group.await_replicas()
+        assert bool(count_lost(group.primary, load.created)) == bool(skipped)
+
+
+@also_without("`SENTINEL REMOVE shampoo`")
+def test_move_from_sentinel(binary: str, tmp_path: Path, url_file: Path, skipped: str) -> None:
+    with SentinelGroup(binary, tmp_path) as group, configure_server(binary, tmp_path, "single.conf") as target:
+        url_file.write_text(group.url)
+        actions = plan_move(group.primary, group.url, target, target.url, url_file)
+        actions["`SENTINEL REMOVE shampoo`"] = send_to(*group.sentinels)
+        # The old sentinels are shut down here, and come back after the move, as at a reboot.
+        actions["Stopping them is not enough"] = stop(*group.sentinels)
+        with run_load(group.url, from_file=True) as load:
+            follow(BACKUP, "To another server", actions, skipped)
+            load.wait_for_progress()
+        for sentinel in group.sentinels:
+            sentinel.start()
+        hesitate()
+        assert bool(count_lost(target, load.created)) == bool(skipped)
+
+
+def restore(url: str, primary: Server, replicas: list[Server], precautions: dict[str, Action], skipped: str) -> int:
+    """Back up, delete the saved jobs and restore them. Return how many saved or later jobs a server lacks at most."""
+    dump = primary.folder / "dump.rdb"
+    backup = primary.folder.parent / "backup.rdb"
+
+    def replace_data(_: str) -> None:
+        hesitate()
+        shutil.copy(backup, dump)
+        load.created[:] = saved  # a restore is meant to drop the jobs since the backup
+
+    def await_links(line: str) -> None:
+        await_info(*[replica for replica in replicas if read_info(replica)["role"] == "slave"])(line)
+
+    actions: dict[str, Action] = {
+        "Keep a copy of the backup": lambda _: shutil.move(dump, backup),
+        "Stop the primary": stop(primary),
+        "Replace `dump.rdb`": replace_data,
+        "`appendonly no`": configure(primary),
+        "Start the primary": start(primary),
+        "turn on the append-only file": lambda _: turn_on_append_only_file(primary),
+        "`master_link_status:up`": await_links,
+    }
+    if not skipped:
+        actions["`shampoo doctor`"] = run_at(url)
+    with run_load(url) as load:
+        saved = load.completed.copy()
+        primary.call("SAVE")
+        primary.call("DEL", *[f"shampoo:{{{PROFILE}}}:job:{job_id}" for job_id in saved])
+        follow(BACKUP, "Restore a backup", actions | precautions, skipped)
+        hesitate()
+        load.wait_for_progress()
+    await_offset(primary, *replicas)
+    return max(count_lost(server, load.created) for server in (primary, *replicas))
+
+
+@also_without("stop every sentinel")
+def test_restore_under_sentinel(binary: str, tmp_path: Path, skipped: str) -> None:
+    with SentinelGroup(binary, tmp_path, *GRACEFUL_STOP) as group:
+        primary, *replicas = group.nodes
+        precautions = {"stop every sentinel": stop(*group.sentinels), "start the sentinels": start(*group.sentinels)}
+        assert bool(restore(group.url, primary, replicas, precautions, skipped)) == bool(skipped)
+
+
+@also_without("`CONFIG SET cluster-replica-no-failover yes`")
+def test_restore_in_a_cluster(binary: str, tmp_path: Path, skipped: str) -> None:
+    with create_cluster(binary, tmp_path) as cluster:
+        primary = find_owner(cluster)
+        replicas = find_replicas(primary, cluster.nodes)
+
+        def is_cleared() -> bool:
+            return not any(re.search(r",fail\b", replica.call("CLUSTER", "NODES")) for replica in replicas)
+
+        precautions: dict[str, Action] = {
+            "`CONFIG SET cluster-replica-no-failover yes`": send_to(*replicas),
+            "`CLUSTER NODES`": lambda _: wait_until(is_cleared, "no replica takes the primary for failed"),
+            "`CONFIG SET cluster-replica-no-failover no`": send_to(*replicas),
+        }
+        assert bool(restore(cluster.url, primary, replicas, precautions, skipped)) == bool(skipped)
+
+
+@also_without("turn on the append-only file")
+def test_installation_on_a_server_with_only_snapshots(binary: str, tmp_path: Path, skipped: str) -> None:
+    with Server(binary, tmp_path, "--save", "3600 1") as server:
+        with run_load(server.url) as load:
+            load.wait_for_progress()
+
+        def restart_with_shipped_file(_: str) -> None:
+            shutil.copy(CONFIGS / "single.conf", server.folder / "server.conf")
+            configure(server)(f"bind {HOST}\nport {server.port}\ndir {server.folder}")
+            server.restart()
+
+        actions: dict[str, Action] = {
+            "turn on the append-only file": lambda _: turn_on_append_only_file(server),
+            "systemctl restart redis-server": restart_with_shipped_file,
+        }
+        follow("deploy/README.md", "systemd", actions, skipped)
+        assert bool(count_lost(server, load.created)) == bool(skipped)
