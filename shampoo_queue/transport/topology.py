@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import math
 import re
 import threading
@@ -9,6 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
@@ -31,6 +33,9 @@ from shampoo_queue.storage.codec import decode_hash
 from shampoo_queue.transport.embedded import EmbeddedServer, default_path
 from shampoo_queue.transport.urls import ENCODING_HINT, Address, parse_url, redacted, remove_secrets, split_scheme
 from shampoo_queue.util.clock import now
+from shampoo_queue.util.safe_logger import SafeLogger
+
+log = SafeLogger("shampoo_queue")
 
 Node = Address | None  # None for a Unix socket or the caller's pool, and until a search has found it
 
@@ -44,6 +49,9 @@ REPORT_SECONDS = 2.0  # how long a node's report counts
 memory_servers: dict[str, Any] = {}
 
 _GLOBAL_SLOT = key_slot(keys.prefix(keys.GLOBAL_PROFILE).encode())
+# A value of the option `ssl_check_hostname`. `_create_pool` turns it into true for a host name, and false for an IP
+# address.
+_CHECK_NAMES_ONLY = object()
 _DEFAULT_OPTIONS = {
     "socket_timeout": 5.0,
     "socket_connect_timeout": 5.0,
@@ -91,6 +99,11 @@ def resolve_route(target: Any, profile: str, asynchronous: bool = False) -> Rout
 def _route_from_url(library: Any, url: str, scheme: str, profile: str) -> Route:
     parsed = parse_url(url)
     options = parsed.options
+    if options.get("ssl") and redis.VERSION < (6,):
+        # Check that the certificate names the host, as redis-py does by default from version 6. Exempt IP addresses
+        # under Sentinel and Cluster: few certificates list them, and one may first be announced at a failover.
+        announces_nodes = scheme.endswith(("+sentinel", "+cluster"))
+        options.setdefault("ssl_check_hostname", _CHECK_NAMES_ONLY if announces_nodes else True)
     if scheme.endswith("+cluster"):
         return ClusterRoute(library, url, parsed.hosts, options, profile)
     if parsed.service:
@@ -141,7 +154,30 @@ def _create_pool(library: Any, node: Node, options: dict[str, Any]) -> Any:
         return library.ConnectionPool(**options | {"connection_class": library.UnixDomainSocketConnection})
     if node:
         options["host"], options["port"] = node
+    if options.get("ssl_check_hostname") is _CHECK_NAMES_ONLY:
+        is_exempt = node is not None and _is_ip_address(node[0])
+        options["ssl_check_hostname"] = not is_exempt
+        if is_exempt:
+            warn_of_unchecked_addresses()
     return library.ConnectionPool(**options)
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+@cache
+def warn_of_unchecked_addresses() -> None:
+    """Log the warning once per process, however many nodes and clients there are."""
+    log.warning(
+        "with redis-py 5, a Sentinel or Cluster node that is reached by IP address may show any host's certificate: "
+        "add ssl_check_hostname=true to the URL if the certificates list those addresses, "
+        "or ssl_check_hostname=false to check no host"
+    )
 
 
 def start_thread(function: Callable[..., None], *arguments: Any) -> threading.Thread:
@@ -220,6 +256,9 @@ class Route:
             return MismatchError(f"{self.name} does not support protocol 3 ({text}): remove that option")
         if isinstance(error, WrongDeploymentError):
             return MismatchError(f"{self.name}: {text}")
+        if re.search("(Hostname|IP address) mismatch", text):
+            advice = "use a host that the certificate lists, or set ssl_check_hostname=false for an alias or a tunnel"
+            text = f"{text.rstrip('.')}; {advice}"
         if text.startswith("Timeout reading") and not self._options.get("ssl") and "path" not in self._options:
             text += "; if the server needs TLS, use rediss://"  # some wait in silence for a handshake
         return connection_failed(f"cannot reach {self.name}: {text}")

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from collections.abc import Callable
+from functools import partialmethod
 from pathlib import Path
+from typing import Any
 
 import pytest
+import redis
+import redis.asyncio
 
 from shampoo_queue import ConfigurationError, EngineError, Shampoo
 from shampoo_queue.contract.errors import Unavailable
+from shampoo_queue.transport.topology import warn_of_unchecked_addresses
 from tests.support.client_modes import ClientMode
+from tests.support.deployment import CONFIGS
 from tests.support.programs import require
 from tests.support.servers import HOST, Cluster, Server, free_port, valkey, wait_until
 from tests.transport.helpers import (
@@ -25,7 +32,7 @@ pytestmark = pytest.mark.integration
 
 
 class Certificates:
-    """A certificate authority and the certificates "valid", "expired" and "other-host"."""
+    """A certificate authority and the certificates "valid", "expired", "other-host" and "name-only"."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -33,8 +40,13 @@ class Certificates:
         new_key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
         self._openssl(f"req -x509 {new_key} -keyout ca.key -out ca.pem -subj /CN=ca -addext keyUsage=keyCertSign")
         self._openssl(f"req {new_key} -keyout leaf.key -out csr -subj /CN=leaf")
-        for name, address, days in (("valid", HOST, 2), ("expired", HOST, -1), ("other-host", "192.0.2.1", 2)):
-            (folder / "ext").write_text(f"subjectAltName=IP:{address}")
+        for name, subject, days in (
+            ("valid", f"IP:{HOST}", 2),
+            ("expired", f"IP:{HOST}", -1),
+            ("other-host", "IP:192.0.2.1", 2),
+            ("name-only", "DNS:localhost", 2),
+        ):
+            (folder / "ext").write_text(f"subjectAltName={subject}")
             self._openssl(f"x509 -req -in csr -out {name}.pem -CA ca.pem -CAkey ca.key -days {days} -extfile ext")
 
     def server_options(self, port: int, name: str = "valid") -> list[str]:
@@ -107,6 +119,86 @@ def test_invalid_certificate_is_rejected_unless_verification_is_off(
     with pytest.raises(Unavailable, match=reason):
         mode.connect(f"{url}?{certificates.trust}")
     mode.connect(f"{url}?ssl_cert_reqs=none&ssl_check_hostname=false")
+
+
+@pytest.fixture
+def redis_py_5(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give the installed redis-py the version number of 5.2, and its default of not checking host names."""
+    monkeypatch.setattr(redis, "VERSION", (5, 2, 1))
+    for connection in (redis.SSLConnection, redis.asyncio.SSLConnection):
+        monkeypatch.setattr(connection, "__init__", partialmethod(connection.__init__, ssl_check_hostname=False))
+
+
+@pytest.mark.usefixtures("redis_py_5")
+@pytest.mark.parametrize(
+    "template",
+    [
+        "rediss://localhost:{}",
+        "rediss://127.0.0.1:{}",
+        "rediss+sentinel://localhost:{}/service",
+        "rediss+cluster://localhost:{}",
+    ],
+)
+def test_redis_py_5_refuses_another_hosts_certificate_and_names_the_option(
+    start_tls: StartTls, certificates: Certificates, mode: ClientMode, template: str
+) -> None:
+    _, port = start_tls(certificate="other-host")
+    with pytest.raises(Unavailable, match=r"mismatch.*ssl_check_hostname=false"):
+        mode.connect(f"{template.format(port)}?{certificates.trust}")
+
+
+@pytest.mark.usefixtures("redis_py_5")
+def test_redis_py_5_skips_the_host_on_request_and_for_a_passed_client(
+    start_tls: StartTls, certificates: Certificates
+) -> None:
+    _, port = start_tls(certificate="other-host")
+    _, sentinel_port = start_tls(*monitor(port), certificate="other-host", server_class=Sentinel)
+    options: dict[str, Any] = {"ssl": True, "ssl_ca_certs": f"{certificates.folder}/ca.pem"}
+    sentinel_options = options | {"ssl_check_hostname": False}
+    sentinels = redis.Sentinel([("localhost", sentinel_port)], sentinel_kwargs=sentinel_options, **options)
+    for target in (
+        f"rediss://localhost:{port}?ssl_cert_reqs=none",
+        f"rediss://localhost:{port}?ssl_check_hostname=false&{certificates.trust}",
+        sentinels.master_for("service"),
+    ):
+        with Shampoo.connect(target) as shampoo:
+            run_one_job(shampoo)
+
+
+@pytest.mark.usefixtures("redis_py_5")
+def test_redis_py_5_accepts_an_announced_address_with_one_warning(
+    start_tls: StartTls, certificates: Certificates, mode: ClientMode, caplog: pytest.LogCaptureFixture
+) -> None:
+    warn_of_unchecked_addresses.cache_clear()
+    _, primary_port = start_tls(certificate="name-only")
+    _, port = start_tls(*monitor(primary_port), certificate="name-only", server_class=Sentinel)
+    url = f"rediss+sentinel://localhost:{port}/service?{certificates.trust}"
+    for _ in range(2):
+        run_one_job(mode.connect(url))
+    assert sum("ssl_check_hostname=true" in message for message in caplog.messages) == 1
+    with pytest.raises(Unavailable, match="IP address mismatch"):
+        mode.connect(f"{url}&ssl_check_hostname=true", retry_seconds=0)
+
+
+def read_name_settings(file: str) -> list[str]:
+    """Return the options about host names that a shipped file offers in its comments."""
+    text = (CONFIGS / file).read_text("utf-8").replace("NAME-OF-THIS-SERVER", "localhost")
+    lines = re.findall(r"^# (replica-announce-ip \S+|sentinel \w+-hostnames yes)$", text, re.MULTILINE)
+    return [word for line in lines for word in f"--{line}".split()]
+
+
+def test_certificates_with_only_names_work_after_a_failover(start_tls: StartTls, certificates: Certificates) -> None:
+    options = read_name_settings("sentinel/server.conf")
+    _, primary_port = start_tls(*options, certificate="name-only")
+    replica, replica_port = start_tls(*options, certificate="name-only")
+    replicate(replica, primary_port)
+    options = [*read_name_settings("sentinel/sentinel.conf"), *monitor(primary_port)]
+    sentinel, port = start_tls(*options, certificate="name-only", server_class=Sentinel)
+    wait_until(lambda: bool(sentinel.call("SENTINEL", "FAILOVER", "service")), "the failover starts")
+    wait_until(lambda: sentinel.call("INFO")["master0"]["address"].endswith(f":{replica_port}"), "the failover ends")
+    url = f"rediss+sentinel://localhost:{port}/service?ssl_check_hostname=true&{certificates.trust}"
+    with Shampoo.connect(url) as shampoo:
+        run_one_job(shampoo)
 
 
 def test_client_certificate(tls_url: Callable[..., str], certificates: Certificates, mode: ClientMode) -> None:
