@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
+import socket
 import ssl
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPSConnection
 from pathlib import Path
@@ -18,7 +19,7 @@ from tests.support.nginx import run_nginx
 from tests.support.queue import Queue
 from tests.support.servers import HOST, free_port
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.integration
 
 
 @contextmanager
@@ -28,6 +29,7 @@ def run_compose_proxy(directory: Path, certificate: Path, first: RunningServer, 
     text = (DEPLOY / "compose" / "nginx.conf").read_text("utf-8")
     for old, new in {
         "/tmp/": f"{directory}/",
+        "worker_processes auto": "worker_processes 1",  # each worker has its own count of failures
         "/dev/stderr": "stderr",
         "/run/secrets/tls_cert": str(certificate),
         "/run/secrets/tls_key": str(certificate),
@@ -63,3 +65,34 @@ def test_proxy_passes_large_payloads_and_survives_losing_a_server(queue: Queue, 
         first.join()  # until it has exited, it responds with a retryable 503
         assert [create_job() for _ in range(8)] == [200] * 8
     assert queue.events().count("job.created") == 10
+
+
+@pytest.fixture
+def send_raw(queue: Queue, tmp_path: Path) -> Iterator[Callable[..., int]]:
+    """A function that sends the head of a request through the proxy, and returns the response's status."""
+    certificate = write_certificate(tmp_path)
+    tls = ssl.create_default_context(cafile=certificate)
+
+    def send(request: str, *headers: str) -> int:
+        head = "\r\n".join([f"{request} HTTP/1.1", f"Host: localhost:{port}", *headers, "", ""])
+        with tls.wrap_socket(socket.create_connection((HOST, port), 30), server_hostname="localhost") as connection:
+            connection.sendall(head.encode())
+            return int(connection.recv(100).split()[1])
+
+    with (
+        RunningServer(queue.engine.url, behind_proxy=True) as first,
+        RunningServer(queue.engine.url, behind_proxy=True) as second,
+        run_compose_proxy(tmp_path, certificate, first, second) as port,
+    ):
+        yield send
+
+
+def test_anonymous_upload_is_rejected_before_its_body_arrives(send_raw: Callable[..., int]) -> None:
+    assert send_raw("POST /v1/tools/job_create", "Content-Type: application/json", "Content-Length: 8000000") == 401
+
+
+def test_abusive_requests_do_not_take_the_servers_out_of_service(send_raw: Callable[..., int]) -> None:
+    headers = [f"X-{number}: {'y' * 20}" for number in range(500)]
+    statuses = [send_raw("POST /livez", "Content-Length: 0", *headers) for _ in range(8)]
+    assert 502 in statuses  # a server hung up, which nginx counts as its failure
+    assert send_raw("GET /livez") == 200
