@@ -260,7 +260,9 @@ def _classify(error: Exception) -> tuple[Unavailable, float | None]:
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, ssl.SSLCertVerificationError):
-            return Unavailable("cannot verify the server's certificate; for a private CA, add ?ssl_ca_certs=FILE"), None
+            reason = getattr(cause, "verify_message", None) or "no reason given"
+            problem = f"cannot verify the server's certificate ({reason})"
+            return Unavailable(f"{problem}; for a private CA, add ?ssl_ca_certs=FILE"), None
         cause = cause.__cause__ or cause.__context__
     sent = not isinstance(error, _NEVER_SENT)
     return Unavailable(f"no response from the server ({type(error).__name__})", outcome_unknown=sent), 0.0

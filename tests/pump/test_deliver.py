@@ -311,7 +311,7 @@ def test_tls_verifies_the_host_name_of_the_uri(certificate: Path) -> None:
         assert send(f"https://localhost:{sink.port}/", ca_file=trusting).text == "http:200"
         assert send(f"https://LOCALHOST.:{sink.port}/", ca_file=trusting).text == "http:200"
         wrong_name = send(f"https://127.0.0.1:{sink.port}/", ca_file=trusting)
-        assert wrong_name == DeliveryResult("retry", "network: the certificate is not trusted")
+        assert wrong_name == DeliveryResult("retry", "network: the certificate is not trusted: IP address mismatch")
         assert len(sink.requests) == 2
 
 
@@ -319,7 +319,7 @@ def test_tls_verifies_the_host_name_of_the_uri(certificate: Path) -> None:
 def test_tls_rejects_an_untrusted_certificate(certificate: Path) -> None:
     with Sink(_server_context(certificate)) as sink:
         result = send(f"https://localhost:{sink.port}/")
-        assert result == DeliveryResult("retry", "network: the certificate is not trusted")
+        assert result == DeliveryResult("retry", "network: the certificate is not trusted: self-signed certificate")
         assert not sink.requests
 
 

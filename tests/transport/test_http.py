@@ -90,7 +90,7 @@ def test_certificate_is_verified(peer: Peer, tmp_path: Path, monkeypatch: pytest
     untrusted = peer.claim("https")
     with pytest.raises((ssl.SSLError, ConnectionError)):
         context.wrap_socket(peer.accept(), server_side=True)
-    assert "certificate" in str(untrusted.exception())
+    assert "signed certificate); for a private CA" in str(untrusted.exception())
     trusted = peer.claim("https", f"?ssl_ca_certs={certificate}")
     respond_and_close(context.wrap_socket(peer.accept(), server_side=True), build_response(b"hi"))
     assert "status 200" in str(trusted.exception())
