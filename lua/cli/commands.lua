@@ -28,8 +28,8 @@ local USAGE = {
 }
 local MAX_LENGTHS = { id = Limits.link, kind = Limits.kind, reason = Limits.reason, name = Limits.project }
 local HINTS = {
-  JOB_NOT_FOUND = 'this profile has no job with that ID',
-  UNKNOWN_LANE = 'this profile has no lane with that ID',
+  JOB_NOT_FOUND = 'this profile has no job with that ID; give the full ID, not a prefix',
+  UNKNOWN_LANE = 'this profile has no lane with that ID; give the full ID, not a prefix',
   JOB_ALREADY_TERMINAL = 'the job has already finished',
   JOB_NOT_RETRYABLE = 'the job is neither failed nor exhausted',
   PAUSED = 'run resume_profile first',
