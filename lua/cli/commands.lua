@@ -9,6 +9,7 @@ local Oldest = require('engine.views.oldest')
 local Queues = require('engine.store.queues')
 local Stats = require('engine.views.stats')
 local Text = require('cli.text')
+local Unserved = require('engine.views.unserved')
 local Views = require('engine.views.views')
 
 local USAGE = {
@@ -20,6 +21,7 @@ local USAGE = {
   'lane id',
   'retry id [BY name]',
   'run_now id [BY name]',
+  'release id fence [BY name]',
   'cancel id [reason] [BY name]',
   'pause kind [BY name]',
   'resume kind [BY name]',
@@ -32,6 +34,8 @@ local HINTS = {
   UNKNOWN_LANE = 'this profile has no lane with that ID; give the full ID, not a prefix',
   JOB_ALREADY_TERMINAL = 'the job has already finished',
   JOB_NOT_RETRYABLE = 'the job is neither failed nor exhausted',
+  JOB_NOT_CLAIMED = 'nobody holds the job',
+  LEASE_EXPIRED = "the job's current claim has another fence; see who holds it with shampoo_job",
   PAUSED = 'run resume_profile first',
   UNIQUE_KEY_IN_USE = 'another job holds its unique key',
   LIMIT_REACHED = 'too many kinds are limited or paused',
@@ -73,6 +77,7 @@ local MAX_LANE_JOBS = 20
 local MAX_WORKERS = 20
 local MAX_ENTRIES_READ = 2000 -- a page of `status` ends with the queue that reaches this
 local PAYLOAD_BYTES = 1000
+local UNSERVED_WARNING = 'no worker serves this kind in this project'
 local Commands = {}
 
 local function fail(message)
@@ -171,6 +176,7 @@ function Commands.status(ctx, input)
     end
     show(ctx, counts[2] .. (counts[1] ~= '' and ' in ' or '') .. counts[1], table.concat(parts, ', '))
     local queue = Queues.get(ctx, counts[1], counts[2])
+    show(ctx, '  warning', Unserved.count(ctx, queue) > 0 and UNSERVED_WARNING)
     show_waiting(ctx, Oldest.waiting(ctx, queue))
     show_running(ctx, '  longest running', Oldest.running(ctx, queue))
     if ctx.entries_read >= MAX_ENTRIES_READ and position < #rows then
@@ -229,7 +235,7 @@ function Commands.explain(ctx, input)
   show(ctx, 'status', job.status)
   show(ctx, 'reason', table.concat({ reason, unpack(others) }, ', '))
   show_running(ctx, 'group held by', reason == 'group_full' and Oldest.running_in_group(ctx, job))
-  show(ctx, 'warning', unserved > 0 and 'no worker serves this kind in this project')
+  show(ctx, 'warning', unserved > 0 and UNSERVED_WARNING)
   show(ctx, 'ends', ends_at ~= '' and Text.relative_time(ctx, ends_at))
   if group_delay_end ~= '' then
     show(ctx, 'group delay ends', Text.relative_time(ctx, group_delay_end))
@@ -320,6 +326,15 @@ end
 
 function Commands.run_now(ctx, input)
   change(ctx, input.id, 'due now', require('manage.job_run_now'), input.id)
+end
+
+-- Ends the claim that has this fence, so that a repeated command cannot release a newer claim. Then shows the job's
+-- status, because a job on its last attempt is now exhausted instead of queued.
+function Commands.release(ctx, input)
+  change(ctx, input.id, 'released', require('manage.job_force_release'), input.id, input.fence, 'released')
+  -- The release can fail a job whose `ttl_seconds` have ended, and retention may already have deleted it.
+  local job = Views.job(ctx, input.id)
+  show(ctx, 'status', job and job.status)
 end
 
 function Commands.cancel(ctx, input)

@@ -25,7 +25,7 @@ folder_overrides: dict[str, Path | None] = {}
 _MODULE_FOLDERS = ("lib", "engine", "entry", "cli")
 _CLI_COMMANDS = {
     "no-writes": ("help", "status", "failures", "job", "explain", "lanes", "lane"),
-    "allow-oom": ("retry", "run_now", "cancel", "pause", "resume", "pause_profile", "resume_profile"),
+    "allow-oom": ("retry", "run_now", "release", "cancel", "pause", "resume", "pause_profile", "resume_profile"),
 }
 _REQUIRE = re.compile(r"\brequire\('([\w.]+)'\)")
 _FLAGS = re.compile(r"^-- Flags: +(none|allow-oom|no-writes)\b", re.MULTILINE)

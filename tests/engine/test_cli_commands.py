@@ -21,6 +21,7 @@ from tests.support.queue import Clock, Queue
 from tests.support.servers import Server
 
 LOADER = "return loadstring(redis.call('GET', KEYS[1]))()"
+UNSERVED = "  warning: no worker serves this kind in this project"
 
 
 @dataclass
@@ -72,7 +73,7 @@ def clock(terminal: Terminal) -> Iterator[Clock]:
 def test_commands_survive_a_prune_and_a_restart(terminal: Terminal) -> None:
     libraries.prune_libraries(terminal.queue.shampoo)
     terminal.server.restart()
-    assert terminal.run("status")[:-1] == ["profile: running", "live workers: 0", "k in p: 1 queued"]
+    assert terminal.run("status")[:-1] == ["profile: running", "live workers: 0", "k in p: 1 queued", UNSERVED]
 
 
 def test_scripts_load_installs_the_commands(terminal: Terminal) -> None:
@@ -102,6 +103,8 @@ def test_mistakes_are_explained_and_change_nothing(terminal: Terminal) -> None:
         "state must be one of open, in_progress, done, failed, cancelled$": ("lanes", "merged"),
         "FROM needs a cursor": ("lanes", "open", "FROM", "next"),
         "neither failed nor exhausted": ("retry", terminal.job_id),
+        "missing fence; usage: release id fence": ("release", terminal.job_id, "BY", "ada"),
+        "JOB_NOT_CLAIMED nobody holds the job": ("release", terminal.job_id, "1"),
     }
     before = terminal.server.call("XLEN", terminal.queue.key("history"))
     for message, command in mistakes.items():
@@ -164,10 +167,46 @@ def test_full_server_can_be_paused(terminal: Terminal) -> None:
         terminal.server.call("CONFIG", "SET", "maxmemory", 0)
 
 
+def test_release_frees_only_the_claim_that_it_names(terminal: Terminal) -> None:
+    client = terminal.queue.shampoo.client("c")
+    command = ("release", terminal.job_id, str(client.job_claim(lease_seconds=3600).fence), "BY", "ada")
+    assert terminal.run(*command) == [f"{terminal.job_id}: released", "status: queued"]
+    assert terminal.queue.shampoo.history()[-1]["actor"] == "ada"
+    newer = client.job_claim()
+    with pytest.raises(ResponseError, match="LEASE_EXPIRED the job's current claim has another fence"):
+        terminal.run(*command)
+    assert client.complete(newer).state == "completed"
+
+
+def test_operator_releases_a_last_attempt_on_a_full_server(terminal: Terminal) -> None:
+    client = terminal.queue.shampoo.client("c")
+    job_id = client.enqueue(kind="z", project="p", max_attempts=1).job_id
+    fence = str(client.job_claim(kind="z").fence)
+    terminal.server.call("CONFIG", "SET", "maxmemory", 1)
+    try:
+        assert terminal.run("release", job_id, fence, role="operator") == [f"{job_id}: released", "status: exhausted"]
+    finally:
+        terminal.server.call("CONFIG", "SET", "maxmemory", 0)
+
+
+def test_status_warns_only_under_a_queue_that_no_worker_serves(terminal: Terminal) -> None:
+    client = terminal.queue.shampoo.client("c")
+    client.enqueue(kind="z", project="p")
+    client.execute(send_heartbeat(client.caller, "1", ["k"], 4, 4))
+    lines = terminal.run("status", role="read")
+    assert lines[-3:-1] == ["z in p: 1 queued", UNSERVED]
+    assert lines.count(UNSERVED) == 1
+
+
 def test_status_lists_a_paused_kind_without_jobs(terminal: Terminal) -> None:
     terminal.queue.shampoo.ops.limit_kind("limited", 3)
     terminal.run("pause", "idle")
-    assert terminal.run("status", role="read")[1:-1] == ["paused kind: idle", "live workers: 0", "k in p: 1 queued"]
+    assert terminal.run("status", role="read")[1:-1] == [
+        "paused kind: idle",
+        "live workers: 0",
+        "k in p: 1 queued",
+        UNSERVED,
+    ]
 
 
 def test_status_lists_workers_while_they_are_live(terminal: Terminal, clock: Clock) -> None:
@@ -177,7 +216,7 @@ def test_status_lists_workers_while_they_are_live(terminal: Terminal, clock: Clo
     worker = '  h as c: 3 of 4 slots busy at its last heartbeat, serves {"kinds": ["k"]}'
     assert terminal.run("status", role="read")[1:-2] == ["live workers: 23", *[worker] * 20, "  not shown: 3"]
     clock.advance(30)
-    assert terminal.run("status")[1:-2] == ["live workers: 0"]
+    assert terminal.run("status")[1:-1] == ["live workers: 0", "k in p: 1 queued", UNSERVED]
 
 
 @pytest.mark.parametrize("attempts", [1, 3])
@@ -233,7 +272,7 @@ def test_status_ends_its_page_after_many_running_jobs(terminal: Terminal) -> Non
         client.create_many([{"kind": kind, "project": "p"}] * 100)
         client.claim_many(100, kind=kind)
     assert terminal.run("status")[-1] == "more: repeat with FROM p:b"
-    assert terminal.run("status", "FROM", "p:b")[:-1] == ["profile: running", "k in p: 1 queued"]
+    assert terminal.run("status", "FROM", "p:b")[:-1] == ["profile: running", "k in p: 1 queued", UNSERVED]
 
 
 def create_lanes(terminal: Terminal, count: int, **fields: Any) -> list[str]:

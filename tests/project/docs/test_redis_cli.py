@@ -24,7 +24,7 @@ PAGE = Path(__file__).parents[3] / "docs" / "redis-cli.md"
 
 
 class Reader:
-    """Follows the page, and knows only the IDs that its commands have printed."""
+    """Follows the page, and knows only the IDs and fences that its commands have printed."""
 
     def __init__(self, port: int) -> None:
         self.examples = re.findall(r"```sh\n(.*?)```\n\n```text\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
@@ -39,7 +39,7 @@ class Reader:
             output = subprocess.check_output(shell, env=os.environ | self.ids, text=True, timeout=60)
             lines = iter(output.splitlines())
             for line in expected.splitlines():
-                pattern = re.sub(r"\\\$([A-Z]+)", r"(?P<\1>[0-9a-f-]{36})", re.escape(line).replace("…", ".+"))
+                pattern = re.sub(r"\\\$([A-Z]+)", r"(?P<\1>[0-9a-f-]{36}|[0-9]+)", re.escape(line).replace("…", ".+"))
                 match = next(filter(None, map(re.compile(pattern).fullmatch, lines)), None)
                 assert match, f"{commands}\ndid not print {line!r}:\n{output}"
                 self.ids |= match.groupdict()
@@ -94,6 +94,14 @@ def follow_incidents(queue: Queue, reader: Reader) -> None:
     assert reader.ids == {"WAITING": first, "NEXT": behind, "HUNG": hung}
 
 
+def follow_dead_executor_incident(queue: Queue, reader: Reader) -> None:
+    client = queue.shampoo.client("app", holder="host-2/815")
+    job_id = client.job_create(kind="build", project="shop").job_id
+    client.job_claim(kind="build", lease_seconds=3600)
+    reader.run_examples(3)
+    assert client.complete(client.job_claim(kind="build")).job_id == job_id
+
+
 def follow_lane_incident(queue: Queue, reader: Reader) -> None:
     client = queue.shampoo.client("app")
     quorum_id = client.quorum_open("shop").quorum_id
@@ -116,6 +124,7 @@ def test_examples_print_the_documented_output(tmp_path: Path, topology: type[Ser
         entry = min(nodes, key=lambda node: node.call("DBSIZE"))  # in a cluster, one that must redirect
         reader = Reader(entry.port)
         follow_incidents(queue, reader)
+        follow_dead_executor_incident(queue, reader)
         follow_lane_incident(queue, reader)
 
         client.job_create(kind="invoice", project="shop")
@@ -131,5 +140,5 @@ def test_examples_print_the_documented_output(tmp_path: Path, topology: type[Ser
         reader.run_examples(1)
         assert reader.examples == []
         events = [event.event for event in queue.shampoo.history(limit=1_000) if event["actor"] == "ada"]
-        assert events == ["job.failed", "job.requeued", "kind.paused"]
+        assert events == ["job.failed", "job.requeued", "job.released", "kind.paused"]
         assert queue.problems() == []
