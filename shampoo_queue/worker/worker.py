@@ -22,7 +22,7 @@ from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.jobs.claim_spec import check_projects
 from shampoo_queue.util import terminal
-from shampoo_queue.util.forks import reset_buffers_in_forks
+from shampoo_queue.util.forks import reset_locks_in_forks
 from shampoo_queue.util.signals import stop_on_signals
 from shampoo_queue.worker.handlers import DEFAULT_CONCURRENCY, MAX_CONCURRENCY, Handler, HandlerOptions, is_importable
 from shampoo_queue.worker.hooks import Hooks, JobResult, Middleware
@@ -448,7 +448,7 @@ class Worker:
         if self.bind_projects and not options.overrides_projects:  # only now, because a startup hook may load settings
             options = replace(options, projects=parse_projects(self.bind_projects(queues)))
         handlers = self._apply_concurrency(options)
-        reset_buffers_in_forks()
+        reset_locks_in_forks()
         with self._lock:
             self._check_can_start()  # again, because startup hooks have run since
             dispatcher = Dispatcher(queues, handlers, self._hooks, options, loop, on_exit)

@@ -28,7 +28,7 @@ from shampoo_queue.cli.output import exit_now
 from shampoo_queue.cli.profiles import connect_all
 from shampoo_queue.cli.shared_options import caller_options, require_extra
 from shampoo_queue.contract.errors import ConfigurationError, Denied, EngineError, Unauthenticated
-from shampoo_queue.util.forks import reset_buffers_in_forks
+from shampoo_queue.util.forks import reset_locks_in_forks
 from shampoo_queue.util.signals import reset_handlers_in_forks
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.telemetry import enable_loggers, lifecycle_log, log
@@ -104,7 +104,7 @@ class Runner:
             try:
                 existing_threads = set(threading.enumerate())
                 # Before the import, so that the application's own fork hooks run after these, and may log.
-                reset_buffers_in_forks()
+                reset_locks_in_forks()
                 reset_handlers_in_forks()
                 worker, run = load()
                 # As the last hooks, these follow the application's own setup and also run in handler processes.

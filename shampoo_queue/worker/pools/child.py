@@ -29,7 +29,7 @@ from typing import Any, NamedTuple
 
 from shampoo_queue.contract import Progress
 from shampoo_queue.util.clock import now
-from shampoo_queue.util.forks import reset_buffers_in_forks
+from shampoo_queue.util.forks import reset_locks_in_forks
 from shampoo_queue.util.process_tree import last_listing_error, list_descendants
 from shampoo_queue.util.signals import install_signal_handlers
 from shampoo_queue.util.trace import attach_context
@@ -102,7 +102,7 @@ def run_child(pipe: Connection[Any, Any], handler_name: str, expires_at: c_doubl
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # or a kill would lose what the job has printed
     install_signal_handlers(lambda _signum: None)
-    reset_buffers_in_forks()
+    reset_locks_in_forks()
     threading.Thread(target=_watch_parent, args=(os.getppid(), expires_at), daemon=True).start()
     with ExitStack() as stack:
         try:

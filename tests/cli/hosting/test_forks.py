@@ -122,6 +122,75 @@ def test_buffer_is_not_freed_while_a_thread_of_the_child_writes(
     assert harness.job(job_id).result_ref == "0"
 
 
+SHARED_LOG_LOCK = """
+import logging, multiprocessing, os, threading
+
+handler = logging.FileHandler("app.log")
+handler.lock = multiprocessing.get_context("fork").RLock()
+logging.getLogger("app").addHandler(handler)
+is_held, forked = threading.Event(), threading.Event()
+
+def hold_lock():
+    with handler.lock:
+        is_held.set()
+        forked.wait()
+
+@worker.handles("k", attempts=1)
+def fork(job):
+    holder = threading.Thread(target=hold_lock)
+    holder.start()
+    is_held.wait()
+    child = os.fork()
+    if not child:
+        os._exit(0)
+    forked.set()
+    holder.join()
+    os.waitpid(child, 0)
+    is_free = handler.lock.acquire(False)
+    handler.createLock()  # so that the worker can exit in either case
+    return str(is_free)
+"""
+
+
+def test_child_does_not_keep_a_log_lock_that_processes_share(harness: Harness, tmp_path: Path) -> None:
+    job_id = harness.create()
+    done = run_jobs(harness, tmp_path, SHARED_LOG_LOCK)
+    assert harness.job(job_id).result_ref == "True", done.stderr
+
+
+FORK_DURING_A_WAKE_UP = """
+import contextlib, multiprocessing, sys
+
+FORK = multiprocessing.get_context("fork")
+
+@worker.handles("thread", attempts=1)
+@worker.handles("process", attempts=1, runs_in="process")
+def fork(job):
+    from concurrent.futures.process import ProcessPoolExecutor, _threads_wakeups
+
+    with ProcessPoolExecutor(1, FORK) as pool:
+        pool.submit(int).result()
+        (wakeup,) = _threads_wakeups.values()
+        child = FORK.Process(target=lambda: sys.exit(len(_threads_wakeups)))
+        with getattr(wakeup, "_lock", contextlib.nullcontext()):  # Python 3.11 has no such lock
+            child.start()
+        child.join(20)
+        status = child.exitcode
+        child.kill()
+        return f"status {status}, executors of the parent: {len(_threads_wakeups)}"
+"""
+
+
+@each_host
+def test_child_exits_without_waking_its_parents_executors(
+    harness: Harness, tmp_path: Path, kind: str, command: tuple[str, ...]
+) -> None:
+    """This also fails if a new Python removes the private table `_threads_wakeups`, which the worker clears."""
+    job_id = harness.create(kind=kind)
+    done = run_jobs(harness, tmp_path, FORK_DURING_A_WAKE_UP, command)
+    assert harness.job(job_id).result_ref == "status 0, executors of the parent: 1", done.stderr
+
+
 SIGNALS_IN_FORKS = """
 import os, signal, subprocess, sys
 
