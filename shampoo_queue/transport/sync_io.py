@@ -36,6 +36,7 @@ class SyncTransport(RedisTransport):
         self._sweeper: Timer | None = None
 
     async def close(self) -> None:
+        self._reset_if_forked()
         if sweeper := self._sweeper:
             sweeper.cancel()
         for pool in self._pools.owned():
@@ -61,11 +62,7 @@ class SyncTransport(RedisTransport):
                 may_poll = not connection.encoder.decode_responses
             return connection.read_response(disable_decoding=True, disconnect_on_error=False)
 
-        if self._pid != os.getpid():  # the inherited sockets belong to the parent
-            self._pools.idle.clear()
-            self._idle_since.clear()
-            self._sweeper = None
-            self._pid = os.getpid()
+        self._reset_if_forked()
         connection: Any = None
         try:
             connection = self._take_idle(pipeline.endpoint) or await self._connect(pipeline)
@@ -84,6 +81,18 @@ class SyncTransport(RedisTransport):
                     self._schedule_sweep(pipeline.endpoint)
                 else:
                     self._pools[pipeline.endpoint].release(connection)
+
+    def _reset_if_forked(self) -> None:
+        """In a forked child, start again with new pools.
+
+        The inherited sockets belong to the parent. And with redis-py 6 to 8.1, an inherited pool stays locked for good
+        if another thread held its lock at the fork.
+        """
+        if self._pid != os.getpid():
+            self._pools = Pools()
+            self._idle_since.clear()
+            self._sweeper = None
+            self._pid = os.getpid()
 
     def _schedule_sweep(self, endpoint: Endpoint) -> None:
         """Start a timer if there are spare connections, because no call may follow a burst."""
