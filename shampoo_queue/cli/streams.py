@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import IO, Any, TextIO
+from typing import IO, Any, TextIO, TypeGuard
 
 from shampoo_queue.util.masking import mask_credentials
 
@@ -59,6 +59,11 @@ def as_utf8(text: str) -> str:
 def supports_unicode() -> bool:
     """Return whether stdout is encoded as UTF-8."""
     return sys.stdout.encoding.lower().replace("-", "") == "utf8"
+
+
+def is_stderr_a_terminal() -> bool:
+    """Return whether `sys.stderr` is a terminal. An application's stand-in without `isatty` is not."""
+    return hasattr(sys.stderr, "isatty") and sys.stderr.isatty()
 
 
 def escape(text: str) -> str:
@@ -119,12 +124,23 @@ def _is_public_option(name: str) -> bool:
 def write_stderr(text: str, stream: TextIO | None = None) -> None:
     """Write text that is already escaped and redacted, ignoring errors.
 
-    It goes to ``stream``, an earlier `sys.stderr`, unless that has no buffer, as after `detach`, or is closed.
+    It goes to the first open file among ``stream`` (an earlier `sys.stderr`), `sys.stderr` and `sys.__stderr__`.
+    An application's stand-in for a file is passed over, because its `write` may log, and so call this function again.
     """
-    if stream is None or getattr(stream, "buffer", None) is None or getattr(stream, "closed", False):
-        stream = sys.stderr
-    with suppress(OSError):
-        _write(stream.buffer, text.encode(stream.encoding, "backslashreplace"))
+    for output in (stream, sys.stderr, sys.__stderr__):
+        if _is_open_file(output):
+            with suppress(OSError):
+                _write(output.buffer, text.encode(output.encoding, "backslashreplace"))
+            return
+
+
+def _is_open_file(stream: object) -> TypeGuard[TextIO]:
+    """Return whether a stream is open, and has an encoding and a binary buffer. A detached file has no buffer."""
+    buffer = getattr(stream, "buffer", None)
+    # Check what the buffer is, because a stand-in may collect its text in a list or a `StringIO` of that name.
+    if not hasattr(buffer, "write") or hasattr(buffer, "encoding"):
+        return False
+    return bool(getattr(stream, "encoding", None)) and not getattr(stream, "closed", False)
 
 
 def _write(stream: IO[bytes], content: bytes) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import faulthandler
 import logging
 import os
-import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -20,6 +19,7 @@ from functools import partial, update_wrapper
 import click
 
 from shampoo_queue import Shampoo
+from shampoo_queue.cli import streams
 from shampoo_queue.cli.hosting.log_setup import LogHandler, keep_log_stream, log_by_default, log_options, log_to_stderr
 from shampoo_queue.cli.hosting.main_loop import join_new_threads, run_until_stopped
 from shampoo_queue.cli.hosting.supervisor import Supervisor, open_supervisor_pipe, start_reporting
@@ -113,7 +113,7 @@ class Runner:
                     worker.on_startup(update_wrapper(hook, log_by_default))
                 worker.on_startup(keep_log_stream)
                 default_level = logging.INFO
-                if self.quiet and not sys.stderr.isatty():
+                if self.quiet and not streams.is_stderr_a_terminal():
                     default_level = logging.WARNING
                 self._configure_logging(handler, default_level)
                 queues = [stack.enter_context(queue) for queue in connect_all()]

@@ -14,6 +14,7 @@ from shampoo_queue.contract.errors import log_internal_error
 from shampoo_queue.operations.jobs.batches import worker_finish_and_claim
 from shampoo_queue.worker.runtime import queue_calls, reporter
 from tests.cli.hosting.helpers import COMMAND, run_jobs
+from tests.support.cli import PROGRAM
 from tests.support.servers import wait_until
 from tests.worker.helpers import Harness, make_worker
 
@@ -132,3 +133,40 @@ def test_log_follows_an_application_that_replaces_stderr_as_it_starts(
     harness.create(kind="thread")
     run_jobs(harness, tmp_path, REPLACE_STREAMS.format(at_import=at_import, at_startup=at_startup, in_job=""))
     assert "no such picture" in (tmp_path / "moved").read_text()
+
+
+STAND_IN = """
+class StandIn:
+    {attributes}
+    def write(self, text):
+        logging.getLogger("stderr").error("through the stand-in: %s", text)
+    def flush(self): ...
+
+sys.stderr = StandIn()
+"""
+
+
+@pytest.mark.parametrize(
+    ("kind", "attributes"),
+    [
+        ("thread", ""),
+        pytest.param("process", "", marks=pytest.mark.integration),
+        pytest.param("thread", "buffer, encoding = [], 'utf-8'", marks=pytest.mark.integration),
+        pytest.param("thread", "buffer, encoding = io.StringIO(), 'utf-8'", marks=pytest.mark.integration),
+        pytest.param("thread", "buffer = sys.stderr.buffer", marks=pytest.mark.integration),
+    ],
+)
+def test_log_passes_over_a_stderr_that_is_no_file(harness: Harness, tmp_path: Path, kind: str, attributes: str) -> None:
+    harness.create(kind=kind)
+    source = REPLACE_STREAMS.format(at_import=STAND_IN.format(attributes=attributes), at_startup="pass", in_job="")
+    done = run_jobs(harness, tmp_path, source)
+    assert "careful" in done.stderr and "job ended" in done.stderr
+    assert "through the stand-in" not in done.stderr
+    assert done.returncode == 0
+
+
+@pytest.mark.integration
+def test_pump_starts_with_a_stderr_that_is_no_file(harness: Harness, tmp_path: Path) -> None:
+    source = "import logging, sys\ndef find(job): ...\n" + STAND_IN.format(attributes="")
+    done = run_jobs(harness, tmp_path, source, (*PROGRAM, "pump", "--as", "w", "--burst", "--secrets-from", "app:find"))
+    assert done.returncode == 0, done.stderr
