@@ -109,6 +109,7 @@ nav:
       - how-to/backup.md
       - how-to/upgrade.md
       - how-to/run-workers.md
+      - how-to/limit-processes.md
       - how-to/remote-workers.md
       - how-to/agent-workers.md
       - how-to/monitoring.md
