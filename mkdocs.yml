@@ -116,6 +116,7 @@ nav:
       - how-to/sentry.md
       - how-to/pause-and-drain.md
       - how-to/retention-and-quotas.md
+      - how-to/free-memory.md
       - how-to/durability.md
       - how-to/repair.md
       - redis-cli.md

@@ -129,7 +129,7 @@ def test_on_call_guide_works_on_a_full_server(server: Server, queue: Queue) -> N
     delayed = client.enqueue(kind="later", project="p", delay_seconds=600)
     cli = Cli(queue)
     cli.env["SHAMPOO_URL"] = url_of(server, "operator")
-    guide = (ROOT / "docs" / "how-to" / "on-call.md").read_text("utf-8")
+    guide = "".join((ROOT / "docs" / "how-to" / page).read_text("utf-8") for page in ("on-call.md", "free-memory.md"))
     guide = guide.replace("run-now JOB", f"run-now {delayed.job_id}").replace("JOB", job_id)
     commands = re.findall(r"(?:^|`)shampoo ([^`#\n]+)", guide, re.MULTILINE)
     assert len(commands) > 25
