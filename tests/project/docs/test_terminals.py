@@ -56,6 +56,18 @@ def test_webhook_guide() -> None:
     assert sorted(re.findall(r"order (\d+) shipped", Path("server.log").read_text())) == ["17", "18", "19", "20"]
 
 
+def test_first_webhook_follows_the_tutorial_on_one_redis(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    page, port = "docs/how-to/webhooks.md", free_port()
+    start_receiver, sender = (block.replace("9000", str(port)) for block in find_blocks(page, "sh"))
+    Path("receiver.py").write_text(find_blocks(page, "python")[0].replace("9000", str(port)))
+    Path("tasks.py").write_text(find_blocks("docs/tutorial.md", "python")[0])
+    with Server(require("redis-server"), tmp_path / "redis") as redis, serve(start_receiver, port):
+        monkeypatch.setenv("SHAMPOO_URL", redis.url)
+        subprocess.run([sys.executable, "-c", "import tasks; tasks.price.enqueue('tea')"], check=True)
+        run(sender)
+    assert Path("server.log").read_text() == "order 17 shipped\n"
+
+
 def test_signing_guide() -> None:
     page, port = "docs/how-to/sign-webhooks.md", free_port()
     receiver = find_blocks("docs/how-to/webhooks.md", "python")[0]
