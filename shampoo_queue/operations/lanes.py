@@ -141,7 +141,9 @@ def lane_create(
 
     Args:
         quorum_id: An open quorum. The lane inherits its project.
-        assignee_client_id: The principal that may submit the lane for review.
+        assignee_client_id: The principal that may submit the lane for review. Assigning it does not add it to the
+            quorum. An assignee outside the quorum gets ``unknown_lane`` on submitting, unless it is a conductor or
+            has the ``*`` grant.
         base_ref: The Git ref the work starts from.
         branch: The Git branch.
         depends_on: Another lane of the same quorum.
