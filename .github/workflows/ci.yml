@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  LAST_RELEASE: 5f1b08cd85cf9b505859c34f44f373f382cc996a # 1.4.0
+  LAST_RELEASE: c4807867f2fc076251dfab86ec47a9482acc1c59 # 1.4.1
 
 jobs:
   # The steps are in .ci/run, so that they are the same here and on any Debian machine.
