@@ -105,6 +105,7 @@ nav:
   - Operate:
       - how-to/deploy.md
       - how-to/proxy.md
+      - how-to/tls.md
       - how-to/acls.md
       - how-to/backup.md
       - how-to/upgrade.md
