@@ -121,6 +121,11 @@ def clarify_connect_error(error: Exception) -> Exception:
     return error
 
 
+def is_host_mismatch(error: BaseException) -> bool:
+    """Return whether a connection failed because the server's certificate does not list its host."""
+    return bool(re.search("(Hostname|IP address) mismatch", str(error)))
+
+
 def advise_on_schema(schema: int, profile: str = "NAME") -> str:
     """Return what to do about a profile that stores another schema number than this version's."""
     command = f"`shampoo upgrade --profile {profile}`"
@@ -240,6 +245,8 @@ def _explain(error: BaseException) -> str:
         return _REASONS[code]
     if isinstance(error, NotAdmittedError):
         return str(error)
+    if is_host_mismatch(error):
+        return "the connection failed: the certificate of Redis does not list its host; see ssl_check_hostname"
     if isinstance(error, exceptions.TimeoutError):
         return "the request timed out"
     return "the connection failed"

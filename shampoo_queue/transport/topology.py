@@ -31,6 +31,7 @@ from shampoo_queue.contract.errors import (
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash
 from shampoo_queue.transport.embedded import EmbeddedServer, default_path
+from shampoo_queue.transport.retry import is_host_mismatch
 from shampoo_queue.transport.urls import ENCODING_HINT, Address, parse_url, redacted, remove_secrets, split_scheme
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.safe_logger import SafeLogger
@@ -256,7 +257,7 @@ class Route:
             return MismatchError(f"{self.name} does not support protocol 3 ({text}): remove that option")
         if isinstance(error, WrongDeploymentError):
             return MismatchError(f"{self.name}: {text}")
-        if re.search("(Hostname|IP address) mismatch", text):
+        if is_host_mismatch(error):
             advice = "use a host that the certificate lists, or set ssl_check_hostname=false for an alias or a tunnel"
             text = f"{text.rstrip('.')}; {advice}"
         if text.startswith("Timeout reading") and not self._options.get("ssl") and "path" not in self._options:
@@ -467,7 +468,7 @@ def _rank_error(error: Exception) -> int:
     """Order the errors of seeds by how much they tell. A wrong deployment comes last: any other seed may be right."""
     if isinstance(error, ClusterDownError):
         return 0
-    if isinstance(error, AuthenticationError | ResponseError):
+    if isinstance(error, AuthenticationError | ResponseError) or is_host_mismatch(error):
         return 1
     return 3 if isinstance(error, WrongDeploymentError) else 2
 

@@ -23,6 +23,7 @@ from tests.support.servers import HOST, Cluster, Server, free_port, valkey, wait
 from tests.transport.helpers import (
     Sentinel,
     StartServer,
+    drop_connections,
     monitor,
     replicate,
     run_one_job,
@@ -178,6 +179,26 @@ def test_redis_py_5_accepts_an_announced_address_with_one_warning(
     assert sum("ssl_check_hostname=true" in message for message in caplog.messages) == 1
     with pytest.raises(Unavailable, match="IP address mismatch"):
         mode.connect(f"{url}&ssl_check_hostname=true", retry_seconds=0)
+
+
+def test_mismatch_at_a_later_connection_names_the_option(
+    start_tls: StartTls, certificates: Certificates, mode: ClientMode
+) -> None:
+    server, port = start_tls()
+    shampoo = mode.connect(f"rediss://{HOST}:{port}?{certificates.trust}", retry_seconds=0)
+    server.call("CONFIG", "SET", "tls-cert-file", f"{certificates.folder}/other-host.pem")
+    drop_connections(server)
+    with pytest.raises(Unavailable):  # this call may only notice that its connection is closed
+        run_one_job(shampoo)
+    with pytest.raises(Unavailable, match="ssl_check_hostname") as raised:
+        run_one_job(shampoo)
+    assert HOST not in raised.value.message
+
+
+def test_mismatch_is_reported_although_another_seed_is_down(start_tls: StartTls, certificates: Certificates) -> None:
+    _, port = start_tls(certificate="other-host")
+    with pytest.raises(Unavailable, match="ssl_check_hostname"):
+        Shampoo.connect(f"rediss+cluster://localhost:{free_port()},localhost:{port}?{certificates.trust}")
 
 
 def read_name_settings(file: str) -> list[str]:
