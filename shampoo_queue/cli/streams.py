@@ -132,6 +132,9 @@ def write_stderr(text: str, stream: TextIO | None = None) -> None:
             with suppress(OSError):
                 _write(output.buffer, text.encode(output.encoding, "backslashreplace"))
             return
+    # The application has detached or closed even `sys.__stderr__`, so write to its file descriptor.
+    with suppress(OSError), open(2, "wb", closefd=False) as file:
+        _write(file, text.encode("utf-8", "backslashreplace"))
 
 
 def _is_open_file(stream: object) -> TypeGuard[TextIO]:

@@ -100,6 +100,7 @@ CAPTURE = "sys.stderr = io.StringIO()"
 CLOSE = "sys.stdout = sys.stderr = open(os.devnull, 'w'); sys.stderr.close()"
 SILENCE = "sys.stdout = sys.stderr = None"
 REWRAP = "sys.stderr = io.TextIOWrapper(sys.stderr.detach())"
+ENCODE = "import codecs; sys.stderr = codecs.getwriter('utf-8')(sys.stderr.detach())"
 REOPEN = "sys.stderr.close(); sys.stderr = open(2, 'w', closefd=False)"
 MOVE = "sys.stderr = open('moved', 'w')"
 
@@ -112,6 +113,7 @@ MOVE = "sys.stderr = open('moved', 'w')"
         pytest.param("process", CAPTURE, "text", marks=pytest.mark.integration),
         pytest.param("thread", SILENCE, "text", marks=pytest.mark.integration),
         pytest.param("thread", REWRAP, "text", marks=pytest.mark.integration),
+        pytest.param("thread", ENCODE, "text", marks=pytest.mark.integration),
         pytest.param("thread", REOPEN, "text", marks=pytest.mark.integration),
     ],
 )
