@@ -89,10 +89,13 @@ class SyncTransport(RedisTransport):
         if another thread held its lock at the fork.
         """
         if self._pid != os.getpid():
+            inherited = self._pools
             self._pools = Pools()
             self._idle_since.clear()
             self._sweeper = None
             self._pid = os.getpid()
+            # Free the old pools last. Closing their sockets lets other threads run, which would repeat this reset.
+            del inherited
 
     def _schedule_sweep(self, endpoint: Endpoint) -> None:
         """Start a timer if there are spare connections, because no call may follow a burst."""
