@@ -77,6 +77,7 @@ local MAX_LANE_JOBS = 20
 local MAX_WORKERS = 20
 local MAX_ENTRIES_READ = 2000 -- a page of `status` ends with the queue that reaches this
 local PAYLOAD_BYTES = 1000
+local WORKERS_PER_ENTRY = 20 -- toward MAX_ENTRIES_READ, checking this many workers counts as reading one entry
 local UNSERVED_WARNING = 'no worker serves this kind in this project'
 local Commands = {}
 
@@ -149,6 +150,15 @@ local function show_running(ctx, label, job)
   end
 end
 
+local function warn_if_unserved(ctx, queue)
+  show(ctx, '  warning', Unserved.count(ctx, queue) > 0 and UNSERVED_WARNING)
+  -- The check may have compared the queue with every live worker. Count that toward the page's limit, so that a large
+  -- fleet shortens the page instead of blocking Redis.
+  if ctx.fleet then
+    ctx.entries_read = ctx.entries_read + #ctx.fleet / WORKERS_PER_ENTRY
+  end
+end
+
 function Commands.status(ctx, input)
   local _, cursor, damaged, rows = run(ctx, require('queries.queue_status'), 'operator', input.cursor or '')
   show(ctx, 'profile', ctx.controls and ctx.controls.paused and 'paused' or 'running')
@@ -176,7 +186,7 @@ function Commands.status(ctx, input)
     end
     show(ctx, counts[2] .. (counts[1] ~= '' and ' in ' or '') .. counts[1], table.concat(parts, ', '))
     local queue = Queues.get(ctx, counts[1], counts[2])
-    show(ctx, '  warning', Unserved.count(ctx, queue) > 0 and UNSERVED_WARNING)
+    warn_if_unserved(ctx, queue)
     show_waiting(ctx, Oldest.waiting(ctx, queue))
     show_running(ctx, '  longest running', Oldest.running(ctx, queue))
     if ctx.entries_read >= MAX_ENTRIES_READ and position < #rows then

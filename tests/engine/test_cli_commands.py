@@ -275,6 +275,19 @@ def test_status_ends_its_page_after_many_running_jobs(terminal: Terminal) -> Non
     assert terminal.run("status", "FROM", "p:b")[:-1] == ["profile: running", "k in p: 1 queued", UNSERVED]
 
 
+@pytest.mark.integration
+@pytest.mark.usefixtures("clock")
+def test_status_ends_its_page_after_comparing_many_queues_with_many_workers(terminal: Terminal) -> None:
+    client = terminal.queue.shampoo.client("c")
+    client.create_many([{"kind": f"unserved-{number}", "project": "p"} for number in range(150)])
+    for number in range(400):
+        client.execute(send_heartbeat(client.caller, str(number), ["k"], 4, 4))
+    first = terminal.run("status")
+    assert first[-1].startswith("more: ")
+    second = terminal.run("status", "FROM", first[-1].split()[-1])
+    assert (first + second).count(UNSERVED) == 150
+
+
 def create_lanes(terminal: Terminal, count: int, **fields: Any) -> list[str]:
     client = terminal.queue.shampoo.client("c")
     quorum_id = client.quorum_open("p").quorum_id
