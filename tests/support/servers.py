@@ -169,12 +169,12 @@ class Server(_Managed):
             self._process.send_signal(signal.SIGTERM)
             self._process.send_signal(signal.SIGCONT)
 
-    def stop(self) -> None:
-        """Terminate the process, and kill it if it is still running after five seconds."""
+    def stop(self, timeout: float = 5) -> None:
+        """Terminate the process, and kill it if it is still running after ``timeout`` seconds."""
         self.terminate()
         if self._process is not None:
             with suppress(subprocess.TimeoutExpired):
-                self._process.wait(5)
+                self._process.wait(timeout)
         self.kill()
 
     def kill(self) -> None:

@@ -84,7 +84,7 @@ def await_info(*servers: Server) -> Action:
 def stop(*servers: Server) -> Action:
     def stop_all(_: str) -> None:
         for server in servers:
-            server.stop()
+            server.stop(timeout=60)
 
     return stop_all
 
@@ -115,6 +115,10 @@ def hesitate() -> None:
 def await_offset(primary: Server, *replicas: Server) -> None:
     offset = read_info(primary)["master_repl_offset"]
     wait_until(lambda: all(read_info(each)["master_repl_offset"] >= offset for each in replicas), "replicas catch up")
+
+
+def await_takeover(replicas: Sequence[Server], timeout: float = RECOVERY_SECONDS) -> None:
+    wait_until(lambda: any(read_info(each)["role"] == "master" for each in replicas), "a replica takes over", timeout)
 
 
 def find_replicas(primary: Server, nodes: Sequence[Server]) -> list[Server]:
@@ -210,8 +214,7 @@ def restart_with_failover(primary: Server, replicas: list[Server], handover: dic
             await_info(replica)("master_link_status:up")
 
     def find_promoted() -> list[Server]:
-        promoted = [replica for replica in replicas if read_info(replica)["role"] == "master"]
-        return [server for server in promoted if find_replicas(server, replicas)]
+        return [replica for replica in replicas if read_info(replica).get("slave0", {}).get("state") == "online"]
 
     actions: dict[str, Action] = {
         "restart the replicas, one at a time": restart_replicas,
@@ -258,7 +261,14 @@ def test_cluster_failover_loses_no_job(binary: str, tmp_path: Path) -> None:
     with create_cluster(binary, tmp_path) as cluster, run_load(cluster.url) as load:
         old = find_owner(cluster)
         replicas = find_replicas(old, cluster.nodes)
-        new = restart_with_failover(old, replicas, {"`CLUSTER FAILOVER`": send_to(replicas[0])})
+
+        def fail_over(command: str) -> None:
+            while read_info(replicas[0])["role"] != "master":
+                replicas[0].call(*command.split())
+                with suppress(TimeoutError):
+                    await_takeover(replicas, timeout=10)
+
+        new = restart_with_failover(old, replicas, {"`CLUSTER FAILOVER`": fail_over})
         load.wait_for_progress()
         assert count_lost(new, load.created) == 0
 
@@ -319,6 +329,12 @@ def test_move_to_sentinel(binary: str, tmp_path: Path, url_file: Path, skipped: 
         actions["each of its own replicas"] = lambda _: await_offset(source, *find_replicas(group.primary, group.nodes))
         actions["start them again"] = start(*group.sentinels)
         if skipped:
+
+            def await_stale_primary(_: str) -> None:
+                await_takeover(group.nodes[1:])
+                load.wait_for_progress()
+
+            actions["each of its own replicas"] = await_stale_primary
             del actions["`master_repl_offset`"]  # once demoted by its sentinels, the target would never catch up
         with run_load(source.url, from_file=True) as load:
             follow(BACKUP, "To another server", actions, skipped)
@@ -342,6 +358,8 @@ def test_move_from_sentinel(binary: str, tmp_path: Path, url_file: Path, skipped
         for sentinel in group.sentinels:
             sentinel.start()
         hesitate()
+        if skipped:
+            await_info(target)("master_link_status:up")
         assert bool(count_lost(target, load.created)) == bool(skipped)
 
 
@@ -352,6 +370,8 @@ def restore(url: str, primary: Server, replicas: list[Server], precautions: dict
 
     def replace_data(_: str) -> None:
         hesitate()
+        if skipped:
+            await_takeover(replicas)
         shutil.copy(backup, dump)
         load.created[:] = saved  # a restore is meant to drop the jobs since the backup
 
