@@ -29,7 +29,11 @@ from redis.exceptions import RedisError, ResponseError
 
 HOST = "127.0.0.1"
 STARTUP = 60.0  # timeout in seconds; generous, for busy machines
-PORTS = range(12000, 32000)  # below the ephemeral port range
+# Up to eight pytest-xdist workers each get their own ports. Otherwise one could take a port that another has chosen
+# but not bound yet, or that belongs to a server which is stopped for a while.
+_PORT_SHARES = min(int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")), 8)
+_PORT_SHARE = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % _PORT_SHARES
+PORTS = range(12000 + _PORT_SHARE, 32000, _PORT_SHARES)  # below the ephemeral port range
 PUBLISH = "1000"  # milliseconds between Sentinel hello messages; correcting a role takes four periods
 
 # Ask the kernel (PR_SET_PDEATHSIG) to kill this process when its parent dies, then exec the server.
