@@ -1,15 +1,17 @@
--- A worker whose jobs are short claims some *ahead*: they wait in the worker until a slot is free. A claim first fills
--- the free slots. It then goes on in the same order, for as many jobs of each kind as `ahead` in its claim spec allows.
+-- Claiming ahead (prefetching): a worker whose jobs are short claims extra jobs, which wait in the worker for a slot. A
+-- claim first fills the free slots. It then takes extra jobs in the same order, up to each kind's `ahead` count in the
+-- claim spec.
 --
--- It stops at the first job that may not wait, and never passes it. For `j1 j2 retry j3` it takes j1 and j2. The
--- worker's line then empties, and the retry gets a free slot. If j3 could pass, the line would take every slot that
--- becomes free, and the retry would starve.
+-- The claim stops at the first job that must not wait in a worker. For the queue `j1 j2 retry j3`, it takes j1 and j2.
+-- Once those two have started, the retry gets the next free slot. If the claim skipped the retry and took j3, the extra
+-- jobs would fill every slot that becomes free, and the retry would starve.
 --
--- These jobs may not wait:
---   one that was claimed before, or has only one attempt   a crash costs every waiting job an attempt
---   one in a group, or of a kind with a limit              it would keep a slot that another worker could use
---   one with `ttl_seconds`                                 the claim checks its deadline, so it could start too late
---   one of a kind for which the worker allows no more      its runs are long, or enough of its jobs are waiting
+-- A job must not wait in a worker if:
+--   * It was claimed before, or has only one attempt. A worker's crash costs each waiting job an attempt.
+--   * It is in a group, or its kind has a limit. While waiting, it would hold a slot that another worker could use.
+--   * It has `ttl_seconds`. The deadline is checked at the claim, so a job that then waits could start too late.
+--   * Its kind has no `ahead` count left, because the kind is slow or enough of its jobs are already waiting. If no
+--     kinds compete for shared slots, the claim skips this kind instead of stopping (see `build_spec`).
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Controls = require('engine.scheduling.controls')
 
@@ -20,7 +22,8 @@ local function lacks_shared_slot(spec, n)
   return spec.free[n] > 0 and ClaimSpec.free(spec, n) <= 0
 end
 
--- Whether a waiting job could take a slot that a job of another kind frees.
+-- Whether some kind may be claimed ahead, and is held back only because the worker or its thread pool is full. Its
+-- extra jobs would then compete with other kinds for each slot that becomes free.
 local function competes_for_slots(spec)
   for n, jobs in ipairs(spec.ahead) do
     if jobs > 0 and lacks_shared_slot(spec, n) then
@@ -30,11 +33,11 @@ local function competes_for_slots(spec)
   return false
 end
 
--- Returns the claim spec for the jobs ahead, once the free slots have been filled. Returns nil if there can be none.
+-- Returns the claim spec for the extra jobs to claim after the free slots are filled, or nil if none are wanted.
 --
--- The claim skips a kind whose `free` is used up. That is safe if the kinds do not compete for slots, as with 8 reports
--- and 8 emails in 16 threads. A kind that does compete gets an infinite `free`, so that the claim stops at its next job
--- instead of letting other kinds overtake it.
+-- The result has two counts per kind. If `free` is 0, the claim skips that kind and goes on with the others. If only
+-- `may_wait` is 0, the whole claim stops when that kind is next. Normally, both start at the kind's `ahead` count. But
+-- if kinds compete for shared slots, `free` is infinite, because the other kinds would overtake a skipped kind.
 function Ahead.build_spec(spec, claimed)
   local is_contested = competes_for_slots(spec)
   local free = {}
@@ -62,9 +65,9 @@ function Ahead.build_spec(spec, claimed)
   }
 end
 
--- Returns how many jobs a project may take in its turn: 1 in its first, then 2, 4 and so on, up to `share`.
--- Suppose that project B's next job may not wait. With a full share at once, project A would get 50 jobs before the
--- claim stops at that job, and B would get only the next free slot.
+-- Limits a project's turn while claiming ahead: 1 job in its first turn, then 2, 4 and so on, up to `share`. Starting
+-- small keeps the claim fair if it stops early. Otherwise project A could take a full share of 50 jobs, and the claim
+-- could then stop at project B's first job, because that job cannot be claimed ahead.
 function Ahead.limit_share(rotation, project, share)
   rotation.next_shares = rotation.next_shares or {}
   local limit = rotation.next_shares[project] or 1
@@ -72,7 +75,7 @@ function Ahead.limit_share(rotation, project, share)
   return math.min(share, limit)
 end
 
--- Returns how many more jobs of the n-th kind of a claim spec may wait.
+-- Returns how many more jobs of the claim spec's n-th kind may be claimed ahead, to wait in the worker for a slot.
 function Ahead.room(ctx, spec, n)
   if Controls.is_limited(ctx, spec.kinds[n]) then
     return 0
@@ -80,12 +83,13 @@ function Ahead.room(ctx, spec, n)
   return spec.may_wait[n]
 end
 
--- Whether a job with these fields may wait. Only a job that has been claimed has a fence.
+-- Whether these fields allow a job to be claimed ahead: it was never claimed (so it has no fence), has no deadline, and
+-- is allowed more than one attempt.
 function Ahead.admits_job(fence, attempt_limit, start_by)
   return not fence and not start_by and attempt_limit > 1
 end
 
--- Ends the claim at a job that may not wait, by using up the call's budget of work.
+-- Ends the claim, by setting the call's remaining work budget to 0. Called when the next job must not be claimed ahead.
 function Ahead.stop(batch)
   batch.steps = 0
 end

@@ -1,31 +1,32 @@
--- Chooses the jobs of one claim. rotations.lua says whose turn it is, this module decides what the project spends its
--- turn on, and leases.lua takes the jobs. docs/explanation/engine.md follows an example through all three.
+-- Chooses the jobs of one claim. Projects take turns: rotations.lua picks the next project, this module picks which
+-- kind of job to take from it, and leases.lua takes the jobs. docs/explanation/engine.md follows an example.
 --
--- A project spends its turn on its highest priority: in its turn for `email`, an alert of priority 100 goes before its
--- emails of priority 0. Among equal priorities, the kind whose turn it is goes first, so that 10,000 emails do not
--- hold up a report. A claim of any kind takes the oldest job among equal priorities instead.
+-- Each turn comes from one kind's rotation, but the project's highest priority goes first. In a turn for `email`, an
+-- alert of priority 100 goes before emails of priority 0. Among equal priorities, the turn's own kind goes first, so
+-- that 10,000 emails do not hold up a report. A claim that accepts any kind breaks ties by taking the oldest job.
 --
 -- The fields of `batch`, the state and the result of a claim, under the module that owns them:
 --
 -- claims.lua
 --   spec, size            the claim spec, whose counts fall as jobs are taken, and its count at the start
 --   is_any_kind           whether the claim names no kind
---   is_ahead              whether the free slots are filled, and further jobs wait in the worker; see ahead.lua
---   steps                 how much more work the call may do; rotations.lua and leases.lua subtract theirs
+--   is_ahead              whether the claim is now taking extra jobs, to wait in the worker for a slot; see ahead.lua
+--   steps                 the call's remaining work budget; rotations.lua and leases.lua also subtract from it
 --   lease_until, lease_until_text   when the leases of the current turn end
 --   more                  whether other jobs may be claimable. If so and the batch is empty, the client calls again
 --   cursor                the position after which that call continues, or falsy to start from the front
 --   met_limit             whether a kind's limit had no slot for the caller; rotations.lua sets it too
---   suspects_due_ms       the time until the last suspect that the claim has deferred is due
+--   suspects_due_ms       the longest delay that the claim has given to a suspect, which is a job that may be crashing
+--                         its workers (see suspects.lua)
 -- rotations.lua
 --   rotations             the rotations that may still have a turn to give
 -- leases.lua
---   claims                per job: `<job ID> <fence> <attempts> <lease_until> <project>`. A job with any option adds
---                         `<max_attempts> <refunded> <expiries> <trace>`, and then one in a group
+--   claims                per job: `<job ID> <fence> <attempts> <lease_until> <project>`, which may be followed by
+--                         `<max_attempts> <refunded> <expiries> <trace>`, and then for a job in a group by
 --                         `<group_limit> <group>`. Names are percent-encoded
 --   contents              per job: its kind and its payload
 --   bytes                 the size of the payloads
---   served                how many jobs have left their queues: those claimed, and overdue ones and deferred suspects
+--   served                how many jobs were claimed, found overdue, or deferred as suspects
 --   overdue               the IDs of the jobs to fail, because their `ttl_seconds` have ended
 --   quarantined           the IDs of the corrupt jobs that the claim has met, separated by spaces
 -- suspects.lua
@@ -47,15 +48,17 @@ local Timers = require('engine.lifecycle.timers')
 local call = redis.call
 local int = Codec.int
 local PRIORITY_STEP = Queues.PRIORITY_STEP
-local MAX_STEPS = 3 * Limits.batch_jobs -- jobs, queues and projects that one call looks at
-local MAX_LIMITED = 2 * Limits.limited_kinds -- kinds with a concurrency limit, and kinds with a rate limit
+-- The work budget of one call. Each job, queue or project that the claim visits costs about one step.
+local MAX_STEPS = 3 * Limits.batch_jobs
+-- The most kinds that can be limited: Limits.limited_kinds with a concurrency limit, and as many with a rate limit.
+local MAX_LIMITED = 2 * Limits.limited_kinds
 local Claims = {}
 
 local function has_budget(batch)
   return batch.steps > 0 and not Leases.is_full(batch)
 end
 
--- Returns how many jobs of a kind its limits allow a project during a turn in `rotation`.
+-- Returns how many jobs of `kind` the project may take in this turn, given the kind's concurrency and rate limits.
 local function allowance(ctx, rotation, project, kind)
   if not Controls.is_limited(ctx, kind) then
     return math.huge
@@ -63,21 +66,24 @@ local function allowance(ctx, rotation, project, kind)
   if kind == rotation.kind then
     return Reservations.allowance(ctx, Queues.get(ctx, project, kind))
   end
-  -- Outside the kind's own turn, leave a slot for every project ahead in its rotation, with or without a worker. With 3
-  -- free slots, the third project in line may take 1.
+  -- This turn came from another rotation, so the project may not be next in line for `kind`. Leave one free slot for
+  -- each project ahead of it in the rotation of `kind`, even for projects without a worker. For example, with 3 free
+  -- slots, the third project in line may take 1 job.
   local ahead = call('ZRANK', ctx.prefix .. 'rotation:' .. kind, project) or 0
   return Controls.capacity(ctx, kind) - ahead
 end
 
--- The next two functions choose the kind to spend a turn on. They return that kind and its index in the claim spec, or
--- nil if the project has nothing that the caller can take. If other kinds compete, a third result is the highest score
--- to take before choosing again.
+-- The next two functions choose which kind of job to take in a project's turn. They return the kind and its index in
+-- the claim spec, or nil if the project has nothing that the caller can take. If other kinds have jobs too, they may
+-- also return a maximum score. The claim takes the chosen kind's jobs up to that score, and then chooses again.
 
--- For a claim of any kind. If the next email scores 10 and the next report 25, take the emails that score up to 25.
+-- Chooses the kind for a claim that accepts any kind: the one whose next job has the lowest score. If the next email
+-- scores 10 and the next report 25, the claim takes the emails that score up to 25.
 local function oldest_kind(ctx, rotation, project)
   local last_rank = '1'
   if Controls.has_limits(ctx) then
-    last_rank = int(MAX_LIMITED + 1) -- every limited kind may be full, and two others have to be found
+    -- Read enough kinds to find two that can be claimed, even if every limited kind comes first and is at its limit.
+    last_rank = int(MAX_LIMITED + 1)
   end
   local kinds = call('ZRANGE', ctx.prefix .. 'kinds:' .. project, '0', last_rank, 'WITHSCORES')
   local first
@@ -90,12 +96,15 @@ local function oldest_kind(ctx, rotation, project)
     end
   end
   if not first and kinds[1] and rotation.kind == '' then
-    Queues.park(ctx, project) -- all its kinds have limits
+    -- Limits leave no slot for any of this project's jobs. Park the project, so that later claims skip it when they
+    -- read the rotation that covers all kinds. Claims still reach it through each limited kind's own rotation.
+    Queues.park(ctx, project)
   end
   return first, 1
 end
 
--- For a claim that names its kinds. If the best kind's next job has priority 5, take its jobs down to priority 5.
+-- Chooses the kind whose next job has the highest priority, for a claim that names its kinds. If other kinds have jobs
+-- too, the claim takes only the chosen kind's jobs of that priority, and then chooses again.
 local function most_urgent_kind(ctx, batch, rotation, project)
   if not batch.rotations[2] then
     return rotation.kind, rotation.n
@@ -129,8 +138,10 @@ local function most_urgent_kind(ctx, batch, rotation, project)
   return best.kind, best.n, int((best_level + 1) * PRIORITY_STEP - 1)
 end
 
--- Leaves a project's turn at a limit to an idle worker, if there is one. Otherwise a project with a backlog of urgent
--- emails would spend every turn for `render` on those, while its render worker has nothing to do.
+-- Called when the claim is about to use a turn for one kind, say `render`, to take jobs of another, say `email`. If
+-- `render` has a limit and an idle worker could take the project's render jobs, this requests a wake-up and returns
+-- true. The claim then skips the turn, and leaves it to that worker. Without this, a backlog of urgent emails could use
+-- up all of the project's `render` turns while its render worker sits idle.
 local function pass_to_idle_worker(ctx, rotation, project, share)
   if not Controls.is_limited(ctx, rotation.kind) then
     return false
@@ -180,11 +191,13 @@ local function serve_kind(ctx, batch, rotation, project, share)
     return not is_empty
   end
 
-  -- The project moves back in the rotation whose turn it was, unless it has left that because its queue is empty.
+  -- Move the project to the back of the rotation that gave it this turn. If the turn has emptied that kind's queue, the
+  -- project has already left the rotation.
   if is_other_kind or not is_empty then
     Rotations.move_to_back(ctx, rotation.kind, project)
   end
-  -- The project has used a slot of another kind's limit, so that kind's next slot goes to another project.
+  -- The project has used a slot of another kind's limit. Move it to the back of that kind's rotation too, so that other
+  -- projects come first for the next slot.
   if is_other_kind and Controls.is_limited(ctx, kind) then
     Rotations.move_out_of_turn(ctx, batch, kind, project)
   end
@@ -195,7 +208,9 @@ end
 local function take_turn(ctx, batch, rotation, project, share)
   batch.steps = batch.steps - 1
   if ctx.controls and allowance(ctx, rotation, project, rotation.kind) <= 0 then
-    rotation.is_closed = true -- the free slots are kept for projects ahead, so none behind can have one either
+    -- Stop using this rotation. Any free slots under the kind's limit are kept for projects ahead of this one, so no
+    -- project behind it can get one either.
+    rotation.is_closed = true
     batch.met_limit = true
     return false
   end
@@ -209,10 +224,12 @@ local function take_turn(ctx, batch, rotation, project, share)
   return true
 end
 
--- Gives out turns until the batch is full. Returns whether other jobs may be claimable.
+-- Gives projects their turns until the batch is full, no turn is left, or the call's work budget is used up. Returns
+-- whether other jobs may be claimable.
 local function take_turns(ctx, batch)
   local listed = Rotations.listed_projects(ctx, batch.spec)
-  if listed and #listed == 1 and #batch.rotations == 1 then -- one project and one kind: every turn is theirs
+  -- With one project and one rotation, there is nothing to share, so fill the batch in a single turn.
+  if listed and #listed == 1 and #batch.rotations == 1 then
     if ctx.controls and Controls.is_paused(ctx, 'project', listed[1]) then
       return false
     end
@@ -228,7 +245,8 @@ local function take_turns(ctx, batch)
     end
     local has_more = take_turn(ctx, batch, rotation, project, share)
     if not has_more and rotation.projects == 1 and #batch.rotations == 1 then
-      return false -- that was the only entry left
+      -- The only project in the only rotation has nothing more to claim.
+      return false
     end
     if not has_budget(batch) then
       batch.cursor = int(rotation.after - 1) -- the next call starts with this turn, which may have been cut short
@@ -238,8 +256,8 @@ local function take_turns(ctx, batch)
   return true
 end
 
--- Claims the jobs that will wait in the worker for a slot (see ahead.lua). It leaves `batch.more` unchanged, because
--- that says whether another claim could fill a free slot.
+-- Claims extra jobs, which will wait in the worker for a slot (see ahead.lua). Does not update `batch.more`, because
+-- that flag is only about whether another claim could fill a free slot.
 local function take_ahead(ctx, batch)
   local spec = Ahead.build_spec(batch.spec, #batch.claims)
   if not spec then
@@ -252,12 +270,14 @@ local function take_ahead(ctx, batch)
   take_turns(ctx, batch)
 end
 
--- Claims jobs for a claim spec, skipping the turns at positions up to `cursor`. Returns the batch.
+-- Claims jobs for a claim spec, and returns the batch. `cursor` continues an earlier call that used up its budget: the
+-- claim skips the projects whose position (score) in a rotation is at most `cursor`.
 function Claims.take(ctx, spec, cursor)
   Cascade.advance(ctx)
   local batch = {
     claims = { nil },
-    contents = { nil, nil }, -- sized for one job
+    -- The nils here and above preallocate room for one job.
+    contents = { nil, nil },
     spec = spec,
     more = false,
     cursor = cursor,
@@ -274,7 +294,9 @@ function Claims.take(ctx, spec, cursor)
     return batch
   end
   if spec.count > 0 then
-    ctx.spec = spec -- see groups.lua
+    -- Share the claim spec with groups.lua during the turns. When a group's next job is of another kind, groups.lua may
+    -- reserve a slot for that kind's workers. It skips the reservation if this claim can take the job itself.
+    ctx.spec = spec
     batch.rotations = Rotations.open(ctx, batch)
     batch.more = take_turns(ctx, batch)
     ctx.spec = nil
@@ -285,8 +307,9 @@ function Claims.take(ctx, spec, cursor)
   if spec.ahead and has_budget(batch) then
     take_ahead(ctx, batch)
   end
-  -- An empty claim must mean that nothing is claimable. That is not known yet if timers are left to promote, or if a
-  -- promotion may have given work to a project before the cursor. The next call then starts from the front.
+  -- The client reads an empty batch without `more` as "nothing is claimable". So set `more`, and drop the cursor, if we
+  -- may have missed a job. That can happen in two ways: some due timers are still unhandled, or this call has handled
+  -- timers, which may have queued jobs for a project that the cursor skipped.
   local is_incomplete = Timers.pending(ctx) or cursor and ctx.promoted
   if is_incomplete and not batch.more then
     batch.more = true

@@ -2,7 +2,7 @@
 --
 -- An entry of the queue is a job, or a marker that stands for a group's next job (see groups.lua). One call of `take`
 -- handles either the jobs before the first marker, or the markers before the first job. For `j1 j2 @ada j3`, the first
--- call leases j1 and j2, the second leases ada's jobs that are older than j3, and the third leases j3.
+-- call leases j1 and j2, the second leases ada's jobs that sort before j3, and the third leases j3.
 local Ahead = require('engine.claim.ahead')
 local Attempts = require('engine.store.attempts')
 local Auth = require('lib.auth')
@@ -35,9 +35,12 @@ local unpack = unpack
 local MARKER_BYTE = byte(Groups.MARKER)
 local STAYS = 'stays'
 local LARGE_BATCH = 24
-local LONG_MEMBER = string.rep('-', 65) -- over the default of zset-max-listpack-value
+-- One byte longer than the default `zset-max-listpack-value`, so that adding it converts a sorted set to a skip list.
+local LONG_MEMBER = string.rep('-', 65)
 local MAX_MERGED_GROUPS = 8
-local STEPS_PER_DROPPED_JOB = 2 -- in addition to that of any entry: failing or deferring it takes longer than a claim
+-- The extra charge to the call's work budget (`batch.steps`) when a claim fails or defers a job instead of giving it to
+-- the worker. Either takes longer than an ordinary claim.
+local STEPS_PER_DROPPED_JOB = 2
 local ENCODED = Memo.new(function(name)
   return (name:gsub('[%% ,\n]', function(character)
     return ('%%%02X'):format(byte(character))
@@ -53,7 +56,7 @@ local function is_count(text)
   return not text or #text < 16 and text:find('^%d+$')
 end
 
--- Returns a space and a stored count, or the default if that is missing or corrupt.
+-- Returns the count `text` with a leading space. Uses `default` instead if `text` is missing or corrupt.
 local function encode_count(text, default)
   if text and is_count(text) then
     return ' ' .. text
@@ -61,6 +64,12 @@ local function encode_count(text, default)
   return ' ' .. default
 end
 
+-- Returns the optional end of an entry in `batch.claims`: ` <max_attempts> <refunded> <expiries> <trace>`, and then
+-- ` <group_limit> <group>` for a job in a group. No value may contain a space, a comma or a line break.
+--
+-- `_decode_terms` in shampoo_queue/operations/jobs/leases.py decodes the fields by position. For an entry without them,
+-- it uses `_DEFAULT_CLAIM_OPTIONS`. A new field must go before `<group_limit>`. Also update `_decode_terms`,
+-- `_DEFAULT_CLAIM_OPTIONS`, the calls in `lease` and `Leases.replay`, and `has_options` in `lease`.
 local function encode_options(max_attempts, refunded, expiries, trace, group, group_limit)
   if not Options.is_trace(trace) then
     trace = ''
@@ -93,8 +102,8 @@ local function record_takeover(ctx, queue, job, claim, expiries)
   return Events.append(ctx, 'job.claimed', job.id, queue.project, prev, claim, 'from', 'claimed')
 end
 
--- Indexes the live lease of a job that is still in its queue, because an earlier claim failed halfway. Without that
--- entry, the lease would never expire.
+-- Repairs a claim that failed halfway: the job has a live lease, but is still in the ready queue or its group's queue.
+-- Adds the job to the sorted set of leases. Otherwise nothing would handle the lease's expiry.
 local function restore_lease(ctx, queue, job)
   call('ZADD', Queues.key(ctx, Index.for_lease(job), queue), job.lease_until, job.id)
   Index.set_timer(ctx, queue, tonumber(job.lease_until), job.lease_until)
@@ -104,15 +113,16 @@ local function restore_lease(ctx, queue, job)
   Controls.recount(ctx, queue)
 end
 
--- Counts a job that leaves its queue without reaching the caller. It uses up its project's turn like any other, so
--- that 10,000 overdue jobs in one project do not hold up the others.
+-- Counts an overdue or deferred job, which leaves its queue without reaching the caller. It counts toward its project's
+-- share of the batch like a claimed job, so that 10,000 overdue jobs in one project do not hold up the others.
 local function count_dropped(batch)
   batch.served = batch.served + 1
   batch.steps = batch.steps - STEPS_PER_DROPPED_JOB
 end
 
--- Takes a job out of `deadlines` while it runs. Returns false if it is too late, and lists the job to be failed once it
--- has left its queue.
+-- Checks the deadline (`start_by`) of a job that is being claimed. If the job is in time, removes it from the sorted
+-- set `deadlines` and returns a truthy value. Otherwise adds the job to `batch.overdue` and returns false.
+-- `fail_overdue` fails the job later, once it has left its queue.
 local function meet_deadline(ctx, batch, job_id, start_by)
   if (tonumber(start_by) or math.huge) > ctx.now then
     return call('ZREM', ctx.prefix .. 'deadlines', job_id)
@@ -129,14 +139,24 @@ local function fail_overdue(ctx, batch)
   batch.overdue = nil
 end
 
--- Claims one job. Returns the index for its lease, or nil if the job is corrupt, overdue, deferred or not waiting.
--- Returns STAYS, and changes nothing, if the job may not be claimed ahead.
+-- Claims one job, in five stages: read it, check it, write the claim, add it to the batch, and choose its index. An
+-- index is the name of one of the queue's sorted sets, which `Queues.key` turns into a key. Returns one of:
+--
+--   'leases'        the job was claimed. The caller must add it to the sorted set of that name
+--   'last_leases'   the same, for a job on its last attempt
+--   STAYS           the worker is prefetching, and this job may not be prefetched (see ahead.lua). Nothing has changed
+--   nil             the job is not in the batch. It is already leased, finished, corrupt or overdue, or it will be
+--                   deferred because it may crash workers (see suspects.lua)
+--
+-- `restore_lease`, `Index.quarantine` and `count_dropped` return nothing, so each `return` that calls one gives nil.
+-- Unless the result is STAYS, the caller must remove the job from its queue.
 local function lease(ctx, batch, queue, job_id, group, group_limit)
+  -- Stage 1: read the job's hash.
   local key = ctx.prefix .. 'job:' .. job_id
   local state, prev, attempts, ready_at, created_at =
     unpack(checked(try_call('HMGET', key, 'state', 'last_event', 'attempts', 'ready_at', 'created_at')))
-  -- Whatever gives a job one of the fields from `fence` to `start_by` also sets `attempts`. So a job without
-  -- `attempts`, such as a new one with no options, has none of them, and its claim can skip the second read.
+  -- Skip the second read for a job without `attempts`, such as a new one with no options. This relies on a rule: any
+  -- code that sets `fence`, `max_attempts`, `refunded`, `trace`, `expiries` or `start_by` must also set `attempts`.
   local fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at
   local attempt_limit = Limits.attempts
   if attempts then
@@ -145,6 +165,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
     )
     attempt_limit = Records.attempt_limit(max_attempts, refunded)
   end
+  -- Stage 2: check that the job can be claimed, and read its payload.
   if batch.is_ahead and not Ahead.admits_job(fence, attempt_limit, start_by) then
     return STAYS
   end
@@ -169,8 +190,9 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
     return count_dropped(batch)
   end
 
+  -- Stage 3: write the claim to the history and to the job's hash.
   attempts = attempts and int(attempts + 1) or '1'
-  -- At least the time, so that the fence keeps rising after a failover that lost recent writes.
+  -- The new fence is at least the current time, so that it keeps rising after a failover that lost recent writes.
   fence = fence and int(math.max(fence + 1, ctx.now)) or ctx.now_text
   local claim = attempts .. ' ' .. fence
   local event
@@ -194,6 +216,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   if queue.wakeups > 0 then
     queue.wakeups = queue.wakeups - 1
   end
+  -- Stage 4: add the job to the batch, unless it may crash workers and has to be deferred (see suspects.lua).
   if expiries and not Suspects.admit(batch, job_id, expiries) then
     return count_dropped(batch)
   end
@@ -201,19 +224,26 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   local options = has_options and encode_options(max_attempts, refunded, expiries, trace, group, group_limit) or ''
   add_to_batch(batch, queue, job_id, fence, attempts, batch.lease_until_text, options, payload)
   Metrics.add(queue, 'wait', ctx.now - (tonumber(ready_at or changed_at or created_at) or ctx.now))
+  -- Stage 5: choose the sorted set for the lease.
   if NUMBER[attempts] < attempt_limit then
     return 'leases'
   end
   if watchers then
-    ResultWaiters.notify(ctx, { id = job_id, key = key, watchers = watchers }) -- they must poll when this lease expires
+    -- Notify the clients that wait for the result, so that they poll when this last lease expires. The job is then
+    -- exhausted, but no script runs at that moment to tell them.
+    ResultWaiters.notify(ctx, { id = job_id, key = key, watchers = watchers })
   end
   return 'last_leases'
 end
 
--- While jobs are leased from a group, a table has its `name`, the `key` of its queue, whether it `has_rivals`, the
--- slots that were `used` before, the IDs `taken` since, and the `job_id`, `limit` and `score` of its next job.
+-- The next three functions keep a `group` table for each group that they lease from:
+--   name, key              the group's name, and the key of its queue
+--   has_rivals             whether jobs of other kinds wait in the group too
+--   used                   how many of its slots were in use when the table was created
+--   taken                  the IDs of the jobs leased since then
+--   job_id, limit, score   the ID, `group_limit` and score of its next job
 
--- Moves on to a group's next job. Its score is infinite if there is none, or no slot for it.
+-- Loads a group's next job into `group`. Sets `group.score` to infinity if there is no such job, or no slot for it.
 local function advance(ctx, queue, group)
   local job_id, score, limit = Groups.peek(ctx, group.key, #group.taken)
   local used = group.used + #group.taken
@@ -226,7 +256,8 @@ local function advance(ctx, queue, group)
   group.score = has_slot and tonumber(score) or math.huge
 end
 
--- Returns the groups whose markers lead the entries, and the score of the entry that follows them.
+-- Returns a `group` table for each marker at the start of `entries`, up to `count` or MAX_MERGED_GROUPS. Also returns
+-- the score of the next entry, if there is one.
 local function open_groups(ctx, queue, entries, count)
   local groups = {}
   for n, entry in ipairs(entries) do
@@ -246,8 +277,9 @@ local function open_groups(ctx, queue, entries, count)
   return groups
 end
 
--- Leases the jobs of the leading groups by score, and then updates each group's indexes once. If group A has jobs at 10
--- and 30, group B at 20, and the next entry of the queue scores 25, this takes the jobs at 10 and 20.
+-- Leases jobs from the groups whose markers are at the start of `entries`, lowest score first. Then updates each
+-- group's indexes once. If group A has jobs with scores 10 and 30, group B has one with 20, and the entry after the
+-- markers has 25, this takes the jobs with 10 and 20.
 local function lease_from_groups(ctx, batch, queue, entries, count, max_score)
   local groups, next_score = open_groups(ctx, queue, entries, count)
   local bound = tonumber(next_score or max_score) or 2 ^ 53
@@ -281,8 +313,8 @@ local function lease_from_groups(ctx, batch, queue, entries, count, max_score)
     local wakeups = queue.wakeups
     Groups.remove(ctx, queue, group.name, group.taken)
     if group.taken[1] then
-      -- Each leased job has already lowered the number of workers to wake. Removing the group's marker must not lower
-      -- it again, or no worker would be woken for some other job.
+      -- If `Groups.remove` has lowered `queue.wakeups` (the number of idle workers to wake), restore it. `lease` has
+      -- already subtracted 1 for each leased job. Subtracting again could leave another job without a worker.
       queue.wakeups = math.max(wakeups, queue.wakeups)
       Reservations.served(Groups.line(ctx, queue.project, group.name), queue)
     end
@@ -290,8 +322,8 @@ local function lease_from_groups(ctx, batch, queue, entries, count, max_score)
   batch.steps = batch.steps - #groups
 end
 
--- Redis stores a small sorted set as a list, which a large batch takes quadratic time to fill and to empty.
--- Adding a long member for a moment makes it switch to a skip list.
+-- Adds leases to a sorted set. For a large batch, it also adds and removes LONG_MEMBER, which makes Redis convert the
+-- set from a listpack to a skip list. Filling and emptying a listpack takes quadratic time.
 local function index_leases(key, scores_and_ids)
   if #scores_and_ids < 2 * LARGE_BATCH then
     return call('ZADD', key, unpack(scores_and_ids))
@@ -300,9 +332,11 @@ local function index_leases(key, scores_and_ids)
   call('ZREM', key, LONG_MEMBER)
 end
 
--- Leases entries up to the first group marker, and returns how many it used.
+-- Leases up to `count` jobs from `entries`, and stops at the first group marker. Returns how many entries the caller
+-- must remove from the queue, including jobs that were skipped.
 local function lease_entries(ctx, batch, queue, entries, count)
-  local leases = { nil, nil } -- sized for one job
+  -- The nils preallocate room for one job's score and ID.
+  local leases = { nil, nil }
   local used = 0
   for n = 1, count do
     local job_id = entries[n]
@@ -328,13 +362,13 @@ local function lease_entries(ctx, batch, queue, entries, count)
   return used
 end
 
--- Leases up to `count` jobs, and with `max_score` only those that score no more than that.
+-- Leases up to `count` jobs. If `max_score` is given, leases only jobs whose score is at most `max_score`.
 -- Returns whether the queue is known to be empty afterwards.
 function Leases.take(ctx, batch, queue, count, max_score)
   local key = Queues.key(ctx, 'ready', queue)
   local size_before = #batch.claims
   local empty = false
-  -- Reading one entry too many shows whether the queue becomes empty.
+  -- Read `count + 1` entries. Without `max_score`, the extra entry shows whether anything will be left in the queue.
   local entries
   if max_score then
     entries = call('ZRANGE', key, '-inf', max_score, 'BYSCORE', 'LIMIT', '0', TEXT[count + 1])
@@ -375,13 +409,16 @@ function Leases.take(ctx, batch, queue, count, max_score)
       Reservations.served(Reservations.line(ctx, 'kind', queue.kind), queue)
     end
     if ctx.controls and RateLimits.charge(ctx, queue.kind, batch.claims, size_before + 1) then
-      Index.watch_rate(ctx, queue.kind, 1) -- the allowance may have grown since idle workers were last woken
+      -- If the rate limit allows more claims, wake one more idle worker: earlier claims may have left the rate's window
+      -- since workers were last woken. If the rate is used up, this sets a timer instead.
+      Index.watch_rate(ctx, queue.kind, 1)
     end
   end
   return empty
 end
 
--- Returns a batch with those of the stored claims that are still live, current and within the caller's grants.
+-- Rebuilds the batch for a resent call from the claims that the first call stored. Leaves out a job if its lease has
+-- ended, its fence has changed, or the caller may no longer see its project.
 function Leases.replay(ctx, stored_claims)
   local batch = { claims = {}, contents = {}, bytes = 0 }
   for job_id, fence in stored_claims:gmatch('([^ ,]+) (%d+) [^,]*') do

@@ -1,19 +1,21 @@
--- Whose turn is next. A claim merges the rotations (see queues.lua) of the kinds that it has room for.
+-- Decides which project a claim serves next. Each kind has a rotation: a sorted set of the projects that have such
+-- jobs, in round-robin order (see queues.lua). A claim merges the rotations of the kinds that it has room for.
 --
--- All rotations take their positions from one counter, so the lowest position has waited longest. With A at 10 and B at
--- 30 in the rotation of `email`, and A at 20 in that of `report`, the turns go to A, A and B. Only the front of each
--- rotation is read, so 1,000 waiting projects cost no more than 20. A caller that meets a project outside its grants
--- looks up its own instead, with one command.
+-- A project's score is its position. All positions come from one counter, so the lowest has waited longest. Suppose
+-- that `email` has project A at 10 and B at 30, and `report` has A at 20. The turns then go to A, A and B.
 --
--- A claim reads each rotation through a table:
---   kind        its kind, or '' for the rotation of any kind
+-- Only the front of each rotation is read, so 1,000 waiting projects cost about as much as 20 projects. If the front
+-- has a project outside the caller's grants, the claim looks up the caller's projects instead, with one ZMSCORE.
+--
+-- A claim keeps a table for each rotation that it reads:
+--   kind        its kind, or '' for the rotation that covers all kinds
 --   n           the index of the kind in the claim spec
 --   after       the position of the last entry that had its turn
 --   page        the entries that come next, each with `project` and `position`. They are in reverse order, for popping
---   projects    how many projects were left when the page was read; infinite if there were more than a page
---   room        how many jobs of the kind the caller could take then
+--   projects    how many projects were left when the page was read; infinite if the page was full
+--   room        how many jobs of the kind the caller could take when the page was read
 --   is_closed   set by claims.lua when no further project can get a slot of the kind's limit
---   next_shares by project, how many jobs ahead.lua allows in its next turn
+--   next_shares for each project, how many jobs ahead.lua allows in that project's next turn
 local Auth = require('lib.auth')
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
@@ -30,13 +32,14 @@ local FEW_PROJECTS = 16
 local ROTATIONS_PER_STEP = 50
 local Rotations = {}
 
--- Returns the caller's projects if they are few, or if it has named them.
+-- Returns the projects that the claim names. If the claim names none, returns the caller's granted projects, or false
+-- if the caller has the wildcard grant or too many grants to list cheaply.
 function Rotations.listed_projects(ctx, spec)
   return spec.projects or not ctx.has_wildcard and Auth.few_projects(ctx)
 end
 
--- Returns the set of the kinds that have work, or nil if there are too many projects to ask. For a worker with 200
--- kinds and 3 projects, this takes 3 commands, and spares reading up to 200 empty rotations.
+-- Returns the set of the kinds that have work, or nil if there are more than FEW_PROJECTS projects to check. For a
+-- worker with 200 kinds and 3 projects, 3 ZMSCORE commands save reading up to 200 empty rotations.
 local function kinds_with_work(ctx, spec, kinds)
   local projects = Rotations.listed_projects(ctx, spec)
     or call('ZRANGE', ctx.prefix .. 'rotation:', '0', TEXT[FEW_PROJECTS])
@@ -54,8 +57,9 @@ local function kinds_with_work(ctx, spec, kinds)
   return found
 end
 
--- Returns the rotations to merge. A claim of any kind also opens the rotation of each kind that has a limit. Those
--- decide who gets the limit's next slot, and reach the projects that have only such kinds (see Queues.park).
+-- Returns the rotations that the claim reads. A claim that accepts any kind reads the rotation that covers all kinds,
+-- and also the rotation of each limited kind. A limited kind's rotation decides which project gets the next free slot.
+-- It also still lists the projects that `Queues.park` has hidden in the rotation for all kinds.
 function Rotations.open(ctx, batch)
   local kinds = batch.spec.kinds
   if batch.is_any_kind and ctx.controls then
@@ -95,10 +99,12 @@ local function look_up_page(key, projects, after, size)
   return { unpack(page, max(1, #page - size + 1)) }
 end
 
--- Returns the next `size` entries of a rotation that belong to the caller's projects, in reverse order.
+-- Returns the next `size` entries of a rotation that belong to the caller's projects, in reverse order. Leaves out the
+-- projects that `Queues.park` has hidden.
 local function read_page(ctx, spec, rotation, size)
   local key = ctx.prefix .. 'rotation:' .. rotation.kind
-  -- Starting from the grants also keeps the response time from revealing whether other projects have work.
+  -- If the caller's projects are known, look them up instead of scanning the rotation. This also keeps the response
+  -- time from revealing whether other projects have work.
   local listed = Rotations.listed_projects(ctx, spec)
   if listed then
     return look_up_page(key, listed, rotation.after, size)
@@ -115,8 +121,8 @@ local function read_page(ctx, spec, rotation, size)
   return page
 end
 
--- Like `read_page`, without the paused projects. They keep their positions, and so gather at the front of every
--- rotation. With 10 of them, this reads 10 more entries, so the page may be longer than `size`.
+-- Like `read_page`, but leaves out paused projects. A paused project keeps its position, so it ends up at the front of
+-- the rotation. We therefore read one extra entry per paused project, and the result may be longer than `size`.
 local function read_unpaused(ctx, spec, rotation, size)
   local paused = Controls.count_paused_projects(ctx)
   local page = read_page(ctx, spec, rotation, size + paused)
@@ -132,7 +138,8 @@ local function read_unpaused(ctx, spec, rotation, size)
   return unpaused
 end
 
--- Returns a rotation's next entry, or nil if it has none, or if the caller or the kind's limits have no room.
+-- Returns a rotation's next entry. Returns nil if the rotation is exhausted or closed, if the caller can take no more
+-- jobs of the kind, or if the kind is at its limit.
 local function peek(ctx, batch, rotation)
   local room = ClaimSpec.free(batch.spec, rotation.n)
   if rotation.is_closed or room <= 0 then
@@ -146,7 +153,8 @@ local function peek(ctx, batch, rotation)
     return nil
   end
   if not rotation.page[1] then
-    -- For a batch of 12 and 3 kinds, read 4 entries, and a fifth to learn whether there are more.
+    -- Read enough projects for this rotation's part of the batch, plus one to learn whether there are more. For
+    -- example, with 12 jobs to claim from 3 rotations, read 4 + 1 entries.
     local size = min(room, math.ceil(batch.size / #batch.rotations)) + 1
     rotation.page = read_unpaused(ctx, batch.spec, rotation, size)
     rotation.projects = #rotation.page < size and #rotation.page or math.huge
@@ -155,13 +163,14 @@ local function peek(ctx, batch, rotation)
   return rotation.page[#rotation.page]
 end
 
--- Returns the rotation and the project whose turn it is, and how many jobs that project may take in it.
--- Rotations that have nothing more to offer leave `batch.rotations`.
+-- Returns the next turn: its rotation, its project, and how many jobs the project may take. Returns nil if no turn is
+-- left. Also removes from `batch.rotations` each rotation that has no more turns to give.
 function Rotations.next_turn(ctx, batch)
   local open = {}
   local oldest
   local oldest_position = math.huge
-  local turns = 0 -- in one round
+  -- The number of turns in one round: one for each project in each open rotation.
+  local turns = 0
   for _, rotation in ipairs(batch.rotations) do
     local entry = peek(ctx, batch, rotation)
     if entry then
@@ -179,19 +188,24 @@ function Rotations.next_turn(ctx, batch)
     return nil
   end
   oldest.after = oldest_position
-  -- Equal shares: if A has emails and reports and B has emails, each turn gets 4 jobs of a batch of 12.
+  -- Split the batch equally among the turns. If project A has emails and reports, and B has emails, there are 3 turns,
+  -- so each gets 4 jobs of a batch of 12. The share is smaller if the caller has little room for this kind.
+  -- If any rotation's page was full, the number of turns is unknown, and each turn gets one job.
   local share = math.floor(min(batch.size / turns, oldest.room / oldest.projects))
   return oldest, table.remove(oldest.page).project, max(1, share)
 end
 
 -- Moves a project that has just been served to the back of a kind's rotation.
 function Rotations.move_to_back(ctx, kind, project)
-  local position = ctx.newest_event + ctx.offset -- unique in this rotation, because the claim's event is new
+  -- Use the latest position (see queues.lua). No other project in this rotation has it, because serving this project
+  -- has just written a new event.
+  local position = ctx.newest_event + ctx.offset
   call('ZADD', ctx.prefix .. 'rotation:' .. kind, 'XX', int(position), project)
 end
 
--- Moves a project to the back of a kind's rotation after it got that kind's jobs in another kind's turn. The entries
--- that the claim has already read from the rotation are then out of date.
+-- Moves a project to the back of `kind`'s rotation (its round-robin order). A project can take `report` jobs during its
+-- turn in the `email` rotation. If `report` has a limit, we call this so that other projects come first for its next
+-- slot. Also drops the cached page for `kind`, because the order has changed.
 function Rotations.move_out_of_turn(ctx, batch, kind, project)
   Rotations.move_to_back(ctx, kind, project)
   for _, rotation in ipairs(batch.rotations) do

@@ -1,11 +1,16 @@
--- A suspect is a job whose lease has expired twice, so it may be what kills its workers. A worker runs one at a time,
--- beside its ordinary jobs. A job that crashes workers therefore costs a healthy one two attempts at most: after that,
--- both are suspects, and a worker starts one of them only if the other has not started there in the last five minutes.
+-- Keeps a job that crashes workers from using up the attempts of the jobs that run beside it.
 --
--- A worker's claim spec has `suspect_delay`: 0 if it may start a suspect, or else the seconds for which to defer one.
--- The script defers the surplus suspects itself, because a crash could cost them an attempt once the worker has them.
--- With a delay of 5, three suspects come back after 5.1, 5.2 and 5.3 seconds. One that an idle worker without a suspect
--- can take is not delayed. A plain claim has no `suspect_delay`, and takes suspects like any other job.
+-- A suspect is a job whose lease has expired at least twice, so it may be crashing its workers. A worker runs one
+-- suspect at a time, beside its ordinary jobs. After two crashes, the faulty job and the jobs that ran beside it are
+-- all suspects, so they run separately. As an exception, once a suspect has run for five minutes, the next may start.
+--
+-- A worker sends `suspect_delay` with each claim. 0 means that it may start a suspect. Any other value is the number of
+-- seconds by which to defer suspects. With a value of 5, three suspects become due after 5.1, 5.2 and 5.3 seconds. A
+-- suspect is not delayed if an idle worker that runs no suspect can take it.
+--
+-- The claim script defers suspects itself. If the worker had to claim them and then defer them, a crash between those
+-- two calls would cost each suspect an attempt.
+-- A claim without `suspect_delay`, such as job_claim, takes suspects like any other job.
 local Limits = require('limits')
 local NUMBER = require('lib.codec').NUMBER
 local IdleWorkers = require('engine.scheduling.idle_workers')
@@ -13,11 +18,13 @@ local Queues = require('engine.store.queues')
 local Records = require('engine.store.records')
 local Transitions = require('engine.lifecycle.transitions')
 
-local SPACING_MS = 100 -- between the delays of one call, so that short jobs come back one by one
+-- Each further suspect that a call defers is delayed by this much more, so that they become due one at a time.
+local SPACING_MS = 100
 local REASON = 'its lease has expired twice, and the worker is running another such job'
 local Suspects = {}
 
--- Returns whether the caller may have a job with so many expired leases. If not, lists the job for `defer`.
+-- Returns whether the caller may take a job whose lease has expired `expiries` times. If not, adds the job to
+-- `batch.suspects`, for `Suspects.defer`.
 function Suspects.admit(batch, job_id, expiries)
   local spec = batch.spec
   if not spec.suspect_delay or (NUMBER[expiries] or 0) < Limits.expiries then
@@ -32,8 +39,9 @@ function Suspects.admit(batch, job_id, expiries)
   return false
 end
 
--- Defers the jobs that were not admitted. Call it after the claim, which would otherwise meet them again.
--- Returns the longest delay in milliseconds.
+-- Defers the jobs that `Suspects.admit` refused, and returns the longest delay in milliseconds. Call this only after
+-- the claim has finished taking jobs for the free slots. If called earlier, the claim could pick up a suspect that was
+-- just put back in the queue.
 function Suspects.defer(ctx, batch)
   local delay_ms = batch.spec.suspect_delay * 1000
   local longest_ms = 0
@@ -47,7 +55,8 @@ function Suspects.defer(ctx, batch)
     end
     local wakeups = queue.wakeups
     Transitions.defer(ctx, job, options)
-    queue.wakeups = wakeups -- the usual wake-up could go to the caller
+    -- Cancel any wake-up that deferring the job has asked for. It could go to the caller, which cannot take this job.
+    queue.wakeups = wakeups
   end
   return longest_ms
 end
