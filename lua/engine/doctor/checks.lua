@@ -1,4 +1,4 @@
--- The index checks of `shampoo doctor`. Each is atomic, so it is right on a live queue, and so is its fix.
+-- The index checks of `shampoo doctor`. Each check runs atomically with its repair, so both are safe on a live queue.
 -- Arguments are text, and key names come without the profile's prefix.
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
@@ -20,7 +20,8 @@ local report = Findings.report
 local HASH = Findings.HASH
 local ZSET = Findings.ZSET
 local REPAIR_TTL_MS = '600000'
-local MAX_LOGS_SUMMED = 100000 -- the default `keep_log_bytes` allows 65,536
+-- `log_total` skips a project with this many logs or more. The default `keep_log_bytes` allows at most 65,536 logs.
+local MAX_LOGS_SUMMED = 100000
 local Checks = {}
 
 local function exists(key)
@@ -36,7 +37,8 @@ local function read_hash(key)
   return hash
 end
 
--- Passes a record's index entries to `add`. Returns the record, if it exists, and the reason if it is unusable.
+-- Reads a record, and calls `add` for each index entry that it should have. Returns the record, or nil if it is
+-- missing. For a corrupt record, the second result says what is wrong.
 local function list_entries(ctx, family, id, add)
   local key = ctx.prefix .. family .. ':' .. id
   local record = read_hash(key)
@@ -48,7 +50,7 @@ local function list_entries(ctx, family, id, add)
   return record, ExpectedIndexes[family](ctx, record, add)
 end
 
--- `lifetime` is 'temporary', 'permanent', or '' if another check decides that.
+-- Checks a key's type and TTL. `lifetime` is 'temporary' (needs a TTL), 'permanent' (must have none), or '' (either).
 function Checks.key(ctx, name, expected_type, lifetime)
   local key = ctx.prefix .. name
   local actual = call('TYPE', key).ok
@@ -101,7 +103,8 @@ function Checks.profile(ctx)
   end
 end
 
--- A repair gives each project a position of its own, because a claim's cursor would skip projects that share one.
+-- Checks that a project is in a kind's round-robin rotation exactly if it has work. A repair gives each missing project
+-- a new position: claims page through a rotation by position, and would skip projects that share one.
 local function check_rotation(ctx, kind, project, has_work, may_be_parked)
   local key = ctx.prefix .. 'rotation:' .. kind
   local stored = tonumber(call('ZSCORE', key, project))
@@ -136,14 +139,17 @@ function Checks.queue(ctx, project, kind)
       leases = leases + call('ZCARD', Queues.key(ctx, index, queue))
     end
   end
-  due = math.max(due, ctx.now) -- for an overdue timer, any bound in the past will do
+  -- If the queue's earliest timer is already due, accept any score up to now in the sorted set `timers`. Every such
+  -- score marks the queue as due.
+  due = math.max(due, ctx.now)
   if due < math.huge then
     Findings.expect_bound(ctx, ZSET, ctx.prefix .. 'timers', queue.name, due)
   end
   expect(ctx, HASH, ctx.prefix .. 'running:' .. kind, project, Controls.limit(ctx, kind) and leases > 0 and leases)
 end
 
--- A queue that is listed in `queues` has jobs. They may all be in quarantine.
+-- Checks that a queue listed in the sorted set `queues` still has jobs. An empty queue is accepted while the sorted set
+-- `damaged` lists any corrupt job, because that job may belong to this queue.
 function Checks.listed_queue(ctx, name)
   local empty = Index.is_empty(ctx, Queues.get(ctx, Codec.split(name))) and not exists(ctx.prefix .. 'damaged')
   if empty then
@@ -162,13 +168,15 @@ function Checks.running_total(ctx, kind)
   end
 end
 
--- Whether a group's markers will be updated without any further change to its jobs.
+-- Whether an update of the group's markers is already scheduled, in the hash `unblocking` or the sorted set `rechecks`.
+-- A marker is the entry that stands for a group's waiting jobs in a ready queue.
 local function awaits_update(ctx, project, group)
   local name = Codec.escape(project) .. ':' .. group
   return call('HGET', ctx.prefix .. 'unblocking', name) or call('ZSCORE', ctx.prefix .. 'rechecks', 'group ' .. name)
 end
 
--- A group's queue is listed among the group's kinds. It has a marker, unless it has a reason not to.
+-- Checks the two entries that lead claims to a group's waiting jobs of one kind: the kind in `group_kinds`, and the
+-- group's marker in the ready queue. The marker may be missing if the group has no free slot, or an update is pending.
 function Checks.group(ctx, project, kind, group)
   local queue = Queues.get(ctx, project, kind)
   local marker = Groups.MARKER .. group
@@ -182,7 +190,9 @@ function Checks.group(ctx, project, kind, group)
   end
 end
 
--- Returns a job that is usable again to its group. Quarantine took it out of the group's counters too.
+-- Checks that a job in the sorted set `damaged` is still corrupt. If not, a repair removes it from that set. If the job
+-- should be queued in a group, the repair puts it back with `Groups.push`, which also restores the count of grouped
+-- jobs.
 local function end_quarantine(ctx, job_id)
   local job, problem = list_entries(ctx, 'job', job_id, function() end)
   if problem then
@@ -195,7 +205,7 @@ local function end_quarantine(ctx, job_id)
   end
 end
 
--- Every index entry that a record implies exists.
+-- Checks that a record, such as a job or a lane, is valid and has all the index entries that it should have.
 function Checks.record(ctx, family, id)
   if family == 'job' and call('ZSCORE', ctx.prefix .. 'damaged', id) then
     end_quarantine(ctx, id)
@@ -224,8 +234,9 @@ function Checks.record(ctx, family, id)
   Checks.queue(ctx, record.project, record.kind)
 end
 
--- Checks that an index entry matches its record. A corrupt record keeps its entries, except that a quarantined job
--- loses its slot in its group.
+-- Checks that an index entry's record belongs in that index. If the record is corrupt, its entries are accepted. The
+-- exception is a job quarantined in the sorted set `damaged`: it must not be in a `group_*` index, where it could
+-- occupy a slot of its group.
 function Checks.entry(ctx, family, id, name, index_type, member)
   if name == 'damaged' then
     return Checks.record(ctx, family, id)
@@ -243,7 +254,8 @@ function Checks.entry(ctx, family, id, name, index_type, member)
   end
 end
 
--- A unique key belongs to an unfinished job. An exhausted one keeps its entry until its last lease is promoted.
+-- Checks that a unique key points to an unfinished job that has this key. An exhausted job is accepted while it still
+-- has `lease_until`, because its entry is not removed until timers.lua handles the expired lease.
 function Checks.unique(ctx, project, kind, unique_key)
   local key = Queues.key(ctx, 'unique', Queues.get(ctx, project, kind))
   local job = read_hash(ctx.prefix .. 'job:' .. (call('HGET', key, unique_key) or ''))
@@ -257,7 +269,7 @@ function Checks.unique(ctx, project, kind, unique_key)
   end
 end
 
--- `family` is 'payload', 'errors', 'result' or 'log'.
+-- Reports the key `<family>:<job ID>` if its job no longer exists. `family` is 'payload', 'errors', 'result' or 'log'.
 function Checks.job_data(ctx, family, job_id)
   local key = ctx.prefix .. family .. ':' .. job_id
   if exists(ctx.prefix .. 'job:' .. job_id) or not exists(key) then
@@ -266,7 +278,7 @@ function Checks.job_data(ctx, family, job_id)
   report(ctx, 'orphan_' .. family, key, 'has no job', 'UNLINK')
 end
 
--- Notes belong to a lane, and have a TTL exactly if it has ended.
+-- Checks that the notes' lane exists, and that the notes have a TTL if and only if the lane has ended.
 function Checks.notes(ctx, lane_id)
   local key = ctx.prefix .. 'notes:' .. lane_id
   local lane = read_hash(ctx.prefix .. 'lane:' .. lane_id)
@@ -283,7 +295,8 @@ function Checks.notes(ctx, lane_id)
   end
 end
 
--- A log belongs to a job that is marked as having one, and is listed with its size in that job's project.
+-- Checks a log's bookkeeping: its job exists and has the field `log`, and the job's project lists the log with the
+-- right time and size.
 function Checks.log(ctx, job_id)
   local job_key = ctx.prefix .. 'job:' .. job_id
   local size = 0
@@ -304,7 +317,7 @@ function Checks.log(ctx, job_id)
   expect(ctx, HASH, Logs.sizes_key(ctx, project), job_id, size)
 end
 
--- A job that is listed among a project's logs has one there.
+-- Checks that a job listed in a project's index of logs has a log, and belongs to that project.
 function Checks.listed_log(ctx, project, job_id)
   local has_log = call('XLEN', Logs.key(ctx, job_id)) > 0
   if has_log and call('HGET', ctx.prefix .. 'job:' .. job_id, 'project') == project then
@@ -328,7 +341,7 @@ function Checks.log_total(ctx, project)
   expect(ctx, HASH, key, Logs.TOTAL, total > 0 and total)
 end
 
--- A schedule is complete, and `schedules` lists exactly those that exist.
+-- Checks that a schedule's fields are valid, and that `schedules` lists the schedule if and only if it exists.
 function Checks.schedule(ctx, id)
   local schedule = Schedules.read(ctx, id)
   local stored = exists(schedule.key)
@@ -338,7 +351,9 @@ function Checks.schedule(ctx, id)
   end
 end
 
--- Corrects a counter by the difference that a recount found, unless a prune or another repair has outdated that.
+-- Reports a counter that a recount found to be off by `difference`. `pruned` and `last_event` are the values that these
+-- fields of the profile had during the recount. Reports nothing if either field has changed since, because a deletion
+-- or repair may have made `difference` wrong.
 function Checks.counter(ctx, name, field, difference, pruned, last_event)
   local key = ctx.prefix .. name
   local profile = read_hash(ctx.profile_key)

@@ -1,7 +1,7 @@
--- The index entries that each family of records implies, for checks.lua.
+-- Works out which index entries should exist for a record, such as a job or a lane. checks.lua verifies them.
 --
--- Each function gets a record's fields, with its `id` and `key`, and calls add(collection, key, member, value) per
--- entry (see findings.lua). If the record is unusable, it returns the reason instead.
+-- Each exported function gets a record's fields, with its `id` and `key`. It calls add(collection, key, member, value)
+-- for each expected entry (see findings.lua). If the record is unusable, the function returns the reason instead.
 local Dependencies = require('engine.store.dependencies')
 local Events = require('lib.events')
 local Failures = require('engine.store.failures')
@@ -45,7 +45,8 @@ for _, name in ipairs(JobOptions.STORED) do
 end
 local ExpectedIndexes = {}
 
--- Returns the number of a record's earliest event that is within reach, and whether that event created it.
+-- Follows a record's events backwards, for at most MAX_EVENTS_FOLLOWED steps or until one has been trimmed. Returns the
+-- earliest event number found, and whether that event is known to have created the record.
 local function earliest_event(ctx, record)
   local number = tonumber(record.last_event or '') or 0
   for _ = 1, MAX_EVENTS_FOLLOWED do
@@ -61,8 +62,9 @@ local function earliest_event(ctx, record)
   return number, false
 end
 
--- Listings are ordered by creation event. If that is out of reach, any score up to the earliest event will do.
--- Returns the score.
+-- Adds the entry that `record` should have in the sorted set `name`, and returns its score. The score is the number of
+-- the event that created the record. If that event cannot be found, the score is the number of the record's earliest
+-- known event, or the stored score if that is positive and lower.
 local function add_to_listing(ctx, record, add, name)
   local key = ctx.prefix .. name
   local score, is_creation = earliest_event(ctx, record)
@@ -109,14 +111,18 @@ local function validate_job(ctx, job)
   end
 end
 
--- If the hash and the index disagree about a live lease, the later end wins, so a repair never makes a second owner.
+-- Returns the time at which a job's lease ends, normally its `lease_until`. If the job's score in `index` is later and
+-- still in the future, returns that score instead. A repair must not shorten a live lease, because a second worker
+-- could then claim the job.
 local function lease_end(ctx, job, index)
   local stored = tonumber(job.lease_until)
   local indexed = tonumber(call('ZSCORE', index, job.id)) or 0
   return indexed > math.max(ctx.now, stored or 0) and indexed or stored
 end
 
--- A job that has lost its place gets its last event's number as its position, which keeps such jobs in order.
+-- Adds the entry that a waiting job should have in the ready queue, or in its group's queue if it has a group. The job
+-- keeps its current position. If the stored entry is missing or has an invalid score, the position is the number of the
+-- job's last event, so that repaired jobs queue in the order of their last change.
 local function add_waiting(ctx, job, add, queue)
   local key = job.group and Groups.queue_key(ctx, queue, job.group) or Queues.key(ctx, 'ready', queue)
   local shift = (job.priority or 0) * Queues.PRIORITY_STEP
@@ -128,7 +134,8 @@ local function add_waiting(ctx, job, add, queue)
   add(ZSET, key, job.id, position - shift)
 end
 
--- Returns how a parent has ended, if that should have released or failed a blocked job.
+-- Returns 'completed', 'failed', 'exhausted' or 'missing' if the parent has ended in a way that should unblock or fail
+-- the blocked `job`. Otherwise returns a false value.
 local function parent_outcome(ctx, job, parent)
   if not parent then
     return 'missing'
@@ -175,7 +182,8 @@ end
 local function add_unfinished(ctx, job, add, queue)
   add_as_reader(ctx, job, add)
   if Unique.holds_key(job) and not (Records.is_exhausted(ctx, job) or Records.is_overdue(ctx, job)) then
-    -- A newer job keeps a key that it took while this one was in quarantine.
+    -- The `unique` hash should map the job's unique key to this job, unless another job holds the key now. A newer job
+    -- may have taken the key while this job was quarantined as damaged.
     local holder = Unique.holder(ctx, job.project, job.kind, job.unique_key) or job.id
     add(HASH, Queues.key(ctx, 'unique', queue), job.unique_key, holder)
   end
@@ -234,7 +242,8 @@ local function has_options(job)
   return false
 end
 
--- Also sets `job.position` if the job waits in a queue.
+-- Adds the index entries and hash fields that a job should have, or returns why its record is unusable. Sets
+-- `job.position` if the job belongs in the ready queue or its group's queue.
 function ExpectedIndexes.job(ctx, job, add)
   local problem = validate_job(ctx, job)
   if problem then

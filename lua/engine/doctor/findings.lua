@@ -27,7 +27,8 @@ local Findings = {
   },
 }
 
--- Calls a function. Returns -1 if it meets a key of the wrong type, which has a check of its own.
+-- Calls `body` and returns its result, or -1 if it raises WRONGTYPE. That error is ignored here, because a separate
+-- check reports keys of the wrong type.
 function Findings.try(body, ...)
   local ok, result = pcall(body, ...)
   if ok then
@@ -39,7 +40,8 @@ function Findings.try(body, ...)
   return -1
 end
 
--- Adds a finding: code, key, message, and the command and arguments that fix it, if there is a fix.
+-- Adds a finding: code, key, message, and the command and arguments that fix it, if there is a fix. During a repair,
+-- also runs that command.
 function Findings.report(ctx, code, key, message, command, ...)
   ctx.findings[#ctx.findings + 1] = { code, key:sub(#ctx.prefix + 1), message, command, ... }
   if not (ctx.repair and command) then
@@ -49,7 +51,8 @@ function Findings.report(ctx, code, key, message, command, ...)
   ctx.fixed = true
 end
 
--- `value` is text, a whole number, or false if the entry must not exist. A member of a set has the value 1.
+-- Reports a finding unless `member` of the collection at `key` has `value`. Pass text or a whole number as `value`, or
+-- false if the member must not exist. For a plain set, pass 1 if the member must exist.
 function Findings.expect(ctx, collection, key, member, value)
   local actual = call(collection.read, key, member)
   local entry = "entry '" .. member .. "'"
@@ -71,7 +74,8 @@ function Findings.expect(ctx, collection, key, member, value)
   end
 end
 
--- Expects an entry that is a lower bound of `value`, or no entry if that is nil.
+-- Like `expect`, but also accepts a stored number that is lower than `value`. If `value` is nil, the member must not
+-- exist.
 function Findings.expect_bound(ctx, collection, key, member, value)
   local bound = tonumber(call(collection.read, key, member))
   if not (bound and value and bound <= value) then
@@ -79,7 +83,8 @@ function Findings.expect_bound(ctx, collection, key, member, value)
   end
 end
 
--- Expects the profile's `offset` to be so high that new jobs are queued behind this position (see queues.lua).
+-- Reports a finding unless new jobs would be queued behind `position`. A new job's position is based on the newest
+-- event number plus the profile's `offset` (see queues.lua), so a repair raises `offset`.
 function Findings.expect_position(ctx, position)
   local offset = position - Events.newest(ctx)
   if ctx.offset >= offset then
