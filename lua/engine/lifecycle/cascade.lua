@@ -1,8 +1,10 @@
--- Releases or fails the dependents of jobs that have ended (see dependencies.lua), in bounded steps.
+-- Unblocks or fails the dependents of jobs that have ended (see dependencies.lua), in bounded steps.
 --
--- Parents are handled in the order in which they ended, and a dependent that fails joins the back of that line, so a
--- chain needs no recursion. Unfinished steps count as a due timer, which claims and idle workers continue.
--- A step first fails overdue jobs (see deadlines.lua), which may be parents too.
+-- Ended parents wait in the sorted set `ended_parents`, and are handled oldest first. If a dependent fails and has
+-- dependents of its own, it is added to that set too, so a chain needs no recursion. While work remains, the profile's
+-- `next_due` stays 0, as if a timer were due. That makes claims and idle workers run further steps.
+-- A step first fails overdue jobs: waiting jobs whose `ttl_seconds` have ended (see deadlines.lua). These jobs may have
+-- dependents too.
 local Deadlines = require('engine.lifecycle.deadlines')
 local Dependencies = require('engine.store.dependencies')
 local Index = require('engine.lifecycle.index')
@@ -15,7 +17,7 @@ local call = redis.call
 local LINKS_PER_STEP = 100
 local Cascade = {}
 
--- Fails a job because of a parent.
+-- Fails a job because a job that it depends on, `parent_id`, did not complete. `status` is how that parent ended.
 function Cascade.fail(ctx, job, parent_id, status)
   local verb = status == 'failed' and ' ' or ' is '
   Transitions.fail_as_system(ctx, job, 'dependency ' .. parent_id .. verb .. status)
@@ -34,7 +36,8 @@ local function unblock(ctx, job)
   Index.add(ctx, queue, job, due_at)
 end
 
--- Returns whether a job must wait after all, for parents that had ended but were retried since.
+-- Checks whether any of a job's `after_any` parents has been retried since it ended. If so, makes the job wait for
+-- those parents again, and returns true.
 local function wait_for_retried(ctx, job, ended_id)
   local blocked_by = job.blocked_by
   Dependencies.refresh(ctx, job, ended_id)
@@ -42,11 +45,12 @@ local function wait_for_retried(ctx, job, ended_id)
     Dependencies.link(ctx, job)
     return true
   end
-  job.blocked_by = blocked_by -- tells Index.remove where the job is
+  -- Restore the value that `refresh` has cleared. Index.remove needs it to look for the job in the `blocked` index.
+  job.blocked_by = blocked_by
 end
 
--- Applies a parent's end to one dependent, which fails, is unblocked or keeps waiting for its other parents. Returns
--- whether the dependent still needs this parent to complete.
+-- Updates one dependent after its parent has ended. The dependent fails, is unblocked, or keeps waiting for its other
+-- parents. Returns true if the dependent requires this parent to complete, but the parent did not.
 local function visit(ctx, job_id, parent_id, status)
   local job = Records.read(ctx, job_id)
   local parents = ' ' .. (job and job.blocked_by or '')
@@ -70,12 +74,13 @@ local function visit(ctx, job_id, parent_id, status)
   end
 end
 
--- Visits up to `count` dependents, and returns how many. A failure does not affect jobs requeued after it.
+-- Calls `visit` for up to `count` dependents of a parent that has ended, and returns how many it visited. If the parent
+-- failed, skips the dependents that began to wait after that failure, for example because they were requeued.
 local function visit_dependents(ctx, entry, ended_at, count)
   local parent_id, status = entry:match('^(%S*) ?(.*)')
   local key = Dependencies.key(ctx, parent_id)
   local final = status == 'completed' or status == 'missing'
-  -- A key of the wrong type reads as empty, so that it cannot stop every claim.
+  -- Use pcall, so that a key of the wrong type reads as empty. Claims run this code, so an error would fail them all.
   local job_ids =
     redis.pcall('ZRANGE', key, final and 0 or 1, final and '+inf' or ended_at, 'BYSCORE', 'LIMIT', 0, count)
   for _, job_id in ipairs(job_ids) do
@@ -89,8 +94,9 @@ local function visit_dependents(ctx, entry, ended_at, count)
   return #job_ids
 end
 
--- Fails a bounded number of overdue jobs, and then releases or fails a bounded number of the dependents of ended jobs.
--- Call it only between state changes, and never in a call that is rejected.
+-- Fails a bounded number of overdue jobs, and then unblocks or fails a bounded number of the dependents of ended jobs.
+-- Do not call it halfway through changing a job's state. Do not call it if the script may still reject the request,
+-- because Redis would not roll back these writes.
 function Cascade.step(ctx)
   if ctx.next_deadline <= ctx.now then
     Timers.promote(ctx)
@@ -99,7 +105,8 @@ function Cascade.step(ctx)
   if not Dependencies.pending(ctx) then
     return
   end
-  Timers.promote(ctx) -- jobs that are already due go first
+  -- Queue the jobs that are already due first, so that they are ahead of the dependents unblocked below.
+  Timers.promote(ctx)
   local key = ctx.prefix .. 'ended_parents'
   local budget = LINKS_PER_STEP
   while budget > 0 do
@@ -117,7 +124,7 @@ function Cascade.step(ctx)
 end
 
 -- Does a bounded part of the work that has become due: queues the jobs whose delay or lease has ended, fails overdue
--- jobs, and releases or fails dependents. Returns how many delays and leases it ended, or nil if it checked none.
+-- jobs, and unblocks or fails dependents. Returns how many delays and leases it ended, or nil if it checked none.
 function Cascade.advance(ctx)
   if ctx.next_due > ctx.now and ctx.next_deadline > ctx.now then
     return

@@ -1,10 +1,11 @@
--- Fails the jobs that still wait for an attempt when their `ttl_seconds` end, be it the first, a retry or the recovery
--- from a crash. A running job is left alone. cascade.lua runs the steps.
+-- Fails the jobs that are waiting to run when their `ttl_seconds` end. That includes jobs that wait for a retry, or for
+-- recovery after a crash. A running job is left alone. cascade.lua calls `Deadlines.step`.
 --
---   deadlines   the waiting jobs that have attempts left, by their `start_by`
+--   deadlines   a sorted set of the waiting jobs that have a deadline (`start_by`) and attempts left, by deadline
 --
--- The profile's `next_deadline` is a lower bound of those, so the check normally costs no command. A step is bounded,
--- so an overdue job can still be in its queue. leases.lua therefore checks each job that it claims.
+-- No deadline is earlier than the profile's `next_deadline`, so scripts need not read the set until then. One step
+-- fails at most JOBS_PER_STEP jobs, so an overdue job can still be in its queue. leases.lua therefore checks the
+-- deadline of each job that it claims.
 local Index = require('engine.lifecycle.index')
 local Queues = require('engine.store.queues')
 local Records = require('engine.store.records')
@@ -14,7 +15,7 @@ local call = redis.call
 local JOBS_PER_STEP = 100
 local Deadlines = {}
 
--- Fails a job if it is overdue. The job's hash is the authority, so a wrong index entry is corrected instead.
+-- Fails a job if its hash shows that it is overdue. Otherwise corrects or removes the job's entry in `deadlines`.
 function Deadlines.enforce(ctx, job_id)
   local job = Records.read(ctx, job_id)
   local deadline = job and Records.is_waiting(ctx, job) and Records.deadline(job)

@@ -1,14 +1,16 @@
--- Which index holds a job. Each job that is not completed is in exactly one of these, per project and kind:
+-- Moves jobs between indexes. An index is a Redis sorted set, and each pair of project and kind has its own indexes.
+-- Each job that is not completed is in exactly one of these:
 --
 --   blocked       waiting for other jobs (see dependencies.lua), by the number of its last event
---   delayed       queued and not yet promoted, by `due_at`
---   retrying      the same after a release, which used an attempt; the job's hash then has the field `retrying`
+--   delayed       waiting for its delay to end, by `due_at`
+--   retrying      like `delayed`, but after an attempt that ended in a release; the job's hash has the field `retrying`
 --   ready         claimable (see queues.lua), or `grouped` if it has a group (see groups.lua)
---   leases        claimed and not yet promoted, by `lease_until`
---   last_leases   the same on its last attempt, so that a query can count exhausted jobs without reading them
+--   leases        claimed, by `lease_until`
+--   last_leases   like `leases`, but on its last attempt, so that a query can count exhausted jobs without reading them
 --   exhausted     no attempts and no lease left, by the time that happened
 --   failed        by the number of its last event
 --
+-- When a job's delay or lease ends, the job stays in its index until timers.lua moves it.
 -- In addition, `expired` lists the ready and grouped jobs whose state is still 'claimed'. Corrupt jobs go to `damaged`.
 -- A waiting job may also be in the profile's `deadlines` (see deadlines.lua).
 local Codec = require('lib.codec')
@@ -38,7 +40,7 @@ function Index.for_lease(job)
   return Records.has_attempts_left(job) and 'leases' or 'last_leases'
 end
 
--- Makes sure that timers.lua checks the queue at this time.
+-- Schedules timers.lua to check the queue at the time `at`, unless an earlier check is already scheduled.
 function Index.set_timer(ctx, queue, at, at_text)
   call('ZADD', ctx.prefix .. 'timers', 'LT', at_text, queue.name)
   if at < ctx.next_due then
@@ -59,8 +61,8 @@ function Index.delay_group(ctx, job, delay_ms)
   end
 end
 
--- Wakes up to `count` idle workers after the call if a kind's rate allows claims, or else sets a timer for when it
--- does.
+-- If the kind's rate limit allows claims now, wakes up to `count` idle workers at the end of this call. Otherwise sets
+-- a timer for the moment when the limit allows the next claim.
 function Index.watch_rate(ctx, kind, count)
   local at = RateLimits.blocked_until(ctx, kind)
   local rate = RateLimits.by_kind(ctx)[kind]
@@ -93,8 +95,8 @@ local function add_deadline(ctx, job)
   end
 end
 
--- Indexes an unfinished job that has no live lease. It is not claimable before `due_at`, if that is given.
--- It goes to the back of its priority, unless it has a `score`. `is_retry` means that an attempt has just failed.
+-- Indexes an unfinished job that has no live lease. The job is not claimable before `due_at`, if that is given. Without
+-- a `score`, it goes behind the other jobs of the same priority. `is_retry` means that it has just been released.
 function Index.add(ctx, queue, job, due_at, score, is_retry)
   if job.start_by then
     add_deadline(ctx, job)
@@ -170,7 +172,8 @@ function Index.remove(ctx, queue, job)
   call('HDEL', job.key, 'due_at', 'retrying')
 end
 
--- Adds a new job to `jobs`, which lists every job by its creation event. Buffered until `flush`.
+-- Adds a new job to the sorted set `jobs`, which lists every job by the number of its creation event. The write is
+-- buffered until `flush`.
 function Index.list(queue, event, job_id)
   if not queue.created then
     queue.created = {}
@@ -248,7 +251,7 @@ local function flush_queue(ctx, queue)
 end
 Index.flush_queue = flush_queue
 
--- Writes the buffered changes, with one command per index.
+-- Writes the buffered changes of every queue that this script call has used.
 function Index.flush(ctx)
   for n = 1, ctx.queues and #ctx.queues or 0 do
     flush_queue(ctx, ctx.queues[n])

@@ -1,5 +1,5 @@
--- Lets optional features react when a job ends. Only jobs that have optional fields get here (see `extended` in
--- records.lua), so plain jobs pay nothing.
+-- Lets optional features react when a job ends. To keep plain jobs cheap, callers skip this module unless the job has
+-- optional fields (see `extended` in records.lua) or is damaged.
 local Dependencies = require('engine.store.dependencies')
 local ResultWaiters = require('engine.scheduling.result_waiters')
 local Unique = require('engine.store.unique')

@@ -1,20 +1,21 @@
--- Applies the retention limits in bounded steps, so that no other process has to keep up with the writers.
+-- Deletes the finished jobs and events that exceed the retention limits. Calls that write do this themselves, in
+-- bounded steps, so no separate cleanup process has to keep up with them.
 --
--- A step is due for every hundredth event, for a worker's heartbeat, and for large jobs that are created or finish
--- (see finished.lua). script.lua runs the steps after the call's own writes.
+-- A step is triggered by every hundredth event, by a worker's heartbeat, and by creating or finishing large jobs (see
+-- finished.lua). script.lua runs the steps after the call's own writes.
 --
--- If `maxmemory` is known, the default counts are minimums. With 256 MiB, 2,500 failed jobs stay in any case, and up to
--- 100,000 while Redis is at most 60% full.
+-- If `maxmemory` is known, the default limits on the number of jobs depend on memory use. With 256 MiB, the limit for
+-- failed jobs is 100,000 while Redis is at most 60% full. Above that, it normally drops to its minimum of 2,500.
 --
--- The oldest jobs go first, except that failed jobs that never ran go before all other failed jobs. With `keep_failed`
--- at 10,000, a parent that fails 10,500 dependents stays, and the first 501 of those are deleted.
+-- The oldest jobs are deleted first, but failed jobs that never ran are deleted before other failed jobs. Suppose that
+-- `keep_failed` is 10,000, and a job fails along with its 10,500 dependents. That job stays, and 501 dependents go.
 --
--- The profile's hash has, besides the settings and the totals of finished.lua:
+-- Retention uses these fields of the profile's hash, besides the settings and the byte totals (see finished.lua):
 --   <index>_pruned    the last event of the newest job deleted from `finished:<index>`; it tells `shampoo doctor` which
 --                     jobs may be absent
---   pruned            how many steps have deleted jobs; a change outdates a recount by `shampoo doctor`
---   hold_until        until when `shampoo doctor` suspends deletion
---   retention_error   why the latest step failed, until one succeeds
+--   pruned            how many steps have deleted jobs; `shampoo doctor` discards a recount during which this changed
+--   hold_until        retention deletes nothing before this time; `shampoo doctor` sets it
+--   retention_error   the error of the latest failed step; the next successful step clears it
 local Codec = require('lib.codec')
 local Counters = require('engine.store.counters')
 local Dependencies = require('engine.store.dependencies')
@@ -39,8 +40,10 @@ local min = math.min
 local max = math.max
 local JOBS_PER_STEP = 200
 local MAX_JOBS_PER_CALL = 600
-local MAX_FAILED_PER_CALL = 500 -- of those, so that completed jobs always get a turn
-local EVENTS_BY_AGE = 1000 -- trimmed per call because of their age
+-- The part of MAX_JOBS_PER_CALL that failed jobs may use, so that some is always left for deleting completed jobs.
+local MAX_FAILED_PER_CALL = 500
+-- The most events that one call trims from the history because of their age.
+local EVENTS_BY_AGE = 1000
 local MAX_ERROR_BYTES = 300
 local SETTINGS = {
   'keep_jobs',
@@ -65,15 +68,19 @@ local FIELDS = {
   unpack(SETTINGS),
 }
 local SETTING_OF = { completed = 'keep_jobs', failed = 'keep_failed' }
--- The share of `maxmemory` above which only the minimum stays. Completed jobs give way before failed ones.
+-- For each setting, the fraction of `maxmemory` above which its default normally drops to the minimum (see `has_room`).
+-- The fraction is lower for completed jobs (`keep_jobs`), so that they are deleted before failed jobs.
 local ROOM = { keep_jobs = 0.5, keep_failed = 0.6 }
 local Retention = {}
 
 -- The indexes that share each state's limits, in the order in which they are emptied.
 Retention.INDEXES = { completed = { 'completed' }, failed = { 'never_ran', 'failed' } }
 
--- Whether the jobs beyond a default minimum may stay. Failed jobs also do while a step's worth of completed ones can go
--- instead, and in the call of a retry, or a bulk retry would delete the jobs that it has yet to reach.
+-- Whether there is enough memory for the setting `name` to default to Limits.keep_with_room instead of its minimum.
+--
+-- For `keep_failed`, this is also true in two cases where memory is short:
+--   1. Completed jobs exceed their limit by more than JOBS_PER_STEP, so they can be deleted instead.
+--   2. This call has retried a failed job. A bulk retry must not delete the failed jobs that it has yet to retry.
 local function has_room(ctx, profile, name, margin)
   if Memory.read(ctx).maximum == 0 then
     return false
@@ -88,7 +95,8 @@ local function has_room(ctx, profile, name, margin)
 end
 
 -- Returns the profile's FIELDS by name. Settings are numbers, and infinite if they are turned off.
--- `margin` is added to the shares in ROOM.
+-- `margin` is added to the memory thresholds in ROOM. The status query passes a margin so that its report does not flip
+-- back and forth while memory use hovers around a threshold.
 function Retention.read(ctx, margin)
   local values = call('HMGET', ctx.profile_key, unpack(FIELDS))
   local profile = {}
@@ -107,7 +115,8 @@ function Retention.read(ctx, margin)
   return profile
 end
 
--- Returns by how many jobs and bytes a state exceeds its limits, and the time up to which its jobs are too old.
+-- Compares the jobs in `state` with their retention limits. In the result, `jobs` and `bytes` are the amounts over the
+-- limits on count and size. `before` is the cutoff for age: a job that finished at or before that time is too old.
 function Retention.excess(ctx, profile, state)
   local setting = SETTING_OF[state]
   local bytes = tonumber(profile[state .. '_bytes']) or 0
@@ -124,13 +133,15 @@ function Retention.excess(ctx, profile, state)
   }
 end
 
--- Adds the oldest remaining job to the selection, to be deleted or held. Returns false if the limits allow it to stay.
+-- Adds the oldest remaining job to `selection.to_delete`, or to `selection.to_hold` if an unfinished dependent may
+-- still read it. Returns false, and adds nothing, if the retention limits allow the job to stay.
 local function select_job(ctx, selection, excess, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
   local reply =
     try_call('HMGET', key, 'state', 'project', 'kind', 'bytes', 'changed_at', 'lane_id', 'has_dependents', 'log')
   local state, project, kind, bytes, changed_at, lane_id, has_dependents, log = unpack(Records.checked(reply))
-  -- The hash must confirm the index, so a wrong entry is dropped and never deletes an unfinished job.
+  -- If the job's hash is missing, incomplete or in another state, have only its index entry removed. A wrong index
+  -- entry must never cause an unfinished job to be deleted.
   if state ~= selection.state or not (project and kind) then
     return true
   end
@@ -157,13 +168,13 @@ local function select_job(ctx, selection, excess, job_id)
   return true
 end
 
--- Selects up to `budget` of an index's oldest jobs, without writing. The result's `count` says how many must leave the
--- index. They are subtracted from `excess`, the amount by which the limits are exceeded.
+-- Selects up to `budget` of an index's oldest jobs, without writing. The result's `count` is the number of entries to
+-- remove from the index. Also subtracts the selected jobs from `excess`, the amount by which the limits are exceeded.
 local function select_oldest(ctx, state, index, excess, budget)
   local selection = { state = state, count = 0, to_delete = {}, to_hold = {} }
   repeat
-    -- The limit on the number of jobs says how many to read. The limits on size and age do not, so each read takes
-    -- about twice as many as the last.
+    -- Read at least as many jobs as exceed the count limit, if `budget` allows. We cannot tell in advance how many
+    -- exceed the size or age limit, so each further read about doubles the total.
     local last = min(budget - 1, selection.count + max(excess.jobs, selection.count))
     for _, job_id in ipairs(call('ZRANGE', Finished.key(ctx, index), int(selection.count), int(last))) do
       if not select_job(ctx, selection, excess, job_id) then
@@ -211,7 +222,8 @@ local function unindex(ctx, job, state)
   end
 end
 
--- The keys go first: if that is denied, the jobs stay as they are, in every index.
+-- Deletes jobs and their index entries, except those in `finished:<index>`, which the caller removes. The jobs' own
+-- keys are deleted first. If an ACL denies that, the jobs are then still in every index.
 local function delete(ctx, profile, state, index, jobs)
   unlink(ctx, jobs)
   local job_ids = {}
@@ -240,8 +252,9 @@ local function remove_selected(ctx, profile, index, selection)
   end
 end
 
--- Returns how many jobs of a state it looked at, and how many it deleted.
--- Each index gets the excess and the budget that the one before it leaves. The age limit applies to each by itself.
+-- Deletes the jobs in `state` that exceed the retention limits. The limits on count and size apply to all the state's
+-- `finished:<index>` sets together. Returns the number of entries removed from those sets (at most `budget`), and the
+-- number of jobs deleted.
 local function apply_limits(ctx, profile, state, budget)
   local excess = Retention.excess(ctx, profile, state)
   if excess.stored == 0 then
@@ -271,10 +284,11 @@ local function remove_queue(ctx, queue)
   end
 end
 
--- Failed jobs get up to half of the budget, and completed jobs the rest, within the bounds of one call.
--- Returns how many jobs it deleted, and whether a state used up its budget.
+-- Deletes up to `budget` jobs that exceed the limits, and at most MAX_JOBS_PER_CALL. Failed jobs may use up to half of
+-- `budget`, and completed jobs the rest. Returns the number deleted, and whether either state used up its share.
 local function delete_jobs(ctx, profile, budget)
-  -- The call has already written its buffered changes. Forget its queues, so that they are not flushed again.
+  -- Clear the queues that are cached in `ctx`, so that the code below visits only the queues that retention touches.
+  -- The calling script has already written its buffered changes.
   ctx.queues = nil
   ctx.last_queue = nil
   ctx.check_timer_wakeups = nil
@@ -299,7 +313,8 @@ local function delete_jobs(ctx, profile, budget)
   return deleted, failed_seen == failed_budget or completed_seen == completed_budget
 end
 
--- Returns how many events it deleted. The newest always stays, because it holds the count.
+-- Trims the history to its limits on count and age, and returns how many events it deleted. The newest event always
+-- stays, because `Events.newest` reads the current event number from it.
 local function trim_history(ctx, profile)
   local newest = tonumber(Events.newest(ctx))
   local length = call('XLEN', ctx.history_key)
@@ -314,18 +329,21 @@ local function trim_history(ctx, profile)
   if first_kept <= oldest then
     return 0
   end
-  -- `~` frees only whole nodes of the stream, up to 10,000 events. An event that is too old must go in any case.
+  -- Trimming with `~` frees only whole nodes of the stream, and so could leave events that are past the age limit. If
+  -- there are such events, trim exactly, unless that would delete too many at once.
   local is_exact = first_kept > kept_by_count and first_kept - oldest <= 2 * EVENTS_BY_AGE
   return call('XTRIM', ctx.history_key, 'MINID', is_exact and '=' or '~', '0-' .. int(first_kept))
 end
 
--- A corrupt journal does not fail the step. `shampoo doctor` reports it.
+-- Trims the journal to about `keep_journal` entries. Ignores errors, so that a corrupt journal does not fail the
+-- retention step. `shampoo doctor` reports the corruption.
 local function trim_journal(ctx)
   local kept = Memory.default_limit(ctx, 'keep_journal')
   try_call('XTRIM', Events.journal_key(ctx), 'MAXLEN', '~', int(kept))
 end
 
--- Runs the work of a number of steps. Returns the jobs and events deleted, and whether more may be over the limits.
+-- Runs `steps` retention steps in one pass. Returns how many `jobs` and `events` it deleted, and whether there may be
+-- `more` to delete.
 local function run(ctx, steps)
   local profile = Retention.read(ctx, 0)
   if (tonumber(profile.hold_until) or 0) > ctx.now then
@@ -338,11 +356,13 @@ local function run(ctx, steps)
   if profile.retention_error then
     call('HDEL', ctx.profile_key, 'retention_error')
   end
-  -- On a busy profile every step finds something new, so only one that reached a bound asks for another.
+  -- Report `more` only if this step reached a limit on its work. Having deleted something is not enough, because on a
+  -- busy profile every step does.
   return { jobs = jobs, events = events, more = more_jobs or events >= EVENTS_BY_AGE }
 end
 
--- Never fails. Returns `jobs`, `events`, `more` and `suspended`, or else the `error`, which it also stores.
+-- Calls `run` and returns its result. If `run` raises an error, stores the message in the profile's `retention_error`
+-- and returns it as `error`, so that the calling script does not fail.
 function Retention.step(ctx, steps)
   local ok, result = pcall(run, ctx, steps)
   if ok then

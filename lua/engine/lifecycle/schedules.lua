@@ -1,7 +1,10 @@
--- Cron schedules. Clients evaluate the expressions; the scripts ensure that a tick creates only one job.
+-- Cron schedules. A tick is a time at which a schedule is due. Clients compute the ticks from the cron expression, and
+-- the scripts ensure that a tick creates at most one job.
 --
---   schedule:<ID>   FIELDS. The ID is `<project>:<name>`. `version` is the event that last changed the definition, and
---                   `declared_at` is when a worker last confirmed that the schedule is in its code, if it ever was.
+-- Redis keys:
+--   schedule:<ID>   a hash with the FIELDS below. The ID is `<project>:<name>`. `version` is the event that last
+--                   changed the definition. `declared_at` is when a worker last confirmed that its code declares the
+--                   schedule, or 0 if the schedule was last set in another way.
 --   schedules       all IDs, in lexical order
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')
@@ -11,7 +14,8 @@ local Limits = require('limits')
 local Options = require('engine.store.options')
 
 local call = redis.call
-local MAX_GAP_MS = 41 * 366 * 86400000 -- February 29 can take 40 years to fall on the same weekday again
+-- How far ahead a schedule's next tick may be. February 29 can take 40 years to fall on the same weekday again.
+local MAX_GAP_MS = 41 * 366 * 86400000
 local FIELDS =
   { 'cron', 'timezone', 'kind', 'payload', 'options', 'owner', 'version', 'next_at', 'last_at', 'declared_at' }
 local Schedules = {}
@@ -20,7 +24,7 @@ function Schedules.id(project, name)
   return Codec.escape(project) .. ':' .. name
 end
 
--- Returns a schedule. It is `damaged` if it lacks a field, or does not exist.
+-- Returns a schedule. Its `damaged` flag is set if it lacks a field, has an invalid time, or does not exist.
 function Schedules.read(ctx, id)
   local schedule = { id = id, key = ctx.prefix .. 'schedule:' .. id }
   schedule.project, schedule.name = Codec.split(id)

@@ -1,9 +1,11 @@
 -- Promotion: when a job's delay or lease ends, the job moves back to its queue, if it has attempts left. This runs
 -- before every enqueue and claim, so no daemon is needed.
 --
--- `timers` scores each queue by a lower bound of its earliest timer, and the profile's `next_due` is a lower bound of
--- those, so the check normally costs no command. Promotion renames the job's `due_at` or `lease_until` to `ready_at`,
--- which makes it final even if the clock steps back. An expired job keeps its state and owner until it is taken over.
+-- The sorted set `timers` gives each queue a score no later than its earliest timer. The profile's `next_due` is no
+-- later than any of those scores. So checking for due timers normally needs only `ctx.next_due`, and no Redis command.
+--
+-- Promotion renames the job's `due_at` or `lease_until` to `ready_at`, so the job stays ready even if the clock steps
+-- back. A job whose lease has expired keeps its state and owner until it is claimed again.
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
 local Dependencies = require('engine.store.dependencies')
@@ -51,7 +53,8 @@ local function find_due(ctx)
   return due, queues
 end
 
--- Handles a timer whose job is unreadable or in another state. Such a job must not keep blocking its group.
+-- Cleans up after a timer whose job is unreadable, or is not in the state that the timer expects. If the timer is for a
+-- lease, frees the job's group slot, so that the job does not block its group. Lists an unreadable job as damaged.
 local function discard(ctx, timer, job)
   local project = timer.queue.project
   local group = IS_LEASE[timer.index] and call('HGET', Groups.slots_key(ctx, project), timer.job_id)
@@ -69,7 +72,7 @@ local function promote(ctx, timer)
   local key = Queues.key(ctx, timer.index, queue)
   local is_lease = IS_LEASE[timer.index]
   call('ZREM', key, timer.job_id)
-  -- The job's hash is the authority: a wrong index entry must never end a live lease.
+  -- Check the timer against the job's hash before acting on it, so that a wrong index entry cannot end a live lease.
   if not job or job.state ~= (is_lease and 'claimed' or 'queued') then
     return discard(ctx, timer, job)
   end
@@ -89,8 +92,9 @@ local function promote(ctx, timer)
   Index.add(ctx, queue, job)
 end
 
--- A queue that still has due timers goes behind the other due queues, so that a burst delays only its own queue.
--- It goes only just behind them: a score of `now` would hide its overdue jobs if the clock stepped back.
+-- Sets a queue's score in the sorted set `timers` to the time of its earliest timer. If that time is past, the queue
+-- goes just behind the other due queues, so that one queue with many due jobs does not hold up the others. Always using
+-- `now` as that score would hide the queue's due jobs if the clock stepped back.
 local function reschedule(ctx, queue)
   local key = ctx.prefix .. 'timers'
   local at = math.huge
@@ -107,8 +111,8 @@ local function reschedule(ctx, queue)
   call('ZADD', key, at, queue.name)
 end
 
--- Checks the groups and kinds again whose slots may have become free with time (see slot_timers.lua). A kind's idle
--- workers are woken only at the end of the call (see index.lua), because the caller may take the slots itself.
+-- Handles the due timers of groups and kinds that may now have a free slot (see slot_timers.lua). A kind's idle workers
+-- are woken only at the end of the call (see index.lua), because the caller may take the slots itself.
 local function run_slot_timers(ctx)
   ctx.kinds_to_wake = {}
   for _, slot_timer in ipairs(SlotTimers.pop_due(ctx)) do
@@ -120,13 +124,14 @@ local function run_slot_timers(ctx)
   end
 end
 
--- Whether timers may be due that have not been promoted, or overdue jobs that have not been failed.
+-- Returns whether work may be left: due timers to promote, groups or dependent jobs to unblock, or jobs to fail because
+-- their `ttl_seconds` have ended.
 function Timers.pending(ctx)
   return ctx.next_due <= ctx.now or ctx.next_deadline <= ctx.now
 end
 
--- Queues up to MAX_PROMOTED jobs whose delay or lease has ended, at most once per call. Returns how many timers it
--- handled, or nil if it checked none.
+-- Queues up to MAX_PROMOTED jobs whose delay or lease has ended. Returns how many timers it handled. Does nothing and
+-- returns nil if `ctx.next_due` is in the future, or if promotion has already run in this script call.
 function Timers.promote(ctx)
   if ctx.next_due > ctx.now or ctx.promoted then
     return
@@ -136,7 +141,8 @@ function Timers.promote(ctx)
   local due, queues = find_due(ctx)
   for _, timer in ipairs(due) do
     promote(ctx, timer)
-    -- Projects join the rotation in the order in which they get work.
+    -- If several queues are due, flush after each job, so that their projects join the round-robin rotation in the
+    -- order in which their jobs became due.
     if queues[2] then
       Index.flush_queue(ctx, timer.queue)
     end

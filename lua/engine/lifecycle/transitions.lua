@@ -26,7 +26,8 @@ local NONE = Options.NONE
 local FINISH_EVENTS = { completed = 'job.completed', failed = 'job.failed' }
 local Transitions = {}
 
--- Adds the delays and the change of group that an outcome asks for to the fields of its event.
+-- An outcome can delay the job, delay its group, or move the job to another group. This function adds those changes to
+-- `fields`, the fields of the outcome's event.
 local function add_delays(ctx, fields, name, job, options)
   local is_finished = name == 'job.completed' or name == 'job.failed'
   if options.due_at and options.due_at > ctx.now and not is_finished then
@@ -42,7 +43,8 @@ local function add_delays(ctx, fields, name, job, options)
   end
 end
 
--- Stores the event and the attempt's error or result. `from` is stored only if it is not the usual 'claimed'.
+-- Records the event of a state change, and stores the attempt's error or result. Returns the event's number. The event
+-- has the previous state, `from`, only if that is not the usual 'claimed'.
 local function record(ctx, name, queue, job, attempts, options)
   local claim = (attempts or '0') .. ' ' .. (job.fence or '')
   local from = job.state ~= 'claimed' and job.state
@@ -121,7 +123,7 @@ local function index_with_options(ctx, queue, job, event, options)
   end
 end
 
--- Returns false, and writes nothing, if the job exists. A plain job has no `options`.
+-- Creates a job. Returns false, and writes nothing, if it already exists. `options` is nil for a job that has none.
 function Transitions.create(ctx, job_id, project, kind, payload, options)
   local key = ctx.prefix .. 'job:' .. job_id
   if call('EXISTS', key) == 1 then
@@ -138,7 +140,8 @@ function Transitions.create(ctx, job_id, project, kind, payload, options)
   else
     event = Events.append(ctx, 'job.created', job_id, project, '', '')
   end
-  call('SETNX', ctx.prefix .. 'payload:' .. job_id, payload) -- its integer reply is cheaper than that of SET
+  -- Use SETNX, because its integer reply is cheaper than the status reply of SET.
+  call('SETNX', ctx.prefix .. 'payload:' .. job_id, payload)
   -- stylua: ignore
   call('HSET', key,
     'state', 'queued',
@@ -152,15 +155,18 @@ function Transitions.create(ctx, job_id, project, kind, payload, options)
   Finished.make_room(ctx, #payload, event)
   Index.list(queue, event, job_id)
   if not options then
-    Queues.push(queue, job_id, event + ctx.offset) -- the event makes this position new, so `offset` need not rise
+    -- Base the job's score on the new event's number, which puts the job behind all others of its priority.
+    -- `Queues.next_score` would do that too, but costs a write of the profile's `offset` counter.
+    Queues.push(queue, job_id, event + ctx.offset)
   else
     index_with_options(ctx, queue, { id = job_id, key = key, priority = options.priority or 0 }, event, options)
   end
   return true
 end
 
--- Returns how long the caller has run a job, if it is the owner. A fence is the time of its claim, unless the clock
--- stepped back.
+-- If the caller owns the job's claim, returns the milliseconds since that claim. The fencing token, `fence`, serves as
+-- the claim's timestamp. The token can be later than the real time of the claim, for example if the clock stepped back.
+-- The result is then too low.
 local function run_time(ctx, job)
   if job.state == 'claimed' and job.owner == ctx.actor then
     return ctx.now - (tonumber(job.fence) or ctx.now)
@@ -169,17 +175,18 @@ end
 
 local function count_finish(ctx, queue, job, state, options)
   local ms = not (options.cancelled or options.by_system) and run_time(ctx, job)
-  local is_cancelled = state == 'failed' and not ms -- whoever is not the owner cancels a job by failing it
+  -- A failure counts as 'cancelled' in the metrics, unless the owner of the job's claim has reported it.
+  local is_cancelled = state == 'failed' and not ms
   Metrics.add(queue, is_cancelled and 'cancelled' or state, ms)
 end
 
--- Whether a job has never been claimed, and the time for which it was created is still ahead.
+-- Whether a job was created with a delay that has not ended yet, and has never been claimed.
 local function awaits_first_run(ctx, job)
   return job.due_at and job.due_at > ctx.now and not job.fence
 end
 
--- Moves an unfinished job to 'completed' or 'failed'. It keeps the fields of its last claim or, for a retry, the
--- `due_at` of its first run.
+-- Moves an unfinished job to 'completed' or 'failed'. The job keeps the fields of its last claim. If it was still
+-- waiting for its first run, it keeps its `due_at`, so that a requeue does not start it early.
 function Transitions.finish(ctx, job, state, result_ref, options)
   local queue = Queues.get(ctx, job.project, job.kind)
   local event = record(ctx, FINISH_EVENTS[state], queue, job, job.attempts, options)
@@ -202,7 +209,8 @@ function Transitions.finish(ctx, job, state, result_ref, options)
   end
 end
 
--- Fails a waiting job. The event does not name the caller, who may belong to another project.
+-- Fails a waiting job, and records the system as the event's actor. The client whose call happens to run this code is
+-- not named, because it may belong to another project.
 function Transitions.fail_as_system(ctx, job, reason)
   local caller = ctx.caller
   ctx.caller = Events.SYSTEM_CALLER
@@ -210,8 +218,9 @@ function Transitions.fail_as_system(ctx, job, reason)
   ctx.caller = caller
 end
 
--- Returns a score near the front for a job that changes its group or lowers its limit, and nil for any other job.
--- A higher limit goes to the back, because it has no effect while jobs with the old limit lead the group.
+-- Returns a score near the front of the queue if the job changes its group or lowers its `group_limit`. Otherwise
+-- returns nil, which sends the job to the back. A job that raises its limit goes to the back on purpose: if it went
+-- first, the jobs behind it would still cap the group at their old limit.
 local function score_after_regrouping(ctx, queue, job, options)
   local priority = job.priority or 0
   if options.group ~= job.group then
@@ -222,8 +231,9 @@ local function score_after_regrouping(ctx, queue, job, options)
   end
 end
 
--- Returns a score near the front for a job that was just claimed from there. The number of its creation event is no
--- higher than the position that it had, so jobs that go back together stay in the order of their creation.
+-- Returns a score that puts a claimed job back near the front of its priority. The score is based on the number of the
+-- job's creation event, so it is no higher than the job's original score. If several jobs go back, they are ordered by
+-- creation.
 local function front_score(ctx, job)
   local created = tonumber(call('ZSCORE', ctx.prefix .. 'jobs', job.id)) or 1
   return created - (job.priority or 0) * Queues.PRIORITY_STEP
@@ -263,15 +273,16 @@ local function return_to_queue(ctx, job, event_name, attempts, options)
   Index.add(ctx, queue, job, options.due_at, score, event_name == 'job.released')
 end
 
--- Returns a claimed job to the queue. The attempt stays used, so with a delay the job is retrying.
+-- Returns a claimed job to the queue. The run still counts toward `max_attempts`. If the job has attempts left and
+-- `options` gives a delay, its status becomes 'retrying'.
 function Transitions.release(ctx, job, options)
   local ms = run_time(ctx, job)
   return_to_queue(ctx, job, 'job.released', job.attempts or '0', options)
   Metrics.add(Queues.get(ctx, job.project, job.kind), 'released', ms)
 end
 
--- Empties `start_by` instead of deleting it. The job is marked as `extended`, which `shampoo doctor` accepts only while
--- it has an optional field.
+-- Sets `start_by` to '' instead of deleting it, because it may be the job's only optional field. `shampoo doctor`
+-- reports a job that has the flag `extended` but no optional field.
 local function remove_deadline(job)
   if not job.start_by then
     return
@@ -280,12 +291,14 @@ local function remove_deadline(job)
   call('HSET', job.key, 'start_by', '')
 end
 
--- Returns a claimed job to the queue and refunds the attempt. It keeps its deadline, unless its work has `started`.
+-- Returns a claimed job to the queue, and subtracts 1 from `attempts`, so that this run does not count. The job keeps
+-- its `start_by` deadline, unless `options.started` says that its work has begun.
 function Transitions.defer(ctx, job, options)
   if options.started then
     remove_deadline(job)
   end
-  -- A claim that only sorts a job into its group does no work. Any other may have used the rate-limited resource.
+  -- If the job is deferred to change its group or group limit, its claim did no work, so stop counting that claim
+  -- against the kind's rate limit. Any other deferred job may already have used the rate-limited resource.
   local regrouped = options.group and (options.group ~= job.group or (options.group_limit or 1) ~= job.group_limit)
   if regrouped and RateLimits.refund(ctx, job) then
     Index.watch_rate(ctx, job.kind, 1)
@@ -294,12 +307,13 @@ function Transitions.defer(ctx, job, options)
   Metrics.add(Queues.get(ctx, job.project, job.kind), 'deferred')
 end
 
--- Makes a delayed or retrying job claimable now.
+-- Ends the delay of a delayed or retrying job, and queues the job now.
 function Transitions.expedite(ctx, job)
   return_to_queue(ctx, job, 'job.expedited', job.attempts or '0', NONE)
 end
 
--- Queues a failed or exhausted job again, with all its attempts and no deadline. If it never ran, it keeps its delay.
+-- Queues a failed or exhausted job again, resets its attempts to 0, and removes its deadline. A job that never ran
+-- keeps what is left of its delay.
 function Transitions.requeue(ctx, job)
   local options = NONE
   if awaits_first_run(ctx, job) then
