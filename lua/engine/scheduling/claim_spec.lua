@@ -1,13 +1,13 @@
 -- What one claim asks for. It arrives as a JSON object with the fields of ClaimSpec in operations/jobs/claim_spec.py,
 -- and `waiter` if the caller wants to be woken.
 --
--- Three numbers limit the jobs of a kind: `count` for the whole batch, the kind's own entry in `free`, and `pool_free`
--- for the first `pooled` kinds together, which share a worker's threads. With a count of 10, 8 free slots for `email`
--- and 3 free threads, a claim takes 3 emails.
+-- Three numbers limit how many jobs of a kind a claim takes. `count` limits the whole batch. `free` has a limit for
+-- each kind. `pool_free` is a joint limit for the first `pooled` kinds, which share a worker's threads. With a count of
+-- 10, 8 free slots for `email` and 3 free threads, a claim takes 3 emails.
 --
--- A claim with `ahead` may take more jobs than it has slots for (see ahead.lua). The script's argument is then the size
--- of the whole batch, which is kept as `total`, and `count` comes from the field `slots`, which may be 0.
--- The jobs beyond the slots get a claim spec of their own, in which `may_wait` is a further limit for each kind.
+-- A claim with `ahead` may prefetch more jobs than the worker has free slots (see ahead.lua). Then `total` limits the
+-- whole batch, and `count` is the number of free slots, which may be 0. The prefetched jobs are claimed with a second
+-- claim spec, whose `may_wait` limits how many jobs of each kind are prefetched.
 local Auth = require('lib.auth')
 local Limits = require('limits')
 local Options = require('engine.store.options')
@@ -77,7 +77,7 @@ local function is_valid(spec)
   return not spec.waiter or type(spec.waiter) == 'string' and spec.waiter:find('^%S+$')
 end
 
--- Returns the claim spec, or nil if it is invalid. Its `projects` are reduced to those that the caller covers.
+-- Returns the claim spec, or nil if it is invalid. Removes from `projects` any that the caller has no grant for.
 function ClaimSpec.decode(ctx, count, text)
   local ok, spec = pcall(cjson.decode, text)
   if not (ok and type(spec) == 'table' and is_valid(spec)) then
@@ -87,7 +87,8 @@ function ClaimSpec.decode(ctx, count, text)
     return nil
   end
   spec.count = count
-  spec.may_wait = nil -- not a field for callers
+  -- Ignore any `may_wait` that the caller sent. That field is internal, and is set by ahead.lua.
+  spec.may_wait = nil
   if spec.ahead then
     if not is_valid_ahead(spec, count) then
       return nil
@@ -119,7 +120,7 @@ function ClaimSpec.free(spec, n)
   return free
 end
 
--- Returns whether the caller has named a kind, and can take another job of it.
+-- Returns whether `kind` is in the claim spec's `kinds`, and the caller can take another job of that kind.
 function ClaimSpec.has_room(spec, kind)
   for n, name in ipairs(spec.kinds) do
     if name == kind then
@@ -128,7 +129,7 @@ function ClaimSpec.has_room(spec, kind)
   end
 end
 
--- Subtracts jobs that the caller got of its n-th kind.
+-- Subtracts `jobs` newly claimed jobs of the n-th kind from each count in the claim spec that limits that kind.
 function ClaimSpec.fill(spec, n, jobs)
   spec.count = spec.count - jobs
   if spec.free then

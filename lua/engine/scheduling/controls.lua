@@ -1,8 +1,9 @@
--- Operator controls: concurrency limits per kind, pauses and quotas. None costs a command until it is set.
+-- Operator controls: concurrency limits per kind, pauses and quotas. Checking a type of control costs no Redis command
+-- unless an operator has set one. Limits and pauses use these hashes:
 --
---   limits           kind to its concurrency limit; 0 while the kind is paused
---   running:<kind>   for a kind in `limits`: project to its number of leases, and `*` to their sum
---   drained          the paused `principal:<client ID>` and `project:<project>`; for holders, see holders.lua
+--   limits           maps a kind to its concurrency limit, which is 0 while the kind is paused
+--   running:<kind>   for a kind in `limits`, maps each project to its number of leases, and `*` to their sum
+--   drained          a field per pause: `principal:<client ID>` or `project:<project>`. For holders, see holders.lua
 local Counters = require('engine.store.counters')
 local Holders = require('engine.scheduling.holders')
 local Queues = require('engine.store.queues')
@@ -12,7 +13,8 @@ local int = require('lib.codec').int
 local call = redis.call
 local Controls = {}
 
--- Returns the fields of `limits` or `drained`. Both have a size limit, and are read at most once per call.
+-- Returns the fields of the Redis hash `name` ('limits' or 'drained'), and caches them for this script call. HGETALL is
+-- safe here, because both hashes have a size limit.
 local function read_hash(ctx, name)
   local cache = ctx.controls[name .. '_cache']
   if not cache then
@@ -61,7 +63,7 @@ function Controls.has_limits(ctx)
   return ctx.controls and (ctx.controls.limited or ctx.controls.throttled)
 end
 
--- The same for one kind.
+-- Whether this kind has a concurrency limit or a rate limit, or is paused.
 function Controls.is_limited(ctx, kind)
   return ctx.controls and (Controls.limit(ctx, kind) or RateLimits.by_kind(ctx)[kind])
 end
@@ -97,7 +99,8 @@ function Controls.capacity(ctx, kind)
   return math.min(Controls.free_slots(ctx, kind), RateLimits.allowance(ctx, kind))
 end
 
--- Brings `running` up to date with a queue's leases. It is idempotent, so it also backfills a new limit.
+-- Updates the Redis hash `running:<kind>` with a queue's current number of leases. The leases are counted from scratch,
+-- so this also initializes the count for a kind that has just been given a limit.
 function Controls.recount(ctx, queue)
   if not Controls.limit(ctx, queue.kind) then
     return
@@ -117,7 +120,8 @@ function Controls.recount(ctx, queue)
   queue.freed_slots = (queue.freed_slots or 0) - change
 end
 
--- A project's own quota overrides the profile's.
+-- Returns how many more `jobs` and `bytes` a project's quota allows, and the maximum size of a `payload`. A project's
+-- own quota overrides the profile's.
 local function remaining_quota(ctx, project)
   local payload_max, max_jobs, max_bytes =
     unpack(call('HMGET', ctx.profile_key, 'payload_max', 'max_jobs', 'max_bytes'))
@@ -156,7 +160,8 @@ function Controls.charge_quota(ctx, project, bytes)
   return charge(ctx, project, bytes, bytes)
 end
 
--- The same for a failed job that is queued again. Its stored errors count, but `payload_max` only limits new payloads.
+-- Like `charge_quota`, for a failed job that is queued again. The job's size includes its stored errors. `payload_max`
+-- is not checked, because it applies only to new jobs.
 function Controls.charge_requeue(ctx, job)
   return charge(ctx, job.project, job.bytes, 0)
 end

@@ -1,19 +1,21 @@
--- Concurrency groups: a job is claimed only while its project and group have fewer leases than its `group_limit`.
+-- Concurrency groups. A job is claimed only while its group uses fewer slots than the job's `group_limit`. Each running
+-- job uses one slot. A group belongs to one project.
 --
--- Grouped jobs wait in a queue of their own, one for each kind. While the first of them may run, a marker `@<group>`
--- with that job's score stands for it in the ready queue. A full group has no marker, so 10,000 jobs that wait in it
--- cost a claim nothing.
+-- A group has its own queue for each kind. While the first job of that queue may run, the kind's ready queue holds a
+-- placeholder with the job's score: the marker `@<group>`. The marker is removed once the group is found to be full, so
+-- 10,000 jobs that wait in a full group cost later claims nothing.
 --
--- A free slot goes to the group's next job by priority and then age, whatever its kind. If a refund is ahead of 60
--- syncs, the syncs get no marker while the slot is kept for the refund (see reservations.lua).
+-- A free slot goes to the group's next job by priority and then age, whatever its kind. Say an `email` job is ahead of
+-- 60 `sync` jobs. While the only free slot is kept for the email (see reservations.lua), `sync` gets no marker.
 --
+-- Redis keys:
 --   grouped:<project>:<kind>:<group>   waiting job IDs, scored as in the ready queue
 --   group_leases:<project>:<group>     the jobs that hold the group's slots
---   group_slots:<project>              those jobs to their groups, to free the slot of a job whose hash is lost
+--   group_slots:<project>              maps those jobs to their groups, to free the slot of a job whose hash is lost
 --   group_kinds:<project>:<group>      the kinds that have waiting jobs, by their first job's score
 --   group_stopping:<project>:<group>   `<job ID> <fence>` of cancelled jobs that still use a slot, by lease expiry
---   group_delays                       `<project>:<group>` by the end of its delay, until which it counts as full
---   unblocking                         groups with more kinds than one step handles, and where to continue
+--   group_delays                       the delayed groups, as `<project>:<group>`, scored by when the delay ends
+--   unblocking                         the groups that `unblock` has not finished, each with a cursor to continue from
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
 local Counters = require('engine.store.counters')
@@ -47,7 +49,7 @@ function Groups.queue_key(ctx, queue, group)
   return Groups.key(ctx, 'grouped', queue.project, escape(queue.kind) .. ':' .. group)
 end
 
--- Keeps all jobs of a group from being claimed before a time. A longer delay stays in force.
+-- Keeps all jobs of a group from being claimed before `ends_at`. Never shortens a delay that the group already has.
 function Groups.delay(ctx, project, group, ends_at)
   call('ZADD', ctx.prefix .. 'group_delays', 'GT', Codec.int(ends_at), escape(project) .. ':' .. group)
 end
@@ -57,7 +59,8 @@ function Groups.delayed_until(ctx, project, group)
   return tonumber(call('ZSCORE', ctx.prefix .. 'group_delays', escape(project) .. ':' .. group))
 end
 
--- Returns the number of slots in use, and how many of them belong to cancelled jobs.
+-- Returns the number of a group's slots in use, and how many of them belong to cancelled jobs. For a delayed group,
+-- returns infinity and 0, so that the group counts as full.
 function Groups.used_slots(ctx, project, group)
   if Groups.delayed_until(ctx, project, group) then
     return math.huge, 0
@@ -75,20 +78,22 @@ function Groups.peek(ctx, queue_key, rank)
   return job_id, score, tonumber(redis.pcall('HGET', ctx.prefix .. 'job:' .. job_id, 'group_limit')) or 1
 end
 
--- Returns the first waiting job, its score, and whether the group has a slot for it.
+-- Returns the first waiting job, its score, and whether the group has a free slot for it, ignoring reservations.
 function Groups.head(ctx, queue, group)
   local job_id, score, limit = Groups.peek(ctx, Groups.queue_key(ctx, queue, group), 0)
   return job_id, score, job_id and Groups.used_slots(ctx, queue.project, group) < limit
 end
 
--- Returns how many slots to keep for the jobs of a rival, another kind in the same group, that are ahead of `score`.
+-- Returns how many slots to keep for the rival's jobs that are ahead of `score`. `rival` is the queue of another kind
+-- that has jobs waiting in the same group.
 local function slots_for_rival(ctx, line, rival, group, used, score)
   local key = Groups.queue_key(ctx, rival, group)
   local job_id, _, limit = Groups.peek(ctx, key, 0)
   if not job_id or used >= limit or Reservations.kind_slots(ctx, rival, 1) <= 0 then
     return 0
   end
-  -- If the claim in progress has room for the rival's kind, it takes those jobs first, and needs no reservation.
+  -- If the current claim can take the rival's kind too, keep a slot for each of the rival's jobs that are ahead. This
+  -- needs no reservation, because the claim itself takes those jobs first.
   local slots = math.huge
   if not (ctx.spec and ClaimSpec.has_room(ctx.spec, rival.kind)) then
     slots = Reservations.slots_to_keep(ctx, line, rival)
@@ -96,8 +101,9 @@ local function slots_for_rival(ctx, line, rival, group, used, score)
   return slots > 1 and call('ZCOUNT', key, '-inf', '(' .. score) or slots
 end
 
--- Returns how many of a group's slots are left for a job with this score and limit, after those in use and those for
--- other kinds' jobs that are ahead of it. Also returns the line if that had to be checked. It writes nothing.
+-- Returns how many of a group's slots are left for a job with this score and limit. Subtracts the slots in use, and the
+-- slots kept for jobs of other kinds that are ahead of this job. Writes nothing to Redis. Unless the group is full,
+-- also returns `line`, the reservation state for `Reservations.save` to store.
 function Groups.slots_left(ctx, queue, group, used, score, limit)
   local free = limit - used
   if free <= 0 then
@@ -116,12 +122,12 @@ function Groups.slots_left(ctx, queue, group, used, score, limit)
   return free, line
 end
 
--- Whether jobs of more than one kind wait in a group. If not, every free slot is for the next job.
+-- Whether jobs of more than one kind wait in a group. If not, no slot has to be kept for another kind.
 function Groups.has_rivals(ctx, project, group)
   return call('ZCARD', Groups.key(ctx, 'group_kinds', project, group)) > 1
 end
 
--- Whether a job with this score and limit gets a slot.
+-- Whether the group has a slot for a job with this score and limit. Also stores any reservation or timer that results.
 function Groups.has_slot(ctx, queue, group, used, score, limit)
   local slots, line = Groups.slots_left(ctx, queue, group, used, score, limit)
   if line then
@@ -138,9 +144,9 @@ local function set_timer_for_stopping(ctx, project, group)
   SlotTimers.add(ctx, 'group', escape(project) .. ':' .. group, tonumber(ends_at))
 end
 
--- Records in `group_waits_until` that a job has had to wait for its group. For the next one to two days, every caller
--- of job_claim then counts as a live worker, for which a slot can be reserved. The claim cannot tell by itself that it
--- needs this, because it never sees the jobs of a full group.
+-- Records that a job has had to wait for its group, in the field `group_waits_until` of the profile's hash. For the
+-- next one to two days, job_claim then registers its callers as live workers, so that slots can be reserved for them. A
+-- claim cannot detect waiting jobs by itself, because a full group has no marker in the ready queue.
 local function note_waiting_job(ctx)
   if (ctx.group_waits_until or 0) > ctx.now + DAY_MS then
     return
@@ -149,7 +155,8 @@ local function note_waiting_job(ctx)
   call('HSET', ctx.profile_key, 'group_waits_until', Codec.int(ctx.group_waits_until))
 end
 
--- Records a kind's first waiting job in `group_kinds`. Returns its score if it may be claimed.
+-- Stores the score of the group's first waiting job of this kind in `group_kinds`. Returns that score if the group has
+-- a slot for the job.
 local function update_head(ctx, queue, group)
   local kinds = Groups.key(ctx, 'group_kinds', queue.project, group)
   local job_id, score, limit = Groups.peek(ctx, Groups.queue_key(ctx, queue, group), 0)
@@ -168,7 +175,8 @@ local function update_head(ctx, queue, group)
   end
 end
 
--- Adds, moves or removes the group's marker to match its first waiting job.
+-- Updates the group's marker, the entry that stands for the group in the ready queue. The marker gets the score of the
+-- group's first waiting job of this kind. It is removed if there is no such job, or the group has no slot for that job.
 function Groups.update_marker(ctx, queue, group)
   local score = update_head(ctx, queue, group)
   if score then
@@ -181,7 +189,8 @@ function Groups.update_marker(ctx, queue, group)
   end
 end
 
--- Returns the score of the first ungrouped job of a priority, or else the end of that priority's scores.
+-- Returns the score of the first ungrouped job in one priority's range of scores, which begins at `start`. Returns the
+-- end of that range if there is no such job among its first MAX_MARKERS_SKIPPED entries.
 local function ungrouped_front(ctx, queue, start)
   local key = Queues.key(ctx, 'ready', queue)
   local stop = Codec.int(start + Queues.PRIORITY_STEP)
@@ -223,10 +232,12 @@ function Groups.push(ctx, queue, group, job_id, score)
   end
   Queues.register(ctx, queue)
   Groups.update_marker(ctx, queue, group)
-  ctx.check_timer_wakeups = true -- this may be the first job that waits for a timer of the group
+  -- Make sure that an idle worker polls when the group's next timer is due, such as the end of its delay. Idle workers
+  -- ignore a group's timers while the group has no job for them, and this job may be the first.
+  ctx.check_timer_wakeups = true
 end
 
--- Removes any number of waiting jobs.
+-- Removes waiting jobs from the group's queue. Updates the group's marker even if `job_ids` is empty.
 function Groups.remove(ctx, queue, group, job_ids)
   local key = Groups.queue_key(ctx, queue, group)
   if job_ids[1] then
@@ -235,8 +246,8 @@ function Groups.remove(ctx, queue, group, job_ids)
   Groups.update_marker(ctx, queue, group)
 end
 
--- Records that these jobs use slots of the group. If it is now full, the markers of its other kinds still stay in their
--- queues: a claim that reaches one checks for a free slot again.
+-- Records that these jobs use slots of the group. Even if the group is now full, the markers of its other kinds are not
+-- removed. That is safe, because a claim checks for a free slot whenever it reaches a marker.
 function Groups.take_slots(ctx, project, group, job_ids)
   local fields = {}
   for n, job_id in ipairs(job_ids) do
@@ -247,7 +258,9 @@ function Groups.take_slots(ctx, project, group, job_ids)
   call('HSET', Groups.slots_key(ctx, project), unpack(fields))
 end
 
--- Returns the rank that follows a cursor, `<score> <kind>`. Kinds can share a score, and the kind may have moved.
+-- Returns the rank in the sorted set `group_kinds` at which `unblock` continues. `cursor` is `<score> <kind>` of the
+-- last kind handled. If that kind has since been removed or got another score, returns the first rank at or after the
+-- cursor's score, so that other kinds with the same score are not skipped.
 local function rank_after(key, cursor)
   local score, kind = (cursor or ''):match('^(%-?%d+) (.*)')
   if not score then
@@ -259,7 +272,8 @@ local function rank_after(key, cursor)
   return call('ZCOUNT', key, '-inf', '(' .. score)
 end
 
--- Updates the markers of a group's kinds, in order. If they are many, it leaves the rest for `continue_unblocking`.
+-- Updates the group's marker (its placeholder in a ready queue) for up to KINDS_PER_STEP kinds, ordered by the score of
+-- each kind's first job. `continue_unblocking` handles the rest.
 function Groups.unblock(ctx, project, group, cursor)
   local name = escape(project) .. ':' .. group
   local key = ctx.prefix .. 'group_kinds:' .. name
@@ -301,7 +315,7 @@ function Groups.end_stopping(ctx, job, fence)
   return true
 end
 
--- Whether cancelled jobs still use slots of a group.
+-- Whether cancelled jobs still use slots of a group. Always false while the group is delayed.
 function Groups.has_stopping(ctx, project, group)
   local _, stopping = Groups.used_slots(ctx, project, group)
   return stopping > 0
@@ -319,7 +333,8 @@ function Groups.end_delay(ctx, project, group)
   Groups.unblock(ctx, project, group)
 end
 
--- Ends some of the delays that are over. Returns when the next one ends.
+-- Removes at most DELAYS_PER_STEP expired delays, and unblocks their groups. Returns the time at which the next delay
+-- ends (infinity if there is none), or 0 if more expired delays may remain.
 function Groups.end_delays(ctx)
   local key = ctx.prefix .. 'group_delays'
   for _ = 1, DELAYS_PER_STEP do

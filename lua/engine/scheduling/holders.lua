@@ -1,9 +1,11 @@
--- A holder is one process, so its pause expires after Limits.holder_pause without a heartbeat or claim. One that is
--- paused on day 0 and sends its last heartbeat on day 2 is paused until day 9.
+-- Pauses and resumes holders. A holder is one process that claims jobs. It may exit and never return, so its pause
+-- expires after Limits.holder_pause (7 days) without a heartbeat or claim. For example, a holder that is paused on day
+-- 0 and last seen on day 2 stays paused until day 9.
 --
--- The entries are in the profile's hash, because an ACL lets clients write that, but not `drained`:
+-- Pauses of principals and projects are in the hash `drained`, which the ACL does not let workers write. But a paused
+-- worker has to renew its own pause, so the pauses of holders are fields of the profile's hash instead:
 --   holder:<holder>   when the holder's pause expires
---   holders_due       a lower bound of those times, so that looking for expired entries normally costs no command
+--   holders_due       no pause expires before this time, so until then scripts need not look for expired pauses
 local Context = require('lib.context')
 local Events = require('lib.events')
 local Limits = require('limits')
@@ -12,7 +14,8 @@ local int = require('lib.codec').int
 local call = redis.call
 local Holders = {}
 
--- Returns the names of the paused holders, those whose pause has expired, and the earliest time of any entry.
+-- Returns three values: the holders that are paused, the holders whose pause has expired, and the earliest expiry time
+-- in either list.
 function Holders.list(ctx)
   local paused = {}
   local expired = {}
@@ -45,7 +48,7 @@ local function update_due(ctx)
   Context.set_control(ctx, 'holders_due', first and int(first))
 end
 
--- Pauses a holder for the full time, or resumes it.
+-- Pauses a holder for Limits.holder_pause from now, or resumes it.
 function Holders.set(ctx, holder, pause)
   if pause then
     restart(ctx, holder)
@@ -55,14 +58,15 @@ function Holders.set(ctx, holder, pause)
   update_due(ctx)
 end
 
--- Gives the caller's pause the full time again. One that has expired stays so.
+-- If the calling process is paused, extends its pause to Limits.holder_pause from now. Does not renew an expired pause.
 function Holders.renew(ctx)
   if Holders.is_paused(ctx, ctx.holder) then
     restart(ctx, ctx.holder)
   end
 end
 
--- Removes the expired entries, with an event for each. Nobody needs waking: a holder that waits would have renewed.
+-- Removes the expired pauses, and records an event for each. It wakes no worker: if the holder were still waiting for
+-- jobs, its polls would have renewed the pause.
 function Holders.remove_expired(ctx)
   local due = ctx.controls and ctx.controls.holders_due
   if not due or (tonumber(due) or 0) > ctx.now then

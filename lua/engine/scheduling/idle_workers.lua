@@ -1,14 +1,15 @@
 -- Idle workers, and how to wake them.
 --
--- A claim that leaves its worker with free slots registers it as idle, in one of the lists of subscriptions.lua. The
--- worker then blocks on a list of its own, which its waiter ID names. A script that makes three jobs claimable wakes up
--- to three workers that can take them. A wake-up carries no job, so a worker that has frozen gets no lease.
+-- If a worker still has free slots after a claim, the claim registers it as idle (see subscriptions.lua). The worker
+-- then blocks on its own Redis list, `wake:<waiter>`. A script that makes three jobs claimable wakes up to three
+-- workers that can take them. A wake-up only tells the worker to claim, so a frozen worker gets no lease.
 --
+-- Redis keys, where `<waiter>` is the ID under which a worker waits:
 --   waiter:<waiter>   `client_id`, `holder`, `subscription`, `full_kinds`, and `woken`, the queue it was woken for
 --   sleepers          waiter IDs by the time of their next poll
 --   wake:<waiter>     notifications: 'work', or 'poll', which asks for a claim that renews the registration
 --
--- The profile's `idle_until` is when the last registration expires. Without it, no script looks for idle workers.
+-- The profile's field `idle_until` is when the last registration expires. If it is unset, scripts skip all wake-ups.
 -- A lost wake-up delays a job until the next poll, which is eight seconds away at most; see timer_wakeups.lua.
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
@@ -68,8 +69,8 @@ local function unlist(ctx, record)
   end
 end
 
--- Unregisters an idle worker.
--- If it was woken for a queue that it does not claim from in this call, index.lua wakes another in its place.
+-- Unregisters an idle worker. If the worker was woken for a queue but takes no job from that queue in this call,
+-- index.lua tries to wake another worker instead.
 function IdleWorkers.remove(ctx, record)
   if record.woken then
     Queues.get(ctx, Codec.split(record.woken)).unused_wakeup = true
@@ -79,9 +80,8 @@ function IdleWorkers.remove(ctx, record)
   call('DEL', record.key)
 end
 
--- Registers the caller as an idle worker for what is left of its claim spec. Returns the milliseconds until its next
--- poll.
--- A paused caller has no `subscription`, and is woken only by `request_polls`.
+-- Registers the caller as an idle worker for the kinds in `spec` that still have free slots. Returns the milliseconds
+-- until its next poll. A paused caller has no `subscription`, so it is not woken for jobs, but can be asked to poll.
 function IdleWorkers.register(ctx, spec, subscription)
   local key = ctx.prefix .. 'waiter:' .. spec.waiter
   local expires_at = ctx.now + TTL_MS
@@ -102,7 +102,8 @@ function IdleWorkers.register(ctx, spec, subscription)
   return poll_at - ctx.now
 end
 
--- Makes sure that two idle workers poll for the next timer.
+-- Assigns up to two idle workers to the next timer, such as the end of a job's delay. One polls when the timer is due.
+-- The other polls a second later, in case the first has died (see timer_wakeups.lua).
 function IdleWorkers.assign_timer_wakeups(ctx)
   for _ = 1, 2 do
     local at, queue = TimerWakeups.unassigned(ctx)
@@ -115,14 +116,15 @@ function IdleWorkers.assign_timer_wakeups(ctx)
   end
 end
 
--- The worker's rights may have changed since it registered.
+-- Whether an idle worker's principal may still claim from the project. Its rights may have changed since it registered.
 local function may_claim(ctx, client_id, project)
   local state, has_wildcard, grant =
     unpack(redis.pcall('HMGET', ctx.prefix .. 'principal:' .. client_id, 'state', 'grant:*', 'grant:' .. project))
   return state == 'live' and (has_wildcard or grant) and not Controls.is_paused(ctx, 'principal', client_id) or false
 end
 
--- Returns false if the registration has expired, or its holder was paused.
+-- Wakes one idle worker for `queue`, and returns true. Returns false instead if the worker's registration has expired,
+-- or its process (the holder) is paused.
 local function wake_one(ctx, waiter, queue)
   local record = IdleWorkers.read(ctx, waiter)
   if not record or Controls.is_paused(ctx, 'holder', record.holder) then
@@ -134,7 +136,8 @@ local function wake_one(ctx, waiter, queue)
   return true
 end
 
--- Prefers the idle workers that registered last: they are the least likely to have died.
+-- Wakes up to `count` idle workers from the sorted set `list`, and returns how many it woke. Starts with the workers
+-- that registered last, because they are the least likely to have died.
 local function wake_from(ctx, list, queue, count)
   local budget = ctx.wake_budget
   local allowed = {}
@@ -170,7 +173,9 @@ local function wake_idle(ctx, queue, count, is_suspect)
     return 0
   end
   if Controls.capacity(ctx, queue.kind) <= 0 then
-    ctx.check_timer_wakeups = true -- this may be the first job that waits for the kind's rate
+    -- The kind is paused or at a limit, so wake nobody now. Set the flag that makes `assign_timer_wakeups` run later in
+    -- this call. Under a rate limit, some worker must be told to poll when the next claim is allowed.
+    ctx.check_timer_wakeups = true
     return 0
   end
   local woken = 0
@@ -185,14 +190,16 @@ local function wake_idle(ctx, queue, count, is_suspect)
   return woken
 end
 
--- Wakes up to `count` idle workers that can take a job from a queue, which may be a suspect. Returns how many it woke.
+-- Wakes up to `count` idle workers that can take a job from a queue, and returns how many it woke. `is_suspect` means
+-- that the job is suspected of crashing workers. Workers that already run such a job are then skipped (see
+-- suspects.lua).
 function IdleWorkers.wake(ctx, queue, count, is_suspect)
   if count <= 0 or not ctx.has_idle_workers then
     return 0
   end
   ctx.wake_budget = ctx.wake_budget or { skips = MAX_SCANNED, wakeups = MAX_WOKEN }
   local woken = wake_idle(ctx, queue, math.min(count, ctx.wake_budget.wakeups), is_suspect)
-  -- If the last idle worker has left, spare later calls the search.
+  -- If no idle worker is left, clear `idle_until`, so that later calls do not search for idle workers.
   if woken == 0 and call('EXISTS', ctx.prefix .. 'sleepers') == 0 then
     call('HDEL', ctx.profile_key, 'idle_until')
     ctx.has_idle_workers = false
@@ -200,12 +207,12 @@ function IdleWorkers.wake(ctx, queue, count, is_suspect)
   return woken
 end
 
--- Like `wake`, but wakes no more workers than the queue still has entries.
+-- Like `wake`, but wakes at most one worker for each entry in the ready queue.
 function IdleWorkers.wake_for_backlog(ctx, queue, count)
   return IdleWorkers.wake(ctx, queue, math.min(count, call('ZCARD', Queues.key(ctx, 'ready', queue))))
 end
 
--- Wakes idle workers for the kinds that are next in a project.
+-- Wakes idle workers for a project's claimable jobs, in up to MAX_QUEUES of its queues, the most urgent first.
 function IdleWorkers.wake_for_project(ctx, project)
   if not ctx.has_idle_workers then
     return
@@ -219,8 +226,8 @@ local function any_has_idle_worker(ctx, kind, projects, first, last)
   return Subscriptions.has_idle_worker(ctx, Subscriptions.merge(ctx, kind, { unpack(projects, first, last) }))
 end
 
--- Returns the index of the next project from `first` on that has an idle worker for a kind, or nil.
--- It bisects, so finding the 70th of 100 projects takes 9 looks.
+-- Returns the index of the first project, at or after index `first`, that has an idle worker for `kind`, or nil. It
+-- uses binary search, so finding the 70th of 100 projects takes about 9 checks.
 local function find_idle_project(ctx, kind, projects, first)
   local last = #projects
   if first > last or not any_has_idle_worker(ctx, kind, projects, first, last) then
@@ -259,13 +266,16 @@ function IdleWorkers.wake_for_kind(ctx, kind, count)
       return
     end
     if woken == 0 and Reservations.allowance(ctx, queue) <= 0 then
-      return -- the free slots are kept for projects ahead, so none behind can have one either
+      -- Stop, because all the kind's free slots are kept for projects earlier in the rotation. The projects after
+      -- this one could not get a slot either.
+      return
     end
     index = find_idle_project(ctx, kind, projects, index + 1)
   end
 end
 
--- Asks the idle workers whose `field` ('client_id' or 'holder') is `name` to poll now, longest sleepers first.
+-- Asks up to MAX_WOKEN idle workers whose `field` ('client_id' or 'holder') is `name` to poll now. Checks at most
+-- MAX_SCANNED workers, starting with those whose next poll is furthest away.
 function IdleWorkers.request_polls(ctx, field, name)
   if not ctx.has_idle_workers then
     return

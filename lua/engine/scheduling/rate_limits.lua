@@ -1,13 +1,17 @@
--- Rate limits per kind. The window slides, so no interval of one period has more claims than the rate allows.
+-- Rate limits per kind. The window slides: with `100/m`, at most 100 claims count in any 60 seconds.
+-- The state is kept in these Redis keys:
 --
---   rate_limits       kind to its rate, such as `100/m` or `5/10s`
---   rate_log:<kind>   `<job ID> <fence>` of recent claims, by time; it grows no larger than the rate's count
+--   rate_limits       a hash from each kind to its rate, such as `100/m` or `5/10s`
+--   rate_log:<kind>   a sorted set of recent claims, each `<job ID> <fence>`, scored by time. It does not grow beyond
+--                     the number of claims that the rate allows per period.
 local Limits = require('limits')
 local int = require('lib.codec').int
 
 local call = redis.call
 local UNIT_MS = { s = 1000, m = 60000, h = 3600000, d = 86400000 }
-local MAX_TRIMMED = 2 * Limits.batch_jobs -- more than a call adds, so the log shrinks after a rate is lowered
+-- `charge` removes at most this many expired entries from a log at once. This is more than a call can add, so the log
+-- shrinks after a rate is lowered.
+local MAX_TRIMMED = 2 * Limits.batch_jobs
 local NONE = {}
 local RateLimits = {}
 
@@ -46,7 +50,8 @@ function RateLimits.allowance(ctx, kind)
   return rate.count - rate.used
 end
 
--- If a kind has used up its rate, returns when the next claim is allowed, and the job whose claim ages out then.
+-- If a kind has used up its rate, returns the time at which the next claim is allowed. Also returns the ID of the job
+-- whose claim leaves the sliding window at that time.
 function RateLimits.blocked_until(ctx, kind)
   if RateLimits.allowance(ctx, kind) > 0 then
     return nil
@@ -56,7 +61,7 @@ function RateLimits.blocked_until(ctx, kind)
   return at + rate.period_ms, claim:match('^%S*')
 end
 
--- Counts a batch's claims (see claims.lua) from the `first` on. Returns whether the kind has a rate limit.
+-- Counts `claims[first]` and all later claims against the kind's rate limit. Returns whether the kind has a rate limit.
 function RateLimits.charge(ctx, kind, claims, first)
   local rate = RateLimits.by_kind(ctx)[kind]
   local entries = {}

@@ -1,20 +1,24 @@
 -- Who gets a free slot of a concurrency limit, a rate limit or a group.
 --
--- The queues that want such slots form a line: a kind's projects in the order of its rotation, or a group's kinds in
--- the order of their next job. A claim leaves slots for the queues ahead of it. Otherwise the worker that has just
--- freed a slot would always take it again, because it is the first to know.
+-- The queues that want such slots form a line. For a kind's limit, the line has one queue per project, in round-robin
+-- order. For a group, it has one queue per kind, ordered by each queue's next job. A claim leaves slots for the queues
+-- ahead of its own. Otherwise the worker that has just freed a slot would always take it again, because that worker is
+-- the first to know.
 --
--- A queue with an idle worker keeps its slot, and that worker is woken. For all the queues whose workers are busy or
--- poll, a line has one reservation, of one slot for five seconds. If that expires unused, two things follow:
+-- If a queue ahead has an idle worker, a slot is left for that queue and the worker is woken. If its workers are busy
+-- or only poll, the queue needs a reservation, which holds one slot for five seconds. A line has one reservation at a
+-- time. If a queue misses its reservation by not claiming in time, two things follow:
 --
---   * The line starts no other for ten seconds. Otherwise ten busy workers could idle the slot for 50 seconds.
---   * That queue gets no other until 45 to 60 seconds after it began, and 15 more for each further queue that has
---     missed one. Otherwise four stuck queues could use up every reservation, and starve a fifth behind them.
+--   * The line starts no new reservation for ten seconds. Otherwise ten busy workers could keep the slot unused for 50
+--     seconds.
+--   * That queue gets no new reservation until 45 to 60 seconds after the missed one began. Each other queue that has
+--     missed a reservation adds 15 seconds to this wait. Otherwise four stuck queues could use up every reservation,
+--     and starve a fifth behind them.
 --
--- So a stuck worker idles a slot during seconds 0 to 5, and again from about second 50 to 55.
+-- For example, one stuck worker keeps a slot unused for five seconds out of every 45 to 60.
 --
---   turn:<line>   the queues with a running or missed reservation, and when it began. The line is `kind <kind>` or
---                 `group <project>:<group>`
+-- The Redis hash `turn:<line>` maps each queue with an active or missed reservation to the time when that reservation
+-- began. `<line>` is `kind <kind>` or `group <project>:<group>`.
 local Controls = require('engine.scheduling.controls')
 local Queues = require('engine.store.queues')
 local SlotTimers = require('engine.scheduling.slot_timers')
@@ -22,18 +26,20 @@ local Subscriptions = require('engine.scheduling.subscriptions')
 
 local call = redis.call
 local RESERVATION_MS = 5000
-local INTERVAL_MS = 15000 -- from the start of a missed reservation to that of the line's next
+-- The least time from the start of a reservation that expired unused to the next one for the same kind or group.
+local INTERVAL_MS = 15000
 local RETRY_MS = 1000
 local TTL_MS = '3600000'
 local Reservations = { MAX_RIVALS = 100 }
 
--- Returns the state of one check of a line. `target` is 'kind' or 'group'. The functions below add these fields:
---   started_at       by queue name, when its running or missed reservation began
+-- Returns a new table for working out who gets the free slots of a kind or group. `target` is 'kind' or 'group'. The
+-- functions below add these fields:
+--   started_at       by queue name, when its active or missed reservation began
 --   latest           the latest of those times
 --   forgotten        the names of the queues that may get a reservation again
 --   reserved_for     the queue ahead that has the reservation, if there is one
 --   reserved_until   when that reservation ends
---   is_new           whether this check has started it, so that `save` has to store it
+--   is_new           whether that reservation has just been started, so that `save` has to store it
 --   all_busy         whether it is known that no queue ahead has an idle worker
 function Reservations.line(ctx, target, name)
   return { target = target, name = name, key = ctx.prefix .. 'turn:' .. target .. ' ' .. name }
@@ -47,7 +53,8 @@ local function read_reservations(ctx, line)
   line.latest = -math.huge
   for n = 1, #fields, 2 do
     local started_at = tonumber(fields[n + 1]) or 0
-    -- Without the jitter, a worker whose jobs all take 12 seconds would be busy during every reservation.
+    -- Add jitter to the time after which a queue that missed its reservation can get another. With a fixed interval, a
+    -- worker whose jobs all take 12 seconds could be busy during every reservation.
     local jitter_ms = tonumber(redis.sha1hex(fields[n + 1]):sub(1, 6), 16) % INTERVAL_MS
     if started_at <= ctx.now and ctx.now < started_at + memory_ms + jitter_ms then
       line.started_at[fields[n]] = started_at
@@ -58,7 +65,8 @@ local function read_reservations(ctx, line)
   end
 end
 
--- Returns whether a queue without an idle worker has the line's reservation, or gets it now.
+-- Returns whether a slot is reserved for `queue`, which has no idle worker. If the queue may start a new reservation,
+-- records that reservation in `line` and returns true.
 local function has_reservation(ctx, line, queue)
   if not line.started_at then
     read_reservations(ctx, line)
@@ -80,7 +88,9 @@ local function has_reservation(ctx, line, queue)
   return true
 end
 
--- Returns the most slots to leave for a queue that is ahead in line. Call it for those queues in order, then `save`.
+-- Returns the maximum number of slots to leave for a queue that is ahead in line. That is math.huge if the queue has an
+-- idle worker, 1 if it has a reservation, and otherwise 0. A paused project always gets 0. Call this for each queue
+-- ahead, in order, and then call `save`.
 function Reservations.slots_to_keep(ctx, line, queue)
   if Controls.is_paused(ctx, 'project', queue.project) then
     return 0
@@ -92,8 +102,9 @@ function Reservations.slots_to_keep(ctx, line, queue)
   return has_reservation(ctx, line, queue) and 1 or 0
 end
 
--- Stores what the check of a line has decided. If no slot is left for the caller, a timer checks the line again in a
--- second, or when the reservation ends if that is sooner. The queue ahead may never take its slot.
+-- Stores a new reservation that `slots_to_keep` has started, and deletes outdated ones. If no slot is left for the
+-- caller, also sets a timer to check again, because the queue ahead may never take its slot. The timer is due in a
+-- second, or when the reservation ends if that is sooner.
 function Reservations.save(ctx, line, slots_left)
   if line.forgotten and line.forgotten[1] then
     call('HDEL', line.key, unpack(line.forgotten))
@@ -108,13 +119,14 @@ function Reservations.save(ctx, line, slots_left)
   SlotTimers.add(ctx, line.target, line.name, math.min(ctx.now + RETRY_MS, line.reserved_until or math.huge))
 end
 
--- Ends the running or missed reservation of a queue that has just got a slot.
+-- Deletes the record of a queue's reservation, whether active or expired, because the queue has just got a slot.
 function Reservations.served(line, queue)
   call('HDEL', line.key, queue.name)
 end
 
--- Returns how many slots of a kind's limits are left for a queue, and the line if that had to be checked. It writes
--- nothing, so that `explain` can use it.
+-- Returns how many of a kind's free slots a queue may take, after leaving slots for the projects ahead in line. If
+-- those projects had to be checked one by one, also returns the `line` to pass to `save`. Writes nothing to Redis, so
+-- that the read-only `explain` queries can call it.
 --
 -- Each project ahead keeps one slot at most. With 10 free slots and 3 projects ahead, 7 are left in any case. If that
 -- covers the `wanted` slots, this returns 7 without asking which of those projects have a worker.
@@ -134,7 +146,8 @@ function Reservations.kind_slots(ctx, queue, wanted)
     return capacity
   end
   local line = Reservations.line(ctx, 'kind', queue.kind)
-  line.all_busy = not Subscriptions.has_idle_worker(ctx, all_rivals) -- spares a look at each of them
+  -- Check all the projects ahead at once. If none has an idle worker, `slots_to_keep` need not search each for one.
+  line.all_busy = not Subscriptions.has_idle_worker(ctx, all_rivals)
   for _, project in ipairs(rivals) do
     if Reservations.slots_to_keep(ctx, line, Queues.get(ctx, project, queue.kind)) > 0 then
       capacity = capacity - 1
@@ -146,7 +159,7 @@ function Reservations.kind_slots(ctx, queue, wanted)
   return capacity, line
 end
 
--- Like `kind_slots`, for a caller that is going to use them. `wanted` is 1 by default.
+-- Like `kind_slots`, but also stores any reservation or timer that results. `wanted` is 1 by default.
 function Reservations.allowance(ctx, queue, wanted)
   local slots, line = Reservations.kind_slots(ctx, queue, wanted or 1)
   if line then

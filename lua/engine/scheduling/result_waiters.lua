@@ -1,11 +1,11 @@
--- Clients that wait for a job to end. Its field `watchers` lists their listener IDs, each followed by a space.
--- A listener blocks on `wake:<listener>`, which receives the IDs of the jobs that it should read again.
+-- Tracks the clients that wait for a job to end. The job's field `watchers` lists their listener IDs, each followed by
+-- a space. Each client blocks on the key `wake:<listener>`, where it receives the IDs of the jobs to read again.
 local IdleWorkers = require('engine.scheduling.idle_workers')
 
 local MAX_WATCHERS = 100
 local ResultWaiters = {}
 
--- Returns false if the job has too many watchers.
+-- Adds `listener` to the job's watchers and returns true. Returns false if the job already has MAX_WATCHERS others.
 function ResultWaiters.add(job, listener)
   local watchers = job.watchers or ''
   if (' ' .. watchers):find(' ' .. listener .. ' ', 1, true) then
@@ -18,8 +18,8 @@ function ResultWaiters.add(job, listener)
   return true
 end
 
--- Notifies and removes the watchers. Their field is emptied instead of deleted: the job is marked as `extended`, which
--- `shampoo doctor` accepts only while it has an optional field.
+-- Notifies and removes the job's watchers. Sets `watchers` to '' instead of deleting the field, because the job keeps
+-- its `extended` flag. `shampoo doctor` reports a job that has this flag but no optional field, such as `watchers`.
 function ResultWaiters.notify(ctx, job)
   for listener in job.watchers:gmatch('%S+') do
     IdleWorkers.notify(ctx, listener, job.id)

@@ -1,9 +1,11 @@
--- Timers for jobs that wait for a slot, which timers.lua runs.
+-- Timers for jobs that wait for a slot of their group or kind. timers.lua handles the timers that are due.
 --
--- No script runs when a reservation or a cancelled job's lease ends. If a group's slot is reserved until second 5, a
--- slot timer makes the next call from then on check the group again, and has an idle worker make that call.
+-- A slot can become free while no script runs: a reservation expires (see reservations.lua), or a cancelled job's lease
+-- ends. So if a cancelled job holds its group's only slot until second 5, we set a timer for second 5. An idle worker
+-- polls at that time, and its claim checks the group again.
 --
---   rechecks   `group <project>:<group>` and `kind <kind>`, by the time at which their waiting jobs may get a slot
+-- The timers are stored in the Redis sorted set `rechecks`. A member is `group <project>:<group>` or `kind <kind>`. Its
+-- score is the time at which to check that group or kind again.
 local int = require('lib.codec').int
 
 local call = redis.call
@@ -20,7 +22,8 @@ function SlotTimers.set_next_due(ctx, at)
   call('HSET', ctx.profile_key, 'next_due', int(at))
 end
 
--- `target` is 'group' or 'kind'. An earlier timer stays in force.
+-- Sets a timer to check a group or kind again at the time `at`, unless it already has an earlier timer. `target` is
+-- 'group' or 'kind'.
 function SlotTimers.add(ctx, target, name, at)
   if call('ZADD', ctx.prefix .. 'rechecks', 'LT', 'CH', int(at), target .. ' ' .. name) == 0 then
     return

@@ -1,16 +1,18 @@
 -- Which queues have a live worker, and which of those workers are idle.
 --
--- A subscription is a set of kinds and of projects that someone has asked for in the last 30 seconds. Workers that want
--- the same jobs share one, and it is indexed every ten seconds at most, so a worker pays little for having many kinds.
+-- A subscription is a set of kinds and of projects that a worker has asked for in the last 30 seconds. Workers that
+-- want the same jobs share a subscription. Its entries in the sorted sets below are refreshed only every ten seconds,
+-- or after one of those workers stops. So having many kinds adds little to the cost of a claim.
 --
--- To find the workers of `shop:email`, intersect the subscriptions to `email` with those to `shop`. That costs as much
--- as the smaller of the two, so 1,000 email workers of other tenants add nothing to it.
+-- To find the workers for the kind `email` in the project `shop`, we intersect the subscribers of the two. The cost
+-- depends on the smaller set, so 1,000 email workers of other tenants do not slow down a small project.
 --
---   subscription:<ID>               when it was last indexed
+-- Redis keys:
+--   subscription:<ID>               when the subscription was last refreshed
 --   kind_subscribers:<kind>         subscription IDs by expiry; the kind '' means any
 --   project_subscribers:<project>   the same; the project '*' means any
---   idle:<ID>                       its lists of idle workers by expiry. Workers that have no free slot for the same
---                                   kinds share a list, and those kinds name it
+--   idle:<ID>                       the names of the subscription's lists of idle workers, by expiry. A list's name is
+--                                   made of the kinds for which its workers have no free slot (see `full_kinds`)
 --   waiting:<ID>:<digest>           one such list: `<waiter> <client ID>` by expiry (see idle_workers.lua)
 local Auth = require('lib.auth')
 local ClaimSpec = require('engine.scheduling.claim_spec')
@@ -24,13 +26,15 @@ local TEXT = Codec.TEXT
 local TTL_MS = 30000
 local REFRESH_MS = 10000
 local LISTS_PER_PAGE = 16
--- What one call may read in search of idle workers. One that it misses finds the job at its next poll.
--- This is enough to try each of 50 kinds on 200 workers, even if the kinds have the longest names.
+-- A call stops searching for idle workers once it has read this many bytes. That is enough to try each of 50 kinds on
+-- 200 workers, even with the longest kind names. A worker that the search misses finds the job at its next poll.
 local SEARCH_BYTES = 64 * 2 ^ 20
-local BYTES_PER_ENTRY = 500 -- what an entry or a command costs besides its text
+-- A rough cost of reading one entry or page, besides its text. It is charged against SEARCH_BYTES.
+local BYTES_PER_ENTRY = 500
 local IDS_PER_COMMAND = 1000
 local ANY_PROJECT = { '*' }
-local HAS_SUSPECT = '\n' -- no kind contains this character
+-- Appended to `full_kinds` for a worker that runs a suspect (see suspects.lua). No kind contains this character.
+local HAS_SUSPECT = '\n'
 local Subscriptions = {}
 
 local function charge(ctx, bytes)
@@ -69,7 +73,8 @@ function Subscriptions.cancel(ctx, id)
   call('DEL', ctx.prefix .. 'subscription:' .. id)
 end
 
--- Returns the kinds for which the caller has no free slot left, each between tabs, and whether it runs a suspect.
+-- Returns a string that names the caller's list of idle workers: the kinds for which it has no free slot, each between
+-- tabs, followed by HAS_SUSPECT if it runs a suspect (see suspects.lua).
 function Subscriptions.full_kinds(spec)
   local full = {}
   for n, kind in ipairs(spec.kinds) do
@@ -98,12 +103,14 @@ local function add_matches(ctx, ids, kind, project_key)
   end
 end
 
--- Returns the IDs of the subscriptions that include a queue, the most specific first. They are read once per call.
+-- Returns the IDs of the subscriptions that include a queue. Exact matches come before wildcard matches. The result is
+-- cached in `queue` for the rest of the script call.
 local function find(ctx, queue)
   if queue.subscriptions then
     return queue.subscriptions
   end
-  -- Starting from the project keeps the response time from revealing whether other tenants have workers of the kind.
+  -- Read the kind's subscribers only if some worker serves this project, or all projects. This keeps the response time
+  -- from revealing whether other tenants have workers of the kind.
   local ids = {}
   local project_keys = {}
   for _, project in ipairs({ queue.project, '*' }) do
@@ -121,7 +128,7 @@ local function find(ctx, queue)
   return ids
 end
 
--- Whether a worker has recently asked for a queue's jobs.
+-- Whether a worker has recently asked for a queue's jobs, and its subscription has not been cancelled since.
 function Subscriptions.has_live_worker(ctx, queue)
   for _, id in ipairs(find(ctx, queue)) do
     if call('EXISTS', ctx.prefix .. 'subscription:' .. id) == 1 then
@@ -131,7 +138,7 @@ function Subscriptions.has_live_worker(ctx, queue)
   return false
 end
 
--- Returns a page of the names of a subscription's lists, the newest first.
+-- Reads one page of `idle:<ID>`, newest first. Each entry names one list of idle workers (see `full_kinds`).
 local function read_lists(ctx, id, offset)
   local key = ctx.prefix .. 'idle:' .. id
   local page = call('ZRANGE', key, '+inf', ctx.now_text, 'BYSCORE', 'REV', 'LIMIT', TEXT[offset], TEXT[LISTS_PER_PAGE])
@@ -150,10 +157,9 @@ function Subscriptions.idle_lists(ctx, queue, is_suspect)
   local position = 0
   local page = {}
   local is_last_page = true
-  -- The names of the lists are read from `idle:<ID>` in pages, by offset. If the caller wakes a list's last worker,
-  -- that name is removed, and the later ones move up. So the offset counts only the names that were skipped: after 16
-  -- names of which 10 were returned, the next page starts at 6. A returned name that is still there comes up again,
-  -- and is then skipped.
+  -- We page through the sorted set `idle:<ID>` by offset, but the set can shrink meanwhile: waking a list's last worker
+  -- removes that list's entry. To miss no entry, the offset (`skipped`) counts only the entries that we did not return.
+  -- An entry can therefore be read twice, and `returned` keeps us from returning it twice.
   local skipped, returned
 
   local function turn_page()
@@ -191,8 +197,8 @@ function Subscriptions.has_idle_worker(ctx, queue)
   return next_list() ~= nil
 end
 
--- Returns a stand-in for a kind's queues in several projects, which has a live or an idle worker if any of them has.
--- For 100 waiting projects that takes four commands, where a look at each would take 500.
+-- Returns one pseudo-queue that combines a kind's queues in several projects. `has_live_worker` and `has_idle_worker`
+-- are true for it if they are for any of those queues. Checking 100 projects then takes about four commands, not 500.
 function Subscriptions.merge(ctx, kind, projects)
   local keys = { ctx.prefix .. 'project_subscribers:*' }
   for n, project in ipairs(projects) do

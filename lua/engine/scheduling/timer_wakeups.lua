@@ -17,7 +17,9 @@ local call = redis.call
 local int = Codec.int
 local BACKUP_DELAY_MS = 1000
 local UNCHECKED_POLL_MS = 1000
-local DEADLINE_POLL_MS = 500 -- the least wait, because a deadline may pass in every millisecond
+-- The shortest wait before a poll for a job's deadline. Deadlines may be a millisecond apart, and polling for each
+-- would be a busy loop.
+local DEADLINE_POLL_MS = 500
 local PAGE_SIZE = 16
 local TimerWakeups = {}
 
@@ -29,8 +31,9 @@ local function is_awaited(ctx, queue)
   return Subscriptions.has_idle_worker(ctx, queue)
 end
 
--- A timer belongs to a queue, a kind or a group. The `awaited_*` functions take the name of that owner. They return a
--- queue of the owner for which a worker is idle, or a false value if no worker would take the timer's job.
+-- Each `awaited_*` function takes the name of the queue, kind or group that a timer belongs to. If an idle worker could
+-- take jobs from there, the function returns the queue of those jobs. Otherwise it returns nil or false. For a kind, it
+-- returns a pseudo-queue that combines the queues of several projects (see `Subscriptions.merge`).
 
 local function awaited_queue(ctx, name)
   local queue = Queues.get(ctx, Codec.split(name))
@@ -75,7 +78,9 @@ local INDEXES = {
   { name = 'rechecks', find = awaited_in_slot_timer },
 }
 
--- Returns the time of an index's first awaited timer before `horizon`, and its queue.
+-- Searches one sorted set for the first timer before `horizon` whose job an idle worker could take. Returns the timer's
+-- time and queue, or infinity if there is no such timer. Reads only one page: if a full page has no match, returns a
+-- time at which to check again.
 local function first_in_index(ctx, index, horizon)
   local key = ctx.prefix .. index.name
   local timers = call('ZRANGE', key, '-inf', '(' .. int(horizon), 'BYSCORE', 'LIMIT', 0, PAGE_SIZE, 'WITHSCORES')
@@ -88,11 +93,13 @@ local function first_in_index(ctx, index, horizon)
   if #timers < 2 * PAGE_SIZE then
     return math.huge
   end
-  -- One of the timers beyond the page may be awaited. Polling for each page of them would be a busy loop.
+  -- The page was full, so a timer that we have not read may matter to an idle worker. Poll when the page's last timer
+  -- is due, but wait at least UNCHECKED_POLL_MS, so that many timers cannot cause a busy loop.
   return math.max(tonumber(timers[#timers]), ctx.now + UNCHECKED_POLL_MS)
 end
 
--- Returns the time of the first awaited timer, or else `horizon`, and the timer's queue if that is known.
+-- Returns when to poll for the first timer whose job an idle worker could take. The time is capped at `horizon`. Also
+-- returns the timer's queue, if that is known.
 local function first_awaited(ctx, horizon)
   if ctx.next_due == 0 or ctx.next_due >= horizon then
     return math.min(ctx.next_due, horizon)
@@ -117,12 +124,14 @@ local function first_awaited(ctx, horizon)
   return due, due_queue
 end
 
--- Returns the time at which another idle worker has to poll, if one has to, and the queue that it should wait for, if
--- any.
+-- The next timer needs two polls by idle workers: one when it is due, and a backup BACKUP_DELAY_MS later. Returns the
+-- time of the first of these polls that no worker covers yet. Returns nil if both are covered, or if routine polls come
+-- soon enough. If a queue is returned too, the poll must go to a worker that can take that queue's jobs.
 function TimerWakeups.unassigned(ctx)
   local key = ctx.prefix .. 'sleepers'
   local horizon = ctx.now + Limits.wait_poll
-  -- An overdue job may release a dependent of any kind when it fails, so any idle worker polls for it.
+  -- The next job deadline needs a poll too, by any idle worker: failing the overdue job may unblock a dependent of any
+  -- kind.
   local deadline = math.max(ctx.next_deadline, ctx.now + DEADLINE_POLL_MS)
   local due, queue = first_awaited(ctx, math.min(horizon, deadline))
   if due >= horizon then
@@ -137,7 +146,8 @@ function TimerWakeups.unassigned(ctx)
   end
 end
 
--- Returns when a newly idle worker polls next. `list` is the key of its list in subscriptions.lua, if it is in one.
+-- Returns the time at which a newly idle worker should poll next. `list` is the Redis key of the list of idle workers
+-- that this worker has joined, if any (see subscriptions.lua).
 function TimerWakeups.next_for(ctx, list)
   local routine = ctx.now + Limits.wait_poll
   local at, queue = TimerWakeups.unassigned(ctx)
@@ -156,14 +166,17 @@ function TimerWakeups.next_for(ctx, list)
   return routine
 end
 
--- Returns an idle worker that would otherwise poll later than `at`, and that waits for the queue if there is one.
+-- Chooses an idle worker to poll at `at`, among the workers whose next poll is later than that. If `queue` is given,
+-- the worker must be able to take that queue's jobs. Returns nil if no such worker is found.
 function TimerWakeups.choose_worker(ctx, at, queue)
   local sleepers = ctx.prefix .. 'sleepers'
   if not queue then
     return call('ZRANGE', sleepers, '+inf', '(' .. int(at), 'BYSCORE', 'REV', 'LIMIT', '0', '1')[1]
   end
   for list in Subscriptions.idle_lists(ctx, queue) do
-    for _, member in ipairs(call('ZRANGE', list, '0', '2', 'REV')) do -- at most two of them poll earlier
+    -- Check only the list's three newest workers. We get here only if fewer than two workers are due to poll between
+    -- now and `at`, so three are normally enough to find one that polls later.
+    for _, member in ipairs(call('ZRANGE', list, '0', '2', 'REV')) do
       local waiter = member:match('^%S*')
       if (tonumber(call('ZSCORE', sleepers, waiter)) or 0) > at then
         return waiter
