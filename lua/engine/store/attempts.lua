@@ -1,19 +1,22 @@
 -- A job's earlier attempts, oldest first, in its field `attempt_log`: one JSON array per line, of the attempt's number,
 -- start time, owner and holder.
 --
--- A claim writes nothing here. The fields of a claim describe the latest attempt, which is logged only when they are
--- about to be replaced. A deferred claim is no attempt.
+-- The latest attempt is not in the log, because the job's `attempts`, `fence`, `owner` and `holder` describe it. It is
+-- appended just before those fields are replaced, so a first claim writes nothing here. A claim that ends in a deferral
+-- does not count as an attempt, and is never logged.
 local Limits = require('limits')
 
 local Attempts = {}
 
--- Returns the log with the attempt that `job` describes, if it has an owner. Earlier lines make room for it.
+-- Returns `log` with a line added for the job's latest attempt, if the job has an owner. If the log is full, drops its
+-- oldest line.
 local function with_latest(log, job)
   local fence = tonumber(job.fence)
   if not (job.owner and fence) then
     return log
   end
-  -- A fence is the time of its claim, but runs ahead after claims within a millisecond, or if the clock stepped back.
+  -- The fence is normally the time of the claim. It can be later, after several claims in one millisecond or if the
+  -- clock stepped back, so cap it at the time of the job's last change.
   local started_at = math.min(fence, tonumber(job.changed_at) or fence)
   local _, count = log:gsub('\n', '')
   if count >= Limits.attempt_log then

@@ -17,7 +17,7 @@ local function increment(key, field, amount)
   end
 end
 
--- Changes one of the per-kind counters at once.
+-- Adds `amount` to the counter `<name>:<kind>`. Unlike the changes below, this is written immediately.
 function Counters.add(ctx, queue, name, amount)
   increment(ctx.prefix .. 'counts:' .. queue.project, name .. ':' .. queue.kind, amount)
 end
@@ -28,8 +28,8 @@ function Counters.stored(queue, sign, bytes)
   queue.bytes = (queue.bytes or 0) + sign * bytes
 end
 
--- Changes the size of an unfinished job. Returns the growth as text, which the job's event must record so that
--- `shampoo doctor` can recount a live queue.
+-- Adds `growth` bytes to the size of an unfinished job, and returns `growth` as text. The caller must record it in the
+-- job's event, so that `shampoo doctor` can work out the earlier size of a job that changes during a recount.
 function Counters.resize(queue, job, growth)
   job.bytes = job.bytes + growth
   redis.call('HSET', job.key, 'bytes', TEXT[job.bytes])
@@ -68,7 +68,8 @@ function Counters.flush(ctx, queue)
     increment(ctx.profile_key, 'completed_bytes', queue.finished_bytes - (queue.failed_bytes or 0))
     queue.finished = nil
     queue.finished_bytes = nil
-    if queue.failed then -- assigning nil to an absent field would grow the table
+    -- Clear the `failed` fields only if they are set. In Lua, assigning nil to an absent field can grow the table.
+    if queue.failed then
       increment(ctx.profile_key, 'failed_bytes', queue.failed_bytes)
       queue.failed = nil
       queue.failed_bytes = nil

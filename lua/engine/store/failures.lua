@@ -1,15 +1,17 @@
 -- The errors of a job's latest failed attempts, oldest first, in the list `errors:<job ID>`.
--- An entry is `<attempt> <time> <error>`. Clients encode the error as JSON, which only queries decode.
+-- An entry is `<attempt> <time> <error>`. Clients encode the error as JSON, and it is stored without being decoded.
 --
--- An outage can fail every job several times, so two rules limit the errors' `detail`. Each leaves a note in its place.
---   1. A job keeps one traceback. A new one removes the older ones, even if rule 2 then drops the new one.
---   2. While the server is nearly full, a new detail is stored only if it is no longer than the note.
+-- An outage can fail every job several times. To save memory, two rules replace an error's `detail` with a short note:
+--   1. A job keeps at most one traceback. Adding a traceback removes the older ones, even if rule 2 drops the new one.
+--   2. While Redis is nearly full, a new detail is dropped if it is longer than the note.
 local Counters = require('engine.store.counters')
 local Limits = require('limits')
 local Memory = require('lib.memory')
 
 local NEARLY_FULL = 0.75
-local SHORT_DETAIL_BYTES = 1536 -- room for the 1 KiB of a webhook's response, escaped as JSON
+-- An error's detail counts as a traceback if it is longer than this. The limit leaves room for 1 KiB of a webhook's
+-- response, escaped as JSON.
+local SHORT_DETAIL_BYTES = 1536
 local REMOVED = '[removed: a job keeps only its newest traceback or long output]'
 local NOT_STORED = "[not stored: Redis was over 75% full; tracebacks are in the worker's log]"
 local Failures = {}
@@ -32,7 +34,8 @@ function Failures.read(ctx, job_id)
 end
 
 -- Returns the text before an entry's detail, the detail, and the text after it. A corrupt entry has an empty detail.
--- The detail is the last string in the JSON. Decoding and encoding it would round large numbers.
+-- This uses a pattern, because a round trip through cjson would round large numbers. The pattern relies on the detail
+-- being the last string in the JSON.
 local function split(entry)
   local before, detail, after = entry:match('^(.-"detail":")(.*)("[,}].*)$')
   return before, detail or '', after
@@ -52,7 +55,8 @@ local function remove_tracebacks(entries)
   end
 end
 
--- Stores the error of the current attempt. Returns by how many bytes the job has grown, as text for its event.
+-- Stores the error of the current attempt. Returns the change in the job's size in bytes, as text, which the caller
+-- records in the job's event. Returns nil if the error could not be stored.
 function Failures.add(ctx, queue, job, encoded)
   local key = Failures.key(ctx, job.id)
   local entries, old_bytes = Failures.read(ctx, job.id)
@@ -72,15 +76,15 @@ function Failures.add(ctx, queue, job, encoded)
     table.remove(entries, 1)
   end
   table.insert(entries, (job.attempts or '0') .. ' ' .. ctx.now_text .. ' ' .. encoded)
-  -- A corrupt list must not prevent the outcome.
+  -- If the key has the wrong type, drop the error, so that the job can still be failed or released.
   if not tonumber(redis.pcall('RPUSH', key, unpack(entries))) then
     return nil
   end
   return Counters.resize(queue, job, #table.concat(entries) - old_bytes)
 end
 
--- Returns the type, message and status of the error of a job's latest attempt (see views.lua), if it has one. With
--- `changed_at`, only an error that was reported at that time counts.
+-- Returns the error of the job's latest attempt as text, `<type>: <message> (status <status>)`, or a false value if
+-- there is none. If `changed_at` is given, the error must have been reported at exactly that time.
 function Failures.summary(ctx, job, changed_at)
   local entry = redis.pcall('LRANGE', Failures.key(ctx, job.id), -1, -1)[1] or ''
   local attempt, at, start = entry:match('^(%d+) (%d+) ()')

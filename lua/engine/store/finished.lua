@@ -1,4 +1,4 @@
--- The indexes of finished jobs, from which retention.lua deletes.
+-- The sorted sets that tell retention.lua which finished jobs to delete, and which to keep. Their Redis keys are:
 --
 --   finished:<state>      the completed or failed jobs of all projects, by the number of their last event
 --   finished:never_ran    the same for the failed jobs that never ran, which are not in `finished:failed`
@@ -6,8 +6,9 @@
 --                         failure, or else 0
 --   held                  finished jobs that were due for deletion but have readers, scored as in `finished`
 --
--- The profile's hash has the total sizes: `<state>_bytes`, of which `<state>_held_bytes` are held.
--- Held jobs count against no limit, so one slow dependent cannot push out everyone else's results.
+-- In the profile's hash, `<state>_bytes` is the total size of the jobs in a state, and `<state>_held_bytes` is the part
+-- that belongs to jobs in `held`. Held jobs do not count against the retention limits, so one slow dependent cannot
+-- push out everyone else's results.
 local Codec = require('lib.codec')
 local Dependencies = require('engine.store.dependencies')
 local Queues = require('engine.store.queues')
@@ -15,20 +16,23 @@ local Queues = require('engine.store.queues')
 local call = redis.call
 local try_call = redis.pcall
 local int = Codec.int
--- A large job asks for retention steps of its own, because hundreds of small ones may have to go to make room for it.
+-- When a job of at least this size finishes, it triggers extra retention steps, because hundreds of small jobs may have
+-- to be deleted to make room for it.
 local LARGE_JOB_BYTES = 8192
 local BYTES_PER_STEP = 65536
-local SMALL_JOB_BYTES = 512 -- up to this size, the step of every hundredth event makes enough room
+-- A new job of up to this size triggers no extra retention step. The regular one, every 100 events, frees enough.
+local SMALL_JOB_BYTES = 512
 local Finished = {}
 
 function Finished.key(ctx, index)
   return ctx.prefix .. 'finished:' .. index
 end
 
--- Returns the index for a job that has finished in this state: 'completed', 'failed' or 'never_ran'.
+-- Returns the name of a finished job's index: 'completed', 'failed', or 'never_ran' for a job that failed without
+-- running.
 --
--- A job has run if it ever used an attempt, even before a requeue. The latest attempt leaves an `owner`, and earlier
--- ones an `attempt_log`. A deferred claim leaves neither.
+-- A job counts as having run if it ever used an attempt, even before a requeue. Its hash then has the field `owner`
+-- (from the latest attempt) or `attempt_log` (from earlier attempts). A run that ends in a deferral does not count.
 function Finished.index_for(job, state)
   if state == 'completed' or job.owner then
     return state
@@ -38,8 +42,8 @@ function Finished.index_for(job, state)
   if owner or attempt_log then
     return 'failed'
   end
-  -- This is a step of a lane. Deleting it early would undo its cancellation, because `shampoo conduct` creates the
-  -- steps that it does not find.
+  -- A job with a lane and a unique key may be a step of `shampoo conduct`, which recreates the steps that it does not
+  -- find. Keep it out of `never_ran`, which is deleted first: deleting a cancelled step would make it run after all.
   if lane_id and unique_key then
     return 'failed'
   end
@@ -54,7 +58,7 @@ function Finished.reader_score(job, parent_id)
   return Dependencies.accepts_failure(job, parent_id) and 1 or 0
 end
 
--- Keeps the outcomes of a job's parents for as long as it is unfinished.
+-- Registers a job as a reader of each of its parents, so that retention keeps the outcomes that the job may still read.
 function Finished.hold_parents(ctx, job)
   for parent_id in Dependencies.parents(job) do
     local key = ctx.prefix .. 'job:' .. parent_id
@@ -65,7 +69,8 @@ function Finished.hold_parents(ctx, job)
   end
 end
 
--- A failed job is read only by the dependents that accept its failure.
+-- Whether an unfinished dependent may still read this job's outcome. For a failed job, only the dependents that accept
+-- its failure (score 1) count.
 function Finished.has_readers(ctx, job_id, state)
   local key = Finished.readers_key(ctx, job_id)
   if state ~= 'failed' then
@@ -74,7 +79,8 @@ function Finished.has_readers(ctx, job_id, state)
   return try_call('ZRANGE', key, '1', '1', 'BYSCORE', 'LIMIT', '0', '1')[1] ~= nil
 end
 
--- Sets aside a job that has readers. The caller removes it from its index.
+-- Adds a job to `held` instead of deleting it, because dependents may still read its outcome. The caller removes it
+-- from its `finished:*` index.
 function Finished.hold(ctx, job_id, state, last_event, bytes)
   if call('ZADD', ctx.prefix .. 'held', last_event, job_id) == 0 then
     return
@@ -93,7 +99,8 @@ local function remove_held(ctx, job_id, state, bytes)
   call('HDEL', ctx.profile_key, 'completed_held_bytes', 'failed_held_bytes')
 end
 
--- Makes a held job subject to the limits again, unless it still has readers. It is old, so it is among the next to go.
+-- Lets retention delete a held job, unless an unfinished dependent may still read its outcome. Moves the job from
+-- `held` back to its `finished:*` index with its original score, so it is among the oldest jobs there.
 local function release(ctx, job_id)
   local last_event = call('ZSCORE', ctx.prefix .. 'held', job_id)
   if not last_event then
@@ -101,7 +108,7 @@ local function release(ctx, job_id)
   end
   local job = { key = ctx.prefix .. 'job:' .. job_id }
   local state, bytes = unpack(try_call('HMGET', job.key, 'state', 'bytes'))
-  -- Retention drops the entry if the job is damaged.
+  -- Treat a missing or corrupt state as 'completed'. Retention checks the job's hash, and drops a wrong index entry.
   if state ~= 'failed' then
     state = 'completed'
   end
@@ -125,7 +132,8 @@ local function request_steps(ctx, bytes)
   ctx.steps_due = (ctx.steps_due or 0) + math.ceil(bytes / BYTES_PER_STEP)
 end
 
--- Indexes a job that has finished with this event. A completed one is buffered until `flush`.
+-- Adds a finished job to its indexes. The score is `event`, the number of the job's last event. For a completed job,
+-- the write is buffered until `flush`.
 function Finished.add(ctx, queue, job, state, event)
   if state == 'failed' then
     call('ZADD', Queues.key(ctx, 'failed', queue), event, job.id)
@@ -147,8 +155,8 @@ function Finished.add(ctx, queue, job, state, event)
   end
 end
 
--- Has finished jobs give way to a new one, with a step per 64 KiB of payloads. The number of the job's event spreads
--- the steps without a counter: among jobs of 4 KiB, every 16th asks for one.
+-- Requests retention steps to make room for a new job: about one step per 64 KiB of new payloads. To avoid storing a
+-- running total, it samples by event number. With payloads of 4 KiB, every 16th event requests a step.
 function Finished.make_room(ctx, bytes, event)
   if bytes <= SMALL_JOB_BYTES then
     return

@@ -1,12 +1,14 @@
--- Job counts and durations by kind, for the dashboard. metrics.lua supplies them, and the rows are throughput.lua's.
+-- Job counts and durations by kind, for the dashboard. metrics.lua supplies them. A row is a line of counters in the
+-- format of throughput.lua.
 --
--- The last hour has 12 buckets and the last day 24. Each is a hash that expires when it leaves its window:
+-- There are two windows: the last hour, in 12 buckets, and the last day, in 24. Each bucket is a Redis key that expires
+-- when the bucket leaves its window:
 --
---   rates:kinds:<window>:<index>    a queue's name to its row
+--   rates:kinds:<window>:<index>    a hash from each queue's name to its row
 --
--- A row is for one project and kind, so that callers see only their projects. A bucket takes MAX_QUEUES of these.
--- Further projects share a row `*:<kind>`, which only the wildcard grant covers, and a bucket takes MAX_ROWS in all.
--- So there are never more than 36 x MAX_ROWS rows, however many kinds and projects there are.
+-- Rows are per project and kind, so that callers can be shown only their own projects. Once a bucket has MAX_QUEUES
+-- rows, further queues are summed in one row per kind, `*:<kind>`, which only callers with the wildcard grant see. At
+-- MAX_ROWS, a bucket accepts no new rows. So the 36 buckets stay bounded, however many kinds and projects there are.
 local Codec = require('lib.codec')
 local Throughput = require('engine.store.throughput')
 
@@ -25,7 +27,7 @@ function KindRates.current_index(ctx, window_name)
   return math.floor(ctx.now / MINUTE_MS / KindRates.WINDOWS[window_name].minutes)
 end
 
--- Returns the counters of some entries of metrics.lua, by bucket index and queue name.
+-- Sums entries from `Metrics.read_recent` into a window's buckets. Returns counters by bucket index and queue name.
 function KindRates.sum_entries(window_name, entries)
   local minutes = KindRates.WINDOWS[window_name].minutes
   local by_index = {}
@@ -39,7 +41,8 @@ function KindRates.sum_entries(window_name, entries)
   return by_index
 end
 
--- Returns the field that counts a queue, and its row so far. Returns nil if the bucket is full.
+-- Returns the hash field under which to count a queue, and the row stored there ('' if none). The field is the queue's
+-- name or, in a crowded bucket, the shared `*:<kind>`. Returns nil if the bucket has no room for either.
 local function find_row(key, queue_name)
   local row = call('HGET', key, queue_name)
   if row then
@@ -73,7 +76,8 @@ local function add_to_bucket(ctx, window_name, index, by_queue)
   call('PEXPIRE', key, int(ttl_ms))
 end
 
--- Stores entries of metrics.lua. One corrupt bucket must not affect the others, hence pcall.
+-- Adds entries from metrics.lua to the buckets of both windows. Each bucket is written under pcall, so that a corrupt
+-- bucket does not affect the others.
 function KindRates.add(ctx, entries)
   for window_name in pairs(KindRates.WINDOWS) do
     for index, by_queue in pairs(KindRates.sum_entries(window_name, entries)) do

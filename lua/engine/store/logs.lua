@@ -1,12 +1,15 @@
--- The output of jobs.
+-- Stores the log output of jobs.
 --
 --   log:<job ID>           a stream of `attempt`, `at` and `text`, with the IDs `<fence>-<sequence>`
---   logs:<project>         the jobs that have a log, by when it was last written
---   log_sizes:<project>    job ID to the size of its entries, and `*` to what all its logs are charged
+--   logs:<project>         a sorted set of the jobs that have a log, scored by the time of the last append
+--   log_sizes:<project>    a hash from job ID to the size of that job's log. The special field `*` holds the project's
+--                          total, which is compared with `keep_log_bytes`
 --
--- The field `log` of a job's hash is `whole`, or `trimmed` once an entry is gone. Retention reads it with the job's
--- other fields, so a job without a log costs no command. Entries and logs have a minimum charge, which bounds how many
--- of them one append can displace.
+-- A job that has written a log has the field `log` in its hash: `whole`, or `trimmed` once an entry has been deleted.
+-- Retention reads this field with the job's other fields, so it needs no extra command for a job without a log.
+--
+-- Every entry and every log counts as at least a minimum size, however small it is. That bounds how many entries or
+-- logs one append has to delete to make room.
 local Codec = require('lib.codec')
 local Limits = require('limits')
 local Memory = require('lib.memory')
@@ -15,7 +18,9 @@ local call = redis.call
 local try_call = redis.pcall
 local int = Codec.int
 local max = math.max
-local MAX_EVICTIONS = 32 -- more than an append can need; the rest catches up with a lowered setting
+-- The most logs that one append deletes. This is more than it needs for its own entry, so that a project gradually gets
+-- back under a `keep_log_bytes` that was lowered.
+local MAX_EVICTIONS = 32
 local ENTRIES_PER_READ = 16
 local Logs = { TOTAL = '*' }
 
@@ -31,7 +36,7 @@ function Logs.sizes_key(ctx, project)
   return ctx.prefix .. 'log_sizes:' .. project
 end
 
--- Returns what a log of this size counts against `keep_log_bytes`. The size is falsy if there is no log.
+-- Returns how many bytes a log of `size` bytes counts toward `keep_log_bytes`. `size` is falsy if there is no log.
 function Logs.charge(size)
   return size and max(size, Limits.log_charge) or 0
 end
@@ -48,7 +53,8 @@ function Logs.entries(key, after_id, backwards)
   return function()
     if position == #page then
       local start = last_id and '(' .. last_id or backwards and '+' or '-'
-      local count = int(math.min(ENTRIES_PER_READ, 2 * #page + 1)) -- most callers need few entries, which may be large
+      -- Read one entry first, and then larger pages. Most callers need only a few entries, and entries can be large.
+      local count = int(math.min(ENTRIES_PER_READ, 2 * #page + 1))
       page = call(backwards and 'XREVRANGE' or 'XRANGE', key, start, backwards and '-' or '+', 'COUNT', count)
       position = 0
     end
@@ -63,7 +69,8 @@ function Logs.entries(key, after_id, backwards)
   end
 end
 
--- Deletes a job's log. Corrupt bookkeeping does not stop that, nor the deletion of the job.
+-- Deletes a job's log. Ignores errors from the keys `logs:<project>` and `log_sizes:<project>`, so that a corrupt key
+-- cannot prevent the deletion of the log or its job.
 function Logs.delete(ctx, project, job_id)
   local index = Logs.index_key(ctx, project)
   local sizes = Logs.sizes_key(ctx, project)
@@ -88,7 +95,8 @@ local function mark(ctx, job_id, state)
   end
 end
 
--- Deletes the logs that were written longest ago, other than that of `spared_id`.
+-- Deletes a project's least recently written logs until the rest take up at most `max_bytes`. Deletes at most
+-- MAX_EVICTIONS logs, and keeps the log of the job `spared_id`.
 local function evict(ctx, project, max_bytes, spared_id)
   for _ = 1, MAX_EVICTIONS do
     if (tonumber(call('HGET', Logs.sizes_key(ctx, project), Logs.TOTAL)) or 0) <= max_bytes then
@@ -139,7 +147,9 @@ local function read_budget(ctx)
   return Codec.NUMBER[stored] or math.huge
 end
 
--- Adds an entry to the log of a claimed job, unless it has this one or a later one, and makes room for it.
+-- Appends `text` to a claimed job's log, and deletes old entries and logs to stay within the limits. Ignores a
+-- duplicate or late entry, whose fence and `sequence` do not come after those of the log's newest entry. Also drops an
+-- entry that alone would exceed `keep_log_bytes`.
 function Logs.append(ctx, job, sequence, text)
   local key = Logs.key(ctx, job.id)
   local sizes = Logs.sizes_key(ctx, job.project)

@@ -1,18 +1,21 @@
 -- Counts what happens to jobs: by kind for Prometheus, and by project and minute for throughput.lua and
 -- kind_rates.lua.
 --
--- A call costs one increment, in the small hash `metrics_recent`. When that is full, it is emptied into the totals and
--- the rates, so a reader must add it to those. Its fields are `<minute> <series> <bucket> <queue's name>`.
--- The totals, in the hash `metrics`, are `<series> <bucket> <kind>`.
+-- To keep calls cheap, counts first go to one small hash, `metrics_recent`. When that hash is full, its counts move to
+-- the totals (the hash `metrics`) and to the rates (the two modules above). So code that reads the totals or the rates
+-- must add the recent counts. A field of `metrics_recent` is named `<minute> <series> <bucket> <queue's name>`, and a
+-- field of `metrics` is named `<series> <bucket> <kind>`.
 --
--- The series are `created`, `wait` and the outcomes, so one field counts both an outcome and its run time.
+-- A series is what is counted: `created`, `wait` (claims, with their waiting time), or an outcome (with its run time).
 -- A bucket is the upper bound of a duration in ms, `inf`, `-` for no duration, or `sum` for the durations' sum.
--- The field `order - <kind>` rises with each new kind, so that every scrape picks the same kinds to report by name.
+-- The field `order - <kind>` records the order in which kinds first appeared. A scrape reports only a limited number of
+-- kinds by name, and this order makes it pick the same kinds every time.
 --
--- The recent counts also show which queues were claimed from lately. When they are emptied, that much is kept for a few
--- minutes in `rates:claimed:minute:<minute>`: a queue's name to the minute of its latest claim or run.
+-- The recent counts also show which queues were claimed from lately. When `metrics_recent` is emptied, that information
+-- is saved for a few minutes in `rates:claimed:minute:<minute>`. This hash maps each queue's name to the latest minute
+-- in which one of its jobs was claimed, or was finished or released by its owner.
 --
--- A corrupt hash must not interrupt a state change, hence pcall.
+-- Writes use pcall, so that a corrupt metrics hash cannot interrupt a job's state change.
 local Codec = require('lib.codec')
 local KindRates = require('engine.store.kind_rates')
 local Memo = require('lib.memo')
@@ -29,13 +32,14 @@ local MAX_FIELDS = 10000
 local MINUTE_MS = 60000
 local LATELY_MINUTES = 5
 
--- A recent value has a count in its last seven digits, and the sum of the durations in the digits before them.
--- Longer durations could overflow that number, so they go to the bucket `sum`, whose value is plain.
+-- A value in `metrics_recent` packs two numbers, so that one HINCRBY updates both: a count in the last seven digits,
+-- and the sum of the durations in ms before them. Durations over MAX_PACKED_MS could overflow it, so they are added to
+-- a separate field, with the bucket `sum`, which holds only milliseconds.
 local COUNT_DIGITS = 7
 local MAX_PACKED_MS = 60000
 local PACKED_MS = 10 ^ COUNT_DIGITS
 
--- By series, the middle part of its fields: one per bound, `untimed` and `sum`.
+-- FIELDS[series] caches the ` <series> <bucket> ` part of field names: one for each of BOUNDS, `untimed` and `sum`.
 local FIELDS = Memo.new(function(series)
   local fields = { untimed = ' ' .. series .. ' - ', sum = ' ' .. series .. ' sum ' }
   for n, bound in ipairs(BOUNDS) do
@@ -47,7 +51,8 @@ local Metrics = {}
 
 -- Counts a claim (`wait`) or an outcome, with its duration if it has one. Buffered until `flush`.
 function Metrics.add(queue, series, ms)
-  -- Sized for one job.
+  -- `first = nil` stores nothing, but makes Lua preallocate room for one table entry. That is usually enough for a call
+  -- with one job.
   if not queue.metrics then
     queue.metrics = { first = nil }
   end
@@ -88,7 +93,8 @@ local function parse_entry(field, value)
   return entry
 end
 
--- Returns the entries that are not yet in the totals and the rates: minute, series, bucket, project, kind, count, ms.
+-- Returns the counts in the hash `metrics_recent`, which have not been moved to the totals and the rates yet. Each
+-- entry is a table with minute, series, bucket, queue_name, project, kind, count and ms.
 function Metrics.read_recent(ctx)
   local stored = call('HGETALL', ctx.prefix .. 'metrics_recent')
   local entries = {}
@@ -123,7 +129,8 @@ local function claimed_key(ctx, minute)
   return ctx.prefix .. 'rates:claimed:minute:' .. format('%d', minute)
 end
 
--- Returns, by queue name, the latest minute with a claim or the end of a run, if that was lately.
+-- Returns, by queue name, the latest minute in which a job was claimed, or was finished or released by its owner.
+-- Ignores entries that are more than LATELY_MINUTES old.
 local function latest_claims(ctx, entries)
   local minutes = {}
   local since = current_minute(ctx) - LATELY_MINUTES
@@ -136,7 +143,8 @@ local function latest_claims(ctx, entries)
   return minutes
 end
 
--- Whether one of a queue's jobs was claimed, or ended a run, in this minute or the LATELY_MINUTES before it.
+-- Whether one of a queue's jobs was claimed, or was finished or released by its owner, in this minute or the
+-- LATELY_MINUTES before it.
 function Metrics.was_claimed_lately(ctx, queue)
   ctx.latest_claims = ctx.latest_claims or latest_claims(ctx, Metrics.read_recent(ctx))
   if ctx.latest_claims[queue.name] then
@@ -185,7 +193,8 @@ local function register_kind(ctx, kind)
   end
 end
 
--- Returns whether the field is new.
+-- Adds `amount` to the queue's field for this minute in the hash `metrics_recent`, and returns whether that field is
+-- new. `middle` is the ` <series> <bucket> ` part of the field's name.
 local function increment(ctx, queue, middle, amount)
   local field = TEXT[(ctx.now - ctx.now % MINUTE_MS) / MINUTE_MS] .. middle .. queue.name
   return try_call('HINCRBY', ctx.prefix .. 'metrics_recent', field, format('%d', amount)) == amount

@@ -1,11 +1,13 @@
--- The optional arguments of one item in a batch: a JSON object, or '' for none, so that plain jobs pay nothing.
+-- Decodes and validates the optional arguments of one job or outcome in a batch. They arrive as a JSON object, or as ''
+-- if there are none, which saves decoding.
 local JobOptions = require('job_options')
 local Limits = require('limits')
 
 local MAX_DELAY_MS = Limits.delay * 1000
 local BYTES_PER_CHARACTER = 4
 local MAX_TRACE_BYTES = 1024
--- Like JobOptions.RULES, for the arguments that are not job options: what is measured, its minimum and its maximum.
+-- Validation rules for the arguments that are not job options. As in JobOptions.RULES, each rule is a measure, a
+-- minimum and a maximum. The measure 'bytes' limits a string's length, and 'number' limits an integer's value.
 local OTHER_RULES = {
   lane_id = { 'bytes', 1, Limits.link * BYTES_PER_CHARACTER },
   project = { 'bytes', 1, Limits.project * BYTES_PER_CHARACTER },
@@ -18,12 +20,13 @@ local OTHER_RULES = {
 }
 local Options = { NONE = {} }
 
--- Whether a number is whole and in a range. Accepts false for a number that could not be parsed.
+-- Whether `value` is a whole number from `minimum` to `maximum`. Nil and false count as out of range.
 function Options.in_range(value, minimum, maximum)
   return value and value >= minimum and value <= maximum and value % 1 == 0
 end
 
--- Whether a value is a URL-encoded trace context, which has none of the separators in a list of claims.
+-- Whether a value is a URL-encoded trace context. It must have no spaces or commas, which separate the parts of a
+-- claim's reply.
 function Options.is_trace(value)
   return type(value) == 'string' and #value <= MAX_TRACE_BYTES and value:find('^[%w%%&=+._~-]+$')
 end

@@ -1,18 +1,20 @@
--- Queues of claimable jobs, one per project and kind, and the indexes that lead a claim to them.
+-- Queues of claimable jobs, one per project and kind, and the indexes that lead a claim to them. Each of these Redis
+-- keys is a sorted set:
 --
 --   ready:<project>:<kind>   job IDs and group markers (see groups.lua), by priority and then arrival
 --   kinds:<project>          the kinds whose queue is not empty, by the queue's first score. The score may be too low,
 --                            so that a claim of one kind need not update it
---   rotation:<kind>          the projects whose queue of the kind is not empty, in round-robin order. The rotation of
---                            the kind '' has every project with any work
+--   rotation:<kind>          the projects whose queue of the kind is not empty, in round-robin order. The key
+--                            `rotation:`, without a kind, has the projects with a non-empty queue of any kind
 --   queues                   the name, `<project>:<kind>`, of every queue that has jobs in any state
 --
--- Order comes from positions, because the clock can step back. A position is the number of the newest event plus the
--- profile's `offset`, and one of the two rises for each new position. A job's score is its position minus 2^45 times
--- its priority: at position 900, priority 0 scores 900, and priority 1 scores 900 - 2^45, which comes first.
+-- Arrival order is given by a sequence number, the position. Timestamps would not do, because the clock can step back.
+-- A position is the sum of two counters: the number of the newest event, and the profile's `offset`. Each new position
+-- increments one of the two. A job's score is its position minus 2^45 times its priority.
+-- For example, at position 900, priority 0 scores 900, and priority 1 scores 900 - 2^45, which comes first.
 --
 -- The fields of `queue`, the table that `Queues.get` returns, under the module that owns them. It lasts for one call.
--- Buffers collect the changes of a whole batch, and index.lua writes each with one command.
+-- Buffers collect the changes of a whole batch, so that index.lua can write them with fewer commands.
 --
 -- queues.lua
 --   name, project, kind   its identity
@@ -47,11 +49,15 @@ local int = Codec.int
 local unpack = unpack
 local ESCAPED = Memo.new(Codec.escape)
 local NUMBER = Codec.NUMBER
-local PRIORITY_STEP = 2 ^ 45 -- 201 priorities of 2^45 positions each fit a double exactly
-local MAX_PARKED = 10000 -- bounds the work of `unpark_all`; claims skip any further project one by one
+-- The range of scores for one priority. With 201 priorities, every score is still exact as a double.
+local PRIORITY_STEP = 2 ^ 45
+-- The most projects that `park` hides, which bounds the work of `unpark_all`. Further projects stay in the rotation,
+-- where claims have to skip them one by one.
+local MAX_PARKED = 10000
 local Queues = { PRIORITY_STEP = PRIORITY_STEP, PARKED = 2 ^ 52 }
 
--- Returns the call's handle for a queue. It collects the changes that index.lua writes once per batch.
+-- Returns the table that represents a queue during this script call, and creates it on first use. The table buffers
+-- changes to the queue until index.lua writes them.
 function Queues.get(ctx, project, kind)
   local last = ctx.last_queue
   local queues = ctx.queues
@@ -104,12 +110,15 @@ function Queues.activate(ctx, queue, score)
   end
   local back = int(Queues.next_score(ctx))
   call('ZADD', ctx.prefix .. 'rotation:' .. queue.kind, 'NX', back, queue.project)
-  call('ZADD', ctx.prefix .. 'rotation:', 'LT', back, queue.project) -- keeps its place, unless it is parked
+  -- With LT, a project that is already in the rotation keeps its place. A parked project (see `park`) has the highest
+  -- possible score, so it rejoins at the back.
+  call('ZADD', ctx.prefix .. 'rotation:', 'LT', back, queue.project)
   Queues.register(ctx, queue)
 end
 
--- Hides a project from the rotation of any kind, because all its waiting kinds have limits and their own rotations lead
--- to it. Otherwise each claim of any kind would visit all 1,000 projects that wait for a full limit.
+-- Hides a project in `rotation:`, the rotation for claims that accept any kind, by giving it the score PARKED. Call it
+-- when limits block every kind that the project has waiting. Claims still reach the project through `rotation:<kind>`.
+-- Without parking, if 1,000 projects waited for one limit, each claim that accepts any kind would visit them all.
 function Queues.park(ctx, project)
   local key = ctx.prefix .. 'rotation:'
   local parked = int(Queues.PARKED)
@@ -118,7 +127,7 @@ function Queues.park(ctx, project)
   end
 end
 
--- Returns the parked projects to the back of the rotation. Call it when a kind has lost a limit.
+-- Moves the parked projects to the back of the rotation. Call it when a kind's concurrency or rate limit is removed.
 function Queues.unpark_all(ctx)
   local key = ctx.prefix .. 'rotation:'
   local parked = int(Queues.PARKED)
@@ -137,7 +146,8 @@ function Queues.deactivate(ctx, queue)
   end
 end
 
--- Replaces the queue's lower bound in `kinds` with its actual first score.
+-- Sets the queue's score in the sorted set `kinds:<project>` to the score of its first entry. The stored score can be
+-- too low after entries were removed. If the queue is empty, hides it from claims instead.
 function Queues.tighten_bound(ctx, queue)
   local score = call('ZRANGE', Queues.key(ctx, 'ready', queue), '0', '0', 'WITHSCORES')[2]
   if not score then

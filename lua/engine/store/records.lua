@@ -1,6 +1,80 @@
--- Reads the hash `job:<job ID>`. A field is stored only once it has a value.
+-- Reads the hash `job:<job ID>`. A job's payload, errors, result and output have keys of their own.
 --
--- `extended` marks a job that has any of the optional fields, so that plain jobs do not pay for reading them.
+-- The fields of a job's hash, by when they are written. Times are in milliseconds since the epoch, by the server's
+-- clock. A flag is '1' or absent. A requeue is the manual retry of a failed or exhausted job. A job "returns to the
+-- queue" when it is released, deferred or requeued, or when job_run_now or a schedule's tick ends its delay early.
+--
+-- Always present
+--   state                 'queued', 'claimed', 'completed' or 'failed'. It stays 'claimed' when the lease expires
+--   project, kind         the queue that the job belongs to
+--   created_at            the time of its creation
+--   last_event            the number of its latest event in the history
+--   bytes                 the total size in bytes of its payload, stored errors and result
+-- Written at creation, if given. All but `lane_id` and `trace` are in JobOptions.STORED, from contract/options.py
+--   priority              from -100 to 100; higher goes first. Absent means 0
+--   max_attempts          how many runs the job may have. Absent means 5
+--   group, group_limit    its concurrency group, and how many jobs of that group may run at once. They are stored
+--                         together. A release or a deferral can also set them
+--   unique_key            the key that prevents duplicates (see unique.lua). The field stays after the key is freed
+--   unique_until          'started' if the first claim frees that key. Absent means 'finished'
+--   label                 text that says what the job does. In reports, failures are grouped by this text
+--   after, after_any      the IDs, separated by spaces, of the parents that must first complete (`after`), or
+--                         end in any way (`after_any`)
+--   lane_id               the ID of its lane
+--   trace                 the producer's trace context, URL-encoded
+-- Written while it waits
+--   due_at                the time at which its delay ends, if it has one. Deleted when the job joins its ready
+--                         or group queue or finishes, and by job_run_now. But a job that finishes during the delay
+--                         before its first claim keeps the field, so that a requeue does not start the job early
+--   retrying              a flag: the delay follows a release, and so is a retry's backoff. Deleted with `due_at`
+--   ready_at              the time at which its delay, its lease or its wait for parents last ran out. Absent until a
+--                         script has handled such an end, and deleted when the job returns to the queue
+--   start_by              the time at which its `ttl_seconds` end. Absent without that option. It is '' once a requeue,
+--                         the deferral of started work, or an upgrade has lifted the deadline
+--   blocked_by            the IDs, separated by spaces, of the parents that it still waits for. Absent if none is left
+-- Written by a claim. A finished job keeps them
+--   owner, holder         the client ID and the process that made the claim. Absent before the first claim, and deleted
+--                         when the job returns to the queue, but not when the lease expires
+--   fence                 the latest claim's fencing token: its time, or the previous fence plus 1 if that is higher.
+--                         Absent only if the job has never been claimed
+--   lease_until           the time at which the lease ends; a renewal moves it. Absent whenever `owner` is, and once
+--                         timers.lua has handled the lease's expiry
+--   attempts              the number of runs. A claim adds 1, a deferral subtracts 1, and a requeue resets it to 0.
+--                         Before the first claim it is absent or 0; see the shortcuts below
+--   expiries              how many expired leases a claim has taken over. Absent means 0; a requeue deletes it
+-- Written during or after a run
+--   progress              `<fence> <fraction> <message>`, the latest progress report. Absent until the first
+--   renewal               `<fence> <length in ms>` of the lease's latest renewal. Absent until the first. Like
+--                         `progress`, it is never deleted, but is ignored once the job has another fence
+--   log                   'whole', or 'trimmed' once some of the job's output was deleted. Absent if none was stored
+--   attempt_log           a line of JSON per earlier attempt (see attempts.lua). Absent until an attempt is followed by
+--                         a release, a requeue or a takeover
+--   refunded              how many of `attempts` do not count toward the limit of 5 (see `attempt_limit`). A release
+--                         adds 1 if it reports an error under a live lease, and `max_attempts` is over 5. A deferral
+--                         does not set it, but lowers `attempts` itself. Absent means 0; a requeue deletes it
+-- Written when it finishes, and deleted by a requeue
+--   result_ref            the caller's reference to the outcome. Absent if none was given
+--   reason                text that says why the job ended, from the caller or the engine. Absent if none was given
+--   cancelled             a flag: the job was failed by job_cancel
+-- Written at any time
+--   changed_at            the time at which it was last claimed, returned to the queue or finished. Absent until then
+--   has_dependents        a flag: another job has named this one in `after` or `after_any`. Never deleted
+--   watchers              the listener IDs of the clients that wait for its end, each followed by a space. Absent until
+--                         a client waits, and '' once they have been notified
+--   extended              a flag: the job has at least one of OPTIONAL_FIELDS. Never deleted
+--
+-- Two shortcuts save an HMGET for the usual job, which has no options and runs once:
+--
+-- 1. `Records.read` reads OPTIONAL_FIELDS only if the job has `extended`. So code that stores one of those fields must
+--    make sure that `extended` is set.
+-- 2. A claim (see leases.lua) reads `fence`, `max_attempts`, `refunded`, `trace`, `expiries`, `start_by`, `watchers`
+--    and `changed_at` only if the job has `attempts`. So a job that is created with `max_attempts`, `trace` or
+--    `start_by` gets an `attempts` of 0. `watchers` needs no such care: a claim uses it only on the last attempt, and
+--    such a job has either been claimed before or has `max_attempts`.
+--
+-- `extended` and `attempts` are independent. A new job with only `priority` has `extended`, one with only `trace` has
+-- `attempts`, and one with `max_attempts` has both. If code forgets to set either, the fields that depend on it are
+-- silently ignored.
 local Auth = require('lib.auth')
 local Limits = require('limits')
 local NUMBER = require('lib.codec').NUMBER
@@ -12,8 +86,9 @@ local try_call = redis.pcall
 local unpack = unpack
 local Records = { NOT_RETRIED = 'not retried within its ttl_seconds' }
 
--- Returns the reply of a pcall that read a job. A key of the wrong type is a corrupt job. Any other error, such as an
--- ACL denial, is raised. On fakeredis the error is not a Lua string.
+-- Checks the reply of a `redis.pcall` that read a job, and returns it. WRONGTYPE is let through, so that the caller can
+-- treat the job as corrupt. Any other error, such as an ACL denial, is raised. `tostring` is for fakeredis, whose
+-- errors are not Lua strings.
 function Records.checked(reply)
   if reply and reply.err and not tostring(reply.err):find('WRONGTYPE', 1, true) then
     error(reply)
@@ -98,11 +173,13 @@ local function to_count(text)
   return text and NUMBER[text] or 0
 end
 
--- A job has two counters. `attempts` counts every run, up to `max_attempts`. The one that job_claim reports is
--- `attempts` minus `refunded`, and ends at 5. With a `max_attempts` of 20, a job is therefore exhausted by its fifth
--- crash, but may report 19 errors before its last run.
+-- Returns the value of `attempts` at which a job has no runs left. Two limits apply, and the lower one wins:
 --
--- Returns the value of `attempts` at which either counter is used up.
+-- 1. `attempts`, which counts the job's runs, may reach `max_attempts`.
+-- 2. `attempts` minus `refunded` may reach 5. This difference is the number that job_claim reports.
+--
+-- If `max_attempts` is over 5, an error that is reported before the lease expires adds 1 to `refunded`, and a crash
+-- does not. So with a `max_attempts` of 20, a job is exhausted after 20 runs or 5 crashes, whichever comes first.
 function Records.attempt_limit(max_attempts, refunded)
   if not max_attempts then
     return Limits.attempts
@@ -114,8 +191,9 @@ function Records.has_attempts_left(job)
   return to_count(job.attempts) < Records.attempt_limit(job.max_attempts, job.refunded)
 end
 
--- Whether an error that is reported now adds to `refunded`, and so does not count toward the limit of 5. An error that
--- comes after the lease has expired does count, because the job may already be exhausted.
+-- Whether an error that is reported now adds 1 to `refunded`, so that this run does not count toward the limit of 5
+-- attempts (see `attempt_limit`). There is no refund once the lease has expired, because the job may already be
+-- exhausted.
 function Records.refunds_error(ctx, job)
   return to_count(job.max_attempts) > Limits.attempts and Records.has_live_lease(ctx, job)
 end
@@ -137,12 +215,13 @@ function Records.is_waiting(ctx, job)
   return job.state == 'queued' or job.state == 'claimed' and not Records.has_live_lease(ctx, job)
 end
 
--- Returns the time from which a job fails instead of waiting for an attempt. Without attempts left it has none.
+-- Returns the time at which a waiting job fails because its `ttl_seconds` end. Returns a false value if the job has no
+-- such deadline, or no attempts left.
 function Records.deadline(job)
   return job.start_by and Records.has_attempts_left(job) and tonumber(job.start_by)
 end
 
--- Whether the job's `ttl_seconds` have ended by a time.
+-- Whether the job's deadline, which comes from its `ttl_seconds`, is at or before the time `at`.
 function Records.is_too_late(job, at)
   return job.start_by and (tonumber(job.start_by) or math.huge) <= at
 end
@@ -156,7 +235,7 @@ function Records.finished_error(job)
   return redis.call('HEXISTS', job.key, 'cancelled') == 1 and 'JOB_ALREADY_TERMINAL cancelled' or 'JOB_ALREADY_TERMINAL'
 end
 
--- Returns an error unless the caller holds the job's live lease, under this fence unless it is ''.
+-- Returns an error unless the caller holds the job's live lease. `fence` must match the job's, or be '' for any.
 function Records.check_lease(ctx, job, fence)
   if Records.is_finished(job) then
     return Records.finished_error(job)

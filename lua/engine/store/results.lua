@@ -10,13 +10,14 @@ function Results.key(ctx, job_id)
   return ctx.prefix .. 'result:' .. job_id
 end
 
--- Whether the server has memory for a result. Jobs may finish on a full server, so without this check large results
--- would grow it until the operating system kills it.
+-- Whether a result may be stored. A small result always fits. A large result is refused if Redis uses more than
+-- MAX_MEMORY_RATIO times `maxmemory`. Jobs may finish even when Redis is full, so without this check Redis could grow
+-- until the operating system kills it.
 function Results.fits(ctx, result)
   return #result <= Limits.error or not Memory.is_above(ctx, MAX_MEMORY_RATIO)
 end
 
--- Stores a result. Returns by how many bytes the job has grown, as text for its event.
+-- Stores a result, and adds its size to the job's size. Returns the added bytes as text, to record in the job's event.
 function Results.store(ctx, queue, job, result)
   redis.call('SET', Results.key(ctx, job.id), result)
   return Counters.resize(queue, job, #result)

@@ -1,13 +1,13 @@
--- Job counts and durations by minute and by hour, for charts. metrics.lua supplies them, not the history.
+-- Job counts and durations by minute and by hour, for charts. They come from metrics.lua, not from the event history.
 --
--- A scope is `project:<name>`, or `all:` for the sum, which spares a wildcard grant from reading every project.
--- Each scope has three small hashes, which expire:
+-- They are kept per scope: `project:<name>` for one project, or `all:` for the sum of all projects. A caller with the
+-- wildcard grant reads that sum instead of every project. Each scope has three small hashes, which expire:
 --
---   rates:open:<scope>      `<minute> <counter>` for the latest minute with any activity
---   rates:minute:<scope>    a ring of 60 rows, each `<minute since the epoch>` and the values of COUNTERS
---   rates:hour:<scope>      a ring of 24 such rows for hours
+--   rates:open:<scope>      the counters of the latest minute written, in fields named `<minute> <counter>`
+--   rates:minute:<scope>    a ring buffer of 60 rows. A row is the minute since the epoch, then the values of COUNTERS
+--   rates:hour:<scope>      a ring buffer of 24 such rows for hours
 --
--- The first write for a new minute moves the open one into both rings.
+-- The first write for a new minute moves the earlier minute's counters from `rates:open` into both rings.
 local Codec = require('lib.codec')
 
 local call = redis.call
@@ -29,9 +29,11 @@ local COUNTERS = {
   'failed_ms',
   'retried',
 }
-local TIMED_COUNTER = { wait = 'claimed', completed = 'completed', failed = 'failed' } -- by series
+-- These two tables map a series of metrics.lua to one of COUNTERS, for entries with and without a duration.
+local TIMED_COUNTER = { wait = 'claimed', completed = 'completed', failed = 'failed' }
 local UNTIMED_COUNTER = { created = 'created', completed = 'completed_untimed', cancelled = 'cancelled' }
-local IS_RETRIED = { released = true, expired = true } -- the series of attempts that end without an outcome
+-- The series that count as `retried`: the attempt ended, but the job neither completed nor failed.
+local IS_RETRIED = { released = true, expired = true }
 local ALL = 'all:'
 local Throughput = {}
 
@@ -86,7 +88,8 @@ local function decode_row(row)
   return index, counters
 end
 
--- Returns a row with these counters added. A row for another index counts as empty, as does ''.
+-- Returns `row` with `counters` added. `index` is the number of the period (a minute, for example) that the counters
+-- belong to. If `row` is '' or is left over from another period, the sums start from zero.
 function Throughput.add_to_row(row, index, counters)
   local stored_index, sums = decode_row(row)
   if stored_index ~= index then
@@ -98,7 +101,8 @@ function Throughput.add_to_row(row, index, counters)
   return encode_row(index, sums)
 end
 
--- Returns the counters of an open hash by minute. It has two minutes only while the older one is being closed.
+-- Returns the counters in a `rates:open` hash, by minute. The hash normally has one minute. It has two between the
+-- first write of a new minute and `close_other_minutes`.
 local function read_open(key)
   local fields = call('HGETALL', key)
   local by_minute = {}
@@ -151,7 +155,8 @@ local function write(ctx, scope, minute, counters)
   end
 end
 
--- Stores entries of metrics.lua, oldest first. One scope's corrupt hash must not affect the others, hence pcall.
+-- Adds entries from metrics.lua to the stored counters, oldest minute first. Each write uses pcall, so that a corrupt
+-- hash in one scope does not stop the writes to other scopes.
 function Throughput.add(ctx, entries)
   local by_minute = {}
   local minutes = {}
@@ -171,8 +176,9 @@ function Throughput.add(ctx, entries)
   end
 end
 
--- Returns the rows of some projects, or with nil of all, for the period 'minute' or 'hour'. `recent` has the entries
--- that metrics.lua has not stored yet. Some rows may be outdated, and several may have the same index.
+-- Returns the rows of `projects`, or of all projects if that is nil, for the period 'minute' or 'hour'. `recent` has
+-- the entries that metrics.lua has not moved here yet. The caller must drop the rows that are too old, and sum those
+-- that are for the same minute or hour.
 function Throughput.read(ctx, projects, period_name, recent)
   local scopes = {}
   local rows = {}

@@ -12,13 +12,15 @@ local function index_key(ctx, project, kind)
   return Queues.key(ctx, 'unique', Queues.get(ctx, project, kind))
 end
 
--- Whether a job holds a key for as long as it has not ended. Only a job that has been claimed has a fence.
+-- Whether a job should hold a unique key, assuming that it has not ended. With `unique_until` 'started', it gives up
+-- the key at its first claim, which is when it gets a fence.
 function Unique.holds_key(job)
   return job.unique_key and not (job.unique_until == 'started' and job.fence)
 end
 
--- Returns the ID of the job that holds a key, if any. The job's hash decides, because no script runs at the moment
--- when its last lease expires, or its `ttl_seconds` end.
+-- Returns the ID of the job that holds a unique key, if any. Checks the index entry against the job's hash, because the
+-- entry may be stale. For example, no script runs to free the key when a job's last lease expires or its `ttl_seconds`
+-- run out.
 function Unique.holder(ctx, project, kind, unique_key)
   local job_id = call('HGET', index_key(ctx, project, kind), unique_key)
   local job = job_id and Records.read(ctx, job_id)
