@@ -1,5 +1,5 @@
--- What keeps a job from being claimed. Functions return a reason code of operations/reports/explain.py, or nothing,
--- and then the time at which it ends at the latest, if that is known.
+-- Finds out what keeps a job from being claimed. A check returns a reason code (see operations/reports/explain.py), or
+-- nothing if it finds no obstacle. Its second result is the latest time at which the obstacle ends, if that is known.
 local Auth = require('lib.auth')
 local Controls = require('engine.scheduling.controls')
 local Groups = require('engine.scheduling.groups')
@@ -24,7 +24,8 @@ local STATUS_REASONS = {
 local ENDS_WHEN_READY = { leased = true, delayed = true, retrying = true }
 local Blockers = {}
 
--- Given leases that exceed a limit by `excess`, returns the one whose end frees a slot.
+-- Returns the lease whose expiry will free a slot. There are `excess` more leases than the limit allows, so the first
+-- `excess` expiries free nothing.
 local function freeing_lease(leases, excess)
   table.sort(leases, function(a, b)
     return a.ends_at < b.ends_at
@@ -32,8 +33,8 @@ local function freeing_lease(leases, excess)
   return leases[excess + 1]
 end
 
--- Checks a kind's concurrency limit. Expired leases do not count, although `running:<kind>` includes them until
--- timers.lua has queued their jobs again.
+-- Returns 'kind_full' if a kind is at its concurrency limit. Expired leases do not count, although the hash
+-- `running:<kind>` includes them until timers.lua has handled their expiry.
 local function kind_full(ctx, kind)
   local excess = -Controls.free_slots(ctx, kind)
   local leases = {}
@@ -58,7 +59,8 @@ local function kind_full(ctx, kind)
   return 'kind_full', lease and Auth.covers(ctx, lease.project) and lease.ends_at
 end
 
--- Checks a kind's rate and concurrency limits. An end time is withheld if it would reveal another project's claim.
+-- Returns 'rate_limited' or 'kind_full' if a kind is at its rate or concurrency limit. Also returns when a slot becomes
+-- free, if that time is known and does not reveal a claim that the caller may not see.
 function Blockers.kind(ctx, kind)
   local ends_at, job_id = RateLimits.blocked_until(ctx, kind)
   if ends_at then
@@ -67,7 +69,8 @@ function Blockers.kind(ctx, kind)
   return kind_full(ctx, kind)
 end
 
--- A job also waits while the first job of its group does, which may have a lower limit.
+-- Checks whether a job's group has no slot for it. A job cannot overtake the first job in its group's queue, so the
+-- lower of their two `group_limit` values applies.
 local function group_full(ctx, queue, job)
   local key = Groups.key(ctx, 'group_leases', job.project, job.group)
   local leases = {}
@@ -96,7 +99,8 @@ local function has(ctx, key, member)
   return call('ZSCORE', ctx.prefix .. key, member)
 end
 
--- Whether a claim would find a due job, either by promoting its timer or in the ready queue.
+-- Whether a due job has the index entries that a claim needs to find it: either a timer that will move it to its queue,
+-- or an entry in that queue.
 local function is_indexed(ctx, queue, job)
   local index = job.retrying and 'retrying:' or 'delayed:'
   if job.state == 'claimed' then
@@ -114,7 +118,7 @@ local function is_indexed(ctx, queue, job)
     and has(ctx, 'rotation:', job.project)
 end
 
--- Returns when the delay of a job's group ends, if it is in force.
+-- If the job's group is delayed now, returns the time at which that delay ends. Otherwise returns nil.
 function Blockers.group_delay_end(ctx, job)
   if not (job.group and job.project) then
     return nil
@@ -126,7 +130,8 @@ function Blockers.group_delay_end(ctx, job)
   return nil
 end
 
--- Checks the job itself and its group, but no operator controls.
+-- Checks whether a job's status, its deadline, missing data or its group keeps it from being claimed. If so, returns a
+-- reason code and, if known, when the obstacle ends. Does not check pauses, the kind's limits or reserved slots.
 function Blockers.job(ctx, job)
   local reason = STATUS_REASONS[job.status]
   if reason ~= 'damaged' and Records.is_overdue(ctx, job) then
@@ -152,8 +157,9 @@ function Blockers.job(ctx, job)
   return group_full(ctx, queue, job)
 end
 
--- Checks whether the free slots of a job's limits or group go to others first. Call it if nothing else blocks the job.
--- The end time is withheld if it would reveal another project's reservation.
+-- Returns 'slot_reserved' if the job's kind or group has free slots, but other queues get them first (see
+-- reservations.lua). Also returns when the reservation ends, if there is one and the caller may see its project. Call
+-- this only if nothing else blocks the job.
 function Blockers.reservation(ctx, queue, job)
   local slots, line = Reservations.kind_slots(ctx, queue, 1)
   if not (line and slots <= 0) and job.group then

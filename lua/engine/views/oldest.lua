@@ -1,7 +1,7 @@
--- Finds the jobs to look at first in a stuck queue: those that have waited and run the longest.
+-- Finds the jobs to look at first in a stuck queue: the longest-waiting job and the longest-running job.
 --
--- No index has either order, so this compares a bounded number of entries of each index. It adds their number
--- to `ctx.entries_read`, by which the caller bounds its work.
+-- No index is sorted by waiting or running time, so these functions compare a limited number of entries from each
+-- index. They add most of their reads to `ctx.entries_read`, so that the caller can limit its total work.
 local Codec = require('lib.codec')
 local Groups = require('engine.scheduling.groups')
 local Queues = require('engine.store.queues')
@@ -9,7 +9,7 @@ local Stats = require('engine.views.stats')
 local Views = require('engine.views.views')
 
 local MAX_READ = 1000
-local MAX_SLOTS = 20000 -- per project
+local MAX_SLOTS = 20000 -- the most entries to read from one project's `group_slots` hash
 local Oldest = {}
 
 local function read(ctx, ...)
@@ -33,7 +33,8 @@ local function earliest(ctx, job_ids, field)
   return found
 end
 
--- A hash has no ranks, but HRANDFIELD returns all of its fields in their stored order if it is asked for as many.
+-- Appends the groups of the running jobs from `first` to `last` in a `group_slots` hash. A hash cannot be read by
+-- range, so this slices the reply of HRANDFIELD, which keeps the stored order when it is asked for all the fields.
 local function add_running_groups(ctx, entries, index, first, last)
   local job_ids = read(ctx, 'HRANDFIELD', index.key, MAX_SLOTS)
   for _, group in ipairs(redis.call('HMGET', index.key, unpack(job_ids, first + 1, last + 1))) do
@@ -51,9 +52,10 @@ local function add_timed_groups(ctx, entries, index, first, last)
   end
 end
 
--- No index lists the full or delayed groups, but each has a running job, a delay or a slot timer. This reads those
--- indexes as one list, and returns up to `count` entries from `offset` on, each with its `project` and `group`.
--- The caller must skip the entries that are not of its projects. A group can appear more than once.
+-- Lists the groups that may be full or delayed. No index holds just these groups, but each of them has a running job, a
+-- slot timer or a delay. So this reads those three indexes as one list, and returns up to `count` entries from `offset`
+-- on. The caller must skip duplicates, and entries whose `project` is not in `projects`. An entry has a `project` and a
+-- `group`, or is empty for a timer that does not belong to a group.
 function Oldest.list_groups(ctx, projects, offset, count)
   local entries = {}
   local function take(add, index, size)
@@ -74,7 +76,8 @@ function Oldest.list_groups(ctx, projects, offset, count)
   return entries
 end
 
--- Returns the groups in which a queue may have waiting jobs. Those that are neither full nor delayed have a marker.
+-- Returns the set of groups in which a queue may have waiting jobs. `list_groups` finds the full and delayed groups,
+-- and the others have a marker in the ready queue.
 local function find_groups(ctx, queue)
   local groups = {}
   for _, entry in ipairs(Oldest.list_groups(ctx, { queue.project }, 0, 2 * MAX_READ)) do
@@ -90,7 +93,7 @@ local function find_groups(ctx, queue)
   return groups
 end
 
--- Returns the job that has been due the longest. Without one, returns the next to be due, or else a blocked one.
+-- Returns the job that has been due the longest. If no job is due, returns the next to be due, or else a blocked job.
 function Oldest.waiting(ctx, queue)
   local job_ids = {}
   local function add_first(index, last_score)
@@ -117,7 +120,8 @@ function Oldest.waiting(ctx, queue)
   return earliest(ctx, job_ids, 'ready_at')
 end
 
--- Returns the job that was claimed first. The order of leases does not tell, because a hung handler's is still renewed.
+-- Returns the queue's longest-running job. It compares claim times and not lease ends, because a worker keeps renewing
+-- the lease of a hung handler.
 function Oldest.running(ctx, queue)
   local job_ids = {}
   for _, index in ipairs({ 'leases', 'last_leases' }) do

@@ -1,4 +1,5 @@
--- Counts jobs from the indexes. A due timer counts as promoted, whether or not a write has promoted it yet.
+-- Counts jobs from the indexes. A job whose delay or lease has ended is counted as if timers.lua had already moved it,
+-- so the counts do not depend on when the last write ran.
 local Codec = require('lib.codec')
 local Counters = require('engine.store.counters')
 local Groups = require('engine.scheduling.groups')
@@ -24,7 +25,7 @@ function Stats.queues(ctx, cursor, project, kind)
   return queues, next_cursor
 end
 
--- Returns the job that an entry of the ready queue stands for, if any.
+-- Returns the job ID for an entry of the ready queue. For a group's marker, that is the group's first job, if any.
 function Stats.resolve(ctx, queue, entry)
   if entry:sub(1, 1) ~= Groups.MARKER then
     return entry
@@ -32,7 +33,7 @@ function Stats.resolve(ctx, queue, entry)
   return (Groups.head(ctx, queue, entry:sub(2)))
 end
 
--- Returns the number of due and of future timers in an index, and the time of the first.
+-- Returns how many timers in an index are due, how many are not yet due, and the time of the earliest timer.
 local function count_timers(ctx, index, queue)
   local key = Queues.key(ctx, index, queue)
   local first = Queues.first_score(key)
@@ -43,8 +44,9 @@ local function count_timers(ctx, index, queue)
   return due, call('ZCARD', key) - due, first
 end
 
--- Returns since when the oldest job of a ready queue or a group's queue has been due, and its ID.
--- The oldest job is the first of some priority. Starts with the lowest priorities, whose jobs wait longest.
+-- Returns the time at which the oldest job of a ready queue or a group's queue became due, and that job's ID. Each
+-- priority is in order of arrival, so only its first job is compared. At most MAX_PRIORITIES priorities are checked,
+-- starting with the lowest, whose jobs tend to wait longest.
 function Stats.oldest_ready(ctx, queue, key)
   local oldest = math.huge
   local job_id
@@ -67,7 +69,8 @@ function Stats.oldest_ready(ctx, queue, key)
   return oldest, job_id
 end
 
--- Returns the fields of QueueCounts in operations/reports/stats.py, then the number of due jobs and of grouped ones.
+-- Returns three values: a list with the fields of QueueCounts in operations/reports/stats.py, the number of due jobs,
+-- and how many of the due jobs are queued in concurrency groups.
 function Stats.count(ctx, queue)
   local function size(index)
     return call('ZCARD', Queues.key(ctx, index, queue))

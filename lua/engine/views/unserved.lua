@@ -1,7 +1,8 @@
 -- Whether anyone will claim a queue's jobs. Only queries use this.
 --
--- No single record shows every claimer. An idle worker or long poll has a subscription, a busy worker only its
--- heartbeat, and a plain caller of job_claim only its leases and recent claims.
+-- This takes several checks, because claimers leave different traces. An idle worker or a long poll is recorded by
+-- subscriptions.lua. A busy worker may have only its heartbeat. A client that polls job_claim may have only its leases
+-- and recent claims.
 local Blockers = require('engine.views.blockers')
 local Controls = require('engine.scheduling.controls')
 local Heartbeats = require('lib.heartbeats')
@@ -11,7 +12,9 @@ local Stats = require('engine.views.stats')
 local Subscriptions = require('engine.scheduling.subscriptions')
 
 local call = redis.call
-local MAX_READ = 5000 -- principals, heartbeats and grants per call; beyond it, a queue is assumed to be served
+-- A call stops searching for workers once it has read this many principals, heartbeats and grants in total. It then
+-- assumes that the remaining queues have a worker.
+local MAX_READ = 5000
 local Unserved = {}
 
 local function spend(fleet, amount)
@@ -86,7 +89,7 @@ function Unserved.count(ctx, queue)
     return 0
   end
   local _, due, grouped = Stats.count(ctx, queue)
-  -- Every due job waits for its group, so a worker could not claim any.
+  -- Return 0 if every due job is held back by its concurrency group, because a worker could not claim any of them.
   if due <= grouped and call('ZCARD', Queues.key(ctx, 'ready', queue)) == 0 then
     return 0
   end

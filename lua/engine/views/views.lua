@@ -1,4 +1,5 @@
--- Jobs as queries show them. A view is the same before and after timers.lua promotes the job.
+-- Jobs as queries show them. A job whose delay or lease has ended looks the same whether or not timers.lua has already
+-- moved it back to its queue.
 local Attempts = require('engine.store.attempts')
 local Auth = require('lib.auth')
 local Failures = require('engine.store.failures')
@@ -30,7 +31,10 @@ local FIELDS = {
   'start_by',
   unpack(JobOptions.STORED),
 }
-local NO_PROJECT = '\n' -- not a valid name, so its grant is not already known, like that of a hidden project
+-- For a missing job, `Views.job` checks the caller's grant for this made-up project. No real project has this name, so
+-- authentication has not cached the answer. A missing job thus costs the same commands as a forbidden job, and timing
+-- does not reveal whether a job exists.
+local NO_PROJECT = '\n'
 local Views = { FIELDS = FIELDS }
 
 local function derive_status(ctx, job)
@@ -82,8 +86,9 @@ function Views.ready_at(ctx, job_id)
   return tonumber(derive_ready_at(job))
 end
 
--- Returns a job, or nil if it is missing or outside the caller's grants; both cases run the same commands. Besides
--- FIELDS, which are false if unset, it has `status` and `ready_at`, the time from which it is or was claimable.
+-- Returns a job, or nil if it is missing or outside the caller's grants. The result has all of FIELDS, `status`, and
+-- `ready_at`, which is when the job became or will become claimable. A field without a value is false. `changed_at` and
+-- `max_attempts` get defaults, and `lease_until` and `due_at` are adjusted to the job's state.
 function Views.job(ctx, job_id)
   local values = redis.pcall('HMGET', ctx.prefix .. 'job:' .. job_id, 'ready_at', 'retrying', unpack(FIELDS))
   local job = { id = job_id, ready_at = values[1], retrying = values[2] }
@@ -102,12 +107,13 @@ function Views.job(ctx, job_id)
   return job
 end
 
--- Returns why a job failed or is back in the queue, from the most specific source that it has. Otherwise falsy.
+-- Returns the text that best explains why a job failed or is back in the queue, or a false value if there is none.
 function Views.last_error(ctx, job)
   if job.cancelled then
     return job.reason
   end
-  if job.reason == Records.NOT_RETRIED then -- the cause is the error that needed a retry
+  -- The job's `ttl_seconds` left no time for a retry. Prefer the error of its last attempt, which is the real cause.
+  if job.reason == Records.NOT_RETRIED then
     return Failures.summary(ctx, job) or job.reason
   end
   if job.state == 'failed' then
@@ -135,21 +141,21 @@ function Views.row(ctx, job)
   return row
 end
 
--- Returns the latest report of a job's running attempt, or ''.
+-- Returns the latest progress report of a job's running attempt, or ''.
 function Views.progress(ctx, job)
   local stored = job.status == 'claimed' and redis.call('HGET', ctx.prefix .. 'job:' .. job.id, 'progress') or ''
   local fence, progress = stored:match('^(%d+) (.*)')
   return fence == job.fence and progress or ''
 end
 
--- Returns the first bytes of a job's payload, and its size. `bytes` is an argument of the script.
+-- Returns the start of a job's payload, and the payload's full size. `bytes` is how much to read, given as a string.
 function Views.payload(ctx, job, bytes)
   local key = ctx.prefix .. 'payload:' .. job.id
   local size = tonumber(redis.pcall('STRLEN', key)) or 0
   return size > 0 and bytes ~= '0' and redis.call('GETRANGE', key, 0, bytes - 1) or '', size
 end
 
--- Returns a job's progress, attempt log, errors and result, and then the bytes of the errors and the result.
+-- Returns two values: the list { progress, attempt log, errors, result }, and the size in bytes of its last two items.
 function Views.details(ctx, job)
   local attempt_log = job.fence and Attempts.read(ctx.prefix .. 'job:' .. job.id) or ''
   local errors, error_bytes = Failures.read(ctx, job.id)
@@ -157,7 +163,8 @@ function Views.details(ctx, job)
   return { Views.progress(ctx, job), attempt_log, errors, result }, error_bytes + #result
 end
 
--- Starts a page of a listing. `count` and `filters` are arguments of the script; `details` is 'details' to read those.
+-- Returns an empty page of a job listing. The arguments are text, as the script got them: the page size, the filters as
+-- JSON, and 'details' to include each job's `Views.details`.
 function Views.new_page(count, filters, details)
   return {
     count = tonumber(count),
@@ -182,7 +189,8 @@ local function matches(job, filters)
   return true
 end
 
--- Adds a job's cursor, row and details to a page, if it is visible and matches the filters.
+-- Adds a job's cursor and row to a page, if the job is visible and matches the filters. Also adds the job's details if
+-- the page asks for them.
 function Views.add_to_page(ctx, page, cursor, job_id)
   local job = Views.job(ctx, job_id)
   if not (job and matches(job, page.filters)) then
