@@ -10,7 +10,7 @@ from shampoo_queue.worker.hooks import log
 
 def uses_django() -> bool:
     """Return whether the application has configured Django."""
-    # Another thread may be halfway through importing the module.
+    # Allow for a missing `settings`, because another thread may be halfway through importing `django.conf`.
     settings = getattr(sys.modules.get("django.conf"), "settings", None)
     return settings is not None and settings.configured
 
@@ -37,12 +37,17 @@ class RequestScope:
             self._stack.push_async_callback(sync_to_async(_clean_up), close_all=True)
 
     async def __aexit__(self, *_error: object) -> None:
-        with suppress(RuntimeError):  # no thread can be started, so the block had none, and no connection either
+        # The cleanup raises RuntimeError if it cannot start its thread. Then the block had no ORM thread either, so
+        # there is no connection to close.
+        with suppress(RuntimeError):
             await self._stack.aclose()
 
 
 def close_after_error() -> None:
-    """Clean up connections that have met an error. Without CONN_MAX_AGE, `RequestScope` would reconnect each time."""
+    """Close this thread's connections that have had an error and are now unusable or too old.
+
+    Job hooks use this instead of `RequestScope`, which without CONN_MAX_AGE would make them reconnect for each call.
+    """
     if not uses_django():
         return
     from django import VERSION, db
@@ -65,5 +70,5 @@ def _clean_up(*, close_all: bool = False) -> None:
             db.connections.close_all()
         else:
             db.close_old_connections()
-    except Exception:  # must not change the job's outcome
+    except Exception:  # a failed cleanup must not change the job's outcome
         log.exception("could not close Django's database connections")

@@ -20,7 +20,8 @@ from shampoo_queue.worker.job import Decision, DeferInPlace, Fail, Release, Resu
 
 PAST_DEFER_SECONDS = 1.0
 MAX_CLOCK_SKEW_SECONDS = 86_400
-# Those that call a job. Django calls an async task through asgiref, which uses a future.
+# The packages whose frames lead up to a handler's call, and are trimmed from the start of its traceback. The last two
+# are here because Django calls an async task through asgiref, which uses a future.
 _CALLING_PACKAGES = ("shampoo_queue.", "django.tasks.", "django_tasks.", "asgiref.", "concurrent.futures.")
 
 
@@ -51,7 +52,8 @@ class HandlerResult(NamedTuple):
     cause: AttemptError | None = None
     retryable: bool = True
     keep_place: bool = False
-    is_explicit: bool = False  # whether the application raised `Fail`, `Release` or `Defer`
+    # True if the handler call raised `Fail`, `Release` or `Defer`, unless `mark_implicit` marked that exception.
+    is_explicit: bool = False
 
     @classmethod
     def from_value(cls, value: object) -> HandlerResult:
@@ -107,14 +109,17 @@ class HandlerResult(NamedTuple):
                 cause = _describe(error)
             elif cause and not isinstance(cause, AttemptError):  # as in `Fail(error=exception)`
                 cause = _describe(cause)
-            # The log gets each traceback, but not a detail that the handler gave, such as a webhook's response.
+            # Write `cause.detail` to the worker's log if it is a traceback, or if another exception caused the
+            # decision. Any other detail, such as a webhook's response, is not logged.
             has_traceback = origin is not None or cause is not error.error
             return cls(
                 error.action,
                 error=origin,
                 traceback_text=cause.detail if cause and has_traceback else "",
                 reason=reason,
-                delay_seconds=to_seconds(error.delay_seconds),  # a subclass may skip the constructor
+                # Convert the delay to seconds. `Decision.__init__` normally does this, but a subclass may skip the
+                # constructor and set a timedelta.
+                delay_seconds=to_seconds(error.delay_seconds),
                 group=error.group,
                 group_limit=error.group_limit,
                 group_delay_seconds=error.group_delay_seconds,
@@ -146,7 +151,8 @@ class HandlerResult(NamedTuple):
             return JobOutcome(claim, "completed", self.result_ref, self.reason, result_json=self.result)
         reason = self.reason
         delay = self.delay_seconds
-        # With a clock that is ahead, `reset_at - now` is negative too early. Running at once would fail again.
+        # Replace a negative delay with a pause, not with 0. If our clock is ahead, a delay such as `reset_at - now` is
+        # negative before an API's rate limit has really been reset, so an immediate retry would fail again.
         is_past = is_number(delay) and delay < 0
         if self.action == "defer":
             if is_past:
@@ -185,7 +191,7 @@ _COMPLETE = HandlerResult("complete")
 
 
 def _may_quote_an_error(decision: Decision) -> bool:
-    """As in ``raise Fail(str(error)) from error``, or ``Fail(error)``."""
+    """Return whether the reason may contain an exception's text, as in ``raise Fail(str(error)) from error``."""
     return decision.__cause__ is not None or decision.__context__ is not None or not isinstance(decision.reason, str)
 
 
@@ -203,7 +209,10 @@ def _find_handled_error(decision: Decision) -> BaseException | None:
 
 
 def _find_context(error: BaseException) -> BaseException | None:
-    """Return the exception that the job was handling, but not one in whose ``except`` block the whole worker runs."""
+    """Return the exception that the job's code was handling when it raised ``error``, if any.
+
+    Ignore a ``__context__`` that shares no frame with ``error``, as when the whole worker runs in an ``except`` block.
+    """
     context = error.__context__
     if context is None:
         return None
@@ -226,7 +235,10 @@ def _summarize(cause: AttemptError) -> str:
 
 
 def _derive_reason(message: object) -> str:
-    """A reason goes into the history, which outlives the job, and HTTP libraries quote whole URLs in their errors."""
+    """Turn an error message into a reason, truncated and with credentials masked.
+
+    HTTP libraries quote whole URLs in their errors, and a reason goes into the history, which outlives the job.
+    """
     return mask_start(_safe_str(message, limit("error_message")), limit("reason"))
 
 
@@ -241,8 +253,8 @@ def _safe_str(value: object, max_length: int = limit("reason")) -> str:
 def trim_traceback(error: BaseException) -> TracebackType | None:
     """Return an exception's traceback without the leading frames of the packages that call a job.
 
-    Those are the same for every job. If there are no others, the error may be ours, so all of them are kept.
-    A decision is no bug: the `Fail` for an invalid payload keeps only the frame that raised it.
+    Those frames are the same for every job. If there are no others, the error may be a bug of ours, so all are kept.
+    But a `Decision` that we raise on purpose, such as the `Fail` for an invalid payload, keeps only its last frame.
     """
     start = error.__traceback__
     while start and str(start.tb_frame.f_globals.get("__name__")).startswith(_CALLING_PACKAGES):
@@ -256,7 +268,7 @@ def _describe(error: BaseException) -> AttemptError:
     """Return an exception's type, message and traceback, including its causes but no local variables."""
     name = "an exception"
     text = ""
-    with suppress(BaseException):  # both can run the exception's own code
+    with suppress(BaseException):  # reading the name and formatting can both run application code, which may raise
         name = str(type(error).__name__)
         text = "".join(traceback.format_exception(type(error), error, trim_traceback(error))).rstrip()
     return AttemptError(name, _safe_str(error, limit("error_message")), text)

@@ -23,9 +23,10 @@ ExceptionClasses = type[BaseException] | Sequence[type[BaseException]]
 DEFAULT_CONCURRENCY = 8
 MAX_CONCURRENCY = 10_000
 MAX_RECYCLE_LIMIT = 10_000_000
-LEASE_MARGIN_SECONDS = 0.5  # allows for clock drift and for stopping the handler
-# The five default attempts span 18 minutes, which outlasts a deploy or the restart of a database.
-# For a job with more, the delay then doubles up to six hours.
+# The worker treats each lease as ending up to this much early, to allow for clock drift and for stopping the handler.
+LEASE_MARGIN_SECONDS = 0.5
+# The delays between attempts, in seconds. The five default attempts span about 18 minutes, which outlasts a deploy or
+# the restart of a database. If a job allows more attempts, the delay keeps doubling, up to six hours.
 DEFAULT_BACKOFF = (5.0, 30.0, 180.0, 900.0, 1_800.0, 3_600.0, 7_200.0, 14_400.0, 21_600.0)
 JITTER = 0.2
 MAX_BACKOFF_SECONDS = round(contract.limit("delay") / (1 + JITTER))
@@ -108,7 +109,7 @@ class Handler:
             it returns the job's *policy*: a copy whose ``time_limit``, ``attempts``, ``backoff``, retry filter and
             ``task`` apply to that job. It runs on the dispatcher thread, so it must be quick and never raise.
         task: In such a copy, the name of the function, for logs and spans.
-        needs_django_cleanup: False for an async handler that does its own, where it needs one.
+        needs_django_cleanup: False for an async handler that cleans up Django's database connections itself.
     """
 
     kind: str
@@ -117,7 +118,8 @@ class Handler:
     concurrency: int = DEFAULT_CONCURRENCY
     lease_seconds: int = contract.limit("lease_default")
     time_limit: float | None = None
-    attempts: int = contract.limit("max_attempts")  # so that the job's own limit decides
+    # Defaults to the highest allowed value, so that only each job's own `max_attempts` limits its attempts.
+    attempts: int = contract.limit("max_attempts")
     backoff: Sequence[Duration] = DEFAULT_BACKOFF
     max_jobs_per_child: int | None = None
     max_memory_mb: int | None = None
@@ -208,7 +210,7 @@ def _parse_classes(name: str, value: object) -> tuple[type[BaseException], ...]:
 
 
 def _require_importable(retry_filter: RetryFilter) -> None:
-    """Check that a child process can get the classes, which it needs because an exception does not leave it."""
+    """Check that the filter's exception classes can be pickled, because the child process applies the filter."""
     for error_class in (*retry_filter.retry_on, *retry_filter.no_retry_on):
         try:
             pickle.dumps(error_class)
@@ -235,5 +237,6 @@ def is_importable(function: object) -> bool:
     """Return whether a child process can find a function by its name."""
     if inspect.ismethod(function) and not inspect.isclass(function.__self__):
         return False
-    name = getattr(function, "__qualname__", "<unnamed>")  # "<" also marks <lambda> and <locals>
+    # Reject any name that contains "<". That covers lambdas, nested functions ("<locals>") and unnamed callables.
+    name = getattr(function, "__qualname__", "<unnamed>")
     return "<" not in name and bool(getattr(function, "__module__", None))

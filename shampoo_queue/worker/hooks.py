@@ -19,7 +19,7 @@ from shampoo_queue.worker.job import Job
 log = SafeLogger("shampoo_queue.worker")
 
 Middleware = Callable[[Job], Iterator[None]]
-# What a function that yields returns: by itself, or under @contextmanager or @asynccontextmanager.
+# The types that a call of a generator function returns, with or without @contextmanager or @asynccontextmanager.
 _YIELDING = (Generator, AsyncGenerator, ContextDecorator, AsyncContextDecorator)
 
 
@@ -72,7 +72,8 @@ class Hooks:
         """Run the startup and shutdown hooks around a block. Async ones run on ``loop``, or on a private loop."""
 
         def call(hook: Callable[[], Any], *, fatal: bool) -> None:
-            with _log_errors(hook, fatal=fatal, quiet=fatal and in_child):  # a child's parent logs the failed start
+            # A child process does not log a failed startup hook. It sends the error to its parent, which logs it.
+            with _log_errors(hook, fatal=fatal, quiet=fatal and in_child):
                 value = hook()
                 if inspect.isawaitable(value):
                     (loop or runner.get_loop()).run_until_complete(value)
@@ -112,12 +113,15 @@ class Hooks:
                 await call(hook, fatal=False)
 
     def _warn_of_generators(self) -> None:
-        """Check the hooks that run later. A startup hook is judged by its value, as for ``lambda: lifespan(api)``."""
+        """Warn of shutdown hooks and job hooks that are generator functions, because their code would never run.
+
+        Startup hooks are checked by their return value instead, which also catches ``lambda: lifespan(api)``.
+        """
         hooks: list[Any] = [*self.on_shutdown, *self.on_claim, *self.on_done, *self.on_lost]
         for hook in hooks:
             function = hook.func if isinstance(hook, partial) else hook
             if inspect.isroutine(function):
-                function = inspect.unwrap(function)  # as from @contextmanager
+                function = inspect.unwrap(function)  # look through decorators such as @contextmanager
             if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
                 _warn_of_yield(function)
 

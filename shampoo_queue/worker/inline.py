@@ -68,7 +68,8 @@ class InlineWorker:
         self._schedules = schedules
         self._loops = _Loops(hooks)
         self._skipped_ms = 0
-        self._changed = threading.Condition()  # several threads or tasks may wait for results at once
+        # Several threads may drain at once. This wakes them when a running job ends or starts to wait for another job.
+        self._changed = threading.Condition()
         self._running: dict[str, JobClaimResult] = {}
         self._waiting: set[str] = set()  # the running jobs that wait for the result of another
 
@@ -93,7 +94,9 @@ class InlineWorker:
         drain = partial(self._drain, seconds, until, partial(self._loops.run, blocked=blocked_loop))
         if blocked_loop is None:
             return drain()
-        with ThreadPoolExecutor(1) as thread:  # a plain function may call asyncio.run
+        # This thread has a running event loop, so drain in another thread. A synchronous handler may call
+        # `asyncio.run`, which fails inside a running loop.
+        with ThreadPoolExecutor(1) as thread:
             return thread.submit(copy_context().run, drain).result()
 
     async def adrain(self, seconds: float = inf, *, until: str | None = None) -> list[JobInfo]:
@@ -124,7 +127,10 @@ class InlineWorker:
 
     @contextmanager
     def _waiting_in_job(self) -> Iterator[None]:
-        """If a job has started this drain, keep every drain from waiting for that job."""
+        """If a running job has called this drain, mark that job as waiting for the duration of the block.
+
+        A drain waits for running jobs to end, except for marked ones. Waiting for those could deadlock.
+        """
         with self._changed:
             self._waiting.add(_running_job_id.get())
             self._changed.notify_all()
@@ -161,7 +167,9 @@ class InlineWorker:
                 else:
                     return
             if claim:
-                if claim.total_attempts > 1:  # retries come to an end, so their delays do not count
+                # Do not count the clock skips that led to a retry against `MAX_SKIPS`. That limit is there to catch
+                # endless chains of jobs, and retries are finite.
+                if claim.total_attempts > 1:
                     skips = skips_at_last_claim
                 skips_at_last_claim = skips
                 yield claim
@@ -177,7 +185,8 @@ class InlineWorker:
         timers = self._command("HMGET", build_key(self._queue.profile, "profile"), "next_due", "next_deadline")
         next_due = min(float(timer or inf) for timer in timers)
         needed_ms = next_due - time.time() * 1000
-        if self._running:  # their leases must outlast the skip
+        # Keep the skip from expiring the leases of running jobs: renew them, and skip half a lease at most.
+        if self._running:
             for claim in self._running.values():
                 with suppress(ToolError):
                     self._client.renew(claim)
@@ -239,7 +248,9 @@ class InlineWorker:
             log_failure(claim, result, logging.ERROR if outcome.outcome == "failed" else logging.WARNING)
         lease_handle.flush_log()
         (reply,) = self._client.finish_many([outcome])
-        if isinstance(reply, JobCompleteResult):  # the server fails a job whose retry would start too late
+        # Give the hooks the state that the server stored. The server turns a retry into a failure if the retry could
+        # not start before the job's `ttl_seconds` end.
+        if isinstance(reply, JobCompleteResult):
             outcome = outcome._replace(outcome=reply.state)
         report = JobResult(
             outcome.outcome, lease_handle.elapsed_seconds(), outcome.result_ref, outcome.reason, outcome.error
@@ -249,7 +260,11 @@ class InlineWorker:
 
 
 class _Loops:
-    """Keeps async jobs on one event loop, which also has the startup and shutdown hooks unless the test lends it."""
+    """Chooses the event loop for async jobs, and keeps using the same one where possible.
+
+    It runs a loop of its own in a thread, with the startup and shutdown hooks. If none of those hooks is async, jobs
+    can run on the loop of the test that calls `adrain` instead.
+    """
 
     def __init__(self, hooks: Hooks) -> None:
         self._hooks = hooks
@@ -279,12 +294,17 @@ class _Loops:
         offered: asyncio.AbstractEventLoop | None = None,
         blocked: asyncio.AbstractEventLoop | None = None,
     ) -> HandlerResult:
-        """Wait for a coroutine. The caller of the drain may have ``offered`` its loop, or be blocking it."""
+        """Run a coroutine on the chosen loop, and wait for its result.
+
+        ``offered`` is the loop on which `adrain` was called. ``blocked`` is a loop that a call of `drain` is blocking.
+        """
         if self._chosen is None and not self._has_async_hooks():
             self._chosen = offered
         if self._chosen is None or self._chosen is blocked or not self._chosen.is_running():
             self._chosen = self._own.result()
-        if self._chosen is blocked:  # an async job waits without await, so only another worker could help it
+        # An async job is blocking our own loop while it waits for another job, as with `result()` in place of
+        # `await aresult()`. Run the other job on a new loop, as a second worker would.
+        if self._chosen is blocked:
             return asyncio.run(call)
         return asyncio.run_coroutine_threadsafe(call, self._chosen).result()
 

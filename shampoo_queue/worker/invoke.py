@@ -11,7 +11,7 @@ from shampoo_queue.worker import django_connections
 from shampoo_queue.worker.hooks import Middleware
 from shampoo_queue.worker.job import Job, find_decision
 
-_current_job: ContextVar[Job] = ContextVar("job")  # the pools run each job in a new context
+_current_job: ContextVar[Job] = ContextVar("job")  # `invoke` need not reset it: each job runs in a new context
 
 
 def current_job() -> Job:
@@ -73,7 +73,7 @@ def call_unwrapping(function: Callable[..., Any], *arguments: object) -> Any:
         decision = find_decision(group)
         if decision is None:
             raise
-    raise decision  # outside the `except`, so that it keeps its own cause
+    raise decision  # raised outside the `except`, so that the group does not replace the decision's `__context__`
 
 
 async def _await_unwrapping(function: Callable[[Job], Any], job: Job) -> Any:

@@ -19,7 +19,8 @@ from shampoo_queue.util.safe_logger import SafeLogger
 from shampoo_queue.util.trace import decode_fields
 
 MAX_DELAY = limit("delay")  # seconds
-MIN_PERCENTAGE = 2  # a progress below this may be a sum of rounded fractions
+# A progress of at least this is probably a percentage, and gets a warning. A little over 1 may be a rounding error.
+MIN_PERCENTAGE = 2
 
 log = SafeLogger("shampoo_queue.worker")
 
@@ -47,7 +48,7 @@ class Decision(Exception):
     error: AttemptError | None = None
     group: str | None = None
     group_limit: int | None = None
-    _is_explicit = True  # see `mark_implicit`
+    _is_explicit = True  # false if we derived it from a handler's return value or error; see `mark_implicit`
 
     def __init__(
         self,
@@ -70,9 +71,9 @@ DecisionT = TypeVar("DecisionT", bound=Decision)
 
 
 def mark_implicit(decision: DecisionT) -> DecisionT:
-    """Mark a decision that only translates a return value or an error, such as the `Fail` for an invalid result.
+    """Mark a decision that we derived from a return value or an error, such as the `Fail` for an invalid result.
 
-    Unlike one that the application raised, it does not end a job that a shutdown has stopped.
+    If a shutdown has stopped the handler, a marked decision is ignored, and the job is treated as interrupted.
     """
     decision._is_explicit = False  # noqa: SLF001
     return decision
@@ -82,7 +83,8 @@ def _check_delay(name: str, delay: Duration) -> float:
     seconds = to_seconds(delay)
     if not (is_number(seconds) and seconds <= MAX_DELAY):
         raise ValueError(f"{name} must be a number of seconds from now, at most {MAX_DELAY:,}")
-    return seconds  # `reset_at - now` is negative once that time has passed, which is no error
+    # Accept a negative delay. A handler may compute the delay until some time that has just passed.
+    return seconds
 
 
 class Fail(Decision):
@@ -166,7 +168,8 @@ def find_decision(group: BaseExceptionGroup[BaseException]) -> Decision | None:
     """Return the decision that an exception group stands for, such as one from an `asyncio.TaskGroup`.
 
     `Fail` always decides. Otherwise any ordinary exception makes the group an error, which is retried as usual. Among
-    the rest, `Release` goes before `Defer`, and then the longest delay wins. A negative one waits, so it beats 0.
+    the rest, `Release` goes before `Defer`, and then the longest delay wins. A negative delay wins over 0, because it
+    is later replaced with a pause.
     """
     errors = list(_flatten(group))
     decisions = [error for error in errors if isinstance(error, Decision)]
@@ -292,7 +295,8 @@ class Job:
         )
 
     def __repr__(self) -> str:
-        return f"Job({self.job_id!r}, kind={self.kind!r}, attempts={self.attempts})"  # payloads may be sensitive
+        # Leave out the payload, because it may be sensitive.
+        return f"Job({self.job_id!r}, kind={self.kind!r}, attempts={self.attempts})"
 
     def json(self) -> Any:
         """Parse the payload as JSON. Raises `Fail` if it is invalid, because a retry would not help."""

@@ -16,7 +16,8 @@ from shampoo_queue.worker.job import Job, LeaseHandle, Lost
 from shampoo_queue.worker.log_buffer import LogBuffer
 from shampoo_queue.worker.state.leases import EXPIRED, Lease
 
-_first_log_lock = threading.Lock()  # shared, so that a job that never logs needs no lock
+# Guards the creation of a job's `LogBuffer`. All jobs share this lock, which saves creating one for each job.
+_first_log_lock = threading.Lock()
 
 
 def begin(lease: Lease) -> Job:
@@ -48,7 +49,10 @@ def find_running_loop() -> asyncio.AbstractEventLoop | None:
 
 
 def require_no_loop(handler: Handler) -> None:
-    """Refuse `Job.check` on the worker's event loop. A plain handler may have a loop of its own, as with Playwright."""
+    """Raise if an async handler calls `Job.check` on an event loop, which the call would block.
+
+    A synchronous handler may call it even with a running loop, because that loop is its own, as with Playwright.
+    """
     if handler.runs_in == "async" and find_running_loop():
         raise RuntimeError("job.check() would block the event loop: await job.acheck() instead")
 
@@ -66,7 +70,9 @@ class WorkerLeaseHandle(LeaseHandle):
         return self._client
 
     def is_lost(self) -> bool:
-        if self._lease.expires_at <= now():  # after a suspension, a handler can run before the dispatcher
+        # Check the expiry here too. When a suspended process resumes, the handler may run before the dispatcher thread
+        # has noticed that the lease has expired.
+        if self._lease.expires_at <= now():
             self._lose(EXPIRED)
         return bool(self._lease.stop_reason)
 
@@ -93,7 +99,8 @@ class WorkerLeaseHandle(LeaseHandle):
             raise Lost(lease.stop_reason or "the job has ended")
         sent_at = now()
         try:
-            with suppress(NotDurable):  # the primary has applied the renewal
+            # Treat `NotDurable` as success, because the Redis primary has applied the renewal.
+            with suppress(NotDurable):
                 self._client.renew(lease.claim)
         except (Unavailable, Internal):
             raise

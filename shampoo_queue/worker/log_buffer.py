@@ -23,7 +23,9 @@ class LogBuffer:
         self._skipped_bytes = 0
         self._closed = False
         self._sequence = 0
-        self._entry = ""  # unconfirmed; a retry repeats it under the same sequence number, in case it has arrived
+        # The entry that is being sent. A retry resends it under the same sequence number, because the server may
+        # already have stored it.
+        self._entry = ""
 
     @property
     def has_unsent(self) -> bool:
@@ -56,7 +58,8 @@ class LogBuffer:
                 client.append_log(self._claim, self._sequence, self._entry)
             except ToolError as error:
                 if not isinstance(error, Unavailable | Internal):
-                    self._entry = ""  # a retry would fail too, and block what follows
+                    # Drop the entry. A retry would fail too, and would block all later output.
+                    self._entry = ""
                 return error
             self._entry = ""
         return None

@@ -21,7 +21,8 @@ from shampoo_queue.worker.handler_results import HandlerResult, trim_traceback
 from shampoo_queue.worker.state.leases import Lease
 
 log = SafeLogger("shampoo_queue.worker")
-lifecycle_log = SafeLogger(f"{log.name}.lifecycle")  # start-up and shutdown, shown even where job lines are not
+# Logs startup and shutdown. It is a separate logger, so that these messages can be shown while per-job ones are hidden.
+lifecycle_log = SafeLogger(f"{log.name}.lifecycle")
 
 MAX_TRACEBACK_BYTES = 50_000
 
@@ -134,7 +135,8 @@ def record_job_end(
     """End an attempt's span and log one line. Do not pass a handler's reason: it may quote the payload."""
     if lease.span is not None:
         lease.span.set_attribute("shampoo.job.outcome", outcome)
-        if outcome in ("failed", "released"):  # without a description, which could quote the payload
+        # Set the error status without a description, because the error's text could quote the payload.
+        if outcome in ("failed", "released"):
             lease.span.set_status(find_api().StatusCode.ERROR)
         lease.span.end()
     if not log.isEnabledFor(level):
@@ -177,7 +179,7 @@ class HandlerTraceback(Exception):
 
 
 def _unwrap_traceback(record: logging.LogRecord) -> bool:
-    """Have formatters print the traceback without the name of its carrier, which would read like a crash of ours."""
+    """Have formatters print only the text of a `HandlerTraceback`. Its class name would suggest a worker crash."""
     if record.exc_info and isinstance(record.exc_info[1], HandlerTraceback):
         record.exc_text = str(record.exc_info[1]).removeprefix("\n")
     return True
@@ -193,7 +195,8 @@ def log_failure(claim: JobClaimResult, result: HandlerResult, level: int, profil
     error = result.error if sanitized == text else None
     if error is None and sanitized:
         error = HandlerTraceback(f"\n{sanitized}")
-    if log.logger.disabled:  # a handler configured logging after the start
+    # Enable our loggers again if a job's handler has disabled them, for example by calling `dictConfig`.
+    if log.logger.disabled:
         enable_loggers()
     extra = {"job_id": claim.job_id, "kind": claim.kind, "attempt": claim.total_attempts, "group": claim.meta.group}
     if result.cause:

@@ -73,7 +73,8 @@ class Worker:
         claim_ahead: bool = True,
     ) -> None:
         self._handlers: dict[str, Handler] = {}
-        self._limit_advice: dict[str, str] = {}  # for each kind that sets no `concurrency`, the code that would
+        # For each kind that sets no `concurrency`: a code snippet that shows how to set it, for a log message.
+        self._limit_advice: dict[str, str] = {}
         self._schedules: dict[str, dict[str, Any]] = {}
         self._defaults = RunOptions(
             concurrency,
@@ -83,8 +84,11 @@ class Worker:
             claim_ahead=claim_ahead,
         )
         self._hooks = Hooks()
-        self.enqueue_hooks: EnqueueHooks | None = None  # an app's, because `shampoo work` opens its own connection
-        # An app's, in place of `projects`. It gets each run's queues, because SHAMPOO_PROJECT may be set late.
+        # An `App` sets this, so that jobs created through `Job.client` go through the app's enqueue hooks. The
+        # connection may lack those hooks, because `shampoo work` opens its own instead of using the app's.
+        self.enqueue_hooks: EnqueueHooks | None = None
+        # An `App` sets this callback, which returns the projects to serve at the start of each run. The app cannot pass
+        # a fixed `projects` list, because SHAMPOO_PROJECT may be set after the app was created.
         self.bind_projects: Callable[[Sequence[Shampoo]], list[str] | None] | None = None
         self._dispatcher: Dispatcher | None = None
         self._last_stats = Stats()
@@ -223,7 +227,10 @@ class Worker:
         self._handlers[kind].choose_policy = choose
 
     def _skip_django_cleanup(self, kind: str) -> None:
-        """Spare each job of an async kind the thread that this cleanup starts, unless middleware may need it."""
+        """Skip Django's connection cleanup for an async kind, because it starts a thread for each job.
+
+        The cleanup still runs if the application has middleware, which may use the database.
+        """
         self._handlers[kind].needs_django_cleanup = False
 
     def inline(self, shampoo: Shampoo) -> InlineWorker:
@@ -292,7 +299,8 @@ class Worker:
         exited = threading.Event()
         with self._hooks.lifespan(), self._running(queues, options, signals, None, exited.set) as dispatcher:
             try:
-                # A signal that reaches another thread, as after a suspension, is handled only when this one wakes.
+                # Wake up regularly, so that signals are handled. Python runs signal handlers only in the main thread,
+                # and a signal that the OS delivers to another thread does not end this wait.
                 while not exited.wait(SIGNAL_SECONDS):
                     pass
             except BaseException:
@@ -412,7 +420,7 @@ class Worker:
         return handlers
 
     def _report_default_limits(self, concurrency: int) -> None:
-        """Name the kinds that set no limit. It is a warning if the worker cannot reach its ``concurrency``."""
+        """Log the kinds that set no concurrency limit, as a warning if the worker cannot reach its ``concurrency``."""
         kinds = [kind for kind in self._handlers if kind in self._limit_advice]
         if not kinds:
             return
@@ -445,12 +453,13 @@ class Worker:
         on_exit: Callable[[], None],
     ) -> Iterator[Dispatcher]:
         """Start a dispatcher for the block to wait on. Afterwards save its statistics and raise its error, if any."""
-        if self.bind_projects and not options.overrides_projects:  # only now, because a startup hook may load settings
+        # Choose the projects now, after the startup hooks have run, because a hook may load the settings.
+        if self.bind_projects and not options.overrides_projects:
             options = replace(options, projects=parse_projects(self.bind_projects(queues)))
         handlers = self._apply_concurrency(options)
         reset_locks_in_forks()
         with self._lock:
-            self._check_can_start()  # again, because startup hooks have run since
+            self._check_can_start()  # check again, because the first check was before the startup hooks ran
             dispatcher = Dispatcher(queues, handlers, self._hooks, options, loop, on_exit)
             self._dispatcher = dispatcher
             if self._stop_pending:

@@ -63,7 +63,7 @@ class _ChildLeaseHandle(LeaseHandle):
         return self._lost
 
     def close(self) -> None:
-        """Keep threads that the handler left behind off the pipe, where they would receive the next job."""
+        """Stop using the pipe. Otherwise a thread that the handler left running could read the next job from it."""
         with self._lock:
             self._lost = True
 
@@ -97,10 +97,12 @@ class _ChildLeaseHandle(LeaseHandle):
 
 def run_child(pipe: Connection[Any, Any], handler_name: str, expires_at: c_double) -> None:
     """Run jobs until the pipe closes. ``expires_at`` is the lease's end in shared memory, or infinity while idle."""
-    # A separate session keeps Ctrl-C away from handlers, and lets one signal kill all of their subprocesses.
+    # Start a new session and process group. That keeps Ctrl-C away from handlers, and lets one signal kill a handler
+    # together with the subprocesses that stay in its group.
     os.setsid()
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(line_buffering=True)  # or a kill would lose what the job has printed
+        # Flush after each line, so that the job's printed lines are not lost if this process is killed.
+        sys.stdout.reconfigure(line_buffering=True)
     install_signal_handlers(lambda _signum: None)
     reset_locks_in_forks()
     threading.Thread(target=_watch_parent, args=(os.getppid(), expires_at), daemon=True).start()
@@ -146,7 +148,8 @@ def kill_tree(pid: int) -> None:
     if pid == os.getpid():
         order = [*others, pid]
     else:
-        order = [pid, *others]  # so that the handler cannot react to the death of a subprocess
+        # Kill the handler first, so that it cannot react to the death of a subprocess.
+        order = [pid, *others]
     for group in order:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(group, signal.SIGKILL)
@@ -156,7 +159,8 @@ def _watch_parent(parent_pid: int, expires_at: c_double) -> None:
     """Kill this process group when the parent exits, or when the lease expires while the parent is frozen."""
     parent = multiprocessing.parent_process()
     assert parent is not None
-    # The pid is checked too, because a fork of the parent can hold the sentinel open.
+    # `parent.sentinel` is a pipe that closes when the parent exits, but a fork of the parent can hold it open. So check
+    # the parent's pid too.
     while os.getppid() == parent_pid:
         remaining = expires_at.value - now()
         if remaining <= 0 or wait([parent.sentinel], min(POLL_SECONDS, remaining)):

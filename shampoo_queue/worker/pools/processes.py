@@ -74,7 +74,9 @@ class ProcessPool(ThreadPool):
             return HandlerResult.failure("retry", "ProcessDied", f"the handler's process {describe_exit(child.reap())}")
         finally:
             del self._busy[lease]
-            if lease.stop_reason:  # a child that is killed just after replying must not get the next job
+            # Do not reuse the child if its job was told to stop. Even if the child has replied, it may have been killed
+            # just afterwards.
+            if lease.stop_reason:
                 child.reap()
             else:
                 self._idle.append(child)
@@ -100,13 +102,15 @@ class _Child:
         self._exit_at = inf
         self._expires_at = _spawn.RawValue(c_double, inf)
         self._pipe, child_end = _spawn.Pipe()
-        # Not an argument, so that the child can report an import error. Job hooks run in the parent.
+        # Send the hooks through the pipe and not as process arguments, so that the child can catch and report an import
+        # error while it unpickles them. Leave out the job hooks, which run in the parent.
         self._pipe.send((replace(hooks, on_claim=[], on_done=[], on_lost=[]), handler.retry_filter))
         args = (child_end, f"{handler.function.__module__}:{handler.function.__qualname__}", self._expires_at)
         self.process = _spawn.Process(target=run_child, args=args, name=handler.kind)
         with child_end, _spawn_lock:
-            # The child inherits this thread's mask, so a signal to our group cannot kill it before it has handlers.
-            resource_tracker.ensure_running()  # starting it later would reset the mask
+            # Block the stop signals. The child inherits this thread's signal mask, so a signal to our process group
+            # cannot kill the child before it has installed its signal handlers.
+            resource_tracker.ensure_running()  # first, because starting the tracker unblocks signals
             signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
             self.process.start()
         _children.add(self)
@@ -145,7 +149,7 @@ class _Child:
                 self._pipe.send(error)
             else:
                 self._pipe.send(None)
-        # The handler has returned.
+        # The handler has returned, so clear the deadlines at which the child would be killed.
         self._expires_at.value = inf
         lease.timeout_at = inf
         if is_last_job or self._exceeds(lease.handler.max_memory_mb):
@@ -157,7 +161,9 @@ class _Child:
         assert self.process.pid is not None
         if self.process.is_alive():
             kill_tree(self.process.pid)
-            self.process.kill()  # it may not have created its group yet
+            # Also kill the child directly. `kill_tree` kills process groups, and a new child may not have created its
+            # group yet.
+            self.process.kill()
             _warn_of_listing_error(last_listing_error())
         else:
             with suppress(ProcessLookupError, PermissionError):
@@ -181,16 +187,20 @@ class _Child:
     def _exceeds(self, max_mb: int | None) -> bool:
         try:
             return max_mb is not None and psutil.Process(self.process.pid).memory_info().rss > max_mb * 2**20
-        except (psutil.Error, OSError):  # the job has ended, so this must not change its result
+        except (psutil.Error, OSError):
+            # Report the limit as exceeded, so that the child is replaced. Raising would lose the job's result.
             return True
 
     def _receive(self, lease: Lease) -> object:
         while not self._pipe.poll(POLL_SECONDS):
-            # A fork of the child can hold the pipe open, so the process is checked too.
+            # Check whether the child has died. We cannot rely on EOF, because a process that the child forked can hold
+            # the pipe open.
             if not self.process.is_alive() and not self._pipe.poll():
                 raise EOFError
             self._expires_at.value = lease.expires_at
-            if lease.stop_reason:  # an interrupt misses a process that is still being started
+            # Kill the child if its job must stop. `ProcessPool.interrupt` normally does this, but it misses a child
+            # that is still being started.
+            if lease.stop_reason:
                 self.kill()
         self._expires_at.value = lease.expires_at
         return self._pipe.recv()

@@ -29,13 +29,13 @@ class TaskPool(Pool):
         self._loop.call_soon_threadsafe(self._create_tasks, leases)
 
     def interrupt(self, lease: Lease) -> None:
-        if not lease.started:  # `Lease.begin` stops it
+        if not lease.started:  # nothing to cancel: `Lease.begin` will raise `Lost` before the handler is called
             return
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._cancel, lease)
 
     def _cancel(self, lease: Lease) -> None:
-        if lease.task:  # otherwise the handler has finished undisturbed
+        if lease.task:  # None if the handler has already finished
             lease.saw_stop = True
             lease.task.cancel()
 

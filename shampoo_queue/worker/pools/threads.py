@@ -30,7 +30,7 @@ class ThreadPool(Pool):
         self._backlog: deque[Lease] = deque()
         self._wakeups: SimpleQueue[bool] = SimpleQueue()  # False makes a thread exit
         self._wakeup_pending = False
-        self._unfinished: set[Lease] = set()  # each needs a thread
+        self._unfinished: set[Lease] = set()  # the jobs that are waiting or running; each needs its own thread
         self._threads: list[threading.Thread] = []
 
     def start(self, leases: Sequence[Lease]) -> None:
@@ -55,7 +55,8 @@ class ThreadPool(Pool):
 
     def _serve(self) -> None:
         while self._wakeups.get():
-            self._wakeup_pending = False  # cleared first, so a job that this pass misses wakes a thread again
+            # Clear the flag before draining, so that a job added just as the drain ends still wakes a thread.
+            self._wakeup_pending = False
             self._drain_backlog()
 
     def _drain_backlog(self) -> None:

@@ -55,7 +55,7 @@ class Dispatcher:
         loop: asyncio.AbstractEventLoop | None,
         on_exit: Callable[[], None],
     ) -> None:
-        self.error: BaseException | None = None  # the first that ended the run of a profile, and so of the worker
+        self.error: BaseException | None = None  # the first fatal error of any profile, which stops the whole worker
         self._on_exit = on_exit
         self._inbox: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self._wakeups: SimpleQueue[None] = SimpleQueue()
@@ -91,7 +91,8 @@ class Dispatcher:
 
     def start(self) -> None:
         """Start the dispatcher thread and its helpers."""
-        trace.find_api(refresh=True)  # tracing may have been configured just now
+        # Look up OpenTelemetry again, because the application may have configured tracing since the last lookup.
+        trace.find_api(refresh=True)
         self._reporter.start()
         for profile in self._profiles.values():
             profile.start()
@@ -175,7 +176,8 @@ class Dispatcher:
     def _step_all(self) -> None:
         if self._monitor:
             self._slots.set_loop_blocked(self._monitor.is_blocked)
-        # The first to claim gets the free slots. Any fixed order or rotation could starve one kind of some profile.
+        # Visit the profiles in random order, because the first profile to claim gets the free slots. A fixed or
+        # rotating order could starve a job kind in one of the profiles.
         shuffle(self._active)
         self._wake_at = inf
         for profile in self._active.copy():
@@ -245,7 +247,8 @@ class Dispatcher:
             message = f"could not send the results of {unsent} jobs; their leases will expire"
             self._reporter.submit(commands.Log(logging.ERROR, message))
         self._reporter.close(self._grace_seconds, may_linger=lambda: self._burst and not self._stop_requested)
-        for timer in self._timers:  # last, because the watchdog must be fed during the wait for hooks
+        # Stop the timers last. If systemd's watchdog is enabled, a timer must keep pinging it while we wait for hooks.
+        for timer in self._timers:
             timer.close(JOIN_SECONDS)
         self._on_exit()
 

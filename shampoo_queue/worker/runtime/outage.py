@@ -30,7 +30,7 @@ class OutageBackoff:
         self._on_recovery = on_recovery
         self._started_at: float | None = None
         self._logged_at = 0.0
-        self._succeeded_at = now()  # stands still during an outage
+        self._succeeded_at = now()  # the time of the last successful call; not updated during an outage
 
     @property
     def active(self) -> bool:
@@ -46,7 +46,8 @@ class OutageBackoff:
             failed_at = now()
             if self._started_at is None:
                 self._started_at = failed_at
-                self._succeeded_at = min(self._succeeded_at, sent_at)  # an outage may affect only some calls
+                # Count the outage from no later than when this call was sent, even if other calls have succeeded since.
+                self._succeeded_at = min(self._succeeded_at, sent_at)
                 self._logged_at = failed_at
                 log.warning("%s%s; retrying until the queue is available", self._prefix, error.message)
             duration = failed_at - self._started_at

@@ -32,7 +32,8 @@ from shampoo_queue.worker.state.shutdown import Phase
 from shampoo_queue.worker.telemetry import lifecycle_log, log_start, quote
 
 HEARTBEAT_SECONDS = 10.0
-GRANT_CHECK_SECONDS = 25.0  # so with every third heartbeat
+# The minimum time between checks of the principal's grants. Checks run after a heartbeat, so in effect every 30 s.
+GRANT_CHECK_SECONDS = 25.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,8 +49,8 @@ class RunOptions:
     burst: bool = False
     claim_ahead: bool = True
     enqueue_hooks: EnqueueHooks | None = None
-    overrides_projects: bool = False  # whether `projects` was given for this run
-    overrides_concurrency: bool = False  # whether `concurrency` was given for this run
+    overrides_projects: bool = False  # whether `projects` is an argument of this run, not the worker's default
+    overrides_concurrency: bool = False  # whether `concurrency` is an argument of this run, not the worker's default
 
     def __post_init__(self) -> None:
         if self.concurrency is not None and self.concurrency < 1:
@@ -69,8 +70,10 @@ class ProfileRun:
         self._shampoo = shampoo
         self._burst = options.burst
         self._client = shampoo.client(... if options.principal is None else options.principal, holder=options.holder)
-        self._client.caller.enqueue_hooks = options.enqueue_hooks or shampoo.enqueue_hooks  # for `Job.client`
-        # A resent call, including its retries, must arrive while Redis still has the request ID.
+        # Jobs that a handler creates through `Job.client` must go through the enqueue hooks too.
+        self._client.caller.enqueue_hooks = options.enqueue_hooks or shampoo.enqueue_hooks
+        # Stop resending an unanswered call before Redis forgets its request ID, or the call could be applied twice.
+        # Subtract `retry_seconds`, because the client may keep retrying the last resend for that long.
         resend_seconds = limit("replay_library") / 1000 - shampoo.retry_seconds - 1
         settings = Settings(options.grace_seconds, options.burst, resend_seconds, label, options.claim_ahead)
         self.machine = WorkerStateMachine(shared, settings, new_waiter(), format_stack, now())
@@ -85,7 +88,7 @@ class ProfileRun:
         self.calls = QueueCalls(self._client, self.machine, label, post, before_claim=self._store_schedules)
         self.heartbeat = PeriodicThread("heartbeat", HEARTBEAT_SECONDS, self._tick, self._end_heartbeats)
         self._on_lost = partial(post, self.machine.jobs.lost)
-        self._grants: set[str] | None = None  # at the latest check
+        self._grants: set[str] | None = None  # the principal's grants at the latest check
         self._check_grants_at = now() + GRANT_CHECK_SECONDS
 
     def start(self) -> None:
@@ -99,7 +102,8 @@ class ProfileRun:
 
     def is_responsive(self) -> bool:
         """Return `Stats.responsive` for this profile."""
-        has_stopped = self.machine.shutdown.phase is Phase.STOPPED  # others may still be in their grace period
+        # A stopped profile counts as responsive, because the worker lives on while other profiles finish their jobs.
+        has_stopped = self.machine.shutdown.phase is Phase.STOPPED
         return has_stopped or self.calls.outage.active or now() < self.machine.polling.overdue_at
 
     def _announce(self) -> None:
@@ -113,11 +117,11 @@ class ProfileRun:
             self._check_grants()
 
     def _check_grants(self) -> None:
-        """Warn once of each missing grant. Claims do not reveal one: they find nothing, as on an empty queue."""
+        """Warn once of each missing grant. A claim without a grant gets no error: it just finds no jobs."""
         self._check_grants_at = now() + GRANT_CHECK_SECONDS
         try:
             grants = set(self._client.grants())
-        except ShampooError:  # left to claims to report
+        except ShampooError:  # if the problem lasts, a claim will run into it and report it
             return
         principal = self._client.principal
         projects = self.machine.slots.projects
@@ -137,7 +141,10 @@ class ProfileRun:
         return f"to allow that, run: {self._shampoo.default_principal.format_command(subcommand, arguments)}"
 
     def _store_schedules(self) -> None:
-        """Make the first pass before the first claim. Raises `Denied` if a schedule could not be stored."""
+        """Store the worker's schedules before its first claim, and start the scheduler.
+
+        Raises `Denied` if the principal may not create a schedule's jobs.
+        """
         if self._are_schedules_stored:
             return
         scheduler = self.scheduler
@@ -146,7 +153,8 @@ class ProfileRun:
         if scheduler.denied:
             raise Denied(self._explain_denial(*scheduler.denied[0]))
         self._are_schedules_stored = scheduler.caught_up
-        if not (scheduler.is_started or self._burst):  # a burst fires them only once, so that the run ends
+        # A burst run starts no scheduler thread. If schedules kept creating jobs, the run might never end.
+        if not (scheduler.is_started or self._burst):
             scheduler.start(self._execute_schedules)
 
     def _explain_denial(self, project: str, schedule: str) -> str:

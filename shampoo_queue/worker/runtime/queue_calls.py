@@ -152,7 +152,7 @@ class QueueCalls:
                 self._client.caller, command.outcomes, command.spec, command.waiter, command.cursor
             )
             return self._client.execute(operation)
-        except NotDurable as error:  # the primary has applied it
+        except NotDurable as error:  # treat this as success, because the primary has applied the call
             return cast(FinishAndClaimReply, error.result)
 
     def _warm_up(self, claim: JobClaimResult) -> None:
@@ -182,7 +182,8 @@ class QueueCalls:
         slots = self._machine.slots
         try:
             blocked = self._client.execute(has_due_jobs(self._client.caller, list(slots.handlers), slots.projects))
-        except ToolError:  # the next claim reports it
+        except ToolError:
+            # Assume that jobs are due, so that the worker claims again. If the error persists, that claim reports it.
             self._post(self._machine.backlog_checked, True)
             return
         if blocked and not self._logged_blocked:
@@ -241,4 +242,5 @@ class QueueCalls:
             with suppress(RequestRejected):
                 replaced = [(claim, Progress(progress.fraction, message))]
                 return self._client.execute(report_progress(self._client.caller, replaced))
-        return [None]  # renewals find out whether the claim is live
+        # Drop the report without an error. If the job has been lost, its next renewal will find that out.
+        return [None]

@@ -40,7 +40,7 @@ class Reporter:
         self._hook_thread = SerialThread("hooks")
         self._log_thread = SerialThread("log")
         self._warned = False
-        self._progress_at = now()  # when a hook last returned, or the wait for them began
+        self._progress_at = now()  # when a hook last returned, or when `close` began to wait for hooks
 
     def start(self) -> None:
         """Start the threads."""
@@ -63,7 +63,8 @@ class Reporter:
         while hooks.backlog:
             at = now()
             if may_linger():
-                # A stop request ends these extensions, and so leaves the hooks `FLUSH_SECONDS`.
+                # Keep extending the deadline while hooks make progress. After a stop request, `may_linger()` is false,
+                # so the hooks have at most `FLUSH_SECONDS` left.
                 deadline = min(at + FLUSH_SECONDS, self._progress_at + hung_seconds)
             if at >= deadline:
                 break

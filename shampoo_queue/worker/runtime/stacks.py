@@ -15,7 +15,9 @@ from shampoo_queue.worker.state.slots import Slots
 from shampoo_queue.worker.telemetry import log
 
 PING_SECONDS = 0.5
-BLOCKED_LOOP_PINGS = 10  # counted rather than timed, so that a suspended process does not look blocked
+# The event loop counts as blocked after this many unanswered pings. We count pings and not seconds, so that a process
+# that was suspended does not look blocked.
+BLOCKED_LOOP_PINGS = 10
 BLOCKED_LOOP_WARNING = (
     "the event loop is blocked, so this worker claims no async jobs until it runs again; "
     "set time_limit if a job can hang"
@@ -61,7 +63,8 @@ class LoopMonitor:
             log.warning("%s\n%s", BLOCKED_LOOP_WARNING, stack)
         if self.is_blocked and any(lease in self._slots.abandoned for lease in tasks):
             self._fail("a stuck handler is blocking the event loop")
-        # An idle loop is pinged too: until it wakes, it holds on to its last cancelled timer, and so to a job.
+        # Ping the loop even if it has no jobs. Until an idle loop wakes, it keeps its last cancelled timer, which can
+        # keep a finished job in memory.
         self._loop.call_soon_threadsafe(self._answer)
 
     def _answer(self) -> None:
@@ -76,7 +79,7 @@ def format_stack(lease: Lease) -> str:
     task = lease.task
     awaited: Any = task and task.get_coro()
     frames = []
-    # `Task.get_stack` would show only the outermost coroutine.
+    # Follow the chain of awaits ourselves, because `Task.get_stack` would show only the outermost coroutine.
     while True:
         frame = getattr(awaited, "cr_frame", None)
         if frame is None or awaited.cr_running:
@@ -90,6 +93,6 @@ def _format_thread(lease: Lease) -> str:
     frame = sys._current_frames().get(lease.thread_id)  # noqa: SLF001 - public, despite its name
     if frame is None or lease.handler.runs_in == "process":
         return ""
-    # The frames around the handler's call are the same for every job, and would fill a screen.
+    # Leave out the worker's frames that lead to the handler. They are the same for every job, and would fill a screen.
     frames = takewhile(lambda entry: entry[0].f_globals.get("__name__") != invoke.__name__, traceback.walk_stack(frame))
     return "".join(traceback.StackSummary.extract(reversed(list(frames))).format()).rstrip()

@@ -18,15 +18,18 @@ from typing import NamedTuple
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.state.leases import Lease
 
-AHEAD_SECONDS = 0.05  # how much work may wait; a run of this length counts as long
-MAX_AHEAD = 200  # one full batch to run, and one on its way
+# How many seconds of work may wait in the worker. A job that runs for this long or longer is not a short job.
+AHEAD_SECONDS = 0.05
+# The most jobs that may be claimed ahead: one full batch to run, and another on its way from the server.
+MAX_AHEAD = 200
 MAX_WAIT_SECONDS = 0.5
-# Short runs in a row before a kind has an allowance. One whose runs are long half of the time then never gets any.
+# A kind is claimed ahead only after more than this many short runs in a row. If half of a kind's jobs are long, such a
+# streak is very unlikely.
 WARM_UP_RUNS = 20
 
 
 class Allowances:
-    """Measures the runs of each kind."""
+    """Tracks each kind's recent short runs, which decide how many of its jobs may be claimed ahead."""
 
     def __init__(self) -> None:
         self._streaks = Counter[str]()  # short runs in a row, by kind
@@ -45,7 +48,7 @@ class Allowances:
                 self._recent.append((now, handler.kind))
 
     def reset(self, kind: str) -> None:
-        """Allow no job of a kind, until it has warmed up again."""
+        """Stop claiming a kind ahead, until it has again had more than `WARM_UP_RUNS` short runs in a row."""
         if self._streaks.pop(kind, 0) > WARM_UP_RUNS:
             others = [(ended_at, other) for ended_at, other in self._recent if other != kind]
             self._recent = deque(others, maxlen=MAX_AHEAD)
@@ -57,7 +60,7 @@ class Allowances:
 
 class _Entry(NamedTuple):
     number: int  # in the order of the claims
-    deadline: float  # the latest time at which it may start
+    deadline: float  # the latest time at which the job may start
     lease: Lease
 
 
@@ -65,7 +68,7 @@ class WaitingLine:
     """The claimed jobs that have not started. Each kind has its own queue, so a kind without a slot blocks no other."""
 
     def __init__(self) -> None:
-        self._queues: dict[Handler, deque[_Entry]] = {}  # none is empty
+        self._queues: dict[Handler, deque[_Entry]] = {}  # a handler's entry is removed when its queue empties
         self._numbers = count()
 
     @property

@@ -20,8 +20,8 @@ from shampoo_queue.worker.hooks import Middleware
 from shampoo_queue.worker.job import Job, Lost
 from shampoo_queue.worker.log_buffer import LogBuffer
 
-REVIEW_SECONDS = 0.25  # bounds how long a progress report waits
-CHECK_SECONDS = 2.0  # bounds how long a cancelled job goes unnoticed
+REVIEW_SECONDS = 0.25  # the longest interval between checks of the leases, for example for new progress to send
+CHECK_SECONDS = 2.0  # how often to ask the server whether running jobs have been cancelled
 SUSPECT_EXPIRIES = limit("expiries")
 
 EXPIRED = "the lease expired before it could be renewed"
@@ -36,7 +36,7 @@ class Lease:
     dropped.
     """
 
-    # Class attributes, so that a job that never logs or times out does not pay for them.
+    # These defaults are class attributes, which saves setting them for the jobs that never log or time out.
     log: LogBuffer | None = None
     log_at = -inf  # when more of the log may be sent
     timeout: HandlerResult | None = None  # the attempt's result, once it has exceeded its time limit
@@ -47,14 +47,17 @@ class Lease:
         self.policy = handler  # decides the job's time limit and retries
         if handler.choose_policy:
             self.policy = handler.choose_policy(handler, claim.payload)
-        self.is_suspect = claim.meta.expiries >= SUSPECT_EXPIRIES  # it may be what kills its workers
-        self.profile = ""  # see `Settings.profile`
+        # A job whose leases have expired repeatedly is a *suspect*: it may be crashing the workers that run it.
+        self.is_suspect = claim.meta.expiries >= SUSPECT_EXPIRIES
+        self.profile = ""  # the profile's name, or empty if the worker has only one
         self.expires_at = sent_at + handler.usable_lease_seconds  # when the job counts as lost, unless renewed
         self.renew_at = sent_at + handler.lease_seconds / 3
         self.started_at = inf
         self.timeout_at = inf  # when the handler exceeds its time limit
         self.settled_at = inf  # when the outcome was decided
-        self.accepted = False  # whether its end must still be reported; a job deferred on arrival has no report
+        # Whether the job's end has yet to be counted, logged and passed to the hooks. It stays false for a job that
+        # goes back to the queue without ever getting a slot.
+        self.accepted = False
         self.progress: Progress | None = None
         self.sent_progress: Progress | None = None
         self.stop_reason = ""  # why the handler must stop
@@ -63,12 +66,12 @@ class Lease:
         self.saw_stop = False  # whether the handler has learned that it must stop
         self.outcome_unknown = False  # whether the result was sent, but no reply arrived
         self.rejections = 0  # how often a proxy has rejected a request that carried the outcome
-        # For the driver:
+        # The runtime and the pools use the attributes below. The state machine does not.
         self.job: Job | None = None
         self.middleware: Sequence[Middleware] = ()
         self.span: Any = None
         self.thread_id = 0  # of the thread that called the handler
-        self.task: Any = None  # while an async handler runs
+        self.task: Any = None  # the asyncio task of an async handler, until the handler ends
 
     @property
     def started(self) -> bool:
@@ -86,8 +89,9 @@ class Lease:
 
     def begin(self, now: float) -> None:
         """Start the attempt and its time limit, or raise `Lost` if the handler must not be called any more."""
-        # The dispatcher sets `stop_reason` and then reads `started_at`; this thread does the reverse. So at least one
-        # sees the other's write, and a job that is deferred as unstarted never runs.
+        # Set `started_at` before reading `stop_reason`. To stop a job, the dispatcher sets `stop_reason` before reading
+        # `started_at`. So at least one thread sees the other's write, and the handler never runs for a job that the
+        # dispatcher has returned to the queue as not started.
         self.started_at = now
         if self.stop_reason:
             self.started_at = inf
@@ -111,7 +115,10 @@ class Lease:
         self.renew_at = sent_at + self.handler.lease_seconds / 3
 
     def explain_rejection(self, error: CallError, now: float) -> str:
-        """Return why the job is lost. The server says "lease expired" for any old fence, also after a release."""
+        """Return why the job is lost, given the error with which the server rejected a call about it.
+
+        The server says "lease expired" for any outdated fence. If the lease still had time left, someone ended it.
+        """
         if isinstance(error, LeaseExpired | JobNotClaimed) and now < self.expires_at:
             return ENDED_EARLY
         return error.message

@@ -17,7 +17,9 @@ from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.state.outbox import MAYBE_CANCELLED, Outbox
 
 SEND_SECONDS = 1.0
-SILENCE_SECONDS = 2.0  # how long outcomes wait while no append succeeds
+# A job's outcome is held back while the job's log is being sent. Stop holding it if an append has been in flight for
+# this long, and no other append has succeeded in that time.
+SILENCE_SECONDS = 2.0
 MAX_HOLD_SECONDS = 10.0
 WARNING_INTERVAL_SECONDS = 30.0
 
@@ -54,7 +56,8 @@ class Logs:
         """Send the rest for the jobs that have ended, and release each outcome that should wait no longer."""
         for lease in list(self._outbox.held):
             self.send(lease, now)
-            # The lease is no longer renewed, so keep a third of it for sending the outcome: 10 s of 30.
+            # Stop waiting for the log when only a third of the lease is left. The lease is no longer renewed, and the
+            # outcome must be sent before the lease expires.
             deadline = min(lease.settled_at + MAX_HOLD_SECONDS, lease.expires_at - lease.handler.lease_seconds / 3)
             if lease not in self._sending or now >= deadline or self._is_silent(now):
                 self._release(lease)

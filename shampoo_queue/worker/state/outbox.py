@@ -33,7 +33,8 @@ from shampoo_queue.worker.state.leases import Lease
 
 SHUTDOWN_REASON = "drained"  # stored in the history of a job that a shutdown defers
 MAX_ESCAPE_FACTOR = 6  # in the JSON of an HTTP request, one character can become six, as in \u001f
-# A cancelled job can cause any of these, depending on the outcome and on whether it was retried or deleted since.
+# The errors that a call about a cancelled job can get. Which one depends on the outcome that was sent, and on whether
+# the job has been retried or deleted since.
 MAYBE_CANCELLED = (JobAlreadyTerminal, JobNotClaimed, JobNotFound, LeaseExpired)
 
 Pending = tuple[Lease, JobOutcome]
@@ -76,7 +77,8 @@ class Outbox:
         outcome = result.to_outcome(lease.claim, lease.policy)
         if result.action != "complete":
             try:
-                encode_outcome(outcome)  # an invalid one would fail its whole batch
+                # Encode the outcome now only to validate it. Later, an invalid outcome would fail its whole batch.
+                encode_outcome(outcome)
             except InvalidArgument as error:
                 self.add(lease, HandlerResult.failure("fail", "InvalidResult", error.message))
                 return
@@ -157,7 +159,8 @@ class Outbox:
 
     def _replace_rejected(self, lease: Lease, outcome: JobOutcome, error: RequestRejected) -> None:
         problem = error.detail
-        if outcome.outcome == "completed":  # not retried, because that would repeat its side effects
+        # Fail a completed job whose result cannot be stored. A retry would repeat its side effects.
+        if outcome.outcome == "completed":
             self.add(lease, HandlerResult.failure("fail", "RequestRejected", f"cannot store the result: {problem}"))
             return
         reason = f"cannot store the attempt's error, which is in the worker's log: {problem}"
@@ -167,7 +170,10 @@ class Outbox:
     def settle(
         self, batch: Sequence[Pending], replies: Sequence[JobCompleteResult | ToolError | None], now: float
     ) -> None:
-        """Act on the reply to each outcome. A result means that the server has failed a job instead of releasing it."""
+        """Act on the server's reply to each outcome.
+
+        A `JobCompleteResult` means that we asked to release the job, but the server has failed it instead.
+        """
         done = []
         for (lease, sent), reply in zip(batch, replies, strict=True):
             outcome = sent
@@ -190,7 +196,8 @@ class Outbox:
             message = f"the result of job {lease.claim.job_id} was written, but: {error.message}"
             self._emit(Log(logging.WARNING, message))
             return True
-        # If a release was sent before and its reply was lost, "not claimed" means that the first one worked.
+        # If we already sent this release or deferral but got no reply, take `JobNotClaimed` or `LeaseExpired` to mean
+        # that the earlier call succeeded.
         returned = lease.outcome_unknown and outcome.outcome in ("released", "deferred")
         return returned and isinstance(error, JobNotClaimed | LeaseExpired)
 
@@ -206,7 +213,7 @@ class Outbox:
 def _was_stopped_by_shutdown(lease: Lease, result: HandlerResult) -> bool:
     """Return whether a shutdown has kept a handler from finishing.
 
-    A handler that sees `job.lost` and returns has not finished. One that returns without having looked has.
+    A handler that returns after seeing `job.lost` counts as stopped. If it never saw it, it counts as finished.
     """
     if not lease.interrupted_by_shutdown or result.is_explicit:
         return False

@@ -15,12 +15,16 @@ FLUSH_SECONDS = 5.0
 
 
 class Phase(Enum):
-    """In order. A phase ends at its deadline, or as soon as it has nothing to wait for."""
+    """The phases of a worker's run, in order.
+
+    GRACE and INTERRUPTING end at their deadline, or as soon as no job is running. FLUSHING ends once no outcome or call
+    is pending. Its deadline applies only during an outage. For a forced shutdown, see `Shutdown.request`.
+    """
 
     WORKING = auto()
     GRACE = auto()  # no more claims; handlers may finish
     INTERRUPTING = auto()  # handlers were told to stop
-    FLUSHING = auto()  # no handler has a slot; the last outcomes are being sent
+    FLUSHING = auto()  # handlers have ended or were abandoned; the last outcomes are being sent
     STOPPED = auto()
 
 
