@@ -59,7 +59,8 @@ class AsyncTransport(RedisTransport):
         deadline = now() + retry_seconds
         earlier_outage = session.outage
         async with session.start_lock:
-            # Otherwise each caller in line would wait for a silent server in turn.
+            # If another caller failed to connect while we waited for the lock, and our own time is up, raise its error.
+            # Otherwise the callers would each wait for a timeout, one after another.
             if not session.started and session.outage and session.outage is not earlier_outage and now() > deadline:
                 raise copy(session.outage)
             try:
@@ -126,16 +127,19 @@ class _Session:
         task: Any = asyncio.current_task()
         cancellations = task.cancelling()
         if cancellations:
-            await asyncio.sleep(0)  # Delivers a pending cancellation, which the check below would miss.
+            # Yield to the event loop, so that a pending cancellation is raised now. `check_cancelled` notices only
+            # later ones.
+            await asyncio.sleep(0)
 
         def check_cancelled() -> None:
-            # On Python 3.11, the wait_for inside redis-py can swallow a cancellation.
+            # Raise a cancellation that redis-py has swallowed. Its `asyncio.wait_for` can do that on Python 3.11.
             if task.cancelling() > cancellations:
                 raise asyncio.CancelledError
 
         async def write(data: bytes) -> None:
             await connection.send_packed_command([data], check_health=False)
-            check_cancelled()  # Reading the reply of a BLPOP can take seconds.
+            # Check before reading the reply, which can take seconds for a BLPOP.
+            check_cancelled()
 
         async def release() -> None:
             if self._closed or not pipeline.reusable:
@@ -165,29 +169,34 @@ class _Session:
         except TimeoutError:
             pipeline.fail(RedisTimeoutError("Timeout waiting for the server"))
         except Exception as error:
-            # Closing a connection under a reader makes redis-py raise arbitrary errors.
+            # If the session was closed, report a connection error instead. redis-py raises arbitrary errors when a
+            # connection is closed during a read.
             pipeline.fail(RedisConnectionError("closed while in use") if self._closed else error)
         finally:
             timer.cancel()
-            del check_silence  # It refers to itself, and that cycle would keep the calls until a collection.
+            # Break the reference cycle of `check_silence`, which refers to itself. The cycle would keep the pipeline's
+            # calls in memory until the garbage collector runs.
+            del check_silence
             self._transport.finish(pipeline)
             if pipeline.reusable and pipeline.endpoint.route.may_cache_connections and not self._closed:
                 self._pools.idle[pipeline.endpoint].append(connection)
             elif connection and task in self._shared_tasks:
-                await release()  # Callers cannot cancel a shared task, so it can skip the costly shield.
+                # Skip the costly `asyncio.shield`, because callers cannot cancel the task of a shared pipeline.
+                await release()
             elif connection:
                 await asyncio.shield(release())
         check_cancelled()
 
     async def _take_idle(self, endpoint: Endpoint) -> Any:
-        """Return an idle connection if it is alive and has no unread data. Otherwise leave it to the pool."""
+        """Return an idle connection, or None. One that is dead or has unread data is released to its pool instead."""
         idle = self._pools.idle[endpoint]
         if not idle:
             return None
         connection = idle.pop()
         usable = False
         try:
-            can_read = getattr(connection, "can_read", None) or connection.can_read_destructive  # before redis-py 8
+            # Before redis-py 8, the method is named `can_read_destructive`.
+            can_read = getattr(connection, "can_read", None) or connection.can_read_destructive
             usable = connection.is_connected and not await can_read()
         except (RedisError, OSError):
             pass
@@ -232,8 +241,9 @@ class _Session:
 
     async def _send_shared_pipeline(self, pipeline: Pipeline) -> None:
         await self.send_pipeline(pipeline)
-        # Usually a caller gets the error, and looks for the new primary. One whose timeout is shorter than the socket's
-        # is cancelled before that. If all callers are like that, they would keep using a dead node, so look here.
+        # If the last call failed and its caller was cancelled, look for a new primary here. Callers normally do that
+        # when they get the error. But if they all time out before the socket does, none of them gets the error, and the
+        # client would keep using a dead node.
         last = pipeline.calls[-1]
         if last.cancelled and last.unresolved and self._transport.route.may_fail_over():
             await self._transport.recover(last.reply)
@@ -258,14 +268,17 @@ class _Listener:
 
     def __init__(self, transport: RedisTransport) -> None:
         self._profile = transport.profile
-        self._run = partial(RedisTransport.run, transport)  # `AsyncTransport.run` would reopen a closed client
+        # Use the base class's `run`, because `AsyncTransport.run` would reopen a closed client.
+        self._run = partial(RedisTransport.run, transport)
         self._id = ""
         self._events: dict[str, set[asyncio.Event]] = {}
         self._task: asyncio.Task[None] | None = None
 
     async def watch(self, step: Watch) -> None:
-        """Register, and return after a notification or when it is time to poll."""
-        if not self._events:  # A cancelled BLPOP may still consume a notification for the previous ID.
+        """Register this listener with the job, and return after a notification or when it is time to poll."""
+        # Switch to a new listener ID when nobody else is waiting. The cancelled BLPOP of an earlier wait could still
+        # consume a notification that is sent to the old ID.
+        if not self._events:
             self._id = step.listener
         event = asyncio.Event()
         events = self._events.setdefault(step.job_id, set())
@@ -293,10 +306,13 @@ class _Listener:
             first, rest = await self._run(run_step([pop_first, pop_rest]))
             if isinstance(first, Exception) or isinstance(rest, Exception):
                 await asyncio.sleep(WAIT_RETRY_SECONDS)
-                job_ids = list(self._events)  # Every waiter polls, and so gets its own error.
+                # Wake every waiter. Each then reads its job, and gets an error of its own if the outage continues.
+                job_ids = list(self._events)
             else:
                 job_ids = [job_id.decode() for job_id in (first or [])[1:] + (rest or [])]
             for job_id in job_ids:
                 for event in self._events.get(job_id, ()):
                     event.set()
-            await asyncio.sleep(0)  # Lets the last waiter cancel this task before that would cost a connection.
+            # Let the woken waiters run before the next BLPOP. The last one to leave cancels this task, and a
+            # cancellation during a BLPOP would close the connection.
+            await asyncio.sleep(0)

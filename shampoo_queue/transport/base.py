@@ -101,7 +101,8 @@ class PerLoop(Generic[T]):
         key = (os.getpid(), asyncio.get_running_loop())
         resource = self._create()
 
-        # An event loop has no shutdown hook, but it closes suspended async generators before it ends.
+        # Use an async generator to close the resource when the loop ends. An event loop has no shutdown hook, but
+        # `asyncio.run` closes suspended async generators, which runs this `finally`.
         async def close_with_loop() -> AsyncGenerator[None, None]:
             try:
                 yield

@@ -49,7 +49,10 @@ class DurabilityLevel:
 
 
 class DurabilityCheck:
-    """Confirms a level other than ``memory``. The handshake sends ``probe``, for `check_server`."""
+    """Confirms that writes have reached a durability level other than ``memory``.
+
+    The handshake sends the command in ``probe``, and passes its reply to `check_server`.
+    """
 
     def __init__(self, level: DurabilityLevel, profile: str, max_block_seconds: float) -> None:
         self.seconds = level.seconds
@@ -80,7 +83,8 @@ class DurabilityCheck:
 
     def commands(self, replayed: bool) -> list[tuple[str, ...]]:
         """Return the commands to send after a write, on the same connection."""
-        # WAIT covers only this connection's writes, and a replayed result may have been written by another.
+        # After a replayed call, make a no-op write first. WAIT covers only what happened up to this connection's latest
+        # write, and the original call may have used another connection.
         return [self._no_op_write, self._confirm] if replayed else [self._confirm]
 
     def evaluate(self, call: Call, replies: list[Any]) -> Any:
@@ -94,7 +98,8 @@ class DurabilityCheck:
             elif not level.replicas and not decode_hash(replies[-1]).items() >= _FSYNC_SETTINGS.items():
                 problem = "the server no longer fsyncs every write"
         elif not _is_denied(error):
-            # The server is changing roles and may lose the write, so the outcome is unknown.
+            # The server may be changing roles, and could lose the write. Report a connection error, so that the outcome
+            # counts as unknown and the call is retried.
             return RedisConnectionError("the server changed during a durability check")
         else:
             problem = f"the server rejected the check ({str(error)[:200]})"
@@ -109,7 +114,8 @@ class DurabilityCheck:
 
 
 def _is_denied(reply: Any) -> bool:
-    # A replica rejects WAIT with a plain ERR, but only until the failover is over.
+    # A primary that has become a replica rejects WAIT with a generic ERR. Do not count that as denied, because a retry
+    # can succeed on the new primary.
     return is_rejection(reply) and "with replica instances" not in str(reply)
 
 

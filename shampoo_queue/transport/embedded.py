@@ -37,7 +37,8 @@ OPTIONS = (
     *("--maxmemory-policy", "noeviction"),
 )
 
-# Guards the two collections. Forks wait for it, so that a child knows every pipe that it must close.
+# Guards `_open_handles` and `_supervisors`. A fork takes the lock too, so that the child finds every inherited pipe in
+# `_supervisors` and can close it.
 _lock = threading.RLock()
 _open_handles: set[EmbeddedServer] = set()
 _supervisors: dict[Path, _Supervisor] = {}
@@ -89,7 +90,9 @@ class EmbeddedServer:
             if self.path not in _supervisors or any(other.path == self.path for other in _open_handles):
                 return
             supervisor = _supervisors.pop(self.path)
-            with suppress(BrokenPipeError):  # under gevent, end-of-file can arrive late
+            # Write to the pipe to stop the supervisor. Closing it does that too, but under gevent the supervisor
+            # can see the end-of-file late.
+            with suppress(BrokenPipeError):
                 os.write(supervisor.pipe, b"stop")
             os.close(supervisor.pipe)
         with suppress(subprocess.TimeoutExpired):
@@ -126,7 +129,8 @@ class EmbeddedServer:
 
     def _timeout_error(self, timeout: float) -> Unavailable:
         pid = ""
-        with suppress(OSError):  # the supervisor writes it there
+        # The supervisor records the server's process ID in the lock file.
+        with suppress(OSError):
             pid = (self.path / LOCK).read_text(errors="replace").strip()
         return connection_failed(
             f"The server in {self.path} (process {pid or 'unknown'}) did not reply at {SOCKET} within {timeout:g} "
@@ -135,7 +139,10 @@ class EmbeddedServer:
 
 
 def _find_python() -> str:
-    """Return a Python program. In a host that embeds Python, such as uWSGI, `sys.executable` is that host."""
+    """Return the path of a Python interpreter.
+
+    `sys.executable` is not always one: in a program that embeds Python, such as uWSGI, it names that program.
+    """
     if Path(sys.executable or "").name.lower().startswith(("python", "pypy")):
         return sys.executable
     folders = [os.path.join(sys.exec_prefix, "bin"), os.path.join(sys.base_exec_prefix, "bin"), *os.get_exec_path()]
@@ -254,7 +261,7 @@ def _missing_binary_error() -> EngineError:
 
 
 def _reset_after_fork() -> None:
-    """Leave the servers with the parent process."""
+    """In a forked child, forget the parent's supervisors, so that the child neither stops them nor keeps them alive."""
     for supervisor in _supervisors.values():
         supervisor.process.returncode = 0  # not this process's child: nothing to reap or to warn about
         with suppress(OSError):

@@ -1,6 +1,6 @@
 """Run an embedded server in the current folder for exactly as long as the process that started it.
 
-Usage: ``supervisor.py LOCK_FILE COMMAND...``. Standard input is a pipe whose only write end belongs to the starting
+Usage: ``embedded_guard.py LOCK_FILE COMMAND...``. Standard input is a pipe whose only write end belongs to the starting
 process. The kernel closes that end however the process dies, so end-of-file reliably signals its exit.
 """
 
@@ -29,7 +29,8 @@ def lock(path: str, flags: int) -> int:
                 sys.exit()
             continue
         except OSError as error:
-            if error.errno != errno.EBADF:  # NFS cannot lock directories
+            # Continue without the lock after EBADF, which NFS returns because it cannot lock directories.
+            if error.errno != errno.EBADF:
                 raise
         return descriptor
 
@@ -40,7 +41,8 @@ def main(lock_file: str, *command: str) -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, [])  # the server must not inherit a blocked or ignored SIGTERM
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     file = lock(lock_file, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
-    folder = lock(".", os.O_RDONLY)  # still locked if the file is deleted
+    # Lock the folder too, so that deleting the lock file cannot let a second server start.
+    folder = lock(".", os.O_RDONLY)
     server_exited, server_end = os.pipe()
     supervisor = os.getpid()
 
@@ -49,7 +51,8 @@ def main(lock_file: str, *command: str) -> None:
             import ctypes
 
             ctypes.CDLL(None).prctl(1, signal.SIGTERM)  # PR_SET_PDEATHSIG: stop if the supervisor is killed
-        if os.getppid() != supervisor:  # it may have died before the line above
+        # Exit if the supervisor is already dead. PR_SET_PDEATHSIG sends no signal for an earlier death.
+        if os.getppid() != supervisor:
             os._exit(1)
         os.ftruncate(file, 0)
         os.write(file, b"%d\n" % os.getpid())

@@ -57,9 +57,10 @@ from shampoo_queue.util.trace import find_api, span
 log = SafeLogger("shampoo_queue")
 
 CHECK_SECONDS = 0.25  # how often an attempt without a reply checks its deadline and looks for another primary
-MIN_WAIT_SECONDS = 1.0  # a server that takes less than this is not silent, however small retry_seconds is
-POLL_SECONDS = 0.005  # while waiting for a search
-URL_FILE_SECONDS = 1.0  # the least time between two checks for a move to another server
+# If `retry_seconds` is shorter than this but not 0, a call still waits this long for a silent server to reply.
+MIN_WAIT_SECONDS = 1.0
+POLL_SECONDS = 0.005  # how often to check whether a search for the primary has ended
+URL_FILE_SECONDS = 1.0  # the least time between routine checks whether SHAMPOO_URL_FILE names another server
 
 DESCRIBE_SERVER: list[tuple[str, ...]] = [("INFO",), ("HELLO",), ("CONFIG", "GET", "maxmemory-policy", "save")]
 
@@ -105,7 +106,10 @@ class RedisTransport(Transport):
         await self._finish_search()
 
     def note_newest_event(self) -> Operation[None]:
-        """Let this client notice a later loss of the events so far, even if it connected before the first."""
+        """Read the profile's newest event, so that the rollback detector can notice if it is lost later.
+
+        This matters if the profile had no events yet when the client connected.
+        """
         known = self._detector.position
         self._detector.advance(known, (yield Command(self._detector.read_newest, optional=True)))
 
@@ -122,7 +126,9 @@ class RedisTransport(Transport):
         while not self.route.located and self.route.is_searching():
             if now() > timeout_at or self._is_expired(pipeline):
                 break
-            self.route.search()  # the seeds that did reply may know more by now
+            # Some sentinels or cluster nodes have not replied yet. Ask the others again, because they may know the
+            # primary by now.
+            self.route.search()
             await self._sleep(POLL_SECONDS)
         if not self.route.located:
             raise self.route.search_error()
@@ -132,7 +138,8 @@ class RedisTransport(Transport):
     def check_silence(self, pipeline: Pipeline) -> float:
         """Return how much longer to wait for a pipeline's server before checking again, or 0 to give up.
 
-        Waiting for the socket to time out could use up ``retry_seconds`` while a new primary is ready.
+        Give up as soon as the primary has moved. Waiting for the socket to time out could use up ``retry_seconds``
+        while the new primary is ready.
         """
         blocked_until = pipeline.started_at + sum(self._block_seconds(call.request) for call in pipeline.calls)
         if now() < blocked_until:
@@ -143,17 +150,19 @@ class RedisTransport(Transport):
         return 0.0 if moved or self._is_expired(pipeline) else CHECK_SECONDS
 
     def finish(self, pipeline: Pipeline) -> None:
-        """Note the end of a pipeline."""
+        """Record that the server is responsive, if the pipeline ended with all its replies."""
         if pipeline.reusable:
             self._replied_at = now()
 
     async def _finish_search(self) -> None:
-        timeout_at = now() + CHECK_SECONDS  # other calls may keep starting searches
+        # Limit the wait, because other calls may keep starting new searches for the primary.
+        timeout_at = now() + CHECK_SECONDS
         while self.route.is_searching() and now() < timeout_at:
             await self._sleep(POLL_SECONDS)
 
     def _is_expired(self, pipeline: Pipeline) -> bool:
-        # While other calls get replies, this one is waiting in a backlog and not for a silent server.
+        # Keep waiting while other pipelines get replies, because the server is then only busy. Also keep waiting during
+        # a durability check, whose reply the server may hold back.
         if now() < max(self._replied_at, pipeline.confirming_until) + MIN_WAIT_SECONDS:
             return False
         return all(now() > call.expires_at for call in pipeline.calls)
@@ -173,9 +182,10 @@ class RedisTransport(Transport):
         self.route = route
 
     def _follow_move(self) -> None:
-        """Switch if the URL's file names another server. The old one may still answer reads, with outdated data.
+        """Switch servers if SHAMPOO_URL_FILE now names another one.
 
-        A new password alone waits for the next connection, because the open ones still work.
+        This cannot wait for an error, because the old server may still answer reads, with outdated data. If only the
+        password has changed, it is picked up at the next connection, because the open ones still work.
         """
         if now() < self._check_url_at:
             return
@@ -184,7 +194,7 @@ class RedisTransport(Transport):
             self._reload_url()
 
     def _reload_url(self) -> None:
-        """Switch to the URL that its file holds now. If that is unusable, keep the previous one."""
+        """Switch to the URL that is now in SHAMPOO_URL_FILE. If that URL is unusable, keep the previous one."""
         url = reread(self.route.url)
         if url == self.route.url:
             return
@@ -207,7 +217,8 @@ class RedisTransport(Transport):
         for failures in count():
             try:
                 await self._call_route(self.route.start)
-                # Zero seconds would mean a single attempt, which waits until the socket times out.
+                # When retrying, allow the handshake at least CHECK_SECONDS, even after the deadline. Passing 0 would
+                # turn off its time limit, so it would wait for a silent server until the socket timed out.
                 least_seconds = CHECK_SECONDS if failures or always_retry else 0.0
                 await self._handshake(max(deadline - now(), least_seconds))
             except (RedisError, OSError) as error:
@@ -242,7 +253,8 @@ class RedisTransport(Transport):
 
     async def _handshake(self, seconds: float) -> None:
         commands = [*DESCRIBE_SERVER, ("HMGET", keys.build_key(self.profile, "profile"), "schema")]
-        # The ACLs of 1.0.0 deny this command, and would stop a claim halfway. The key never exists.
+        # Test the permission for ZUNION, on a key that never exists. An ACL written for version 1.0.0 denies that
+        # command, which would abort a claim's script halfway.
         commands.append(("ZUNION", "1", keys.build_key(self.profile, "job", INVALID_ID)))
         if self._durability:
             commands.append(self._durability.probe)
@@ -254,7 +266,8 @@ class RedisTransport(Transport):
         replies = [call.reply for call in pipeline.calls]
         info, hello, config, schema, union, *_ = replies
         for reply in replies:
-            # Any command may be denied. INFO has no key, so another error from it concerns the whole server.
+            # Tolerate error replies, because any of these commands may be denied. The exception is a transient error
+            # from INFO: that command has no key, so the error concerns the whole server.
             tolerated = is_rejection(reply) if reply is info else isinstance(reply, ResponseError)
             if isinstance(reply, Exception) and not tolerated:
                 raise reply
@@ -301,7 +314,8 @@ class RedisTransport(Transport):
     async def _clean_up(self, step: Step) -> None:
         if isinstance(step, ScriptCall):
             call = self._prepare(step, 0)
-            call.load_script = not call.as_function  # there is no second try after NOSCRIPT
+            # With EVALSHA, load the script up front, because this call is not retried after a NOSCRIPT error.
+            call.load_script = not call.as_function
             await self._send_pipeline(self.create_pipeline([call]))
 
     async def _send_probe(self, request: ScriptCall) -> str:
@@ -332,7 +346,9 @@ class RedisTransport(Transport):
             await self._send_pipeline(pipeline)
             in_time = await self._settle(pipeline.calls)
             replies += [call.reply for call in pipeline.calls]
-            if not in_time:  # Otherwise each remaining batch would wait out its own deadline.
+            # If this batch ran out of time, fail the remaining batches without sending them. Otherwise each would wait
+            # out its own deadline.
+            if not in_time:
                 reason = "not sent, because an earlier part of the batch failed"
                 replies += (
                     Unavailable(reason, request_id=call.request.request_id, outcome_unknown=call.outcome_unknown)
@@ -346,12 +362,14 @@ class RedisTransport(Transport):
             await self._back_off(failed)
             for retries in split_calls(call for call in failed if call.unresolved and call.check_deadline()):
                 for call in retries:
-                    if isinstance(call.request, BlockingPop):  # blocking again would delay the calls behind it
+                    # Resend a BLPOP with a minimal timeout. Blocking again would delay the calls behind it.
+                    if isinstance(call.request, BlockingPop):
                         call.data = self._encode(replace(call.request, seconds=0.0))
                 await self._attempt(retries)
         if any(call.timed_out for call in calls):
             return False
-        # Sent last and alone: on a slow link, a combined upload would time out and lose its second half.
+        # Install the Lua code for our redis-cli commands, if needed. Use a separate round trip, because uploading that
+        # code together with the main Lua library could time out on a slow link.
         command = self.scripting.cli_install
         if command:
             self.scripting.cli_install = None
@@ -368,7 +386,8 @@ class RedisTransport(Transport):
             error = call.reply
             delay = call.next_delay()
             longest_delay = max(longest_delay, delay)
-            # A call with no time for any retry still updates the route, or the next call would fail the same way.
+            # Setting `outage` makes us locate the server again, below. Do that before a retry, and also if the call had
+            # no time for even one retry. Otherwise the next call would go to the same failed node.
             if delay or (call.timed_out and call.failures == 1):
                 outage = error
         if outage:
@@ -381,7 +400,9 @@ class RedisTransport(Transport):
             call = self.scripting.prepare(request, deadline)
         else:
             call = Call(request, None, self._encode(request), deadline)
-        if retry_seconds and self.retry_seconds:  # a single attempt has only the socket's timeouts
+        # Set when to give up on a server that does not reply. A call without retries is limited only by the
+        # socket's timeouts.
+        if retry_seconds and self.retry_seconds:
             call.expires_at = deadline + max(MIN_WAIT_SECONDS - self.retry_seconds, 0.0)
         return call
 

@@ -27,21 +27,27 @@ from shampoo_queue.transport.urls import NEEDS_REDIS, is_loopback
 from shampoo_queue.util.clock import now
 from shampoo_queue.version import __version__
 
-TIMEOUT_SECONDS = 7.0  # longer than a server retries Redis, but leaves time to try another server
-MAX_CONCURRENT_CALLS = 16  # per event loop, so that gathering many calls does not open a socket for each
+# The default timeout of a request. It is longer than the time for which `shampoo serve` retries Redis (5 s by default).
+# It is shorter than the client's `retry_seconds` (10 s by default), so that a request that times out can still be
+# retried, perhaps on another server.
+TIMEOUT_SECONDS = 7.0
+# Limits the concurrent calls of each event loop, so that a large `asyncio.gather` does not open a socket for each call.
+# Long polls, retries and cleanup calls are exempt.
+MAX_CONCURRENT_CALLS = 16
 
 _TOKEN = re.compile("[!-~]{1,8192}")
 _RETRYABLE_STATUSES = (429, 502, 503, 504)
-_UNRELATED_TO_BODY = (401, 407, 408, 425, 429)  # a proxy wants credentials, or patience
+# Statuses that say nothing about a request's body: they ask for credentials, or for a later retry.
+_UNRELATED_TO_BODY = (401, 407, 408, 425, 429)
 _DROPPED = (httpx2.ReadError, httpx2.WriteError, httpx2.RemoteProtocolError)
-_SMALLEST_PROXY_LIMIT = 8 * 1024  # bytes of a body
-_LOSSES_BY_CHANCE = 3  # retries of a large request before its size is suspected
+_SMALLEST_PROXY_LIMIT = 8 * 1024  # we assume that every proxy accepts a body of this many bytes
+_LOSSES_BY_CHANCE = 3  # failed retries of a large request before we suspect that its size is the cause
 _NEVER_SENT = (httpx2.ConnectError, httpx2.ConnectTimeout)
-# Long polls must never make a renewal wait for a connection.
+# Do not limit the number of connections. Long polls could otherwise take them all, and delay a lease renewal.
 _LIMITS = httpx2.Limits(max_connections=None, max_keepalive_connections=32, keepalive_expiry=4.0)
 _parse_endpoint = lru_cache(httpx2.URL)
 
-# httpx logs every request at INFO, which would flood the log of a worker.
+# Drop httpx's log records about our requests. It logs every request at INFO, which would flood a worker's log.
 logging.getLogger("httpx2").addFilter(lambda record: "/v1/client/" not in record.getMessage())
 
 
@@ -85,7 +91,7 @@ class HttpTransport(Transport):
             raise ConfigurationError(NEEDS_REDIS)
         started_at = now()
         reply, retry_after = await self._attempt(step, self._timeout, may_queue=not step.wait_seconds)
-        # Time spent in a long poll is not part of the outage.
+        # Retry for `_retry_seconds`, not counting the time that the first attempt spent waiting in a long poll.
         deadline = min(now(), started_at + step.wait_seconds) + self._retry_seconds
         for failures in count():
             if retry_after is None:
@@ -94,8 +100,11 @@ class HttpTransport(Transport):
             if now() + delay > deadline:
                 break
             await self._sleep(delay)
-            if now() <= deadline:  # After a suspension, the request ID may have been forgotten.
-                # Some proxies close the connection instead of answering 413.
+            # Check again, because the process or machine may have been suspended during the sleep. By now the server
+            # may have forgotten the request ID, and would then apply a resent call twice.
+            if now() <= deadline:
+                # If a large request keeps failing while a small one gets through, blame its size. Some proxies close
+                # the connection instead of answering 413.
                 is_suspect = (
                     failures >= _LOSSES_BY_CHANCE and step.unanswered and len(step.body) > _SMALLEST_PROXY_LIMIT
                 )
@@ -124,12 +133,17 @@ class HttpTransport(Transport):
     async def _attempt(
         self, call: RemoteCall, timeout: float, *, may_queue: bool = False, blame_size: bool = False
     ) -> tuple[Any, float | None]:
-        """Send a call once. With ``blame_size``, a dropped connection is a rejection and not an outage."""
+        """Send a call once, and return the same pair as `_read`.
+
+        With ``blame_size``, a dropped connection means that a proxy rejected the body as too large, so the call is
+        not retried.
+        """
         self._reload_files()
         try:
             response = await self._post(call, timeout, may_queue)
             if _may_be_filtered(response) and await self._reaches_server(call.operation, timeout):
-                response = await self._post(call, timeout)  # the first response may have met a brief outage
+                # Send the call again before blaming its content, in case the first error came from a brief outage.
+                response = await self._post(call, timeout)
                 if _may_be_filtered(response):
                     return RequestRejected(f"a proxy rejected the request with status {response.status_code}"), None
             reply, retry_after = _read(response)
@@ -146,12 +160,18 @@ class HttpTransport(Transport):
         return reply, retry_after
 
     async def _reaches_server(self, operation: str, timeout: float) -> bool:
-        """Tell a firewall that objects to one body from a proxy that turns every request away, which is an outage."""
+        """Return whether a request with an empty JSON body gets through to `shampoo serve`.
+
+        This distinguishes a proxy that rejects one particular body from one that rejects everything, which is
+        an outage.
+        """
         try:
-            response = await self._post(RemoteCall(operation), timeout)  # without a request ID, nothing is run
+            # The empty body has no request ID, so the server rejects it without running the operation.
+            response = await self._post(RemoteCall(operation), timeout)
         except (httpx2.RequestError, OSError):
             return False
-        # A server that is overloaded, or rejects the token, also closes connections without reading the body.
+        # Return False if the server is overloaded or rejects the token. In those cases the server itself may close a
+        # connection without reading the body, so a dropped connection must not be blamed on a proxy.
         return response.status_code not in (401, *_RETRYABLE_STATUSES) and _is_from_server(response)
 
     async def _post(self, call: RemoteCall, timeout: float, may_queue: bool = False) -> httpx2.Response:
@@ -227,7 +247,8 @@ def _is_from_server(response: httpx2.Response) -> bool:
         reply = decode_reply(orjson.loads(response.content))
     except ValueError:
         return False
-    # An unknown error code comes from a newer server, or from a gateway whose errors have the same shape.
+    # An unknown error code is decoded as `Unavailable`. It can come from a newer server, or from a gateway whose errors
+    # look like ours, so also require the header that our server sets.
     return not isinstance(reply, Unavailable) or "x-request-id" in response.headers
 
 
@@ -252,7 +273,8 @@ def _read(response: httpx2.Response) -> tuple[Any, float | None]:
     retry_after = response.headers.get("retry-after", "")
     if status == 429 and retry_after.isdecimal():
         return reply, float(retry_after)
-    return reply, 0.0  # A 503 concerns one server, and the retry may reach another.
+    # Ignore Retry-After in any other case. A 503 concerns one server, and the retry may reach another.
+    return reply, 0.0
 
 
 def _classify(error: Exception) -> tuple[Unavailable, float | None]:

@@ -27,16 +27,17 @@ from shampoo_queue.util.safe_logger import SafeLogger
 
 log = SafeLogger("shampoo_queue")
 
-MAX_CALLS = 100  # bounds the work that one failed durability check sends again
+MAX_CALLS = 100  # per pipeline; limits how many calls must be resent if its durability check is interrupted
 MAX_IN_FLIGHT = 8  # the next batch is written once fewer replies than this are outstanding
 
-# The stubs of hiredis accept only tuples of length one.
+# Give the function a looser type, because the type stubs of hiredis accept only tuples of length one.
 pack_command: Callable[[Any], bytes] = hiredis.pack_command
 
 
 def encode_command(arguments: Iterable[str | bytes | int]) -> bytes:
     """Encode one command in the Redis protocol."""
-    # hiredis crashes the process if a signal handler raises while it formats an integer.
+    # Convert integers to strings here. If a signal handler raises while hiredis formats an integer, the process
+    # crashes.
     return pack_command(tuple(str(argument) if isinstance(argument, int) else argument for argument in arguments))
 
 
@@ -50,10 +51,12 @@ class Pipeline:
         self.endpoint = endpoint
         self.started_at = now()
         self.connected = False
-        self.confirming_until = -math.inf  # the server may hold back its reply to a durability check until then
+        # The time at which the durability check times out. Until then, the server may delay its reply to that check.
+        self.confirming_until = -math.inf
         # Further batches, taken one by one while the server keeps accepting calls.
         self.more: Iterator[list[Call]] | None = None
-        self.handshake = False  # whether to run the rollback check although no call writes
+        # Whether to check a new connection for a server rollback even if all the calls are read-only.
+        self.handshake = False
         self.reusable = False  # whether every reply was read and the connection still leads to a usable primary
         self._durability = durability
         self._detector = detector
@@ -76,7 +79,8 @@ class Pipeline:
             await self._detector.check(connection, self._round_trip)
         loads = self._prepare_first_batch()
         if self._awaiting:
-            # One write, so that a client that keeps flushing the script cache cannot get between load and call.
+            # Send the script loads and the calls in one write, so that another client's SCRIPT FLUSH is unlikely to get
+            # between them.
             await write(b"".join(map(encode_command, loads)) + _join_and_mark_sent(self._awaiting))
         for callers in loads.values():
             reply = await self._read_reply()
@@ -89,21 +93,24 @@ class Pipeline:
                     call.load_denied = True
         while self._awaiting:
             if self.more and len(self._awaiting) < MAX_IN_FLIGHT:
-                batch = self._take_batch(self.more)  # clears `more` if it is empty
+                batch = self._take_batch(self.more)  # sets `self.more` to None if it returns no calls
                 if batch:
                     await write(_join_and_mark_sent(batch))
             else:
                 self._accept(self._awaiting[0], await self._read_reply())
-                self._awaiting.popleft()  # only now, so that `fail` still finds the call if its reply is malformed
+                # Remove the call only after `_accept`, so that `fail` still finds it if a malformed reply raises.
+                self._awaiting.popleft()
         if self._durability and self._unconfirmed:
             await self._confirm(self._durability)
         self.reusable = not self._must_reconnect
-        del self._write, self._read  # They may refer to this pipeline, and a cycle would outlive the calls.
+        # Drop the callbacks, which may refer back to this pipeline. That reference cycle would keep the pipeline and
+        # its calls in memory until the next garbage collection.
+        del self._write, self._read
 
     def fail(self, error: Exception) -> None:
         """Fail every call that has no confirmed reply yet."""
-        # If the error came from `more`, the generator of further batches, that generator has ended. A retry could not
-        # get its remaining calls, and would report success without them. So the caller must see the error.
+        # Re-raise an error that came from `self.more`, the generator of further batches. The error has ended the
+        # generator, so a retry would miss the remaining calls and still report success.
         if self._producing:
             raise error
         if not self.connected:
@@ -132,7 +139,8 @@ class Pipeline:
                 self._awaiting.remove(call)
                 call.resolve(call.reply)
             elif call.load_script and call.script:
-                # Without REPLACE: if another client was first, the server rejects the library before compiling it.
+                # FUNCTION LOAD is sent without REPLACE. If another client has just loaded the library, the server then
+                # rejects ours without spending time on compiling it.
                 if call.as_function:
                     command = ("FUNCTION", "LOAD", call.script.library.text)
                 else:
@@ -153,7 +161,9 @@ class Pipeline:
     def _accept(self, call: Call, reply: Any) -> None:
         """Resolve a call, unless its reply reports a write that must be confirmed first."""
         if self._read_only and call.writes and isinstance(reply, ResponseError):
-            reply = self._read_only  # "Function not found" would switch to EVALSHA, instead of to the new primary
+            # A replica refused to load the library, so report its READONLY error, which makes the client look for the
+            # primary. The call's own "Function not found" would make it fall back to EVALSHA instead.
+            reply = self._read_only
         if self._durability and call.writes and not isinstance(reply, Exception):
             effect = Effect(reply[0])
             if effect is not Effect.UNCHANGED:

@@ -25,7 +25,8 @@ from shampoo_queue.util.jitter import uniform
 FIRST_DELAY_SECONDS = 0.02
 MAX_DELAY_SECONDS = 1.0
 
-# The command did not run, and a retry may succeed. The texts follow "queue unavailable: ".
+# Error codes which mean that the command did not run, and that a retry may succeed. Each maps to the text that follows
+# "queue unavailable: " in our error message.
 TRANSIENT_ERRORS = {
     "LOADING": "it is loading its data",
     "BUSY": "it is busy with a long script",
@@ -41,7 +42,7 @@ TRANSIENT_ERRORS = {
     "NOSCRIPT": "a script failed to load (see the log) or was flushed again",
     "NOFUNCTION": "its function library is missing and could not be loaded; see `shampoo scripts load`",
 }
-# The command did not run, and waiting a few seconds will not help.
+# Error codes which mean that the command did not run, and that waiting a few seconds will not help.
 PERSISTENT_ERRORS = {
     "OOM": f"{REJECTIONS['OOM'].reason} and takes no new work; {REJECTIONS['OOM'].advice}",
     "MISCONF": REJECTIONS["MISCONF"].reason,
@@ -56,7 +57,8 @@ PERSISTENT_ERRORS = {
 ACCESS_ERRORS = ("NOAUTH", "WRONGPASS", "NOPERM", "NOFCALL", "NOCOMMAND")
 _REASONS = TRANSIENT_ERRORS | PERSISTENT_ERRORS
 
-# Errors that are complete replies. redis-py files the last two under connection errors.
+# The exceptions that stand for an error reply from the server. `ResponseError` does not cover the other two, because
+# redis-py derives them from `ConnectionError`.
 ERROR_REPLIES = (ResponseError, exceptions.BusyLoadingError, exceptions.AuthenticationError)
 
 
@@ -68,7 +70,7 @@ class NotAdmittedError(exceptions.ConnectionError):
     """The server closed a new connection. The message follows "queue unavailable: "."""
 
 
-# redis-py strips the code from the errors it has a class for.
+# Recovers an error's code from its exception class. redis-py strips the code from the message of such errors.
 _CODES_BY_CLASS: dict[type[BaseException], str] = {
     exceptions.BusyLoadingError: "LOADING",
     exceptions.ReadOnlyError: "READONLY",
@@ -83,7 +85,7 @@ _CODES_BY_CLASS: dict[type[BaseException], str] = {
     exceptions.NoScriptError: "NOSCRIPT",
     ClientClosedError: "CLOSED",
 }
-# Errors that have no code of their own.
+# Recognizes errors by their message where Redis has no specific code. The group's name serves as the code.
 _CODES_BY_MESSAGE = re.compile(
     r"(?P<NOPERM>The user executing the script can't|ACL failure in script)"
     r"|(?P<NOFUNCTION>Function not found)"
@@ -115,7 +117,8 @@ def clarify_connect_error(error: Exception) -> Exception:
     """Return a `NotAdmittedError` if the server closed a new connection, or else the same error."""
     if "max number of clients" in str(error):
         return NotAdmittedError("it has reached maxclients; close other connections, or raise that limit")
-    # A full server hangs up without reading. If a write then fails, redis-py discards the server's message.
+    # Suggest maxclients even without that message. A server at the limit hangs up without reading, and if our write
+    # then fails, redis-py discards the server's message.
     if re.search("Broken pipe|reset by peer|closed by server|Connection lost", str(error)):
         return NotAdmittedError("it closed the new connection; check its maxclients limit, then any proxy or TLS setup")
     return error
@@ -137,7 +140,10 @@ def advise_on_schema(schema: int, profile: str = "NAME") -> str:
 
 
 def is_rejection(reply: Any) -> bool:
-    """Return whether a reply is an error that a retry would get again. Providers word a denied command in many ways."""
+    """Return whether a reply is an error that a retry would get again.
+
+    Every error reply that is not known to be transient counts, because providers word a denied command in many ways.
+    """
     return isinstance(reply, ResponseError) and error_code(reply) not in TRANSIENT_ERRORS
 
 
@@ -156,7 +162,7 @@ class Call:
     request: RedisRequest  # the step that the operation yielded
     script: Script | None  # the script it runs, if any
     data: bytes  # the encoded command
-    # No retry is sent after this time. The server might have forgotten the request ID and run it twice.
+    # No retry is sent after this time, because the server might have forgotten the request ID and run the call twice.
     deadline: float
     expires_at: float = math.inf  # when to stop waiting for a silent server, even before the socket times out
     reply: Any = None  # The latest attempt's reply or error. Errors are final once they are a `ShampooError`.
@@ -199,7 +205,8 @@ class Call:
                 self._reject()
                 return 0.0
             self.outcome_unknown |= sent
-            # The script may have arrived. On a slow link, uploading it again would make every retry time out.
+            # The connection failed, but the script may have been loaded, so retry without uploading it. On a slow link,
+            # repeating the upload would make every retry time out.
             self.load_script = False
             if sent and isinstance(self.request, ScriptCall):
                 self.request.unanswered = True

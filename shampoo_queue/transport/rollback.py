@@ -70,7 +70,7 @@ class RollbackDetector:
         self.rollbacks: list[Rollback] = []
         self.position = Position()
         self._history = keys.build_key(profile, "history")
-        # Trimming always keeps the newest event.
+        # Reads the newest event. Trimming keeps that event, so trimming is never mistaken for a rollback.
         self.read_newest: tuple[str, ...] = ("XREVRANGE", self._history, "+", "-", "COUNT", "1")
         self._profile = profile
         self._enabled = enabled
@@ -82,7 +82,8 @@ class RollbackDetector:
 
     async def check(self, connection: Any, round_trip: RoundTrip) -> None:
         """Check a connection. An inconclusive check is repeated before its next write."""
-        # Compare only with this position: other threads or tasks may learn a newer one while replies are in transit.
+        # Note the position before sending the commands. Another thread or task may advance `self.position` while the
+        # replies are in transit, and comparing them with that newer position could report a false rollback.
         known = self.position
         entry_id = f"0-{known.sequence}"
         newest_entry, known_entry, info, hello = await round_trip(
@@ -96,14 +97,16 @@ class RollbackDetector:
                 log.warning("profile %s: rollback detection is off: %s", self._profile, reason)
             return
         replication = decode_server(info, hello)
-        if replication.get("role") in ("slave", "replica"):  # it may simply be lagging
+        # Do not check a replica, because replication lag would look like a rollback.
+        if replication.get("role") in ("slave", "replica"):
             return
         self._checked.add(connection)
         connection.register_connect_callback(self._forget)
 
         current = Position(*_decode_entry(newest_entry), replication.get("master_replid", ""), known.generation)
         _, fields = _decode_entry(known_entry)
-        rewritten = fields is not None and fields != known.entry_fields  # a missing entry may have been trimmed
+        # Do not count a missing entry as rewritten, because it may just have been trimmed from the stream.
+        rewritten = fields is not None and fields != known.entry_fields
         with _lock:
             if self.position.generation != known.generation:
                 return  # a concurrent check has reported this rollback

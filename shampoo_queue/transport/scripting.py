@@ -34,14 +34,16 @@ class Scripting:
         mode = os.environ.get("SHAMPOO_SCRIPTING") or "auto"
         if mode not in MODES:
             raise ConfigurationError(f"SHAMPOO_SCRIPTING must be one of {', '.join(MODES)}")
-        self._mode = "functions" if route.in_memory else mode  # fakeredis rejects standalone scripts that have flags
+        # Always use Functions with fakeredis, which rejects standalone scripts that have flags.
+        self._mode = "functions" if route.in_memory else mode
         self._evalsha_until = math.inf if self._mode == "evalsha" else -math.inf
         self._route = route
         self._profile = profile
-        # The command that installs the redis-cli commands, while they seem to be missing or outdated.
+        # A pending Redis command that installs the Lua code behind our redis-cli commands. It is set when that code
+        # seems to be missing or outdated, and the transport sends it after the current call.
         self.cli_install: tuple[str, ...] | None = None
-        # While a slot migrates key by key, its node rejects scripts that declare a missing key. Declaring one that
-        # never exists keeps every script from seeing half a profile.
+        # In a cluster, every script also declares `job:-`, a key that never exists. While a slot is being migrated,
+        # Redis rejects a script if one of its declared keys is missing. So no script runs on a half-moved profile.
         key = keys.build_key(profile, "profile")
         self._keys: tuple[str, ...] = ("1", key)
         if route.in_cluster:
@@ -96,8 +98,9 @@ class Scripting:
         self._evalsha_until = until
 
     def _encode(self, request: ScriptCall, command: tuple[str, str]) -> bytes:
-        # A profile's redis-cli commands are usually installed after a NOSCRIPT reply. A new profile may never get one,
-        # because another has loaded the same scripts. Every profile must add a principal, so install them then too.
+        # Install the profile's redis-cli commands when a principal is added, because every new profile goes through
+        # that step. A NOSCRIPT reply normally triggers the installation, but Redis sends no such reply if another
+        # profile has already loaded the same scripts.
         if request.script in ("principal_add", "principal_add_first") and command[0] == "EVALSHA":
             self._request_cli(as_function=False)
         try:

@@ -37,7 +37,8 @@ local function require(name)
   return loaded[name]
 end"""
 
-# Modules cannot be built while a library loads, because Redis hides `redis.call` and the standard library then.
+# Each Redis Function loads its Lua module when it is first called. Modules cannot be loaded during FUNCTION LOAD,
+# because Redis hides `redis.call` and the standard library then.
 _DEFINE_REGISTER = """\
 local function register(name, module, flags)
   local run
@@ -57,11 +58,11 @@ class Library:
 
     def __init__(self, source: Path) -> None:
         limits = ", ".join(f"{name} = {limit.value}" for name, limit in LIMITS.items())
-        # The lines of code in each file by line number, under the name that `require` takes.
         schemas = (
             f"schema = {keys.SCHEMA}, previous_schema = {keys.PREVIOUS_SCHEMA}, "
             f"upgrading_schema = {keys.UPGRADING_SCHEMA}"
         )
+        # The code of each Lua module: {name for `require`: {line number in the source file: line of code}}.
         self.modules = {"limits": {1: f"return {{ {schemas}, {limits} }}"}}
         self.modules["job_options"] = {1: _build_options_module()}
         self.scripts: dict[str, Script] = {}  # the scripts by name, which is the stem of their file
@@ -80,7 +81,8 @@ class Library:
                 flags = "" if header[1] == "none" else header[1]
                 self.scripts[path.stem] = Script(path.stem, module, flags, self)
         self.resolve(self.modules)
-        # A hash of the code. It is part of every name on the server, so that versions can run side by side.
+        # A hash of the code. The names of this library and its functions include it, so that versions can run side by
+        # side.
         self.digest = _sha1(self._link_functions(""))[:12]
         self.name = f"shampoo_{self.digest}"  # the library's name on the server
         self.text = self._link_functions(self.digest)  # the argument of FUNCTION LOAD

@@ -24,7 +24,8 @@ def read_secret(path: str, variable: str) -> FileSecret:
     Raises:
         ConfigurationError: This process has never been able to read it. The message names ``variable``.
     """
-    path = os.path.abspath(path)  # the process may change its directory
+    # Keep an absolute path, so that the file can be read again after the process changes its working directory.
+    path = os.path.abspath(path)
     problem = "its first line is empty"
     try:
         with open(path, encoding="utf-8-sig") as file:

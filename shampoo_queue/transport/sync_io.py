@@ -20,8 +20,8 @@ from shampoo_queue.transport.pipeline import Pipeline
 from shampoo_queue.transport.topology import GET_CONNECTION_ARGS, Endpoint, Pools, start_thread
 from shampoo_queue.util.clock import now
 
-KEPT_CONNECTIONS = 4  # for each server, however long they are idle
-IDLE_SECONDS = 3.0  # then any further connection is closed
+KEPT_CONNECTIONS = 4  # how many idle connections to each server are kept open indefinitely
+IDLE_SECONDS = 3.0  # idle connections beyond that number are closed after this long
 SWEEP_SECONDS = 1.0
 
 
@@ -58,7 +58,8 @@ class SyncTransport(RedisTransport):
             nonlocal may_poll
             if may_poll:
                 self._wait(pipeline, connection.can_read, pipeline.endpoint.route.socket_timeout or math.inf)
-                # If a further reply is in its buffer, redis-py 5 decodes it while polling.
+                # If the client decodes responses, poll only for the first reply. When a further reply is already
+                # buffered, `can_read` in redis-py 5 decodes it, but we need the raw bytes.
                 may_poll = not connection.encoder.decode_responses
             return connection.read_response(disable_decoding=True, disconnect_on_error=False)
 
@@ -94,11 +95,15 @@ class SyncTransport(RedisTransport):
             self._idle_since.clear()
             self._sweeper = None
             self._pid = os.getpid()
-            # Free the old pools last. Closing their sockets lets other threads run, which would repeat this reset.
+            # Free the old pools only after updating `_pid`. Closing their sockets lets other threads run, and a thread
+            # that saw the old `_pid` would repeat this reset.
             del inherited
 
     def _schedule_sweep(self, endpoint: Endpoint) -> None:
-        """Start a timer if there are spare connections, because no call may follow a burst."""
+        """Start a timer that closes spare idle connections, if there are any.
+
+        This cannot be left to the next call, because none may follow a burst.
+        """
         if self._sweeper or len(self._pools.idle[endpoint]) <= KEPT_CONNECTIONS:
             return
         sweeper = self._sweeper = Timer(SWEEP_SECONDS, self._sweep)
@@ -109,7 +114,10 @@ class SyncTransport(RedisTransport):
             self._sweeper = None
 
     def _sweep(self) -> None:
-        """Close the spare connections that no call has needed lately. Calls take those at the end of the list."""
+        """Close the spare connections that have been idle for `IDLE_SECONDS`.
+
+        Calls take connections from the end of the idle list, so the spare ones are at its start.
+        """
         self._sweeper = None
         for endpoint, idle in list(self._pools.idle.items()):
             for connection in idle[:-KEPT_CONNECTIONS]:
@@ -142,7 +150,8 @@ class SyncTransport(RedisTransport):
                 pool.release(result.result())
 
         try:
-            start_thread(connect)  # redis-py cannot be interrupted while it connects
+            # Connect in another thread, so that we can stop waiting. redis-py cannot be interrupted while it connects.
+            start_thread(connect)
             self._wait(pipeline, lambda seconds: bool(wait([result], seconds).done), math.inf)
         except BaseException:
             result.add_done_callback(discard)
@@ -150,7 +159,10 @@ class SyncTransport(RedisTransport):
         return result.result()
 
     def _wait(self, pipeline: Pipeline, is_ready: Callable[[float], bool], timeout: float) -> None:
-        """Return once ``is_ready``, which waits for some seconds, is true. Raise if the attempt should end first."""
+        """Wait until ``is_ready(seconds)``, which blocks for up to that long, returns true.
+
+        Raise a timeout error after ``timeout`` seconds, or as soon as `check_silence` gives up.
+        """
         deadline = now() + timeout
         seconds = min(CHECK_SECONDS, timeout)
         while not is_ready(seconds):
@@ -159,11 +171,12 @@ class SyncTransport(RedisTransport):
                 raise RedisTimeoutError("Timeout waiting for the server")
 
     def _take_idle(self, endpoint: Endpoint) -> Any:
-        """Return an idle connection if it is alive and has no unread data. Otherwise leave it to the pool."""
+        """Return an idle connection, or None. One that is dead or has unread data is released to its pool instead."""
         connection = None
         usable = False
         try:
-            connection = self._pools.idle[endpoint].pop()  # atomic, like append
+            # No lock is needed, because `list.pop` and `list.append` are atomic.
+            connection = self._pools.idle[endpoint].pop()
             usable = not connection.can_read()
         except (IndexError, RedisError, OSError):
             pass

@@ -38,14 +38,19 @@ from shampoo_queue.util.safe_logger import SafeLogger
 
 log = SafeLogger("shampoo_queue")
 
-Node = Address | None  # None for a Unix socket or the caller's pool, and until a search has found it
+# A server's address. It is None for a Unix socket, an in-memory server or the caller's own pool, and while the primary
+# is still unknown.
+Node = Address | None
 
-# For `pool.get_connection`. redis-py 5.2 requires a command name, which it ignores; 5.3 deprecates it.
+# The arguments for `pool.get_connection`. Before 5.3, redis-py requires a command name there, but does not use it. From
+# 5.3, passing a name is deprecated.
 GET_CONNECTION_ARGS = ("PING",) if redis.VERSION < (5, 3) else ()
 
-SEARCH_SECONDS = 0.25  # the least time between two searches, and the longest wait for a second opinion
-MAX_QUERIES = 16  # per search; the next one asks other nodes
-REPORT_SECONDS = 2.0  # how long a node's report counts
+# The least time between two searches for the primary. Once a primary is known, this is also the longest that a search
+# waits for more nodes to reply.
+SEARCH_SECONDS = 0.25
+MAX_QUERIES = 16  # the most nodes that one search asks; the next search starts with the nodes that were left out
+REPORT_SECONDS = 2.0  # how long a node's report of the primary's address counts when we choose the primary
 
 memory_servers: dict[str, Any] = {}
 
@@ -57,7 +62,9 @@ _DEFAULT_OPTIONS = {
     "socket_timeout": 5.0,
     "socket_connect_timeout": 5.0,
     "protocol": 2,
-    "max_connections": 65_536,  # every thread and every blocked waiter needs one, so leave the limit to the server
+    # Set the pool's limit so high that only the server's limit matters. Every thread and every blocking call needs its
+    # own connection.
+    "max_connections": 65_536,
 }
 
 
@@ -89,7 +96,8 @@ def resolve_route(target: Any, profile: str, asynchronous: bool = False) -> Rout
     except ConfigurationError as error:
         reason = str(error)
     except (ValueError, TypeError, OSError, RedisError) as error:
-        # The message may quote part of the password, so pass on only the name of an option.
+        # Do not show the error's message, because it may quote part of the password. If the message names an unknown
+        # option, show just that name.
         option = re.search(r"unexpected keyword argument '(\w+)'", str(error))
         reason = f"invalid host, port or option ({ENCODING_HINT})"
         if option:
@@ -101,8 +109,9 @@ def _route_from_url(library: Any, url: str, scheme: str, profile: str) -> Route:
     parsed = parse_url(url)
     options = parsed.options
     if options.get("ssl") and redis.VERSION < (6,):
-        # Check that the certificate names the host, as redis-py does by default from version 6. Exempt IP addresses
-        # under Sentinel and Cluster: few certificates list them, and one may first be announced at a failover.
+        # Check that the certificate names the host, as redis-py does by default from version 6. With Sentinel and
+        # Cluster, skip the check for nodes that are reached by IP address. Few certificates list IP addresses, and the
+        # mismatch might show only at a failover, when the new primary is announced by its IP address.
         announces_nodes = scheme.endswith(("+sentinel", "+cluster"))
         options.setdefault("ssl_check_hostname", _CHECK_NAMES_ONLY if announces_nodes else True)
     if scheme.endswith("+cluster"):
@@ -117,14 +126,21 @@ def _route_from_url(library: Any, url: str, scheme: str, profile: str) -> Route:
 
 
 def _read_cluster_client(client: Any) -> tuple[list[Address], dict[str, Any]]:
-    """Return the nodes and options of a redis-py cluster client. Its own routing is unusable: it follows ASK."""
+    """Return the nodes and options of a redis-py cluster client.
+
+    We route calls ourselves, because redis-py follows ASK redirects, which could run a script on a
+    half-migrated profile.
+    """
     nodes = client.get_nodes() or client.nodes_manager.startup_nodes.values()
     settings = getattr(client, "connection_kwargs", None) or client.nodes_manager.connection_kwargs
     return [(node.host, node.port) for node in nodes], _copy_options(settings, settings.get("connection_class"))
 
 
 def _read_sentinel_pool(pool: Any) -> tuple[list[Address], dict[str, Any], str, dict[str, Any]]:
-    """Return the arguments of a `SentinelRoute`. The pool's own search waits for each silent sentinel in turn."""
+    """Return the arguments of a `SentinelRoute`, read from a redis-py Sentinel pool.
+
+    We find the primary ourselves, because redis-py asks the sentinels one by one and waits for each that is silent.
+    """
     pools = [sentinel.connection_pool for sentinel in pool.sentinel_manager.sentinels]
     if not pools:
         raise ConfigurationError("this redis-py client has no sentinels")
@@ -135,10 +151,11 @@ def _read_sentinel_pool(pool: Any) -> tuple[list[Address], dict[str, Any], str, 
 
 
 def _copy_options(settings: dict[str, Any], connection_class: Any = None) -> dict[str, Any]:
-    """Return the options that reaching and signing in to a server takes."""
+    """Return only the settings that are needed to connect to a server and authenticate."""
     copied = ("username", "password", "socket_", "protocol", "credential_provider", "client_name", "ssl")
     options = {name: value for name, value in settings.items() if name.startswith(copied) and value is not None}
-    if settings.get("ssl_cert_reqs", "") is None:  # unlike other options, not the same as leaving it out
+    # Keep an explicit `ssl_cert_reqs=None`, which turns certificate checks off. Omitting it would turn them on.
+    if settings.get("ssl_cert_reqs", "") is None:
         options["ssl_cert_reqs"] = "none"
     if "SSL" in getattr(connection_class, "__name__", ""):
         options["ssl"] = True
@@ -226,7 +243,7 @@ class Route:
         """Start a search, if a new connection needs one."""
 
     def is_searching(self) -> bool:
-        """Return whether a search is worth waiting for."""
+        """Return whether a search for the primary is running, and callers should wait for its result."""
         return False
 
     def search_error(self) -> Exception:
@@ -261,12 +278,16 @@ class Route:
             advice = "use a host that the certificate lists, or set ssl_check_hostname=false for an alias or a tunnel"
             text = f"{text.rstrip('.')}; {advice}"
         if text.startswith("Timeout reading") and not self._options.get("ssl") and "path" not in self._options:
-            text += "; if the server needs TLS, use rediss://"  # some wait in silence for a handshake
+            # Some TLS servers never answer a plaintext client, because they keep waiting for a handshake.
+            text += "; if the server needs TLS, use rediss://"
         return connection_failed(f"cannot reach {self.name}: {text}")
 
 
 class WrongDeploymentError(redis.ConnectionError):
-    """A server replies, but is not what the URL says. That is a mistake at startup, and an outage later."""
+    """A server replies, but is not the sentinel or cluster node that the URL describes.
+
+    At startup this is reported as a `MismatchError`. Later it is treated as an outage.
+    """
 
 
 class Endpoint(NamedTuple):
@@ -305,12 +326,15 @@ class Pools:
 class EmbeddedRoute(Route):
     """The embedded server, started by any process that finds it not running."""
 
-    connect_retries = 5  # the process that started the server may exit just as this one connects
+    # If the first connection fails, restart the server if needed and try again. The server stops when the process that
+    # started it exits, and that can happen just as we connect.
+    connect_retries = 5
 
     def __init__(self, library: Any, path: str) -> None:
         self._server = EmbeddedServer(path or default_path())
         super().__init__(library, "unix://", {"path": self._server.socket_path})
-        self.name = f"embedded://{self._server.path}"  # a path has no secrets, even if it contains @ or ?
+        # Do not redact this name. A path has no secrets, even if it contains @ or ?.
+        self.name = f"embedded://{self._server.path}"
 
     def start(self) -> None:
         self._server.ensure()
@@ -351,7 +375,8 @@ class ClientRoute(Route):
         self._pool: Any = client.connection_pool
         self.in_memory = self._pool.connection_class.__module__.startswith("fakeredis")
         self.name = self.url = type(client).__name__
-        # Recent versions of redis-py apply a timeout even when the option is absent.
+        # If the client was given no `socket_timeout`, assume our default instead of no timeout. Recent versions of
+        # redis-py apply a default timeout in that case.
         self.socket_timeout = self._pool.connection_kwargs.get("socket_timeout", _DEFAULT_OPTIONS["socket_timeout"])
 
     def create_pool(self, node: Node) -> Any:
@@ -379,9 +404,12 @@ class _Report:
 
 
 class _SearchingRoute(Route):
-    """A primary that other nodes, the seeds, point to. They are asked in parallel, so a silent one delays nothing.
+    """A route that finds the primary by asking the seeds, which are sentinels or cluster nodes.
 
-    Threads share the state without a lock, which a fork could inherit while it is held. A race costs one more query.
+    The seeds are asked in parallel, so a silent one does not hold up the others.
+
+    Threads share the state without a lock, because a forked child could inherit a lock that is held.
+    A race only costs an extra query.
     """
 
     located = False
@@ -451,7 +479,10 @@ class _SearchingRoute(Route):
             self._choose()
 
     def _choose(self) -> None:
-        """Follow the newest configuration, then the majority: a node that is cut off still reports the old primary."""
+        """Choose the primary from the recent reports: by the highest epoch, and then by the most votes.
+
+        Reports can disagree, because a node that is cut off still names the old primary.
+        """
         latest = [self._reports.get(seed) for seed in self._asked_at.copy()]
         reports = [report for report in latest if report and now() < report.received_at + REPORT_SECONDS]
         if not reports:
@@ -465,7 +496,10 @@ class _SearchingRoute(Route):
 
 
 def _rank_error(error: Exception) -> int:
-    """Order the errors of seeds by how much they tell. A wrong deployment comes last: any other seed may be right."""
+    """Return a sort key that puts the most informative error of a seed first.
+
+    `WrongDeploymentError` comes last, because the URL may be right about the other seeds.
+    """
     if isinstance(error, ClusterDownError):
         return 0
     if isinstance(error, AuthenticationError | ResponseError) or is_host_mismatch(error):
@@ -478,7 +512,8 @@ class _SeedClient:
 
     def __init__(self, options: dict[str, Any]) -> None:
         self._options = options | {"protocol": 2}
-        # Only the cycle collector frees a redis-py connection's read buffer, and an outage has hundreds of queries.
+        # Keep each seed's connection object for reuse. Only the cyclic garbage collector frees a redis-py connection's
+        # read buffer, so the hundreds of queries during an outage would pile up memory.
         self._disconnected: dict[Address, Any] = {}
 
     def send(self, seed: Address, *commands: tuple[str, ...]) -> list[Any]:
@@ -518,14 +553,17 @@ class SentinelRoute(_SearchingRoute):
         super().__init__(library, url, seeds, options)
 
     def before_connecting(self) -> None:
-        self.search()  # A former primary accepts writes until it is demoted, and then discards them.
+        # Ask the sentinels even if the primary is known. After a failover, the old primary accepts writes until it is
+        # demoted, and then discards them.
+        self.search()
 
     def _ask(self, seed: Address) -> _Report:
-        # During a failover, only the second command names the new primary.
+        # MASTER provides the epoch. The address comes from GET-MASTER-ADDR-BY-NAME, because during a failover only that
+        # command names the new primary.
         commands = [("SENTINEL", name, self._service) for name in ("MASTER", "GET-MASTER-ADDR-BY-NAME")]
         try:
             state, (host, port) = self._client.send(seed, *commands)
-        except AuthenticationError:  # Often only the primary has a password.
+        except AuthenticationError:  # retry without credentials, because often only the primary has a password
             state, (host, port) = self._anonymous_client.send(seed, *commands)
         node = (host.decode(), int(port))
         return _Report(node, node, int(decode_hash(state)["config-epoch"]), now())

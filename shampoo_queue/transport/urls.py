@@ -61,7 +61,8 @@ _BOOLEANS = dict.fromkeys(("true", "t", "yes", "y", "on", "1"), True)
 _BOOLEANS |= dict.fromkeys(("false", "f", "no", "n", "off", "0"), False)
 _TLS_FILES = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
 _SECRET_OPTIONS = ("username", "password", "sentinel_username", "sentinel_password", "ssl_password", "ssl_ca_data")
-# The transport retries, replaces dead connections and decodes by itself, and never waits for a free connection.
+# Options of redis-py that a URL may have, but that we ignore. The transport does its own retries, health checks and
+# decoding, and never waits for a free connection.
 _IGNORED_OPTIONS = {"retry_on_timeout", "retry_on_error", "health_check_interval", "timeout"}
 _IGNORED_OPTIONS |= {"decode_responses", "encoding", "encoding_errors"}
 # Each option's parser, and what it expects.
@@ -77,7 +78,7 @@ _OPTIONS: dict[str, tuple[Callable[[str], Any], str]] = {
     "ssl_cert_reqs": (_choice(_VERIFY_MODES), "required, optional or none"),
     "ssl_min_version": (lambda text: ssl.TLSVersion(int(text)), "771 for TLS 1.2 or 772 for TLS 1.3"),
 }
-# Options whose values may be shown. Any other could be a misspelled password.
+# Options whose values may be shown. An unknown option is masked, because its name could be a typo for `password`.
 PUBLIC_OPTIONS = {*_OPTIONS, *_IGNORED_OPTIONS} - {*_SECRET_OPTIONS}
 
 
@@ -127,7 +128,7 @@ def parse_url(url: str) -> RedisUrl:
 
 def _parse_one(url: str) -> RedisUrl:
     scheme, rest = split_scheme(url)
-    # Recent Pythons reject an IPv6 address in a list of hosts.
+    # Escape the brackets, because `urlsplit` in recent Pythons rejects an IPv6 address in a list of hosts.
     parts = urlsplit("//" + rest.replace("[", "%5B").replace("]", "%5D"))
     if "@" in parts.fragment or (scheme != "unix" and "@" in parts.path):
         raise ValueError("@ after the host")
@@ -170,7 +171,8 @@ def _parse_hosts(text: str, scheme: str) -> list[Address]:
         match = re.fullmatch(r"(\[[^\]]+\]|[^:\[\]\s]+)(?::(\d{1,5})?)?", host.strip())
         if not match or not 0 < int(match[2] or default_port) < 65536:
             raise ConfigurationError(f"invalid host or port: write HOST:PORT or [IPV6]:PORT, and {ENCODING_HINT}")
-        match[1].encode("idna")  # raises a ValueError now, instead of when connecting
+        # Validate the host name: encoding an invalid name raises a ValueError now, instead of when connecting.
+        match[1].encode("idna")
         hosts.append((match[1].strip("[]"), int(match[2] or default_port)))
     return hosts
 
@@ -205,7 +207,8 @@ def _check_tls(options: dict[str, Any]) -> None:
     if not options.get("ssl"):
         raise ConfigurationError(f"{names[0]} needs TLS: write rediss instead of redis, or add ssl=true")
     if options.get("ssl_cert_reqs") == "none":
-        options["ssl_check_hostname"] = False  # Python rejects the combination
+        # Also turn off the hostname check, which Python does not allow without certificate verification.
+        options["ssl_check_hostname"] = False
     for name in _TLS_FILES:
         if name in options and not Path(options[name]).exists():
             raise ConfigurationError(f"{name} does not exist")
@@ -231,9 +234,10 @@ def _check_tls(options: dict[str, Any]) -> None:
 
 
 def redacted(url: str) -> str:
-    """Return a URL with its credentials masked, and every option value that is not known to be harmless."""
+    """Mask a URL's credentials, and the value of every option that is not in `PUBLIC_OPTIONS`."""
     if "@" in url.partition("?")[2]:
-        # The secret can be on either side of this @, as in redis://:a?b@host and redis://host?password=a@b.
+        # Mask everything after the scheme. With an @ after a ?, the secret can be on either side of the @, as in
+        # redis://:a?b@host and redis://host?password=a@b.
         return re.sub(r"(//|\?).*", r"\1***", url, count=1, flags=re.DOTALL)
     location, separator, query = re.sub(r"//.*@", "//***@", url, count=1, flags=re.DOTALL).partition("?")
     if not separator:
