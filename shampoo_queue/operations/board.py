@@ -1,4 +1,7 @@
-"""The columns of the dashboard's lane board. The cost of one does not depend on the number of lanes, jobs or notes."""
+"""Read the columns of the dashboard's lane board.
+
+The cost of reading a column is bounded, however many lanes, jobs or notes there are.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +21,12 @@ COLUMN_SIZE = limit("list_max")
 MAX_SEARCHED = 5 * COLUMN_SIZE
 """Review states have no index, so that filter reads at most this many of a column's newest lanes."""
 
-_LANES_PER_CALL = 25  # as in lane_cards.lua, like the fields
+# These two must match MAX_LANES and FIELDS in lane_cards.lua.
+_LANES_PER_CALL = 25
 _FIELDS = ("depends_on", "repo", "branch", "task_id", "project", "state", "merge_state")
-_PREVIEW_BYTES = 1_024  # more than is shown, so that masking sees the names in front of secrets
+# How much of a note or log to read. It is more than a card shows, because masking recognizes a secret by the name in
+# front of it, which must not be cut off.
+_PREVIEW_BYTES = 1_024
 _OUTPUT_LINES = 3
 _OUTPUT_LENGTH = 240
 

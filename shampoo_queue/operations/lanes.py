@@ -47,7 +47,7 @@ class _Create(ToolScript[LaneCreateResult]):
 
 class _List(ToolScript[LaneListResult]):
     def encode(self, arguments: Fields) -> ScriptArgs:
-        # An impossible value is replaced by one that no lane has.
+        # Replace an overlong project or an unknown state with a value that no lane has, so that nothing matches.
         project = arguments.get("project", "")
         if len(project) > limit("project"):
             project = "*"
@@ -57,8 +57,9 @@ class _List(ToolScript[LaneListResult]):
         values = {"quorum_id": encode_id(arguments.get("quorum_id")), "project": project, "state": state}
         filters = []
         for name, value in values.items():
-            filters += [name if name in arguments else "", value]  # An unused filter has no name.
-        scope = ""  # as a principal, not an operator
+            # The script takes a name and a value for each filter. An empty name turns the filter off.
+            filters += [name if name in arguments else "", value]
+        scope = ""  # makes the script run with the principal's rights, not an operator's
         return (scope, *filters, str(arguments.get("limit", limit("list_default"))))
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
@@ -68,7 +69,7 @@ class _List(ToolScript[LaneListResult]):
 
 
 class _Change(ToolScript[R]):
-    """Changes one of a lane's three states. The reply ends with its new value."""
+    """Changes a lane's execution, review or merge state. The last item of the reply is the new state."""
 
     field: ClassVar[str]  # the name of that state in the result
 
@@ -289,7 +290,8 @@ def get_lane(caller: Caller, lane_id: str, *, notes_after: int = 0) -> Operation
     while cursor:
         statuses, held, cursor = yield from records.run_query(caller, "lane_jobs", encode_id(lane_id), cursor.decode())
         counts.update(map(decode_text, statuses))
-        if held and not lane:  # a lease gives the caller access to the lane
+        # `held` is a job of this lane on which the caller has a live lease. That gives it access to the lane.
+        if held and not lane:
             with suppress(UnknownLane):
                 lane = yield from records.get_lane(caller, lane_id, held.decode(), notes_after=notes_after)
     lane = lane or (yield from records.get_lane(caller, lane_id, notes_after=notes_after))

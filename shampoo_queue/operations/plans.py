@@ -22,7 +22,7 @@ MAX_SEARCHED = 10 * limit("list_max")
 """Plans have no index, so they are looked for among this many of the newest lanes."""
 
 _BRANCH = re.compile(r"lanes/(?P<plan>[\w.-]+)/(?P<task>[\w.-]+)", re.ASCII)
-_NOTES_PER_CALL = 6  # so many always fit into one page of notes
+_NOTES_PER_CALL = 6  # this many notes always fit into one page (128 KiB), even at their maximum size
 
 Lane = dict[str, str]
 
@@ -116,7 +116,10 @@ def read_tasks(caller: Caller, name: str, quorum_id: str) -> Operation[list[Task
 
 
 def find_last_note(caller: Caller, lane_id: str, name: str) -> Operation[dict[str, Any] | None]:
-    """Return a lane's newest note with a key such as `diff:2`. It reads backwards, because that is usually recent."""
+    """Return a lane's newest note whose key starts with `<name>:`, such as `diff:2`.
+
+    The pages are read from last to first, because that note is usually recent.
+    """
     lane = yield from records.get_lane(caller, lane_id, notes_after=limit("notes"))
     for end in range(lane["note_count"], 0, -_NOTES_PER_CALL):
         page = yield from records.get_lane(caller, lane_id, notes_after=max(0, end - _NOTES_PER_CALL))

@@ -29,7 +29,9 @@ from shampoo_queue.storage.steps import Operation, Sleep
 
 POLL_SECONDS = 5.0
 CODE_PREFIX = "code:"
-MAX_CODE_NAME = limit("project") - len(CODE_PREFIX)  # so that `remove_schedule` accepts the whole name
+# The longest name of a schedule that is declared in code. It leaves room for CODE_PREFIX, because the prefixed name
+# must pass the length check of `remove_schedule`.
+MAX_CODE_NAME = limit("project") - len(CODE_PREFIX)
 STOP_REASONS = {
     "denied": "Its owner is no longer an enabled conductor with a grant for the project.",
     "quota_exceeded": "Its job would exceed a quota.",
@@ -91,7 +93,8 @@ def next_tick(cron: str, timezone: str, after_ms: int) -> int:
     """Return the first tick after a time, in Unix milliseconds. Raises `InvalidArgument` if there is none."""
     try:
         zone = ZoneInfo(timezone)
-    except (KeyError, ValueError, OSError, TypeError, ImportError):  # it imports the name's folders from `tzdata`
+    except (KeyError, ValueError, OSError, TypeError, ImportError):
+        # ImportError is possible because `ZoneInfo` imports the folders in the name as subpackages of `tzdata`.
         raise InvalidArgument(f"unknown time zone {safe_name(timezone)}: use a name such as Europe/Berlin") from None
     try:
         return _find_tick(cron, zone, after_ms // 1000) * 1000
@@ -103,10 +106,11 @@ def next_tick(cron: str, timezone: str, after_ms: int) -> int:
 def _find_tick(cron: str, zone: ZoneInfo, after: int) -> int:
     """Return the first tick after a time, in Unix seconds.
 
-    cronsim loses ticks at some clock changes, so it only lists the local minutes, without knowing their zone.
+    cronsim loses ticks at some daylight saving changes. So we let it list only naive local minutes, and apply
+    the time zone ourselves.
     """
     local = datetime.fromtimestamp(after - 60, zone)
-    # If the clock is about to be set back, earlier local times will come again.
+    # If the clock is about to be set back, start the search that much earlier, because those local times will repeat.
     start = local.replace(tzinfo=None) - timedelta(seconds=local.replace(fold=1).timestamp() - local.timestamp())
     expression = CronSim(cron, start)
     fields = cron.split()[-5:]
@@ -224,7 +228,9 @@ def list_schedules(scope: Scope) -> Operation[list[Schedule]]:
     """Return the visible schedules, by project and name."""
     now_ms, records = yield from _read(scope)
     undeclared = [record for record in records.values() if record["status"] == "undeclared"]
-    if undeclared and (yield from find_rejection()):  # then the workers' confirmations are rejected too
+    # While Redis rejects new work, workers cannot record that their code still declares a schedule. So report
+    # "undeclared" schedules as "unavailable": their workers may still be running.
+    if undeclared and (yield from find_rejection()):
         for record in undeclared:
             record["status"] = "unavailable"
     return [_describe(records[key], now_ms) for key in sorted(records)]
@@ -245,7 +251,8 @@ def fire_schedules(
         definition = define(**{field: value for field, value in arguments.items() if field != "name"})
         name = check_name("name", arguments.get("name", definition["kind"]), max_length=MAX_CODE_NAME)
         own[definition["project"], CODE_PREFIX + name] = definition
-        yield Sleep(0)  # Finding a rare tick takes milliseconds, so let a server handle other requests in between.
+        # Let a server handle other requests in between. `define` can take milliseconds if the schedule rarely fires.
+        yield Sleep(0)
     result = FireResult(job_ids=[], wait_seconds=POLL_SECONDS, problems=[], denied=[])
     now_ms, records = yield from _read(scope, POLL_SECONDS)
     writes = {}
@@ -253,7 +260,8 @@ def fire_schedules(
         record = records.get(key)
         if replace or record is None or _needs_declaring(record, definition, now_ms):
             assert isinstance(scope, Caller)
-            # The last active time counts, so that a tick during a deployment is kept even if the expression changes.
+            # Compute the next tick from when the schedule was last declared or fired, and not from now. So a tick that
+            # came due while workers were being redeployed still fires, even if the cron expression has changed.
             since_ms = 0
             if record:
                 since_ms = max(record["declared_at"], record["last_at"])
@@ -276,7 +284,11 @@ def fire_schedules(
 
 
 def _needs_declaring(record: Record, definition: Record, now_ms: int) -> bool:
-    """Confirm our own definition regularly, but leave another one in place while its workers are running."""
+    """Return whether to store this process's definition of a schedule.
+
+    If the stored definition is the same, it is stored again regularly, to show that it is still in use. A different one
+    is replaced only after its workers have stopped confirming it.
+    """
     age_ms: int = now_ms - record["declared_at"]
     if _matches(record, definition):
         return age_ms > _CONFIRM_MS

@@ -36,9 +36,12 @@ from shampoo_queue.operations.reports import explain, stats
 from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util.masking import mask_start
 
-_AS_PRINCIPAL = ""  # The first argument of a script that operators can run too.
-_MAX_DETAIL_BYTES = 65_536  # of a traceback whose frames `job_finish` chooses from
-# The arguments of `job_finish` that an outcome would silently ignore.
+# Some scripts serve both operators and principals, and their first argument says which is calling. This value runs the
+# script with the rights of the calling principal.
+_AS_PRINCIPAL = ""
+# `job_finish` first cuts an error's detail to this size, so that choosing which traceback frames to store stays fast.
+_MAX_DETAIL_BYTES = 65_536
+# For each outcome, the arguments of `job_finish` that would have no effect, and are therefore rejected.
 _UNUSED = {"completed": ("error", "reason", "delay_seconds"), "failed": ("delay_seconds",), "released": ("result_ref",)}
 
 
@@ -185,7 +188,8 @@ def _read_page(field: str, query: AnyOperation, caller: Caller, **arguments: Any
 def _get_job(caller: Caller, job_id: str, wait_seconds: float = 0, payload: bool = False) -> Operation[ToolReply]:
     if wait_seconds:
         job = yield from waiting.watch_job(caller, job_id, wait_seconds)
-        if not payload:  # which is read only once, after the wait
+        # `watch_job` does not read the payload. If it is wanted, the job is read again below.
+        if not payload:
             return job
     return (yield from records.get_job(caller, job_id, payload=payload))
 
@@ -207,7 +211,9 @@ QUERIES: dict[str, Callable[..., Operation[ToolReply | Fields]]] = {
 }
 
 
-@remote(CALL_TOOL, tool="")  # The server authorizes the tool that is named.
+# `tool` normally names the tool whose permission an operation needs. It is empty here, because the server checks the
+# permission of whichever tool the caller passes as `name`.
+@remote(CALL_TOOL, tool="")
 def call_tool(
     caller: Caller,
     name: str,
@@ -232,7 +238,7 @@ def call_tool(
         CallError: The tool does not exist or rejected the call.
     """
     if not isinstance(name, str) or name not in BY_NAME:
-        # Like every error of the nine tools, this one has a request ID.
+        # Generate a request ID for the error if the caller gave none, as a call of a real tool would.
         with caller.request_ids.reserve() as reservation:
             if not isinstance(request_id, str):
                 request_id = reservation.request_id

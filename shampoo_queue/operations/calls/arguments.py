@@ -24,7 +24,8 @@ ScriptArgs = tuple[str, ...]
 
 _UUID_VARIANT = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 _CONTROL_CHARACTER = re.compile(f"[{CONTROLS}]")
-_ALWAYS_FITS = limit("payload") // 4  # characters, of up to four bytes each
+# A payload of this many characters always fits the byte limit, because UTF-8 needs at most four bytes for each.
+_ALWAYS_FITS = limit("payload") // 4
 
 
 def new_id() -> str:
@@ -72,7 +73,8 @@ def pack_options(options: Mapping[str, Any] | None) -> str:
 def encode_payload(payload: Any) -> Any:
     """Encode a dict or list as JSON, and return text or None as it is.
 
-    This rejects what `job_create` would, but can add a remedy, because that tool's messages are fixed.
+    `job_create` checks the type and size too, but its messages are prescribed. Checking here first
+    lets the error suggest a remedy.
     """
     if isinstance(payload, (dict, list)):
         try:
@@ -98,7 +100,7 @@ def _reject_type(value: object) -> NoReturn:
     raise TypeError(f"Object of type {name} is not JSON serializable: {advise_on_type(name, 'convert it first')}")
 
 
-# For payloads and results. Not orjson, which turns NaN into null and rejects large integers.
+# Encodes payloads and results. We avoid orjson here, because it turns NaN into null and rejects large integers.
 encode_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_reject_type).encode
 
 
@@ -171,7 +173,7 @@ def encode_error(error: object, *, deferred: bool = False) -> str:
     """Return an error as JSON of bounded size. A value of the wrong type never prevents recording the outcome."""
     if not isinstance(error, AttemptError):
         error = AttemptError(type(error).__name__, str(error))
-    # failures.lua relies on the detail being the last string.
+    # Keep "detail" as the last string in the JSON. failures.lua extracts it with a pattern that relies on this order.
     texts = {
         "type": cut_middle(_to_text(error.type), limit("error_type")),
         "message": cut_middle(_to_text(error.message), limit("error_message")),
@@ -185,7 +187,10 @@ def encode_error(error: object, *, deferred: bool = False) -> str:
 
 
 def cut_detail(error: AttemptError, max_bytes: int) -> AttemptError:
-    """Keep both ends of an untrusted detail. `encode_error` weighs each frame, which takes seconds for megabytes."""
+    """Shorten an error's untrusted `detail` to `max_bytes` by cutting out its middle.
+
+    Call this before `encode_error`, which examines every frame of a traceback and takes seconds for megabytes.
+    """
     return replace(error, detail=cut_middle(_to_text(error.detail), max_bytes))
 
 

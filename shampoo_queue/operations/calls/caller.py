@@ -17,7 +17,8 @@ from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.operations.calls.request_ids import RequestIds, Reservation, call_digest, is_final
 from shampoo_queue.storage.steps import Operation, ScriptCall, T
 
-# Operator scripts that accept a token. The others would report even a valid one as unauthenticated.
+# The scripts that `Operator.run_script` may run with a token. It raises `Denied` for the others, because a script that
+# accepts no tokens would report even a valid token as unauthenticated.
 TOKEN_SCRIPTS = ("job_cancel", "job_requeue", "job_run_now", "kind_set", "token_revoke")
 
 _MAX_LENGTH_BEFORE_PID = limit("project") - 12
@@ -40,7 +41,7 @@ class Caller:
         client_id: The principal's ID, or a `TokenCredential`, which each script verifies as part of the call.
         holder: The name of this process in the history. Defaults to `host/pid`.
         ids: A source of request IDs to share with other callers.
-        remote: Whether a server runs the operations; see `operations.remote`.
+        remote: Whether a server runs the operations; see `operations.calls.remote`.
     """
 
     def __init__(
@@ -49,8 +50,8 @@ class Caller:
         self.remote = remote
         self.location = ""  # the profile and the server without its password, for messages
         self.project: str | None = None  # the project for a new job that has neither a project nor a lane
-        # Wraps an operation, given the projects that it creates in. The default client uses it to get grants on a local
-        # queue and to explain missing rights.
+        # A hook that wraps an operation, and also receives the projects that the operation writes to. The default
+        # client uses it to grant itself those projects on a local queue, and to explain missing rights.
         self.with_setup = _without_setup
         self.enqueue_hooks = EnqueueHooks()
         self.client_id = client_id
@@ -109,7 +110,8 @@ class Operator:
         """Run a script under a new request ID, and return its raw reply."""
         if self._uses_token and script not in TOKEN_SCRIPTS:
             raise Denied("this operation needs direct access to Redis and cannot be run with a token")
-        # Any server process may handle a token's request, so none of them is recorded as the holder.
+        # With a token, leave `holder` (the process name in the history) empty, because any server process may handle
+        # the request.
         holder = "" if self._uses_token else default_holder()
         reservation = self._request_ids.reserve()
         digest = call_digest(script, arguments)
@@ -134,10 +136,11 @@ def default_holder() -> str:
 
 
 def settle_call(call: ScriptCall | None, reservation: Reservation, error: CallError | None = None) -> Operation[None]:
-    """Release a call's slot if its result is final, after stopping any delayed copy of the call from taking effect.
+    """Release a call's request ID slot if its result is final, and keep delayed copies of the call from running.
 
     An attempt that got no reply may still be in the network. If the retry stored no idempotency record, because it was
-    rejected or claimed nothing, that copy would run as a new call. Closing is best effort: the result is valid anyway.
+    rejected or claimed nothing, that copy would run as a new call. The script `call_close` prevents that. Its errors
+    are ignored, because the call's result is valid anyway.
     """
     if error and not is_final(error):
         return

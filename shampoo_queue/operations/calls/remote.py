@@ -26,9 +26,10 @@ from shampoo_queue.storage.steps import Operation, OperationCancelled, RemoteCal
 AnyOperation = Callable[..., Operation[Any]]
 F = TypeVar("F", bound=AnyOperation)
 
-MAX_WAIT_SECONDS = 25.0  # below the idle timeout of common proxies
+# Caps the `timeout` of an operation that blocks, to keep its HTTP request below the idle timeout of common proxies.
+MAX_WAIT_SECONDS = 25.0
 
-IDENTIFY = "token.identify.v1"  # answered by the server itself
+IDENTIFY = "token.identify.v1"  # returns the token's principal and profile; the HTTP route handles it directly
 CALL_TOOL = "tool.call.v1"
 APPEND_LOG = "log.append.v1"
 FIRE_SCHEDULES = "schedule.fire.v1"
@@ -121,12 +122,15 @@ class RemoteRequest:
             outage.outcome_unknown = self.outcome_unknown
             outage.resend = self.send
         self.done = not outages
-        if isinstance(self._reply, RequestRejected):  # an earlier attempt may have taken another route
+        # If a proxy rejected this attempt, the outcome can still be unknown: an earlier attempt may have reached the
+        # server by another route.
+        if isinstance(self._reply, RequestRejected):
             self._reply.outcome_unknown = self.outcome_unknown
         if self.done and self.outcome_unknown:
             with suppress(CallError):
                 yield self._build_call(_CLOSE_REQUEST, {}, reservation)
-        # Part of a batch may have been applied even if the errors of the rest are final.
+        # Release the request ID unless a resend needs it. A definite rejection normally needs no resend. But keep the
+        # ID if the error has a `result`, because part of the batch may have been applied.
         if self.done or (is_final(self._reply) and not getattr(self._reply, "result", None)):
             reservation.release()
             self._reservation = None
@@ -137,7 +141,8 @@ class RemoteRequest:
         body = dump_json({**caller, "request_id": reservation.request_id, "arguments": named})
         if arguments.get("name") in ("job_get", "job_log"):  # the only tools that can wait
             return RemoteCall(operation, body, wait_seconds=30.0)
-        # A job's outcome and a worker's first claim wait for these, and must not wait for a full server to make room.
+        # Do not retry these after an error response, such as when Redis is out of memory. Retrying a log append would
+        # delay the job's outcome, and retrying the schedules would delay a worker's first claim.
         if operation in (APPEND_LOG, FIRE_SCHEDULES):
             return RemoteCall(operation, body, best_effort=True)
         return RemoteCall(operation, body, wait_seconds=arguments.get("timeout", 0.0))
@@ -165,7 +170,10 @@ def find_all(reply: Any, *types: type) -> list[Any]:
 
 
 def dump_json(value: Any) -> str:
-    """Encode arguments. ASCII escapes let a lone surrogate reach the server's validation."""
+    """Encode arguments as JSON.
+
+    Non-ASCII text is escaped, so that even a lone surrogate can be sent, and is left to the server's validation.
+    """
     try:
         return _encode(value)
     except (TypeError, ValueError, RecursionError):
@@ -173,7 +181,8 @@ def dump_json(value: Any) -> str:
 
 
 def _simplify(value: Any) -> Any:
-    if isinstance(value, JobClaimResult):  # without its payload
+    if isinstance(value, JobClaimResult):
+        # Send only what the server needs to act on the claim. In particular, leave out the payload.
         meta = {name: getattr(value.meta, name) for name in ("fence", "lease_seconds", "project", "group")}
         return {"claimed": value.claimed, "job_id": value.job_id, "meta": meta}
     if isinstance(value, Mapping):

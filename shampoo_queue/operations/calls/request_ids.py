@@ -90,7 +90,7 @@ class ForwardedRequestIds(RequestIds):
         self._calls = itertools.count()
 
     def reserve(self) -> Reservation:
-        """Return the client's own ID first, and then IDs with slots of their own."""
+        """Return the client's own ID for the first script call, and a derived ID in a new slot for each later one."""
         call = next(self._calls)
         slot = f"{self._slot}-{call}" if call else self._slot
         return Reservation(slot, f"~{slot}.{self._number}")

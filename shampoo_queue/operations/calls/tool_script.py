@@ -35,9 +35,12 @@ class ToolScript(Generic[R]):
     Subclasses implement `encode`, and either `decode` or `build_result`.
     """
 
-    # Whether any copy of a call with a fence is harmless, so that a generated request ID needs no record.
+    # Whether a call is safe to repeat if it passes the claim's fencing token (`fence`). If so, such a call stores no
+    # idempotency record, unless the caller chose the request ID.
     idempotent_with_fence: ClassVar[bool] = False
-    creates_job: ClassVar[bool] = False  # If so, `encode` finds the job's context among the arguments, as `trace`.
+    # Whether the tool creates a job. If so, `run` passes any trace context and enqueue hook fields to `encode`, as
+    # the argument `trace`.
+    creates_job: ClassVar[bool] = False
 
     def __init__(self, name: str, result_type: type[R], script: str | None = None) -> None:
         self.tool = BY_NAME[name]
@@ -154,7 +157,10 @@ class ToolScript(Generic[R]):
 
 
 def _note_if_untagged(error: Denied, job: Fields) -> None:
-    """Say which grant a job without a project lacks. The caller's own arguments tell, so this reveals nothing."""
+    """If a job without a project was denied for lack of a grant, add to the error which grant it needs.
+
+    The hint follows from the caller's own arguments, so it reveals nothing.
+    """
     is_untagged = not job.get("project") and "lane_id" not in job
     if is_untagged and error.message.endswith(Denied.details["grant"]):
         error.message += ". This job names none, so it is untagged, which needs the grant ''"
@@ -170,7 +176,7 @@ def _add_fence(fields: dict[str, Any], fence: int | None) -> None:
 
 
 def convert_result(run: Callable[[], Operation[Any]], convert: Callable[[Any], T]) -> Operation[T]:
-    """Convert a call's result, also when it arrives with `NotDurable` or after resuming."""
+    """Run an operation and apply `convert` to its result, also to one in `NotDurable` or from a later `resend`."""
     try:
         return convert((yield from run()))
     except ToolError as error:

@@ -17,7 +17,7 @@ from shampoo_queue.storage.steps import Operation, split_batches
 
 MAX_JOBS_PER_SCRIPT = limit("batch_jobs")
 
-Item = tuple[int, Any]  # An encoded job, claim or outcome, after its position in the caller's input.
+Item = tuple[int, Any]  # a position in the caller's input, and the encoded job, claim or outcome at that position
 
 
 class Request:
@@ -56,7 +56,7 @@ class Batch(ABC, Generic[R]):
 
     @abstractmethod
     def create(self, jobs: Iterable[Any]) -> Operation[list[Any]]:
-        """Create jobs, consuming their dicts."""
+        """Create jobs. The dicts that describe them may be modified."""
 
     @abstractmethod
     def renew(
@@ -88,7 +88,7 @@ class Batch(ABC, Generic[R]):
         """Send the requests that are not done, and return the results of all items of the batch.
 
         Args:
-            resume: How the errors of a failed request continue the batch. By default they send the requests again.
+            resume: Becomes the `resend` of a failed request's errors. By default, that sends the requests again.
         """
         sent = yield from self.transmit(requests)
         for request in sent:
@@ -103,7 +103,10 @@ class Batch(ABC, Generic[R]):
     def _split(
         self, values: Iterable[Any], encode: Callable[[Any], Any], size_of: Callable[[Item], int]
     ) -> Iterator[list[Item]]:
-        """Return the lazily encoded items of each request. An invalid value gets its error as its result."""
+        """Lazily encode values, and split them into one list of items per request.
+
+        An invalid value is left out, and its error is stored as its result.
+        """
         values = list(values)
         self._results = [None] * len(values)
         return split_batches(self._encode_valid(values, encode), size_of, MAX_JOBS_PER_SCRIPT)

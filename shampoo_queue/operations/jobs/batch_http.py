@@ -71,7 +71,9 @@ class HttpRequest(Request):
             self.results += half.results or [half.error] * len(half.items)
         self.done = all(half.done for half in self._halves)
         if self.done:
-            self.cursor = ""  # the halves claim nothing, so any claim is still to be made
+            # The halves never claim jobs. Set the cursor to the start, so that a caller that wants jobs claims them
+            # in another request.
+            self.cursor = ""
 
     def skip(self) -> None:
         """Fail the request without sending it."""
@@ -104,7 +106,9 @@ class ClaimRequest(HttpRequest):
 
     def _store(self, reply: Any) -> None:
         self.claims = reply
-        if len(self.claims) == self._count:  # The server stops short only if nothing is left.
+        # If we got all the jobs that we asked for, set a cursor to show that there may be more. The server returns
+        # fewer jobs only if nothing is left to claim.
+        if len(self.claims) == self._count:
             self.cursor = ""
 
 
@@ -120,7 +124,7 @@ class FinishAndClaimRequest(HttpRequest):
 
 
 class HttpBatch(Batch[HttpRequest]):
-    """A batch that is sent to a server, which follows a claim's cursor itself."""
+    """A batch that is sent to `shampoo serve`. Claim cursors are not sent, because the server does the paging."""
 
     def create(self, jobs: Iterable[Any]) -> Operation[list[Any]]:
         parts = self._split(jobs, _simplify_job, _measure)
@@ -159,7 +163,9 @@ def _transmit(requests: Iterable[HttpRequest]) -> Operation[list[HttpRequest]]:
     unfinished = [request for request in requests if not request.done]
     unavailable = False
     for request in unfinished:
-        if unavailable:  # Each request would wait out its own deadline.
+        # After an outage, fail the remaining requests without sending them. Otherwise each would retry until its
+        # own deadline.
+        if unavailable:
             request.skip()
         else:
             yield from request.send()

@@ -22,7 +22,8 @@ from shampoo_queue.operations.jobs.leases import decode_claims
 from shampoo_queue.operations.jobs.outcomes import NO_CLAIM, FinishResult, JobOutcome, decode_outcomes, encode_outcome
 from shampoo_queue.storage.steps import Operation, ScriptCall, Stream
 
-# With this weight, a batch that fits the limit on payloads also fits the limit on options.
+# In a batch's size, each byte of options counts this many times. A batch within the `batch_bytes` limit is then also
+# within the smaller `batch_options` limit.
 _OPTIONS_WEIGHT = limit("batch_bytes") // limit("batch_options") + 1
 
 
@@ -52,8 +53,9 @@ class ScriptRequest(Request, ABC):
         caller = self._caller
         leading = self.encode_leading()
         reservation = caller.request_ids.reserve()
-        # A client resends only the same call, so hashing is not needed. The shape stops a forged ID from replaying a
-        # result that cannot be decoded.
+        # Use the argument counts as the digest. Hashing the arguments is not needed, because the client reuses a
+        # request ID only to resend the same call. If someone forges an ID, the counts still keep the server from
+        # replaying the result of a batch of another size, which we could not decode.
         digest = f"batch.{len(leading)}.{len(self.items)}"
         header = CallHeader(caller.identity, caller.holder, reservation.request_id, reservation.slot, digest)
         item_arguments = chain.from_iterable([encoded for _position, encoded in self.items])
@@ -144,7 +146,10 @@ class FinishAndClaimRequest(ScriptRequest):
 
 
 class WorkerRequest(FinishAndClaimRequest):
-    """A worker's call. An outcome that was recorded as it was sent has None instead of a result, which is cheaper."""
+    """A worker's call, which saves time by returning None for each outcome that was recorded as requested.
+
+    It builds a result only for a release that failed the job instead.
+    """
 
     def build_results(self, statuses: list[str], meta: Meta) -> list[Any]:
         if "failed" not in statuses:

@@ -65,7 +65,7 @@ class ClaimSpec:
                 raise InvalidArgument("invalid claim spec: lease_seconds, free and ahead need one number per kind")
 
     def encode(self, waiter: str | None = None, cursor: str = "") -> ScriptArgs:
-        """Return the script arguments. With a `waiter`, a claim that leaves room registers it to be woken."""
+        """Return the script arguments. A `waiter` is registered for a wake-up if there are fewer jobs than wanted."""
         fields: dict[str, Any] = {"kinds": self.kinds, "lease_seconds": self.lease_seconds}
         for name in ("free", "pooled", "pool_free", "projects", "suspect_delay"):
             value = getattr(self, name)

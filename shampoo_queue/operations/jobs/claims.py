@@ -178,7 +178,9 @@ def defer(
     return cast("Operation[JobReleaseResult]", return_to_queue(caller, outcome))  # a deferral never fails the job
 
 
-# These two omit empty options. The call then has the digest of the plain tool call, so the tool can retry it.
+# `finish` and `return_to_queue` leave `extra` empty when they complete, fail or release a job without options. The call
+# then has the same idempotency digest as a direct call of the tool `job_complete` or `job_release`, so it can be
+# retried through that tool with the same request ID.
 
 
 @remote("job.finish.v1", "job_complete", item=simplify_outcome)

@@ -32,7 +32,8 @@ from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.storage.steps import Operation
 
-_RESULTS = TypeAdapter(list[JobCreateResult])  # One call for a whole batch takes half the time of one per job.
+# Validates a whole batch of results in one call, which takes half as long as validating them one by one.
+_RESULTS = TypeAdapter(list[JobCreateResult])
 
 
 def simplify_options(options: Fields) -> Fields:
@@ -47,7 +48,7 @@ def simplify_options(options: Fields) -> Fields:
 
 
 def decode_created(statuses: Iterable[str], meta: Meta) -> list[JobCreateResult]:
-    """Return the results of accepted jobs. A status is the job's ID, after `=` if the job already existed."""
+    """Return the results of accepted jobs. A status is the job's ID, prefixed with `=` if the job already existed."""
     results = []
     for status in statuses:
         if status[0] == "=":
@@ -58,7 +59,7 @@ def decode_created(statuses: Iterable[str], meta: Meta) -> list[JobCreateResult]
 
 
 def validate_job(job: dict[str, Any]) -> dict[str, Any]:
-    """Validate the arguments of `enqueue`, consuming the dict, and return them as `CREATE` encodes them."""
+    """Validate the arguments of `enqueue`, and return them as `CREATE.encode` takes them. This modifies `job`."""
     job["payload"] = encode_payload(job.get("payload"))
     options = pop_options(job)
     if not options:
@@ -75,7 +76,10 @@ def pop_options(job: dict[str, Any]) -> dict[str, Any]:
 
 
 def encode_job(job: Any, trace: str = "") -> ScriptArgs:
-    """Validate one job of a batch, consuming its dict, and return its script arguments. `trace` is its context."""
+    """Validate one job of a batch, and return its script arguments.
+
+    This modifies `job`. `trace` is the trace context to store with it.
+    """
     if not isinstance(job, dict):
         raise InvalidArgument("a job must be a mapping of enqueue arguments")
     arguments = validate_job(job)
@@ -141,7 +145,8 @@ def job_create(
         QuotaExceeded: The project or the payload exceeds a limit set by an operator.
     """
     arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
-    if delay_seconds is None and not caller.remote:  # The common case skips two calls.
+    # Fast path: without a delay to encode or an HTTP request to send, skip the overhead of `create`.
+    if delay_seconds is None and not caller.remote:
         return caller.with_setup(CREATE.run(caller, arguments, request_id=request_id), [project])
     return caller.with_setup(create(caller, arguments, {"delay_seconds": delay_seconds}, request_id), [project])
 
@@ -190,7 +195,11 @@ class PreparedJob:
 def create(
     caller: Caller, arguments: Fields, options: Fields, request_id: str | None, id_seed: str = ""
 ) -> Operation[JobCreateResult]:
-    """Create a job. Without options, the call has the digest of the plain tool call, so the tool can retry it."""
+    """Create a job.
+
+    Empty options are left out. The call then has the same digest as a direct call of `job_create`, so it can be retried
+    through that tool with the same request ID.
+    """
     extra: dict[str, Any] = {}
     if id_seed:
         extra["id_seed"] = check_name("id_seed", id_seed)

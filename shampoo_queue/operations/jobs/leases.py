@@ -61,13 +61,16 @@ def decode_claims(reply: Reply, request_id: str | None, spec: ClaimSpec) -> Clai
     for entry, kind, payload in zip(entries, contents[::2], contents[1::2], strict=True):
         job_id, _, terms = entry.partition(" ")
         more = more_left == 1 or entry is not entries[-1]
-        if (terms, kind, more) != previous:  # Most claims of a batch differ only in their ID and payload.
+        # Reuse the previous claim's decoded fields if possible. Most claims of a batch differ only in ID and payload.
+        if (terms, kind, more) != previous:
             previous = terms, kind, more
             fields = _decode_terms(terms, kind.decode("utf-8", "replace"), more, call_meta, spec)
         claim_fields.append({**fields, "job_id": job_id, "payload": payload.decode("utf-8", "replace")})
     claims = _CLAIMS.validate_python(claim_fields)
     next_cursor = None
-    if more_left or call_meta.replayed:  # A replay reads no queue.
+    # Return a cursor, which tells the caller to claim again, if more jobs may be claimable. That includes a resent call
+    # that got its stored reply, because the script then did not look at the queues.
+    if more_left or call_meta.replayed:
         next_cursor = cursor.decode()
     poll_seconds = poll_ms / 1000 if poll_ms >= 0 else None
     return ClaimReply(claims, next_cursor, poll_seconds, suspects_due_ms / 1000)
@@ -102,13 +105,17 @@ def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, spec: Clai
 
 
 class _Claim(ToolScript[JobClaimResult]):
-    """`job_claim`. Its extra arguments are a `spec`, which replaces the kind and lease, and a `waiter`."""
+    """The `job_claim` tool.
+
+    The library can pass two extra arguments: a `spec`, which replaces `kind` and `lease_seconds`, and a `waiter` to
+    register if no job is claimable.
+    """
 
     def validate(self, arguments: Any) -> dict[str, Any]:
         return {"lease_seconds": limit("lease_default"), **super().validate(arguments)}
 
     def identify(self, arguments: Fields) -> Fields:
-        # A retry may reach another server, which waits under another ID.
+        # Leave the waiter ID out of the call's digest. A retry may reach another server, which uses another waiter ID.
         identity = {name: value for name, value in arguments.items() if name != "waiter"}
         if "spec" in identity:
             identity["spec"] = identity["spec"].encode()
@@ -132,7 +139,10 @@ class _Claim(ToolScript[JobClaimResult]):
         return JobClaimResult(meta=meta, claimed=False)
 
     def undo(self, caller: Caller, arguments: Fields, reservation: Reservation) -> Operation[None]:
-        """Defer the job that the call may have claimed. Without the request ID, nobody could recover it."""
+        """Put back any job that a cancelled call has claimed, without using up an attempt.
+
+        The caller never learns the request ID, so it could not recover the claim by retrying.
+        """
         waiter = arguments.get("waiter") or ""
         yield from caller.run_script("waiter_leave", waiter, "", reservation.slot, reservation.request_id)
 

@@ -17,7 +17,7 @@ from shampoo_queue.storage.codec import decode_datetime, decode_int, decode_text
 from shampoo_queue.storage.steps import Operation, Sleep
 
 _POLL_SECONDS = 0.5
-_MAX_SEQUENCE = 10**15 - 1  # Lua compares it as a double
+_MAX_SEQUENCE = 10**15 - 1  # small enough for Lua's doubles to represent exactly
 _CURSOR = re.compile(r"0|[1-9][0-9]{0,17}-[0-9]{1,15}")
 
 

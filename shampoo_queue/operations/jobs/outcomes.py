@@ -1,6 +1,7 @@
 """Encode the outcome of a claim, and decode the script's reply. `claims` and `batches` share this."""
 
-# Annotations are not postponed here: pydantic 2.9 cannot resolve those of a NamedTuple from another module.
+# Do not add `from __future__ import annotations` here. When another module uses a NamedTuple from this file, pydantic
+# 2.9 cannot resolve the tuple's postponed annotations.
 from collections.abc import Iterable, Sequence
 from typing import Annotated, Any, Literal, NamedTuple
 
@@ -30,7 +31,8 @@ from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.operations.jobs.leases import require_fence
 
 NO_CLAIM = ("0",)  # Takes the place of a `ClaimSpec` in a call that only records outcomes.
-RESULT_NOT_STORED = "the result was not stored"  # how the only reason begins that a completed job keeps
+# The `reason` field of a "completed" outcome is dropped unless it starts with this text.
+RESULT_NOT_STORED = "the result was not stored"
 
 FinishResult = JobCompleteResult | JobReleaseResult
 _RESULTS = TypeAdapter(list[Annotated[FinishResult, Field(discriminator="state")]])
@@ -109,7 +111,8 @@ def decode_outcomes(outcomes: Iterable[Sequence[str]], statuses: Iterable[str], 
     results = []
     for (job_id, outcome), status in zip(outcomes, statuses, strict=True):
         fields: dict[str, Any] = {"meta": meta, "job_id": job_id, "state": _STATE_AFTER[outcome]}
-        if status == "failed":  # released with an error on its last attempt
+        # A release with an error fails the job if no attempt is left, or if the retry would miss the job's deadline.
+        if status == "failed":
             fields["state"] = "failed"
         elif status == "idempotent" and outcome in ("completed", "failed"):
             fields.update(meta=meta._replace(replayed=True), idempotent=True)
@@ -169,7 +172,10 @@ def outcome_options(item: JobOutcome) -> Fields:
 
 
 def _stop_options(meta: Meta) -> Fields:
-    """Name the slot to free, because retention may have deleted the cancelled job."""
+    """Return the project and group whose concurrency slot a "stopped" outcome frees.
+
+    The script cannot always read them from the cancelled job, because retention may have deleted it.
+    """
     if meta.group is None:
         return {}
     if not (is_unicode(meta.project) and is_unicode(meta.group)):

@@ -66,7 +66,8 @@ def claim_wait(
         claim = yield from claim_or_register(caller, spec, waiter)
         if claim:
             return claim
-        # Count from the reply, not the request, so that the next poll is never too early for a delayed job.
+        # Start the poll interval now that the reply has arrived. If it started when the request was sent, we could poll
+        # just before a delayed job is due.
         poll_at = min(deadline, time.monotonic() + add_poll_jitter(claim.meta.poll_seconds))
         try:
             woken = yield from _wait_until(caller, waiter, poll_at)
@@ -155,7 +156,8 @@ def watch_job(caller: Caller, job_id: str, timeout: float) -> Operation[JobInfo]
     def register(listener: str) -> Operation[float]:
         try:
             _effect, delay_ms = yield from caller.run_script("job_watch", job.job_id, listener)
-        except Unavailable:  # A read-only Redis user can still poll.
+        except Unavailable:
+            # Fall back to polling. Registering is a write, which fails for a read-only Redis user, for example.
             yield Sleep(max(0.0, min(_READ_ONLY_POLL_SECONDS, deadline - time.monotonic())))
             return 0.0
         return min(add_poll_jitter(delay_ms / 1000), deadline - time.monotonic())
@@ -199,7 +201,10 @@ def result(caller: Caller, job_id: str, *, timeout: float | None = None) -> Oper
 
 
 def add_poll_jitter(seconds: float) -> float:
-    """Shorten a routine poll interval, so that waiters spread out. A shorter one is a due time and stays exact."""
+    """Shorten the routine poll interval at random, so that waiters do not all poll at once.
+
+    An interval below `POLL_SECONDS` is returned unchanged, because it is the time until something is due.
+    """
     if seconds < POLL_SECONDS:
         return seconds
     return seconds * uniform(0.85, 0.98)

@@ -19,7 +19,9 @@ from shampoo_queue.storage.steps import Operation
 
 _MAX_HEARTBEATS = 2_000
 _MAX_CLAIMS = 2_000
-_MAX_LIST_BYTES = 3_000  # worker_heartbeat ignores an entry over 16 KiB, and escaping can double each of two lists
+# The size limit for each of a heartbeat's two lists, kinds and projects. JSON escaping can double their size, and
+# worker_heartbeat.lua ignores an entry over 16 KiB.
+_MAX_LIST_BYTES = 3_000
 
 
 class WorkerSummary(TypedDict):
@@ -110,7 +112,9 @@ def list_workers(scope: Scope) -> Operation[Workers]:
         at, holder, concurrency, running, served = json.loads(decode_text(entry))
         worker = add(decode_text(principal), holder, json.loads(served)["kinds"], decode_timestamp(at))
         worker["concurrency"] = (worker["concurrency"] or 0) + decode_int(concurrency)
-        if scan.more:  # A heartbeat is seconds old, so its count only stands in for leases that were not read.
+        # If we could not read all the leases, also use the heartbeat's count of running jobs. That count is only a
+        # fallback, because it can be several seconds old.
+        if scan.more:
             reported[principal, holder] += decode_int(running)
             worker["running"] = max(worker["running"], reported[principal, holder])
     workers = sorted(found.values(), key=lambda row: (-row["running"], row["principal"], row["holder"]))

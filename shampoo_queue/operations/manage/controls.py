@@ -287,7 +287,8 @@ def _run_bulk(change: Callable[..., Operation[None]], jobs: Iterable[str] | Mapp
     def attempt(job_id: str) -> Operation[errors.OperatorError | None]:
         try:
             yield from change(job_id, event=events.get(job_id, 0))
-        except errors.OperatorError as error:  # `gather` only returns tool errors.
+        except errors.OperatorError as error:
+            # Return the error as this job's result. `gather` catches only `ToolError`, so raising would abort the rest.
             return error
         return None
 

@@ -111,7 +111,8 @@ class RegistryOperations(ProfileOperations):
             return (yield from self.add_principal(principal, conductor=conductor, grants=grants))
         except PrincipalExists:
             changed = False
-        for project in grants:  # before the role, because a grant can be rejected
+        # Add the grants first, so that the principal does not become a conductor if a grant is rejected.
+        for project in grants:
             changed |= yield from self.grant(principal, project)
         if conductor:
             changed |= yield from self.set_conductor(principal)
@@ -273,8 +274,8 @@ class RegistryOperations(ProfileOperations):
         token = tokens.mint()
         credential = tokens.read(token)
         assert credential is not None
-        # The global lookup key is in another hash slot, so the script cannot write it. It goes first because it
-        # grants nothing without the token's record in the profile.
+        # Write the global lookup key separately, because it is in another hash slot than the script's keys. Writing it
+        # first is safe: the key grants nothing until the script has created the token's record.
         lookup_key = keys.build_key(keys.GLOBAL_PROFILE, "token", credential.token_id)
         yield from write_global_key("SET", lookup_key, f"{scope} {self._profile} {principal}")
         yield from write_global_key("SADD", keys.build_key(keys.GLOBAL_PROFILE, "profiles"), self._profile)
@@ -317,7 +318,7 @@ def _encode_token_id(token_id: Any) -> str:
 
 
 def _encode_ttl(seconds: Any) -> str:
-    """Return a token's lifetime in milliseconds, or an empty string if it never expires."""
+    """Validate a token's lifetime, and return it in milliseconds. None becomes an empty string."""
     if seconds is None:
         return ""
     return str(check_integer("expires_seconds", seconds, 1, limit("token_ttl")) * 1000)

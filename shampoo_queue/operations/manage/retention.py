@@ -13,8 +13,11 @@ from shampoo_queue.operations.queries.records import run_query
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.steps import Operation
 
-MIN_COVERED_SECONDS = 60  # Clients retry a call for about this long.
-# Roughly what Redis needs for each unit of a limit. A job's payload, errors and result count under the sizes.
+# `keep_jobs` is reported as too low if it keeps completed jobs for less than this. A client may resend a call for about
+# this long, and should still find its job.
+MIN_COVERED_SECONDS = 60
+# Roughly how much memory Redis needs for each job, event or byte that a setting allows. A job's payload, errors and
+# result are not in the figure per job, because the `_bytes` settings cover them.
 _BYTES_PER_UNIT = {
     "keep_jobs": 800,
     "keep_jobs_bytes": 1,
@@ -26,7 +29,10 @@ _BYTES_PER_UNIT = {
 
 
 class Step(NamedTuple):
-    """What one step deleted. It is `suspended` while `shampoo doctor` runs. If `failed`, see `error`."""
+    """How many jobs and events one retention step deleted.
+
+    `status` is "suspended" while `shampoo doctor` runs. If it is "failed", `error` says why.
+    """
 
     jobs: int
     events: int

@@ -29,7 +29,7 @@ from shampoo_queue.util import clock
 _MAX_PAGE_SIZE = contract.limit("history_page")
 _REQUIRED_FIELDS = ("event", "entity_id", "actor", "at")
 _INTEGER_FIELDS = ("attempts", "fence", "delay_ms", "group_delay_ms")
-# The states before and after an event, unless it stores others.
+# A job's state before and after each type of event. These apply where the event stores no `from` or `to` field.
 _IMPLIED_STATES = {
     "job.created": ("", "queued"),
     "job.claimed": ("queued", "claimed"),
@@ -71,7 +71,8 @@ class Event(dict[str, Any]):
     cancelled: bool | None
     missed: int | None
 
-    if not TYPE_CHECKING:  # A type checker that sees this method accepts any attribute.
+    # Hide `__getattr__` from type checkers, which would otherwise accept any attribute name.
+    if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Any:
             if name not in Event.__annotations__:
@@ -181,7 +182,7 @@ def events_after(
         page = yield from _read_events(operator, "event_list", encode_cursor(start), limit, "", "{}")
         mark_gaps(page.entries, int(after or 0))
         return list(page.entries)
-    # Chains only lead backwards, so the oldest events come last.
+    # An entity's events are linked from newest to oldest. So read all those after `start`, and then keep the oldest.
     page = yield from _read_events(operator, "event_chain", "", sys.maxsize, "", entity_id, start)
     return sorted(page.entries, key=lambda event: event["id"])[:limit]
 

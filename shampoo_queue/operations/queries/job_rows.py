@@ -24,7 +24,8 @@ def _decode_signed(text: str) -> int:
     return decode_int(text)
 
 
-# By the type of a field of `JobInfo`, so that a new field needs no code here. Each gets "" if the field is unset.
+# A decoder for each field type of `JobInfo`, so that a new field of a known type needs no code here. A decoder receives
+# "" if its field is unset.
 _DECODERS_BY_TYPE: dict[object, Callable[[str], object]] = {
     str: str,
     str | None: lambda text: text or None,
@@ -37,7 +38,8 @@ _DECODERS_BY_TYPE: dict[object, Callable[[str], object]] = {
     JobStatus: str,
     JobState | None: lambda text: text if text in JOB_STATES else None,
 }
-# The fields with defaults are not in a row, except for options, whose default stands in for an older server.
+# The `JobInfo` fields that are decoded from a job's row: the required fields, the stored options and `start_by`. Stored
+# options and `start_by` can be optional in the model, because an older server's replies lack them.
 _DECODERS = {
     name: _DECODERS_BY_TYPE[field.annotation]
     for name, field in JobInfo.model_fields.items()

@@ -1,7 +1,7 @@
 """Find out whether the queue takes writes, without writing.
 
-A probe calls a real script as nobody. The server rejects it exactly when it would reject a real call. If the script
-runs, it fails authentication before its first write, so a read-only Redis user can send a probe too.
+A probe calls a real script with an empty client ID. The server rejects it exactly when it would reject a real call.
+If the script runs, it fails authentication before its first write, so a read-only Redis user can send a probe too.
 """
 
 from __future__ import annotations
@@ -14,10 +14,12 @@ from shampoo_queue.storage.codec import decode_info, decode_int
 from shampoo_queue.storage.steps import Command, Operation, ScriptCall
 
 _CREATE_PROBE = ScriptCall("job_create", CallHeader(identity=""), is_probe=True)
-CLAIM_PROBE = ScriptCall("finish_and_claim", CallHeader(identity=""), is_probe=True)  # passes on a full server
+# Unlike `_CREATE_PROBE`, this probe passes when Redis is out of memory, because claims are still allowed then.
+CLAIM_PROBE = ScriptCall("finish_and_claim", CallHeader(identity=""), is_probe=True)
 
+# Redis counts as almost full when its free memory is below both this size and this share of maxmemory.
 _MIN_FREE_BYTES = 2**20
-_MIN_FREE_SHARE = 0.1  # of maxmemory, where that is less
+_MIN_FREE_SHARE = 0.1
 
 
 def takes_writes() -> Operation[bool]:
@@ -30,7 +32,8 @@ def find_rejection() -> Operation[Rejection | None]:
     code = yield _CREATE_PROBE
     if code in REJECTIONS:
         return REJECTIONS[code]
-    # A request itself takes memory, so a server that rejects jobs of 40 kB often has room for the probe.
+    # Check the free memory too. A request itself takes memory, so a server that rejects jobs of 40 kB often still
+    # accepts the tiny probe.
     memory = decode_info((yield Command(("INFO", "memory"), optional=True)))
     return REJECTIONS["OOM"] if _is_almost_full(memory) else None
 

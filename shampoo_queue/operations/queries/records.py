@@ -38,7 +38,8 @@ from shampoo_queue.util.masking import mask_credentials
 
 T = TypeVar("T")
 Scope = Caller | Operator
-# One step of a listing: the server's time, the next cursor, and each entry under the cursor that continues after it.
+# One step of a listing: the server's time, the next cursor, and the entries. Each entry's key is the cursor that
+# continues the listing after that entry.
 _Batch = tuple[bytes, str, dict[str, T]]
 
 STATUSES: tuple[JobStatus, ...] = get_args(JobStatus)
@@ -51,17 +52,17 @@ MAX_QUEUE_PAGES = 20
 """Queries read 250 combinations of project and kind per call, and stop after this many calls unless thorough."""
 
 MASK_SECONDS = 0.01
-"""How long payloads are masked without a pause, in which a server's event loop serves other callers."""
+"""Masking payloads pauses after this long, so that a server's event loop can serve other callers."""
 
 _PAUSE_SECONDS = 0.002
 _MAX_PAGE_SIZE = 100
 _SEARCH_STEP = 200
 _MAX_SEARCH_LENGTH = 1_000
 _SNIPPET_LENGTH = 120
-_SNIPPET_BYTES = 2_048  # masking and indentation shorten the text
+_SNIPPET_BYTES = 2_048  # read far more than is shown, because masking and collapsing whitespace shorten the text
 _ASCENDING = 1
 _DESCENDING = -1
-# The statuses that have an index, and the direction in which each is listed.
+# The statuses that are listed from their own indexes, and the direction in which each is listed.
 _INDEX_ORDER = {"delayed": _ASCENDING, "retrying": _ASCENDING} | dict.fromkeys(
     ("blocked", "claimed", "expired", "exhausted", "failed", "damaged"), _DESCENDING
 )
@@ -186,7 +187,8 @@ def preview_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operati
     truncated = len(payload) < int(length)
     return JobPreview(
         job=decode_job(row, details),
-        payload=payload.decode("utf-8", "ignore" if truncated else "replace"),  # A cut can split a character.
+        # Truncation can split the last character, so drop invalid bytes from a truncated payload.
+        payload=payload.decode("utf-8", "ignore" if truncated else "replace"),
         payload_bytes=int(length),
         truncated=truncated,
         now=decode_timestamp(now),
@@ -194,7 +196,7 @@ def preview_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operati
 
 
 def _add_lanes(scope: Scope, jobs: Iterable[JobInfo]) -> Operation[tuple[JobInfo, ...]]:
-    """Return the jobs with those of their lanes that the scope may see."""
+    """Return the jobs with their `lane` filled in, where the scope may see that lane."""
     lanes: dict[str, LaneRecord] = {}
     result = []
     for job in jobs:
@@ -247,7 +249,8 @@ def list_jobs(
     read = partial(_read_in_order, scope, filters, details)
     if status and by_status:
         read = partial(_read_by_status, scope, filters, details, _INDEX_ORDER[status])
-    # All projects share the index of damaged jobs, so the cursor of a short page could name a hidden job.
+    # List damaged jobs without a time limit. All projects share their index, so the cursor of a page that ended early
+    # could reveal the ID of a job that the caller may not see.
     seconds = math.inf if by_status and status == "damaged" else PAGE_SECONDS
     cursor = encode_cursor(cursor, with_job_id=by_status)
     if search is None:
@@ -263,9 +266,10 @@ def list_jobs(
 
 
 class _PayloadSearch:
-    """Filters the steps of a listing by payload text.
+    """Wraps a listing's ``read`` function, and keeps only the jobs that match a search text.
 
-    Redis could skip the payloads that lack the text, but the response time would then show that a secret has it.
+    Payloads are searched here, after their credentials are masked. If Redis filtered them first, the response time
+    would reveal whether a masked secret contains the text.
     """
 
     def __init__(self, scope: Scope, read: Callable[[str, int], Operation[_Batch[JobInfo]]], text: str) -> None:
@@ -274,11 +278,12 @@ class _PayloadSearch:
         self._scope = scope
         self._read = read
         self._id_prefix = parse_id_prefix(text)
-        self._spellings = {text.lower(), json.dumps(text)[1:-1].lower()}  # JSON may have escaped it
+        # Also search for the text as it would appear in a JSON string, with escapes.
+        self._spellings = {text.lower(), json.dumps(text)[1:-1].lower()}
         self.searched = 0
 
     def read(self, cursor: str, _count: int) -> Operation[_Batch[JobInfo]]:
-        """Search as many of the next jobs as one script call returns payloads for."""
+        """Return the matches among the next jobs. Stop at the last job whose payload fits into one script reply."""
         now, cursor, jobs = yield from self._read(cursor, _SEARCH_STEP)
         payloads = yield from _read_masked(self._scope, list(jobs.values()), contract.limit("payload"))
         self.searched += len(payloads)
@@ -295,7 +300,7 @@ class _PayloadSearch:
 
 
 def read_snippets(scope: Scope, jobs: Sequence[JobInfo]) -> Operation[dict[str, Snippet]]:
-    """Return a snippet for each of a page's jobs, by ID. That of a job that no longer exists is empty."""
+    """Return a snippet for each of a page's jobs, by ID. A job that no longer exists gets an empty snippet."""
     snippets: list[Snippet] = []
     while len(snippets) < len(jobs):
         for each in (yield from _read_masked(scope, jobs[len(snippets) :], _SNIPPET_BYTES)):
@@ -307,7 +312,10 @@ def read_snippets(scope: Scope, jobs: Sequence[JobInfo]) -> Operation[dict[str, 
 
 
 def _read_masked(scope: Scope, jobs: Sequence[JobInfo], payload_bytes: int) -> Operation[list[Snippet]]:
-    """Return the masked payloads and the progress of the first jobs, at least one, that fit in a script call."""
+    """Return the masked payloads and the progress of ``jobs``, in order.
+
+    This makes one script call, so the list may end early. It always includes the first job.
+    """
     if not jobs:
         return []
     rows = yield from run_query(scope, "job_previews", str(payload_bytes), *(job.job_id for job in jobs))
@@ -332,7 +340,8 @@ def _fill_page(
     deadline = clock.now() + seconds
     found: dict[str, T] = {}
     while True:
-        now, cursor, entries = yield from read(cursor, limit + 1 - len(found))  # One more shows if a page follows.
+        # Ask for one entry more than the page needs, to learn whether another page follows.
+        now, cursor, entries = yield from read(cursor, limit + 1 - len(found))
         found |= entries
         if len(found) > limit:
             cursor = list(found)[limit - 1]
@@ -348,9 +357,10 @@ def _read_in_order(scope: Scope, filters: str, details: str, cursor: str, count:
 def _read_by_status(
     scope: Scope, filters: str, details: str, direction: int, cursor: str, count: int
 ) -> Operation[_Batch[JobInfo]]:
-    """Read the next jobs from each page of queues, and merge them in index order.
+    """Read the next jobs of a status from all queues, and merge them in index order.
 
-    The result ends where the first page stopped, because that page may have unread jobs beyond it.
+    Each script call covers some of the queues, and reports where it stopped. The result ends at the earliest of those
+    positions, because there may be unread jobs beyond it.
     """
     rows = {}
     stops = set()
@@ -388,13 +398,14 @@ def list_claims(scope: Scope, *, limit: int | None = 100, **filters: str | None)
         limit: Return only the jobs whose leases end first, or all if None.
         filters: Values of `JobInfo` fields, such as ``kind``, ``project``, ``owner`` or ``holder``.
     """
-    # By ID, because a lease that is renewed or expires during the scan appears twice.
+    # Collect the jobs by ID to drop duplicates. A job can appear twice if its lease is renewed or expires mid-scan.
     claims: dict[str, JobInfo] = {}
     more = False
     for status in ("claimed", "expired", "exhausted"):
         where = json.dumps(check_filters(status=status, state="claimed", **filters))
         read = partial(_read_by_status, scope, where, "", _ASCENDING)
-        # Any number of exhausted jobs may have been released, so only a complete listing searches through them.
+        # With a limit, read only one batch of exhausted jobs. Their index also holds jobs that were released on their
+        # last attempt, so searching all of it for claimed jobs could take long.
         seconds = 0 if limit and status == "exhausted" else math.inf
         page = yield from _fill_page(read, "", limit or sys.maxsize, seconds)
         claims |= {job.job_id: job for job in page.entries}
@@ -433,7 +444,8 @@ def get_lane(
 def decode_note(number: int, entry: bytes) -> dict[str, Any]:
     """Decode an entry of a lane's list of notes."""
     parts = decode_text(entry).split("\n", 3)
-    at, author, key, text = parts if len(parts) == 4 else ("", "", "", decode_text(entry))  # damaged, but readable
+    # If the entry is corrupt, return all of it as the note's text.
+    at, author, key, text = parts if len(parts) == 4 else ("", "", "", decode_text(entry))
     return {"number": number, "author": author, "at": decode_timestamp(at), "key": key, "text": text}
 
 
@@ -484,7 +496,9 @@ def check_filters(**filters: Any) -> dict[str, str]:
     given = {name: value for name, value in filters.items() if value is not None}
     max_length = contract.limit("project")
     for name, value in given.items():
-        if value == "" and name != "project":  # An unset shell variable must not widen a query.
+        # Reject an empty filter, so that an unset shell variable cannot widen a query. An empty project is valid:
+        # it selects untagged work.
+        if value == "" and name != "project":
             raise InvalidArgument(f"{name} must not be empty; omit it to match everything")
         if not isinstance(value, str) or not is_unicode(value) or len(value) > max_length:
             raise InvalidArgument(f"{name} must be a string of at most {max_length} characters")

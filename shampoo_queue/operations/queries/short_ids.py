@@ -25,7 +25,7 @@ class IdMatches:
 
 
 def find_ids(scope: Scope, text: str) -> Operation[IdMatches]:
-    """Return the jobs and lanes in the scope whose IDs start with ``text``. Text that is no such start finds none."""
+    """Return the jobs and lanes in the scope whose IDs start with ``text``, or none if it is not a valid ID prefix."""
     matches = IdMatches()
     prefix = parse_id_prefix(text)
     if not prefix:
@@ -36,7 +36,8 @@ def find_ids(scope: Scope, text: str) -> Operation[IdMatches]:
         cursor = b""
         while True:
             cursor, ids = yield from run_query(scope, "id_find", lane_state, prefix, decode_text(cursor))
-            found += [each for each in map(decode_text, ids) if each not in found]  # a lane can change its state
+            # Skip duplicates. A lane that changes state during the search can be found under both states.
+            found += [each for each in map(decode_text, ids) if each not in found]
             if not cursor:
                 break
             if clock.now() >= deadline:

@@ -30,7 +30,9 @@ ACTION_STATUSES: dict[str, tuple[JobStatus, ...]] = {
 }
 CANCEL_REASON = "cancelled by an operator"
 MAX_GROUPED = 5_000
-_GROUP_SECONDS = 5  # pages are slow to merge from thousands of projects and kinds
+# How long `group_failures` reads each status, unless asked for all jobs. With thousands of projects and kinds, each
+# page is slow.
+_GROUP_SECONDS = 5
 _SAMPLE_SIZE = 20
 _MAX_TRACED_GROUPS = 100
 _VARIABLE_TEXT = re.compile(
@@ -87,7 +89,8 @@ class Selection:
 
     def batches(self) -> Iterator[dict[str, int]]:
         """Split the jobs for a method such as ``retry_many``, oldest first, so that retries keep their order."""
-        # Jobs without an event keep the order of their listing, which is also newest first.
+        # Sort in descending order and then reverse. Jobs whose event is 0 all tie, so an ascending sort would leave
+        # them in the order they were listed, which is newest first.
         newest_first = sorted(self.events.items(), key=lambda item: item[1], reverse=True)
         oldest_first = newest_first[::-1]
         for start in range(0, len(oldest_first), 100):
@@ -129,7 +132,8 @@ def group_failures(
         raise InvalidArgument(f"status must be one of {', '.join(FAILURE_STATUSES)}")
     statuses = [status] if status else FAILURE_STATUSES
     groups: dict[str, FailureGroup] = {}
-    seen: set[str] = set()  # a retrying job can fail again during the scan
+    # Count each job only once. A retrying job can fail again during the scan, and so be listed twice.
+    seen: set[str] = set()
     oldest: dict[str, JobInfo] = {}  # by cause
     partial = False
     for listed in statuses:
@@ -169,7 +173,10 @@ def group_failures(
 
 
 def _trace_beginning(scope: Scope, group: FailureGroup, oldest: JobInfo) -> Operation[None]:
-    """A listed job has only its latest failure. The oldest job may have had the same error in earlier attempts."""
+    """Move ``group.began_at`` back if the group's oldest job had the same error in its earlier attempts.
+
+    This takes another query, because a listing has only each job's latest failure.
+    """
     if oldest.attempts < 2 or oldest.cancelled:
         return
     with suppress(JobNotFound):
@@ -194,7 +201,10 @@ class JobFilter:
     error: str | None = None
 
     def matches_error(self, job: JobInfo) -> bool:
-        """Apply ``cause`` and ``error``. Only its cause selects a cancelled job, so none is retried by accident."""
+        """Return whether a job passes the ``cause`` and ``error`` filters.
+
+        A cancelled job passes only if ``cause`` selects it, so that it is not retried by accident.
+        """
         if self.cause and identify_cause(job) != self.cause:
             return False
         if job.cancelled and not self.cause:
@@ -221,7 +231,8 @@ def select_jobs(
     statuses: list[JobStatus | None] = [where.status]
     if not where.status and (action != "cancel" or where.cause):
         statuses = [status for status in FAILURE_STATUSES if status in eligible]
-    # Kind, project and lane never change, so a job selected only by those still matches whatever happens to it.
+    # When filtering by status, owner, cause or error, which can change, record each job's latest event. The action then
+    # rejects jobs that have changed since. The other filters test values that never change.
     guarded = any((*statuses, where.owner, where.error))
     filters = {
         "kind": where.kind,

@@ -121,9 +121,11 @@ class ClaimExplanation:
 
 class _ClaimReply(NamedTuple):
     now: bytes
-    rejection: bytes  # The reason if the principal cannot claim at all. No other field follows then.
+    rejection: bytes  # Why the principal cannot claim at all, or empty. If it is set, the reply ends here.
     cursor: bytes = b""
-    queues: Sequence[Any] = ()  # Per queue: its counts and, if jobs are due, a reason and when that ends.
+    # Per queue: its counts, a reason code, and the time until which that reason applies. The last two may be empty, and
+    # always are if the queue has no due jobs.
+    queues: Sequence[Any] = ()
     job_id: bytes = b""
     damaged: int = 0
     work_elsewhere: int = 0
@@ -160,7 +162,8 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
         message += " " + JOB_REASONS["group_delayed"]
     is_deferred = reply.last_event == b"job.deferred"
     if reason in ("delayed", "group_delayed") and is_deferred and job.last_error:
-        message += f" It was deferred: {job.last_error!r}."  # repr escapes a worker's control characters
+        # Quote the deferral's text with repr. A worker wrote that text, so it may contain control characters.
+        message += f" It was deferred: {job.last_error!r}."
     if reply.unserved_jobs:
         message += " " + _UNSERVED
     return JobExplanation(
@@ -249,7 +252,9 @@ def _explain_pair(queue: QueueCounts, reason: str, until: str) -> PairExplanatio
     if not due:
         reason = _explain_none_due(queue)
         until = decode_timestamp(queue.ready_at_ms or "")
-    elif reason and reason not in CLAIM_REASONS:  # The job's own state contradicts the index.
+    elif reason and reason not in CLAIM_REASONS:
+        # The script gave a reason that applies only to a single job, such as `delayed`. So the index lists a job as
+        # due, but the job's own record disagrees. Report that as a fault of the index.
         reason = "unindexed"
     return PairExplanation(project=queue.project, kind=queue.kind, due=due, later=later, reason=reason, until=until)
 

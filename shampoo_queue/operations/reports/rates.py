@@ -24,9 +24,9 @@ JOB_COUNTERS = ("created", "claimed", "completed", "failed", "retried")  # field
 BUCKETS_MS = (5, 25, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 60_000, 300_000, 900_000, 3_600_000)
 
 MAX_NAMED_KINDS = 100
-"""The totals of kinds that appeared later are reported together as ``other``."""
+"""How many kinds `read_totals` lists by name. Kinds that appeared later are added up as ``other``."""
 
-# For each window: the period of its buckets, their length in milliseconds, and their number.
+# For each window: the time unit of a bucket, a bucket's length in milliseconds, and the number of buckets.
 _WINDOWS = {"hour": ("minute", 60_000, 60), "day": ("hour", 3_600_000, 24)}
 _KIND_WINDOWS = {"hour": (300_000, 12), "day": (3_600_000, 24)}
 _ROW_COUNTERS = (
@@ -74,7 +74,10 @@ def read_rates(scope: Scope, window: Window = "hour") -> Operation[list[Bucket]]
 
 
 def read_kind_rates(scope: Scope, window: Window = "hour", kind: str = "") -> Operation[dict[str, list[Bucket]]]:
-    """Like `read_rates`, for each kind that was active, or else for one. The last hour has buckets of five minutes."""
+    """Like `read_rates`, but by kind: for ``kind`` if it is given, or else for every kind that was active.
+
+    The last hour has buckets of five minutes.
+    """
     sums: dict[str, dict[int, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
     if kind:
         sums[check_name("kind", kind, max_length=limit("kind"))] = defaultdict(Counter)
@@ -119,7 +122,8 @@ def _build_bucket(start_ms: int, sums: Counter[str]) -> Bucket:
 def read_totals(operator: Operator) -> Operation[dict[str, Counter[str]]]:
     """Return each kind's totals, named ``<outcome>``, ``<histogram> <upper bound>`` and ``<histogram> sum``.
 
-    Kinds get their names in order of appearance, so none moves into or out of ``other``, and no total ever falls.
+    The first `MAX_NAMED_KINDS` kinds to appear are listed by name, and the rest as ``other``. That order is fixed, so
+    no kind moves into or out of ``other``, and no total ever falls.
     """
     stored = yield from run_query(operator, "metric_totals")
     by_kind: dict[str, Counter[str]] = defaultdict(Counter)

@@ -1,4 +1,4 @@
-"""Find the kinds whose jobs nobody is there to claim."""
+"""Find the kinds that have claimable jobs, but no worker to claim them."""
 
 from __future__ import annotations
 
