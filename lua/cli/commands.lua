@@ -70,12 +70,14 @@ local LANE_FIELDS = {
   'created_at',
   'changed_at',
 }
-local FAILURE_ORDER = { retrying = '1', exhausted = '-1', failed = '-1' } -- next due first, or else newest first
+-- The sort direction of each status: retrying jobs are listed with the next due first, the others newest first.
+local FAILURE_ORDER = { retrying = '1', exhausted = '-1', failed = '-1' }
 local MAX_FAILURES = 20
 local MAX_LANES = 20
 local MAX_LANE_JOBS = 20
 local MAX_WORKERS = 20
-local MAX_ENTRIES_READ = 2000 -- a page of `status` ends with the queue that reaches this
+-- `status` ends its page early, after the current queue, once it has read this many index entries.
+local MAX_ENTRIES_READ = 2000
 local PAYLOAD_BYTES = 1000
 local WORKERS_PER_ENTRY = 20 -- toward MAX_ENTRIES_READ, checking this many workers counts as reading one entry
 local UNSERVED_WARNING = 'no worker serves this kind in this project'
@@ -102,14 +104,16 @@ local function run(ctx, script, ...)
 end
 
 local function change(ctx, subject, state, ...)
-  -- The key never exists. On a full server, EVAL may only keep writing if its first write needs no memory.
+  -- Delete a key that never exists, so that the command also works when Redis is out of memory. A full server rejects
+  -- an EVAL whose first write needs memory. DEL needs none, and after it every write is allowed.
   redis.call('DEL', ctx.prefix .. 'operators')
   local effect, cursor = run(ctx, ...)
   show(ctx, subject, effect == 'unchanged' and 'already ' .. state or state)
   return cursor
 end
 
--- Includes the kinds that have no jobs, and therefore no queue.
+-- Lists the paused kinds, whose limit is 0. `status` also marks each paused queue, but a kind without jobs may have no
+-- queue to mark.
 local function show_paused_kinds(ctx)
   local limits = redis.call('HGETALL', ctx.prefix .. 'limits')
   for n = 1, #limits, 2 do
@@ -197,7 +201,8 @@ function Commands.status(ctx, input)
   show(ctx, 'more', cursor ~= '' and 'repeat with FROM ' .. cursor)
 end
 
--- A cursor is `<status>/<cursor of jobs>/<cursor of queues>`.
+-- Lists the retrying, exhausted and failed jobs. A cursor continues the list of one status. Its format is
+-- `<status>/<job cursor>/<queue cursor>`, with the two cursors that job_list_by_status.lua takes.
 function Commands.failures(ctx, input)
   local only, from, page = (input.cursor or ''):match('^(%l+)/(.-)/(.*)')
   if input.cursor and not FAILURE_ORDER[only] then
@@ -254,7 +259,8 @@ function Commands.explain(ctx, input)
   show(ctx, 'jobs ahead', ready_at ~= '' and ahead)
 end
 
--- An unset field of a lane is shown too, because a missing review can be why it does not merge.
+-- Returns '-' for an empty field of a lane, which `show` would omit. An empty field matters: a missing review can be
+-- why the lane does not merge.
 local function or_dash(value)
   return value == '' and '-' or value
 end
@@ -268,7 +274,7 @@ local function check_lane_state(state)
   fail('ERR state must be one of ' .. table.concat(Lanes.STATES, ', '))
 end
 
--- A cursor is the `seq` of the last lane shown.
+-- Lists lanes, newest first. The cursor after FROM is the `seq` (creation event number) of the last lane shown.
 function Commands.lanes(ctx, input)
   local by_state = ''
   if input.state then
@@ -280,7 +286,8 @@ function Commands.lanes(ctx, input)
   end
   local script = require('lanes.lane_list')
   local cursor = input.cursor or ''
-  -- Any quorum and any project. The extra lane tells whether there is another page.
+  -- The four empty arguments turn off the filters by quorum and by project. Ask for one lane more than is shown, to
+  -- learn whether there is another page.
   local _, rows = run(ctx, script, 'operator', '', '', '', '', by_state, input.state or '', MAX_LANES + 1, cursor)
   local count = math.min(#rows, MAX_LANES)
   show(ctx, 'lanes', count .. ' shown')
@@ -338,11 +345,11 @@ function Commands.run_now(ctx, input)
   change(ctx, input.id, 'due now', require('manage.job_run_now'), input.id)
 end
 
--- Ends the claim that has this fence, so that a repeated command cannot release a newer claim. Then shows the job's
--- status, because a job on its last attempt is now exhausted instead of queued.
+-- Releases a job only if its claim has the given fence, so that a repeated command cannot release a newer claim. Then
+-- shows the job's status, because a job that was on its last attempt becomes exhausted instead of queued.
 function Commands.release(ctx, input)
   change(ctx, input.id, 'released', require('manage.job_force_release'), input.id, input.fence, 'released')
-  -- The release can fail a job whose `ttl_seconds` have ended, and retention may already have deleted it.
+  -- `job` can be nil. Releasing a job whose `ttl_seconds` have ended can fail it, and retention may delete it at once.
   local job = Views.job(ctx, input.id)
   show(ctx, 'status', job and job.status)
 end
@@ -354,7 +361,8 @@ end
 local function set_kind(ctx, kind, state, paused)
   local script = require('manage.kind_set')
   local cursor = change(ctx, kind, state, script, kind, 'paused', paused, '')
-  -- Finish in this call: a person might not repeat it, which would leave the kind's leases miscounted.
+  -- kind_set counts the kind's leases one page at a time. Run all the pages now, because a person might not repeat the
+  -- command, and the count would then stay wrong.
   while cursor ~= '' do
     cursor = select(2, run(ctx, script, kind, 'paused', paused, cursor))
   end
@@ -378,7 +386,8 @@ function Commands.resume_profile(ctx)
   change(ctx, 'profile', 'running', require('manage.profile_pause'), '', '')
 end
 
--- Returns the arguments by their names in a line of USAGE.
+-- Parses `args` according to `usage`, a line of USAGE, and returns them by name. For the usage 'retry id [BY name]',
+-- the arguments `j1 BY ada` give `{ id = 'j1', name = 'ada' }`.
 local function parse(usage, args)
   local input, keyword, option = {}, usage:match('(%u+) (%l+)')
   if #args >= 2 and args[#args - 1]:upper() == keyword then
@@ -402,10 +411,12 @@ local function parse(usage, args)
   return input
 end
 
--- Returns an operator's context. `key` is the profile's name, which hashes to the same slot, or any of its keys.
+-- Returns an operator's context for a profile. `key` is any of the profile's keys, or just the profile's name. The name
+-- works in a cluster too, because it is the hash tag of those keys.
 local function open(key, actor)
   local prefix = 'shampoo:{' .. (key:match('{(.-)}') or key) .. '}:'
-  -- The second key never exists, so a cluster rejects this while the profile is split between two nodes.
+  -- Also pass EXISTS the key `job:-`, which never exists. While a cluster migrates the profile's slot, Redis rejects a
+  -- command if only some of the command's keys are present. So we never work on half a profile.
   if redis.call('EXISTS', prefix .. 'profile', prefix .. 'job:-') == 0 then
     fail('ERR no such profile: it may be unused so far, or its name is wrong or missing')
   elseif tonumber(redis.call('HGET', prefix .. 'profile', 'schema') or Limits.schema) ~= Limits.schema then

@@ -1,10 +1,10 @@
--- Text to and from a terminal.
+-- Validates the text that a redis-cli user types, and formats text for their terminal.
 local MAX_LINE_BYTES = 300
 local UTF8_SEQUENCES =
   { '[\194-\223][\128-\191]', '[\224-\239][\128-\191][\128-\191]', '[\240-\244][\128-\191][\128-\191][\128-\191]' }
 local Text = {}
 
--- Whether `text` is 1 to `limit` characters of UTF-8, without control characters.
+-- Whether `text` is 1 to `limit` characters of UTF-8, without ASCII control characters.
 function Text.is_printable(text, limit)
   for _, sequence in ipairs(UTF8_SEQUENCES) do
     text = text:gsub(sequence, '.')
@@ -18,7 +18,8 @@ function Text.relative_time(ctx, at)
   return tonumber(at) > ctx.now and 'in ' .. span or span .. ' ago'
 end
 
--- Returns a status reply, which redis-cli prints unquoted. Job data must not be able to send terminal escapes.
+-- Returns `text` as a status reply, which redis-cli prints unquoted. Truncates long text. Replaces control characters
+-- with spaces, so that job data cannot send escape sequences to the terminal.
 function Text.line(text)
   if #text > MAX_LINE_BYTES then
     text = text:sub(1, MAX_LINE_BYTES):gsub('[\192-\255][\128-\191]*$', '') .. '...'
