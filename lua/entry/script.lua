@@ -1,8 +1,12 @@
--- The steps that every script starts with. A script is `return Script.tool(function(ctx, <its arguments>) ... end)`.
+-- Wrappers for the steps that scripts share, such as authentication and the check for a retried call.
+-- A typical script is `return Script.tool(function(ctx, <its arguments>) ... end)`.
 --
--- The function returns its reply, or nil and an error: 'CODE' or 'CODE detail'. Redis does not roll back, so it must
--- validate everything before its first write. On a retry, ctx.replay is the result that the first call stored.
--- The reply of a script that writes starts with its effect: 'written', 'replayed' or 'unchanged'.
+-- The wrapped function returns its reply, or nil and an error: 'CODE' or 'CODE detail'. It must validate everything
+-- before its first write, because Redis does not roll back. On a retry, ctx.replay is the result that the first call
+-- stored. The reply of a script that writes starts with its effect: 'written', 'replayed' or 'unchanged'.
+--
+-- A call that fails stores no result, so its retry runs again. A script's header omits the errors that these wrappers
+-- return: UNAUTHENTICATED and, for a script that writes, SCHEMA, PAUSED and REQUEST_ID_REUSED.
 local Auth = require('lib.auth')
 local Context = require('lib.context')
 local Idempotency = require('lib.idempotency')
@@ -49,16 +53,18 @@ local function writer(authenticate, body, options)
   end
 end
 
--- A write by a principal. Options:
---   batch              the function gets the argument list and the index of its first argument
---   project_argument   the position of an argument that names the project whose explicit grant will be needed
+-- Wraps `body` as a script that writes on behalf of a principal. Options:
+--   batch              call `body(ctx, args, first)` instead of unpacking the arguments, which start at `args[first]`
+--   project_argument   the position of the argument that names a project. Authentication then reads the caller's grant
+--                      for that project instead of the wildcard grant, which saves a command later
 function Script.tool(body, options)
   return writer(Auth.principal, body, options or {})
 end
 
--- A write by an operator. Options, besides `batch`:
---   guard_key      the key through which an ACL allows the script; `operators` by default
---   tokens         also accept a token; the function must then check the principal's role and grants
+-- Wraps `body` as a script that writes on behalf of an operator. Options, besides the `batch` of `Script.tool`:
+--   guard_key      a Redis key to read before any write, `operators` by default. An ACL can forbid the script by
+--                  denying access to that key. The key is not read for a caller with a token
+--   tokens         also accept a caller with a token; `body` must then check the principal's role and grants
 --   while_paused   also run on a paused profile
 function Script.operator(body, options)
   options = options or {}
@@ -68,8 +74,9 @@ function Script.operator(body, options)
   end, body, options)
 end
 
--- A write by an operator or a principal. The first argument selects which, as for `query`.
--- A token that selects 'operator', as the dashboard does, gets ctx.operator_action but only its principal's role.
+-- Wraps `body` as a script that writes. The caller acts as an operator if the first argument is 'operator', and as a
+-- principal otherwise. A caller with a token, such as the dashboard, may pass 'operator' too. That sets
+-- ctx.operator_action, but the caller keeps the role and grants of the token's principal.
 function Script.scoped(body, guard_key)
   local function run(ctx, _, ...)
     return body(ctx, ...)
@@ -81,14 +88,16 @@ function Script.scoped(body, guard_key)
   end
 end
 
--- Makes a change to the registry safe to retry. `body` returns an effect, or nil and an error.
+-- Wraps `body`, which changes the registry, so that a retry does not repeat the change. `body` returns 'written' or
+-- 'unchanged', or nil and an error.
 function Script.once(body)
   return function(ctx, ...)
     if ctx.replay then
       return { 'replayed', 1 }
     end
     local effect, problem = body(ctx, ...)
-    -- The earlier call that made this change may not be durable yet. 'replayed' makes the client wait for it.
+    -- Report 'unchanged' as 'replayed', so that the client still runs its durability check. An earlier call may have
+    -- made this change, and that write may not be durable yet.
     if effect == 'unchanged' then
       return { 'replayed', 0 }
     end
@@ -99,12 +108,14 @@ function Script.once(body)
   end
 end
 
--- An operator's change to the registry. `body` is as for `once`, and the options as for `operator`.
+-- Wraps `body` as a script with which an operator changes the registry of principals, quorums, tasks and tokens. See
+-- `Script.once` for what `body` returns, and `Script.operator` for the options.
 function Script.registry(body, options)
   return Script.operator(Script.once(body), options)
 end
 
--- A read. Its first argument, which the function does not get, is 'operator', or '' for a principal.
+-- Wraps `body` as a read-only script. The script's first argument is 'operator' to read as an operator, or '' to read
+-- as a principal. A caller with a token always reads as its principal. `body` gets the remaining arguments.
 function Script.query(body)
   return function(keys, args)
     local ctx = Context.open(keys, args)
