@@ -1,9 +1,11 @@
--- Closes a generated request ID whose call stored no result, so that a copy delayed in the network is rejected.
+-- Marks a client-generated request ID as used, if its call stored no result. An earlier attempt of that call may still
+-- be in the network, and would otherwise run as a new call when it arrives.
 -- Flags:     allow-oom
--- Arguments: none; the header is that of the call
+-- Arguments: none; the request ID to mark comes from the header
 -- Reply:     'unchanged'
+-- Errors:    SCHEMA, PAUSED, UNAUTHENTICATED
 -- Cost:      O(1)
--- Retry:     harmless
+-- Retry:     runs again, which is harmless
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')
 local Context = require('lib.context')
@@ -22,7 +24,8 @@ return function(keys, args)
   end
   local result, reused = Idempotency.lookup(ctx)
   if ctx.request_number and not (result or reused) then
-    ctx.digest = 'closed' -- matches no call
+    -- Store a digest that no real call has, so that a delayed copy of the call is rejected with REQUEST_ID_REUSED.
+    ctx.digest = 'closed'
     Idempotency.store(ctx, '')
   end
   return { 'unchanged' }

@@ -1,12 +1,15 @@
 -- Creates jobs. The tool job_create is a batch of one.
 -- Flags:     none
 -- Arguments: per job: job ID, project, kind, payload, options (see options.lua)
--- Reply:     effect; per job, separated by commas: its ID, '=' and the ID of the job that has its unique key, or '!'
---            and its error. A single job's error is the call's.
+-- Reply:     effect (such as 'written'); one result per job, separated by commas. A result is one of:
+--              <ID>       the job's ID
+--              =<ID>      the ID of another job that already holds the unique key
+--              !<error>   why the job was rejected. If the batch has only one job, the call fails with this error
 -- Errors:    INVALID_ARGUMENT, DENIED, LANE_NOT_FOUND, PROJECT_MISMATCH, JOB_NOT_FOUND, QUOTA_EXCEEDED
 -- Cost:      O(log N) per job and parent, for at most Limits.batch_jobs jobs and Limits.batch_bytes of payloads;
---            one step of cascade.lua if jobs are overdue
--- Retry:     returns the first result. The client chooses the IDs, so even a very late copy creates nothing twice.
+--            one step of cascade.lua if the `ttl_seconds` of some jobs have ended
+-- Retry:     returns the first result if that call replied 'written'; otherwise runs again. The client chooses the IDs,
+--            so even after the stored result has expired, a resent call does not duplicate a job that still exists.
 local Auth = require('lib.auth')
 local Cascade = require('engine.lifecycle.cascade')
 local Controls = require('engine.scheduling.controls')
@@ -37,13 +40,18 @@ local function is_within_limits(args, first)
     bytes = bytes + #args[n]
     option_bytes = option_bytes + #args[n + 1]
   end
-  -- Bounds the parents too: each takes a job ID's length, and the first that does not exist ends its job's checks.
+  -- Limiting the size of the options also limits how many parent jobs `check_parents` reads. Each real parent adds a
+  -- full-length job ID to the options, and `check_parents` stops at the first ID that does not exist.
   return bytes <= Limits.batch_bytes and option_bytes <= Limits.batch_options
 end
 
--- Sets `blocked_by` and `failed_parent` in the options, or returns an error.
+-- Checks the new job's parents (the jobs it depends on). Returns an error if a parent is not found or is in another
+-- project. Sets `options.blocked_by` to the IDs of the parents that block the job, and `options.failed_parent` to the
+-- first of those parents that has failed.
 local function check_parents(ctx, project, options)
-  ctx.has_wildcard = Auth.granted(ctx, '*') -- not read at authentication, because other jobs do not need it
+  -- Read the wildcard grant, which `Views.job` needs to decide whether the caller may see a parent. Authentication
+  -- skipped it, because a job without parents does not need it.
+  ctx.has_wildcard = Auth.granted(ctx, '*')
   local pending = {}
   local seen = {}
   for parent_id in Dependencies.parents(options) do
@@ -65,7 +73,7 @@ local function check_parents(ctx, project, options)
   options.blocked_by = pending[1] and table.concat(pending, ' ')
 end
 
--- Returns the job's project, or nil and an error.
+-- Checks that the caller may create the job. Returns the job's project, or nil and an error.
 local function authorize(ctx, project, lane_id)
   if not ctx.conductor then
     return nil, 'DENIED role'
@@ -90,7 +98,8 @@ local function exists(ctx, job_id)
   return call('EXISTS', ctx.prefix .. 'job:' .. job_id) == 1
 end
 
--- Returns the effect and the job's ID, or nil and an error.
+-- Creates one job. Returns the effect ('written' or 'replayed') and the job's ID, or nil and an error. If another job
+-- holds the unique key, the second value is `=<that job's ID>`.
 local function create(ctx, job_id, project, kind, payload, encoded_options)
   local options, problem
   if encoded_options ~= '' then
@@ -110,7 +119,8 @@ local function create(ctx, job_id, project, kind, payload, encoded_options)
     and options.unique_key
     and not problem
     and Unique.holder(ctx, project, kind, options.unique_key)
-  -- 'written' stores the result for a retry, and a durability check of that write also covers the holder's creation.
+  -- If another job holds the unique key, return that job's ID. Report 'written' although nothing was created, so that
+  -- the result is stored for a retry. A durability check of that write then also covers the other job's creation.
   if holder and not exists(ctx, job_id) then
     return 'written', '=' .. holder
   end
@@ -122,14 +132,16 @@ local function create(ctx, job_id, project, kind, payload, encoded_options)
     end
     return 'written', job_id
   end
-  -- A late retry must not report an error for a job that the first attempt created.
+  -- If the job already exists, this call was resent and the first call created it. Report success, even if a check such
+  -- as the quota would reject the job now.
   if not problem or exists(ctx, job_id) then
     return 'replayed', job_id
   end
   return nil, problem
 end
 
--- Returns the effect and the results, or nil and an error.
+-- Creates a batch of jobs. Returns the effect ('written', 'replayed' or 'unchanged') and the jobs' comma-separated
+-- results. Returns nil and an error if the batch's size is invalid.
 local function create_all(ctx, args, first)
   if not is_within_limits(args, first) then
     return nil, 'INVALID_ARGUMENT batch'
@@ -163,7 +175,7 @@ return Script.tool(
     if effect == 'written' then
       Idempotency.store(ctx, result)
     end
-    -- Overdue jobs must not pile up while only producers are running.
+    -- Fail some of the jobs whose `ttl_seconds` have ended, so that they do not pile up while no worker is running.
     if ctx.next_deadline <= ctx.now and effect == 'written' then
       Cascade.step(ctx)
     end

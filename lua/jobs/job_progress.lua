@@ -1,10 +1,11 @@
 -- Checks that claims are still live, and stores their progress. Writes no event and renews no lease.
 -- Flags:     allow-oom
 -- Arguments: per claim: job ID, fence, progress ('<fraction> <message>', or '' to only check)
--- Reply:     effect; per claim, '' or its error
--- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
+-- Reply:     effect (such as 'written'); per claim, '' or its error
+-- Errors:    INVALID_ARGUMENT for an invalid batch size. Per claim, in the reply: INVALID_ARGUMENT, JOB_NOT_FOUND,
+--            JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
 -- Cost:      O(1) per claim, for at most Limits.batch_jobs claims
--- Retry:     stores the same progress again
+-- Retry:     runs again, and stores the same progress for the claims that are still live
 local Limits = require('limits')
 local Options = require('engine.store.options')
 local Records = require('engine.store.records')
@@ -24,7 +25,8 @@ local function report(ctx, job_id, fence, progress)
   if problem or progress == '' then
     return problem
   end
-  -- The fence ties the value to this attempt, so the next claim need not clear it.
+  -- Store the attempt's fencing token with the progress. `Views.progress` ignores progress from another attempt, so the
+  -- next claim need not clear this field.
   redis.call('HSET', job.key, 'progress', job.fence .. ' ' .. progress)
 end
 

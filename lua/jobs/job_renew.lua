@@ -1,11 +1,12 @@
--- Sets the end of a live lease to a time from now. Writes no event.
+-- Renews a live lease, so that it ends the given number of ms from now. Writes no event.
 -- Flags:     allow-oom
--- Arguments: job ID, fence or '', lease in ms or '' (the lease's present length); optionally
---            progress, as for job_progress, where an empty fraction keeps the attempt's last one
--- Reply:     effect, lease_until
+-- Arguments: job ID; fence or ''; lease length in ms, or '' to reuse the current length; optionally progress, as
+--            '<fraction> <message>'. If the fraction is empty, the job keeps the fraction last reported in this attempt
+-- Reply:     effect (such as 'written'), lease_until
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
 -- Cost:      O(log N)
--- Retry:     with a request ID, returns the lease's end if it is still live; otherwise renews again
+-- Retry:     with a request ID, returns the live lease's end without renewing; without a request ID, renews again.
+--            Either way, fails if the lease has ended since the first call
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
@@ -23,8 +24,8 @@ local function store_progress(job, progress)
   redis.call('HSET', job.key, 'progress', job.fence .. ' ' .. progress)
 end
 
--- The field `renewal` has the fence and the length of the latest renewal. Until the first, a lease has run since its
--- claim, which is the job's latest change.
+-- Returns the length of the job's current lease in ms. The field `renewal` records the latest renewal as
+-- `<fence> <length>`. If this claim has not been renewed yet, its lease began at `changed_at`, the time of the claim.
 local function read_lease_length(job)
   local renewal, claimed_at = unpack(redis.call('HMGET', job.key, 'renewal', 'changed_at'))
   local fence, length = (renewal or ''):match('^(%d+) (%d+)$')

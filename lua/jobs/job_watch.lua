@@ -1,10 +1,12 @@
--- Registers a listener to be notified when a job ends (see result_waiters.lua).
+-- Registers a listener to be notified when a job ends (see result_waiters.lua). Registers nothing if the job has ended,
+-- is overdue or has too many listeners, or if the profile is paused.
 -- Flags:     allow-oom
 -- Arguments: job ID, listener
--- Reply:     'unchanged', because a registration is safe to lose; ms after which to read the job even if not notified
+-- Reply:     'unchanged' (a registration need not be durable); how many ms the caller should wait for a notification
+--            before it reads the job again
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND
 -- Cost:      O(1), plus one bounded step for a blocked or overdue job
--- Retry:     harmless
+-- Retry:     runs again, which is harmless
 local Cascade = require('engine.lifecycle.cascade')
 local Deadlines = require('engine.lifecycle.deadlines')
 local Index = require('engine.lifecycle.index')
@@ -35,21 +37,27 @@ return Script.tool(
     if ctx.controls and ctx.controls.paused then
       return { 'unchanged', UNREGISTERED_POLL_MS }
     end
-    if Records.is_overdue(ctx, view) then -- it need not wait for other overdue jobs
+    -- If the job's `ttl_seconds` have ended, fail it now. `Cascade.step` fails only a limited number of overdue jobs,
+    -- and might not reach this one.
+    if Records.is_overdue(ctx, view) then
       Deadlines.enforce(ctx, job_id)
       Cascade.step(ctx)
       return { 'unchanged', 0 }
     end
 
     local poll_ms = ResultWaiters.add(Records.read(ctx, job_id), listener) and Limits.wait_poll or UNREGISTERED_POLL_MS
-    if view.status == 'blocked' then -- there may be no worker left to pass on the failure of a dependency
+    if view.status == 'blocked' then
+      -- Fail or unblock the jobs whose parents have ended. Claims normally do this, but there may be no worker left.
       Cascade.advance(ctx)
       poll_ms = Timers.pending(ctx) and 0 or math.min(poll_ms, BLOCKED_POLL_MS)
-    elseif not Records.has_attempts_left(view) then -- no script runs when a lease expires
+    elseif not Records.has_attempts_left(view) then
+      -- The job is on its last attempt, so have the caller poll by the time the lease expires. The job is then
+      -- exhausted, but the expiry itself runs no script that could notify the listener.
       poll_ms = math.min(poll_ms, view.lease_until - ctx.now)
     end
     local deadline = Records.deadline(view) or math.huge
-    if view.status == 'claimed' then -- a running job fails only once it is waiting again
+    -- A deadline does not fail a running job, so do not poll for the deadline before the lease expires.
+    if view.status == 'claimed' then
       deadline = math.max(deadline, tonumber(view.lease_until))
     end
     return { 'unchanged', math.min(poll_ms, deadline - ctx.now) }

@@ -1,10 +1,11 @@
--- Adds an entry to the log of a job under a live lease (see logs.lua). Writes no event. A full server rejects it.
+-- Adds an entry to the log of a job under a live lease (see logs.lua). Writes no event.
+-- Redis rejects the call if it is out of memory.
 -- Flags:     none
 -- Arguments: job ID, fence, sequence number, text
--- Reply:     'unchanged', because output is not worth the wait for a durability check
+-- Reply:     'unchanged', even after a write, so that the client does not wait for a durability check for log output
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
--- Cost:      O(log N), plus the entries and up to 32 logs that it displaces
--- Retry:     ignored, like any entry that is not the newest
+-- Cost:      O(log N), plus deleting old entries and up to 32 other logs to stay within the size limits
+-- Retry:     runs again, but an entry is ignored unless its fence and sequence number come after the newest entry's
 local Limits = require('limits')
 local Logs = require('engine.store.logs')
 local Records = require('engine.store.records')

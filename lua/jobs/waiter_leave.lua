@@ -1,9 +1,11 @@
 -- Unregisters an idle worker. If it was woken and has not claimed, another idle worker is woken in its place.
+-- Can also undo a claim call that the client has cancelled.
 -- Flags:     allow-oom
--- Arguments: waiter; 'interrupt' to also end its BLPOP, or ''; optionally the slot and request ID of a cancelled claim
--- Reply:     effect
+-- Arguments: the worker's waiter ID, or ''; 'interrupt' to also end the worker's BLPOP, or ''; optionally the
+--            cancelled claim's idempotency slot and request ID (see idempotency.lua)
+-- Reply:     effect, which is 'written' only if the cancelled claim's job was put back
 -- Cost:      O(log N)
--- Retry:     harmless
+-- Retry:     runs again, which is harmless
 local Idempotency = require('lib.idempotency')
 local IdleWorkers = require('engine.scheduling.idle_workers')
 local Index = require('engine.lifecycle.index')
@@ -12,7 +14,9 @@ local Script = require('entry.script')
 local Subscriptions = require('engine.scheduling.subscriptions')
 local Transitions = require('engine.lifecycle.transitions')
 
--- Defers the job that a claim took, and returns whether there was one. A claim still in the network will be rejected.
+-- Undoes a claim that the client has cancelled. If the claim took a job and still has its lease, puts the job back and
+-- returns true. If no result is stored, the claim may still be on its way to Redis. In that case, marks the claim's
+-- request ID as used, so that the claim is rejected when it arrives.
 local function undo_claim(ctx, slot, request_id)
   ctx.slot = slot
   ctx.request_id = request_id
