@@ -1,10 +1,12 @@
 -- Creates a lane in an open quorum.
 -- Flags:     none
--- Arguments: lane ID, quorum ID, then '' or: assignee, task ID, depends_on, repo, branch, base_ref, worktree
--- Reply:     effect, lane ID, project
--- Errors:    DENIED, UNKNOWN_LANE, QUORUM_NOT_OPEN, UNKNOWN_CLIENT, TASK_NOT_FOUND, DEPENDENCY_NOT_IN_QUORUM
+-- Arguments: lane ID, quorum ID; assignee, task ID, depends_on, repo, branch, base_ref, worktree (each '' if unset)
+-- Reply:     effect (such as 'written'), lane ID, project
+-- Errors:    DENIED, UNKNOWN_LANE (for a missing or hidden quorum), QUORUM_NOT_OPEN, UNKNOWN_CLIENT, TASK_NOT_FOUND,
+--            DEPENDENCY_NOT_IN_QUORUM
 -- Cost:      O(log N)
--- Retry:     returns the first result. The client chooses the ID, so even a very late copy creates nothing twice.
+-- Retry:     returns the first result. The client chooses the ID, so even after the stored result has expired, a resent
+--            call does not duplicate the lane.
 local Auth = require('lib.auth')
 local Events = require('lib.events')
 local Idempotency = require('lib.idempotency')

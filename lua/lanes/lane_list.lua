@@ -1,7 +1,7 @@
--- Lists the lanes that the caller may see, newest first, by merging their indexes.
+-- Lists the lanes that the caller may see, newest first. Merges the sorted sets that index lanes by state.
 -- Flags:     no-writes
--- Arguments: for quorum_id, project and state: the filter's name ('' if unused) and its value; limit;
---            optionally the `seq` to list below
+-- Arguments: three (name, value) pairs, for the filters quorum_id, project and state, with '' as an unused one's name;
+--            limit; optionally a cursor, to list only the lanes whose `seq` is lower
 -- Reply:     server time; per lane: its ID and FIELDS
 -- Cost:      O(Q + limit * log Q) for a caller in Q quorums; O(Q log Q) if few of them have lanes in the given state
 local Auth = require('lib.auth')
@@ -27,7 +27,8 @@ local FIELDS = {
 }
 local MAX_UNPACK = 1000
 
--- Returns the scope of the indexes to read, and their names.
+-- Chooses the lane indexes to read, given the filters and the caller's rights. Returns their scope ('all', 'project' or
+-- 'quorum'), and a list of names in that scope, such as quorum IDs.
 local function find_scopes(ctx, quorum_id, project)
   if Lanes.sees_all(ctx) then
     if not quorum_id then
@@ -49,7 +50,9 @@ local function find_scopes(ctx, quorum_id, project)
   return 'quorum', quorums
 end
 
--- Returns a heap with a placeholder per name. A quorum's indexes are read only once its newest lane could be next.
+-- Returns a heap with a placeholder for each quorum in `names` that has lanes, scored by its newest lane. The merge
+-- reads a quorum's indexes only when its placeholder reaches the top. A single name needs no ordering, so its score is
+-- not looked up. That case includes the scopes 'all' and 'project', which always have one name.
 local function build_placeholders(ctx, names)
   if #names == 1 then
     return { { score = math.huge, name = names[1] } }

@@ -1,7 +1,7 @@
 -- Records the outcome of merging a lane.
 -- Flags:     none
 -- Arguments: lane ID, outcome (merged, conflicted or skipped), result commit or ''
--- Reply:     effect, merge state
+-- Reply:     effect (such as 'written'), merge state
 -- Errors:    DENIED, UNKNOWN_LANE, LANE_NOT_MERGEABLE
 -- Cost:      O(1)
 -- Retry:     returns the first result

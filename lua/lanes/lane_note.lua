@@ -1,7 +1,7 @@
 -- Adds a note to a lane, in any state. It records no event and leaves the lane's hash as it is.
 -- Flags:     none
 -- Arguments: lane ID, text, key or ''
--- Reply:     effect, the note's number, 1 if the lane already had a note with the key or else 0
+-- Reply:     effect (such as 'written'), the note's number, 1 if the lane already had a note with the key or else 0
 -- Errors:    DENIED, UNKNOWN_LANE, LIMIT_REACHED
 -- Cost:      O(1); with a key, O(size of the lane's notes), which is at most Limits.notes * Limits.note
 -- Retry:     returns the first result
@@ -31,7 +31,8 @@ return Script.tool(function(ctx, lane_id, text, key)
     return nil, 'DENIED note'
   end
   local existing = key ~= '' and Notes.find(ctx, lane_id, key)
-  -- Storing the result makes this a write, so a caller that asks for durability also waits for the existing note.
+  -- A note with this key exists, so return its number. Storing the result makes this call a write, so the client's
+  -- durability check runs, and also covers the earlier write of that note.
   if existing then
     return store_result(ctx, existing, 1)
   end

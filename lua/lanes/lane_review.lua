@@ -2,7 +2,7 @@
 -- Flags:     none
 -- Arguments: lane ID, decision (submit, approve or request-changes); from the dashboard, optionally a comment, which
 --            becomes a note
--- Reply:     effect, review state
+-- Reply:     effect (such as 'written'), review state
 -- Errors:    DENIED, UNKNOWN_LANE, REVIEW_CLOSED, NOTHING_UNDER_REVIEW; with a comment, LIMIT_REACHED
 -- Cost:      O(1)
 -- Retry:     returns the first result

@@ -1,8 +1,8 @@
 -- Changes a lane's execution state.
 -- Flags:     none
 -- Arguments: lane ID, state
--- Reply:     effect, state
--- Errors:    DENIED, UNKNOWN_LANE, ILLEGAL_LANE_TRANSITION
+-- Reply:     effect (such as 'written'), state
+-- Errors:    DENIED, UNKNOWN_LANE (also for an unknown state), ILLEGAL_LANE_TRANSITION
 -- Cost:      O(log N)
 -- Retry:     returns the first result
 local Lanes = require('lib.lanes')
