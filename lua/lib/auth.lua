@@ -16,7 +16,8 @@ function Auth.has_token(ctx)
   return byte(ctx.actor) == TOKEN_BYTE
 end
 
--- Both digests are hashes of the secret, so the time it takes to compare them reveals nothing about it.
+-- Returns the client ID that the caller's token belongs to, or false if the token is not valid. The comparison need not
+-- take constant time: it compares hashes, so its timing does not reveal the secret.
 local function token_owner(ctx)
   local id, digest = ctx.actor:match('^%z(%w+) (%x+)$')
   local state, stored_digest, expires_at, client_id =
@@ -25,9 +26,9 @@ local function token_owner(ctx)
   return state == 'live' and stored_digest == digest and unexpired and client_id
 end
 
--- Returns whether the caller is a live principal, and sets ctx.actor, ctx.conductor and ctx.has_wildcard.
--- A script that accepts only explicit grants passes `likely_project`, whose grant is then read in place of the wildcard
--- grant.
+-- Returns whether the caller is a live principal, and sets ctx.actor, ctx.conductor and ctx.has_wildcard. A script that
+-- accepts only explicit grants can pass `likely_project`. This function then reads that project's grant instead of the
+-- wildcard grant, and does not set ctx.has_wildcard.
 function Auth.principal(ctx, likely_project)
   if byte(ctx.actor) == TOKEN_BYTE then
     ctx.actor = token_owner(ctx)
@@ -47,8 +48,8 @@ function Auth.principal(ctx, likely_project)
   return fields[1] == 'live'
 end
 
--- Gives full rights to a caller with direct access to Redis. Returns false for a token.
--- Reading `guard_key` first lets an ACL that denies this key stop the script before any write.
+-- Gives full rights to a caller with direct access to Redis. Returns false if the caller uses a token. Also reads the
+-- key `guard_key`, if given. If the caller's Redis ACL denies that key, the script fails here, before any write.
 function Auth.operator(ctx, guard_key)
   if Auth.has_token(ctx) then
     return false
@@ -64,7 +65,7 @@ end
 
 -- Whether the principal has an explicit grant for the project. The wildcard grant does not count.
 function Auth.granted(ctx, project)
-  -- Most calls concern only one project.
+  -- The first granted project is cached in a field of its own. Most calls concern one project, and so need no table.
   if project and project == ctx.granted_project then
     return true
   end
@@ -87,7 +88,8 @@ function Auth.covers(ctx, project)
 end
 
 local function projects_in(fields)
-  local projects = { nil } -- sized for one grant
+  -- `{ nil }` is an empty list with one slot preallocated.
+  local projects = { nil }
   for n = 1, #fields do
     projects[#projects + 1] = PROJECT_OF[fields[n]] or nil
   end

@@ -1,4 +1,5 @@
--- The server's clock. Tests replace this module when they load the scripts, and use `_prefix` to find their own clock.
+-- The server's clock. Tests replace this module with a fake clock, which reads the time from a key under the profile's
+-- prefix. That is why `now` takes the unused argument `_prefix`.
 local NUMBER = require('lib.codec').NUMBER
 
 local call = redis.call

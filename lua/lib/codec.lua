@@ -14,7 +14,8 @@ end
 Codec.TEXT = Memo.new(Codec.int)
 Codec.NUMBER = Memo.new(function(text)
   local number = tonumber(text)
-  return number and math.abs(number) < math.huge and number or false -- a NaN could not be looked up in TEXT
+  -- Reject NaN and infinity. The result may be used as a key of TEXT, and NaN cannot be a table key.
+  return number and math.abs(number) < math.huge and number or false
 end)
 
 -- Escapes a key part that is followed by another, so that ('a:b', 'c') and ('a', 'b:c') get different keys.
@@ -31,7 +32,8 @@ function Codec.split(name)
   return first:gsub('%%..', { ['%25'] = '%', ['%3A'] = ':' }), second
 end
 
--- Returns the error reply for 'CODE' or 'CODE detail'. INFO errorstats counts a code only if a second word follows.
+-- Returns the error reply for 'CODE' or 'CODE detail'. Appends ' rejected' to a bare code, because INFO errorstats
+-- counts a code only if a second word follows.
 function Codec.reject(problem)
   return redis.error_reply(find(problem, ' ', 1, true) and problem or problem .. ' rejected')
 end

@@ -1,51 +1,54 @@
--- The state of one call. A function library outlives the call, so modules keep no state other than memo.lua.
+-- `ctx` holds the state of one call. Module variables outlive the call in a Redis function library, so modules keep no
+-- state in them, except for the caches of memo.lua.
 --
 -- Every script takes the profile's key, and five arguments before its own:
 --   identity    a client ID, an operator's name, or a token (see auth.lua)
 --   holder      the calling process, for the history
 --   request_id, slot, digest    see idempotency.lua; empty for a call that is safe to repeat
 --
--- The fields of `ctx`, under the module that owns them. Others may read a field, and write it only where this says so.
+-- The fields of `ctx`, under the module that owns them. Any module may read a field. Few write another's fields.
 -- Fields that `Context.open` does not set are nil until their owner needs them.
 --
 -- context.lua
 --   prefix, profile_key, history_key   the start of the profile's keys, and its two most used keys
 --   now, now_text         the server's time in milliseconds, read once
 --   holder                the calling process
---   controls              falsy unless the profile has a pause, limit or quota. It has the flags of `read_controls`,
---                         and controls.lua and rate_limits.lua cache what they read in it
+--   controls              the flags of `read_controls`. Falsy unless the profile has a pause or a limit, or has ever
+--                         had a quota. controls.lua and rate_limits.lua also use this table as a cache
 -- auth.lua
 --   actor                 the caller's client ID, or an operator's name
 --   operator, conductor, has_wildcard   the caller's rights
---   principal_key, granted_project, grants, projects   what has been read of its grants
+--   principal_key, granted_project, grants, projects   the caller's Redis key, and caches of its grants
 -- idempotency.lua
---   request_id, slot, digest   the call's identity; a script that closes another call replaces them with that call's
+--   request_id, slot, digest   the call's identity. call_close and waiter_leave change it to store a record that
+--                         makes a delayed copy of an earlier call fail
 --   record_key, request_number, bucket   where the call's result is stored
 -- script.lua
 --   replay                the first call's result, if this call is a retry
 --   operator_action       whether the call came through an operator's command
 -- events.lua
---   caller                the `caller` field of events; a change that nobody asked for replaces it for a moment
+--   caller                the `caller` field of events; it is SYSTEM_CALLER while an automatic change is recorded
 --   newest_event          the number of the newest event, as text
 -- memory.lua
 --   memory                the server's `maxmemory`, and how much of it is used
 -- queues.lua
 --   queues, last_queue    the queues that this call has used; retention.lua starts a new list
---   offset, offset_changed   the part of a position that does not come from events
+--   offset, offset_changed   a counter that is added to event numbers to order queued jobs; whether it must be saved
 -- slot_timers.lua
---   next_due              a lower bound of all timers; 0 while bounded steps have work left
+--   next_due              no timer is due before this time; 0 while work that takes several calls is unfinished
 -- groups.lua
---   group_waits_until     until when plain claims subscribe, because a job has had to wait for its group
+--   group_waits_until     until this time, job_claim registers its callers (see subscriptions.lua), so that a group
+--                         can reserve a slot for them. It is set when a job has to wait for its group
 -- idle_workers.lua
 --   has_idle_workers      false if it is certain that there are none
---   wake_budget           how many more idle workers this call may wake, or pass over
+--   wake_budget           how many more idle workers this call may wake, and how many more it may skip
 -- subscriptions.lua
 --   searched_bytes        how much this call has read in search of idle workers
 -- timer_wakeups.lua
 --   check_timer_wakeups   any module sets it after a change to the timers or to the idle workers; index.lua then makes
---                         sure that someone polls for the next timer
+--                         sure that an idle worker polls for the next timer
 -- index.lua
---   next_deadline         a lower bound of the times at which jobs become overdue
+--   next_deadline         no waiting job's `ttl_seconds` end before this time
 -- timers.lua
 --   promoted              whether this call has promoted due jobs, which it does only once
 --   kinds_to_wake         the kinds whose slot timers were due
@@ -65,7 +68,7 @@
 -- commands.lua
 --   lines                 the output of a redis-cli command
 -- oldest.lua
---   entries_read          how many index entries it has read
+--   entries_read          how many index entries the search for the oldest jobs has read
 local Clock = require('lib.clock')
 local Codec = require('lib.codec')
 local Limits = require('limits')
@@ -84,7 +87,8 @@ end)
 local MISMATCH = 'SCHEMA the profile now has schema %s, but this process needs schema %d'
 local Context = { FIRST_ARGUMENT = 6 }
 
--- `controls` marks a profile that has a pause, limit or quota. Other profiles never pay for reading them.
+-- Reads the flags that say which pauses, limits and quotas the profile has. `Context.open` skips this read unless the
+-- profile's field `controls` says that at least one is set.
 local function read_controls(profile_key)
   local paused, drained, holders_due, limited, throttled, quotas =
     unpack(call('HMGET', profile_key, 'paused', 'drained', 'holders_due', 'limited', 'throttled', 'quotas'))
@@ -98,7 +102,8 @@ local function read_controls(profile_key)
   }
 end
 
--- Returns the context, and the error for a script that writes if the profile now has another version's schema.
+-- Returns the call's context. If the profile has another schema version than this code, also returns an error. Scripts
+-- that write must then reject the call, except for upgrade_step. A new profile has no schema yet, and gets no error.
 function Context.open(keys, args)
   local profile_key = keys[1]
   local prefix = PREFIX[profile_key]
@@ -119,7 +124,8 @@ function Context.open(keys, args)
   if schema ~= Limits.schema and schema ~= 0 then
     mismatch = format(MISMATCH, profile[5], Limits.schema)
   end
-  -- Some fields that other modules fill in are declared here: growing a table costs as much as a command.
+  -- The last three fields are placeholders for auth.lua. Declaring them here sizes the table up front, because growing
+  -- it later would take as long as a Redis command.
   local ctx = {
     prefix = prefix,
     profile_key = profile_key,
@@ -148,7 +154,8 @@ function Context.profile_name(ctx)
   return ctx.prefix:match('{(.*)}')
 end
 
--- Sets one of the profile's control fields, or clears it if `value` is false, and keeps the `controls` marker in step.
+-- Sets one of the fields that `read_controls` reads, or deletes it if `value` is false. Also updates `ctx.controls` and
+-- the profile's field `controls`, which exists while any of those fields is set.
 function Context.set_control(ctx, field, value)
   if value then
     call('HSET', ctx.profile_key, field, value)

@@ -6,7 +6,8 @@ local TEXT = Codec.TEXT
 local MAX_DROPPED = 16
 local Expiring = {}
 
--- Adds an entry. An unused set expires after `ttl_ms`. One that stays in use loses a few expired entries each time.
+-- Adds `member`, which expires at the time `at`, and removes a few entries that have expired. The whole set expires if
+-- nothing is added for `ttl_ms`.
 function Expiring.add(ctx, key, member, at, ttl_ms)
   local expired = call('ZRANGE', key, '-inf', '(' .. ctx.now_text, 'BYSCORE', 'LIMIT', '0', TEXT[MAX_DROPPED])
   if expired[1] then

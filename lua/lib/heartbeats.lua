@@ -1,7 +1,9 @@
--- The live workers. Only queries read this: leases alone decide who owns a job.
+-- Heartbeats show which workers are alive. They are used only for reports: leases alone decide who owns a job.
 --
---   heartbeats:<client ID>   worker ID to a JSON array: time, holder, concurrency, running jobs, claim spec. The last
---                            is JSON text with `kinds`, perhaps `projects`, and `more_kinds` if some did not fit
+-- Redis keys:
+--   heartbeats:<client ID>   maps a worker ID to a JSON array: time, holder, concurrency, running jobs, claim spec.
+--                            The claim spec is JSON text with `kinds` and optionally `projects`. It also has
+--                            `more_kinds` if the list of kinds was truncated
 --   workers                  client IDs by the time of their latest heartbeat
 local Heartbeats = { TTL_MS = 30000 }
 
@@ -35,13 +37,14 @@ local function decode(entry)
   }
 end
 
--- Returns a worker's `holder`, its load and what it asks for, or false if it sent something else.
+-- Decodes a heartbeat into the worker's `holder`, load, kinds and projects. Returns false if it is malformed.
 function Heartbeats.decode(entry)
   local ok, worker = pcall(decode, entry)
   return ok and worker
 end
 
--- A busy worker whose list of kinds was cut short gets the benefit of the doubt. An idle one has a subscription.
+-- Whether a worker claims jobs of this project and kind. If the heartbeat's list of kinds was truncated, a busy worker
+-- is assumed to take any kind. An idle worker needs no such guess, because subscriptions.lua records all its kinds.
 function Heartbeats.asks_for(worker, project, kind)
   return (worker.kinds[kind] or worker.may_have_any_kind) and (not worker.projects or worker.projects[project])
 end

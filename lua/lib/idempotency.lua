@@ -1,8 +1,11 @@
--- Stored results by request ID, so that a retry gets the first result and writes nothing.
+-- Stores results by request ID, so that a retry gets the first result and writes nothing. Each result is stored with a
+-- digest, which is a hash of the call. A different digest shows that the ID was reused for another call.
 --
--- A generated ID is `~<slot>.<number>`. A slot serves one call at a time and its numbers rise, so it needs only one
--- record, `<number> <digest> <result>`. IDs that callers choose are hashed into buckets, named `ids-<hash>`, which hold
--- a bounded number of lines: `<request ID> <expiry> <digest> <result>`.
+-- A request ID that the client library generates is `~<slot>.<number>`. A slot names a sequence of calls that are sent
+-- one at a time, with rising numbers. So only a slot's latest call is stored, as `<number> <digest> <result>`.
+--
+-- A request ID that the caller chooses is hashed into a bucket named `ids-<hash>`. A bucket holds a bounded number of
+-- lines, each `<request ID> <expiry> <digest> <result>`.
 local Limits = require('limits')
 local int = require('lib.codec').int
 
@@ -16,7 +19,9 @@ local Idempotency = {}
 local function find_in_slot(ctx, record, number)
   local latest = match(record, '^%d*')
   if latest ~= number then
-    -- If the slot has moved on, this is a delayed copy of a call that is over.
+    -- No result is stored for this number. If the stored number is higher, this request arrived after a later call from
+    -- the same client. The second return value is then true, so that the request is rejected.
+    -- The numbers are strings, so compare their lengths first.
     return nil, #latest > #number or #latest == #number and latest > number
   end
   local digest, result = record:match('^%d+ (%S*) (.*)')
@@ -31,7 +36,8 @@ local function find_in_bucket(ctx, bucket)
   end
 end
 
--- Returns the stored result, if any, and whether the request ID belongs to a different call.
+-- Returns the stored result, if any, and whether to reject the request. A request is rejected if its ID was used for
+-- a different call, or if a later call from the same sequence has already stored a result.
 function Idempotency.lookup(ctx)
   local slot = ctx.slot
   if slot == '' then
@@ -61,7 +67,8 @@ local function store_in_bucket(ctx, result)
   local ttl = window
   for line, expires_at in (ctx.bucket or ''):gmatch('(%S+ (%d+) [^\n]*\n)') do
     local remaining = expires_at - ctx.now
-    -- An older line can outlive the new one if `replay_seconds` was lowered.
+    -- Keep the unexpired lines, and extend the key's TTL to cover them. An old line can outlive the new line if
+    -- `replay_seconds` was lowered.
     if remaining > 0 then
       lines[#lines + 1] = line
       ttl = math.max(ttl, remaining)

@@ -1,7 +1,8 @@
 -- Lanes: the hash `lane:<lane ID>`, who may see it, and its indexes.
 --
--- `lanes:<state>:<scope>:<name>` holds lane IDs by `seq`, the number of their creation event. Each has three scopes:
--- all, its project and its quorum. `newest` holds the highest `seq` of each quorum.
+-- The sorted set `lanes:<state>:<scope>:<name>` holds lane IDs by `seq`, the number of their creation event. Each lane
+-- is indexed in three scopes: all lanes, its project and its quorum. The sorted set `newest` holds the highest `seq` of
+-- each quorum.
 local Auth = require('lib.auth')
 local Events = require('lib.events')
 local Idempotency = require('lib.idempotency')
@@ -24,8 +25,8 @@ function Lanes.read(ctx, lane_id)
   return lane.state ~= '' and lane or nil
 end
 
--- Conductors and principals with the wildcard grant see every lane. Others need a grant for its project and must be in
--- its quorum.
+-- Whether the caller sees every lane, as a conductor or through the wildcard grant. Any other caller needs a grant for
+-- a lane's project, and must be in the lane's quorum.
 function Lanes.sees_all(ctx)
   return ctx.conductor or ctx.has_wildcard
 end
@@ -65,7 +66,7 @@ function Lanes.index(ctx, lane, state)
   end
 end
 
--- Changes one of the lane's three states, and returns the script's reply.
+-- Sets `field`, which is 'state', 'review_state' or 'merge_state', and records the event. Returns the script's reply.
 function Lanes.change(ctx, lane, event_name, field, value)
   local event = Events.record(
     ctx,

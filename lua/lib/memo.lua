@@ -1,9 +1,12 @@
--- Caches of pure functions. Parsing or formatting a number costs a third of a command, and calls repeat the same few.
+-- Caches the results of pure functions. Parsing or formatting a number takes about a third as long as a Redis command,
+-- and calls keep converting the same few values.
 local MAX_ENTRIES = 256
-local MAX_KEY_BYTES = 1024 -- more than any valid name; no `maxmemory` bounds the memory of scripts
+-- Longer keys are not cached, because `maxmemory` does not limit the memory of scripts.
+local MAX_KEY_BYTES = 1024
 local Memo = {}
 
--- Returns a table in which `[key]` is `compute(key)`. It outlives the call, so `compute` must depend on the key alone.
+-- Returns a table in which `[key]` is `compute(key)`. Cached values can survive from one script call to the next, so
+-- `compute` must depend on the key alone.
 function Memo.new(compute)
   local size = 0
   local function fill(cache, key)

@@ -1,11 +1,12 @@
--- The server's memory. A server that hides it, for example by denying INFO, counts as one without a limit.
+-- Reads the Redis server's memory usage and limit. If they cannot be read, for example because INFO is denied, the
+-- server is treated as having no limit.
 local Limits = require('limits')
 
 local EMPTY_SERVER_BYTES = 2 ^ 20
 local Memory = {}
 
 local function parse(info, field)
-  -- A plain search costs far less than matching a pattern at every position.
+  -- Find the field with a plain-text search, which is much faster than a Lua pattern.
   local _, colon = info:find('\n' .. field .. ':', 1, true)
   if not colon then
     return 0
@@ -13,7 +14,8 @@ local function parse(info, field)
   return tonumber(info:match('^%d+', colon + 1)) or 0
 end
 
--- Returns `maximum`, which is `maxmemory` or 0, and `used`, the bytes that count against it. A call asks only once.
+-- Returns a table with `maximum` (`maxmemory`, or 0 for no limit) and `used` (the bytes that count against the limit).
+-- The table is cached in `ctx`, so this runs INFO only once per script call.
 function Memory.read(ctx)
   if not ctx.memory then
     local info = redis.pcall('INFO', 'memory')
@@ -34,14 +36,14 @@ function Memory.is_above(ctx, share)
   return memory.maximum > 0 and memory.used > share * memory.maximum
 end
 
--- Returns the default of a retention limit on this server. Counts and sizes are meant for 1 GiB, and shrink with a
--- smaller `maxmemory`: at 256 MiB, `keep_jobs` is 25,000 instead of 100,000. Ages never change.
+-- Returns the default of a retention limit on this server. Limits on counts and sizes are scaled down if `maxmemory` is
+-- below 1 GiB: at 256 MiB, `keep_jobs` is 25,000 instead of 100,000. Limits on age are not scaled.
 function Memory.default_limit(ctx, name)
   local maximum = Memory.read(ctx).maximum
   if maximum == 0 or maximum >= Limits.retention_memory or name:find('_seconds$') then
     return Limits[name]
   end
-  -- No deletion could meet a `maxmemory` below the size of an empty server.
+  -- Stop scaling down at the memory that an empty server uses. Deleting more data could not bring usage below that.
   local share = math.max(maximum, EMPTY_SERVER_BYTES) / Limits.retention_memory
   return math.ceil(Limits[name] * share)
 end

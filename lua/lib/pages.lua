@@ -1,10 +1,11 @@
--- Pages through an index of `<project>:<name>` entries. Hidden projects affect neither the cost nor the cursor.
+-- Pages through an index of `<project>:<name>` entries. Projects that the caller may not see are never read, so they
+-- affect neither the cost nor the cursor.
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')
 
 local Pages = {}
 
--- Returns the sorted prefixes of the caller's entries.
+-- Returns the sorted `<project>:` prefixes of the entries that the caller may see. The prefix '' matches every entry.
 local function name_prefixes(ctx, project)
   if project then
     return Auth.covers(ctx, project) and { Codec.escape(project) .. ':' } or {}
@@ -20,13 +21,15 @@ local function name_prefixes(ctx, project)
   return prefixes
 end
 
--- Returns up to `size` entries after the cursor, optionally of one project, and the next cursor ('' at the end).
+-- Returns up to `size` entries after the cursor, and the next cursor ('' at the end). If `project` is given, reads only
+-- that project's entries.
 function Pages.read(ctx, index, cursor, size, project)
   local names = {}
   for _, prefix in ipairs(name_prefixes(ctx, project)) do
     local from = cursor:sub(1, #prefix) == prefix and cursor or prefix > cursor:match('^[^:]*:?') and prefix
     if from and #names <= size then
-      local to = prefix == '' and '+' or '(' .. prefix:sub(1, -2) .. ';' -- the character after ':'
+      -- End the range before `<project>;`. That covers every `<project>:` entry, because ';' follows ':' in ASCII.
+      local to = prefix == '' and '+' or '(' .. prefix:sub(1, -2) .. ';'
       local page = redis.call('ZRANGE', ctx.prefix .. index, '(' .. from, to, 'BYLEX', 'LIMIT', 0, size + 1 - #names)
       for _, name in ipairs(page) do
         names[#names + 1] = name

@@ -1,12 +1,15 @@
--- Principals, quorums, tasks and tokens. Each is a hash `<family>:<ID>`, listed in `<family>s` in order of creation.
+-- Stores four families of records: principals, quorums, tasks and tokens. Each record is a hash at `<family>:<ID>`.
+-- The sorted set `<family>s`, such as `tokens`, lists a family's IDs in order of creation.
 --
 -- A principal's members are its grants, and a quorum's are its participants. Each member is a field of the hash.
--- `joined:<client ID>` maps a principal's quorums to their projects.
+-- A separate hash, `joined:<client ID>`, maps each quorum that a principal has joined to that quorum's project.
 local Events = require('lib.events')
 
 local call = redis.call
 local MEMBER_PREFIX = { principal = 'grant:', quorum = 'participant:' }
-local OWN_FIELDS = 4 -- state, created_at, last_event, and conductor or project
+-- How many fields a hash has besides its members and `drained`: state, created_at, last_event, and either conductor
+-- (for a principal) or project (for a quorum).
+local OWN_FIELDS = 4
 local Registry = {}
 
 -- Returns a record with its state, project, last event and any further fields named; or nil and an error.
@@ -22,7 +25,7 @@ function Registry.read(ctx, family, id, ...)
   return record
 end
 
--- Records the event `<family>.<verb>`. Further arguments are fields and values to set.
+-- Records the event `<family>.<verb>`. Further arguments are fields and values to set in the record's hash.
 function Registry.update(ctx, record, verb, event, ...)
   event.project = event.project or record.project
   event.prev = record.last_event
@@ -30,7 +33,7 @@ function Registry.update(ctx, record, verb, event, ...)
   call('HSET', record.key, 'last_event', record.last_event, ...)
 end
 
--- Like `update`, for a new record, which it returns.
+-- Creates a record and returns it. `verb`, `event` and the further arguments are as in `Registry.update`.
 function Registry.create(ctx, family, id, verb, event, ...)
   local record = { family = family, id = id, key = ctx.prefix .. family .. ':' .. id, project = event.project }
   Registry.update(ctx, record, verb, event, 'created_at', ctx.now_text, ...)
