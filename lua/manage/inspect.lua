@@ -1,10 +1,10 @@
 -- Runs reads and checks (see checks.lua) on one snapshot, for doctor. Operators only.
 -- Flags:     no-writes
--- Arguments: per request, a JSON array: a check and its arguments, or a read, a key without the prefix and arguments
--- Reply:     per request: the findings or the value, or -1 if a key has the wrong type
+-- Arguments: one JSON array per request: either [check name, arguments...], or [a Redis command in READS, key without
+--            the profile's prefix, arguments...]
+-- Reply:     per request: the check's findings or the command's reply, or -1 if a key has the wrong type
 -- Errors:    DENIED
--- Cost:      O(log N) per read, O(fields) for a hash
--- Retry:     reads again
+-- Cost:      O(log N) per read, O(fields) for a hash; a check may make many reads
 local Checks = require('engine.doctor.checks')
 local Findings = require('engine.doctor.findings')
 local Script = require('entry.script')

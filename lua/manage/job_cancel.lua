@@ -1,7 +1,9 @@
--- Fails an unfinished job, even if it is claimed. Needs a conductor, and as a tool an explicit grant.
+-- Fails an unfinished job, even if it is claimed. The caller must be an operator or a conductor. Unless the call is an
+-- operator action (see `Script.scoped`), a conductor also needs an explicit grant for the job's project.
 -- Flags:     allow-oom
--- Arguments: job ID, reason; optionally the event that must still be the job's last ('0' for any)
--- Reply:     effect
+-- Arguments: job ID, reason; optionally an event number. If that is not the job's latest event, the call fails with
+--            JOB_CHANGED. '0' skips this check
+-- Reply:     effect (such as 'written')
 -- Errors:    DENIED, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_CHANGED
 -- Cost:      O(log N), and one step of cascade.lua
 -- Retry:     returns the first result

@@ -1,7 +1,7 @@
 -- Releases a job on its owner's behalf.
 -- Flags:     allow-oom
 -- Arguments: job ID, the fence of the claim to release, reason
--- Reply:     effect
+-- Reply:     effect (such as 'written')
 -- Errors:    JOB_NOT_FOUND, JOB_NOT_CLAIMED, LEASE_EXPIRED
 -- Cost:      O(log N), and one step of cascade.lua
 -- Retry:     returns the first result

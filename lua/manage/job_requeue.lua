@@ -1,7 +1,8 @@
--- Queues a failed or exhausted job again, with all its attempts. Needs the rights of job_cancel.
+-- Queues a failed or exhausted job again, and resets its attempts to 0. Needs the same rights as job_cancel.
 -- Flags:     allow-oom
--- Arguments: job ID; a fence that must still be the job's ('0' if it was never claimed), or ''; event as in job_cancel
--- Reply:     effect
+-- Arguments: job ID; the job's expected fence ('0' if it was never claimed, '' for any); optionally the expected number
+--            of the job's last event ('0' for any)
+-- Reply:     effect (such as 'written')
 -- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_RETRYABLE, JOB_CHANGED, UNIQUE_KEY_IN_USE, QUOTA_EXCEEDED
 -- Cost:      O(log N), and one step of cascade.lua
 -- Retry:     returns the first result
@@ -41,7 +42,7 @@ return Script.scoped(Index.buffered(function(ctx, job_id, fence, event)
   if Unique.holds_key(job) and Unique.holder(ctx, job.project, job.kind, job.unique_key) then
     return nil, 'UNIQUE_KEY_IN_USE'
   end
-  if job.state == 'failed' then -- an exhausted job is unfinished, so it already counts
+  if job.state == 'failed' then -- an exhausted job is unfinished, so it already counts toward the project's quotas
     local problem = Controls.charge_requeue(ctx, job)
     if problem then
       return nil, problem

@@ -1,12 +1,13 @@
--- Ends the delays of a waiting job and of its group. If there is neither, frees the slots that cancelled jobs hold in
--- its group. A token must be a conductor's.
+-- Ends the delays of a waiting job and of its group. If neither is delayed, frees the group's concurrency slots that
+-- cancelled jobs still hold. For a job that is blocked by its parents, the call fails unless the group has a delay or
+-- such slots. A caller that uses a token must be a conductor.
 -- Flags:     allow-oom
--- Arguments: job ID; optionally the event that must still be the job's last ('0' for any). With an event, a job
---            that has become due by itself is left as it is, and no slot is freed.
--- Reply:     effect
+-- Arguments: job ID; optionally the expected number of the job's last event ('0' for any). If a number other than '0'
+--            is given, the call does nothing for a job whose status is already 'queued', unless its group is delayed.
+-- Reply:     effect (such as 'written')
 -- Errors:    DENIED, JOB_NOT_FOUND, JOB_CHANGED, JOB_NOT_DELAYED
 -- Cost:      O(log N), and one step of unblocking the group's kinds
--- Retry:     returns the first result
+-- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local Blockers = require('engine.views.blockers')
 local Events = require('lib.events')
 local Groups = require('engine.scheduling.groups')
@@ -19,7 +20,8 @@ local Views = require('engine.views.views')
 
 local WAITING = { queued = true, delayed = true, retrying = true, blocked = true, expired = true }
 
--- The event belongs to the profile, because the job does not change: it keeps its state and its place in the group.
+-- Calls `resume` on the job's group, and records an event. The event is recorded for the profile, because resuming the
+-- group does not change the job. The job keeps its state and its place in the group.
 local function resume_group(ctx, job, resume)
   Events.record_for_profile(ctx, 'profile.group_resumed', { project = job.project, group = job.group, reason = job.id })
   resume(ctx, job.project, job.group)
@@ -65,7 +67,9 @@ return Script.operator(
     if has_timer then
       Transitions.expedite(ctx, job)
     end
-    -- A blocked job has no timer yet. Queueing it again would hide a parent's failure that has yet to reach it.
+    -- A job that is blocked by its parents has no timer yet, so just delete its `due_at`. Do not use
+    -- `Transitions.expedite`, which would register the job with its parents again. If a parent has just failed, the job
+    -- would then stay blocked, because cascade.lua skips the dependents that were registered after the failure.
     if status == 'blocked' then
       redis.call('HDEL', job.key, 'due_at')
     end

@@ -1,13 +1,13 @@
 -- Reads whole jobs, for export. Operators only.
 -- Flags:     no-writes
--- Arguments: 'jobs' for all jobs by creation event, or 'finished' for the finished ones by last event; the event to
---            start after; the number of jobs to look at
--- Reply:     the last event looked at; 1 if there may be more, or 0; per job: its event, size, row and details (see
---            views.lua) and payload. If jobs of a state that finished after the start were deleted, there is
---            also an entry, in order, with only the last event of the newest of them and the state.
+-- Arguments: the order: 'jobs' (all jobs, by the number of their creation event) or 'finished' (finished jobs, by the
+--            number of their last event); the event number to start after; the number of jobs to look at
+-- Reply:     the last event number looked at; 1 if there may be more, or 0; per job: its event number, size, row and
+--            details (see views.lua) and payload. If retention has deleted completed jobs that a 'finished' scan has
+--            yet to reach, the list has `{ event number, 'completed' }` in the place of the newest of them. Deleted
+--            failed jobs are reported likewise, with 'failed'.
 -- Errors:    DENIED
 -- Cost:      O(log N) per job; stops after Limits.batch_bytes of payloads, errors and results
--- Retry:     reads again
 local Limits = require('limits')
 local Records = require('engine.store.records')
 local Retention = require('engine.lifecycle.retention')
@@ -16,7 +16,8 @@ local Views = require('engine.views.views')
 
 local call = redis.call
 local try_call = redis.pcall
--- A job keeps its score when it moves to `held` and back, so a cursor passes it exactly once.
+-- The sorted sets to merge for each order. A job keeps its score when it moves between the sets `finished:*` and
+-- `held`. So a scan sees the job exactly once, even if such a move happens during the scan.
 local INDEXES = {
   jobs = { 'jobs' },
   finished = { 'finished:completed', 'finished:failed', 'finished:never_ran', 'held' },
@@ -42,7 +43,8 @@ local function add_gaps(ctx, entries, after)
   end
 end
 
--- Returns an entry's part of the reply and its size, or nothing if the job's hash does not confirm the entry.
+-- Returns the reply row for an index entry, and its size in bytes. Returns nil for a stale entry, whose job is missing
+-- or, in a scan of finished jobs, is not finished.
 local function read_entry(ctx, order, entry)
   if entry.deleted then
     return { entry.event, entry.deleted }, 0

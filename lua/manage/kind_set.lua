@@ -1,11 +1,15 @@
 -- Sets or removes a kind's concurrency or rate limit, or pauses or resumes the kind. Running jobs continue.
--- A token can only pause and resume. That affects every project, so it must be a conductor's with the wildcard grant.
+-- A caller with a token can only pause and resume. That affects every project, so the caller must be a conductor with
+-- the wildcard grant.
 -- Flags:     allow-oom
--- Arguments: kind; 'limit' and a number, 'rate' and a rate, or 'paused' and '1' ('' unsets each); cursor ('' at first)
--- Reply:     effect; a cursor to call again with, while the kind's existing leases are still being counted, or ''
+-- Arguments: kind; setting ('limit', 'rate' or 'paused'); its value (a number, a rate or '1'), or '' to unset it;
+--            cursor ('' in the first call)
+-- Reply:     effect (such as 'written'); a cursor, or '' when done. If the kind is paused or has a concurrency limit,
+--            the script counts its running jobs, one page of queues per call. The client must call again with each
+--            cursor that it gets.
 -- Errors:    DENIED, LIMIT_REACHED
 -- Cost:      one page of queues
--- Retry:     returns the first result
+-- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local Codec = require('lib.codec')
 local Context = require('lib.context')
 local Controls = require('engine.scheduling.controls')
@@ -37,7 +41,8 @@ local function count_leases(ctx, kind, cursor)
   return names[PAGE_SIZE] or ''
 end
 
--- Updates the index that claims read. Removing a limit also removes the record of its usage.
+-- Writes a kind's limit to `limits` or `rate_limits`, the hashes that claims read. A limit of '' removes it, along with
+-- the kind's count of running jobs or its log of recent claims.
 local function set_effective_limit(ctx, storage, kind, limit)
   local key = ctx.prefix .. storage.index
   if limit == '' then
@@ -90,7 +95,8 @@ return Script.operator(
       Index.watch_rate(ctx, kind, 0)
     end
     IdleWorkers.wake_for_kind(ctx, kind, math.huge)
-    ctx.check_timer_wakeups = true -- nobody polls for the timers of a paused kind
+    -- Idle workers ignore the timers of a paused kind. If the kind was resumed, a worker must now wake up for them.
+    ctx.check_timer_wakeups = true
     Idempotency.store(ctx, cursor)
     return { 'written', cursor }
   end),

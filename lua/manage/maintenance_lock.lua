@@ -1,9 +1,10 @@
 -- Acquires, extends or releases the lock of `shampoo doctor`. retention.lua deletes nothing while it is held.
+-- Always replies 'unchanged', so that the client skips its durability check: losing the lock is safe.
 -- Flags:     allow-oom
 -- Arguments: the lock holder's name; ms to hold it, or 0 to release it
--- Reply:     'unchanged', because a lock is safe to lose; 1 if it was free or the caller's, otherwise 0
+-- Reply:     'unchanged'; 0 if someone else holds the lock, otherwise 1
 -- Cost:      O(1)
--- Retry:     extends the lock again
+-- Retry:     runs again, which is harmless
 local Script = require('entry.script')
 local int = require('lib.codec').int
 

@@ -1,11 +1,11 @@
 -- Stops or resumes new claims for a principal, a holder or a project. Running jobs continue.
--- Pausing a holder again is 'unchanged', but restarts its time (see holders.lua).
+-- Pausing a holder again replies 'unchanged', but postpones the expiry of its pause (see holders.lua).
 -- Flags:     allow-oom
--- Arguments: 'principal', 'holder' or 'project'; its name; 'drained' or ''
--- Reply:     effect
+-- Arguments: 'principal', 'holder' or 'project'; its name; 'drained' to pause, or '' to resume
+-- Reply:     effect (such as 'written')
 -- Errors:    UNKNOWN_PRINCIPAL, LIMIT_REACHED
 -- Cost:      O(Limits.drained), plus a bounded search for idle workers
--- Retry:     returns the first result
+-- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local Context = require('lib.context')
 local Events = require('lib.events')
 local Holders = require('engine.scheduling.holders')
@@ -21,7 +21,7 @@ local function is_full(ctx)
   return call('HLEN', ctx.prefix .. 'drained') + #Holders.list(ctx) >= Limits.drained
 end
 
--- Principals and projects have a record, and an entry in `drained`.
+-- Pauses or resumes a principal or a project. The pause is stored both in the target's hash and in the index `drained`.
 local function set_in_record(ctx, target, name, pause, event_name)
   local entry = target .. ':' .. name
   local index = ctx.prefix .. 'drained'
@@ -65,7 +65,8 @@ return Script.operator(Index.buffered(function(ctx, target, name, state)
 
   local event_name = target .. (pause and '.drained' or '.resumed')
   if target == 'holder' then
-    Holders.remove_expired(ctx) -- if this holder's last pause has expired, the history says so first
+    -- Remove expired pauses first, so that the history shows the expiry of this holder's old pause before its new one.
+    Holders.remove_expired(ctx)
     Events.record(ctx, event_name, name, {})
     Holders.set(ctx, name, pause)
   else
@@ -73,7 +74,9 @@ return Script.operator(Index.buffered(function(ctx, target, name, state)
   end
   if target == 'project' and not pause then
     IdleWorkers.wake_for_project(ctx, name)
-    ctx.check_timer_wakeups = true -- nobody polls for the timers of a paused project
+    -- Idle workers ignored the project's timers while it was paused. Make sure that a worker polls when the next timer
+    -- is due.
+    ctx.check_timer_wakeups = true
   elseif not pause then
     IdleWorkers.request_polls(ctx, target == 'principal' and 'client_id' or 'holder', name)
   end

@@ -1,9 +1,10 @@
--- Pauses or resumes the profile. While it is paused, every other write is rejected.
+-- Pauses or resumes the profile. While it is paused, other writes are rejected, except for heartbeats and upgrades.
+-- job_watch is accepted too, but then writes nothing.
 -- Flags:     allow-oom
 -- Arguments: 'paused' or ''; reason
--- Reply:     effect
+-- Reply:     effect (such as 'written')
 -- Cost:      O(1)
--- Retry:     returns the first result
+-- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local Context = require('lib.context')
 local Events = require('lib.events')
 local Idempotency = require('lib.idempotency')

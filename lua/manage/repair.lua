@@ -1,9 +1,10 @@
 -- Runs checks (see checks.lua) and applies their fixes in the same step. Records one event if anything was fixed.
 -- Flags:     allow-oom
 -- Arguments: the event's reason; per check, a JSON array of its name and arguments
--- Reply:     effect; the event's number (0 if none), a space, and a digit per check: 1 if it fixed something
+-- Reply:     effect (such as 'written'); the event's number (0 if none), a space, and a digit per check: 1 if it fixed
+--            something
 -- Cost:      O(log N) per index entry
--- Retry:     returns the first result
+-- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local Checks = require('engine.doctor.checks')
 local Events = require('lib.events')
 local Findings = require('engine.doctor.findings')

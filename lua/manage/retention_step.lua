@@ -1,11 +1,11 @@
--- Runs one step of retention.lua, for `shampoo prune` and for profiles that nobody writes to. It first fails
--- some overdue jobs, for which nothing else may be running either.
+-- Runs one step of retention.lua, for `shampoo prune` and for profiles that nobody writes to. It first fails some jobs
+-- whose `ttl_seconds` have ended, because on such a profile no other call does that.
 -- Flags:     allow-oom
 -- Arguments: none
--- Reply:     'unchanged', because a later step repeats a lost one; the numbers of jobs and events deleted;
+-- Reply:     'unchanged' (a step need not be durable, as it can be redone); the numbers of jobs and events deleted;
 --            'more', 'done', 'suspended' (by `shampoo doctor`) or 'failed'; the error of a failed step
 -- Cost:      one step of retention.lua, and one of cascade.lua if jobs are overdue
--- Retry:     runs the next step
+-- Retry:     runs again, and does the next batch of work
 local Cascade = require('engine.lifecycle.cascade')
 local Index = require('engine.lifecycle.index')
 local Retention = require('engine.lifecycle.retention')

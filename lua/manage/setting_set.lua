@@ -1,9 +1,9 @@
 -- Changes a setting of the profile, or a quota of one project.
 -- Flags:     allow-oom
 -- Arguments: the setting's name; its value, or '' to unset it; optionally a project
--- Reply:     effect
+-- Reply:     effect (such as 'written')
 -- Cost:      O(1)
--- Retry:     returns the first result
+-- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local Context = require('lib.context')
 local Events = require('lib.events')
 local Idempotency = require('lib.idempotency')

@@ -4,9 +4,11 @@
 -- writes in between. No job or lane changes its state, so no event is recorded.
 -- Flags:     allow-oom
 -- Arguments: the stage: begin, keys, failed or finish; the cursor from the stage's last step, or 0
--- Reply:     effect; the next cursor, or 0 at the end; how many entries were checked; how many were changed
+-- Reply:     effect (such as 'written'); the next cursor, or 0 at the end; how many entries were checked; how many were
+--            changed. `begin` and `finish` report 1 for both counts. Once the schema is 9, every stage reports 0
+-- Errors:    UNAUTHENTICATED, SCHEMA
 -- Cost:      O(log N) for each of about 500 entries
--- Retry:     finds nothing more to change
+-- Retry:     runs again, which is harmless
 local Auth = require('lib.auth')
 local Context = require('lib.context')
 local Finished = require('engine.store.finished')
@@ -16,11 +18,14 @@ local reject = require('lib.codec').reject
 
 local call = redis.call
 local PAGE_SIZE = 500
--- `turn` remains, but was a string and is now a hash. Losing one only ends a reservation early.
+-- The key families to delete. Schema 9 still has `turn` keys, but as hashes instead of strings. Deleting an old one is
+-- harmless: it only ends a slot reservation early.
 local OBSOLETE_FAMILIES = { ring = true, ring_cursors = true, turn = true, holder = true }
 local Stages = {}
 
--- Locks the previous version out. Then moves the paused holders, at most 100, to where their pauses can expire.
+-- Sets the schema number to `Limits.upgrading_schema`, which stops the previous version from writing. Then moves the
+-- pauses of worker processes (at most 100) from the hash `drained` to the profile's hash, where they can expire (see
+-- holders.lua).
 function Stages.begin(ctx)
   local drained = ctx.prefix .. 'drained'
   local fields = call('HKEYS', drained)
@@ -38,7 +43,8 @@ function Stages.begin(ctx)
   return '0', 1, 1
 end
 
--- In schema 8, a job's deadline ended with its first attempt. It must not come back to fail the job's retry.
+-- Clears the deadline of a job that has already had an attempt, and returns 1 if it did so. In schema 8, a deadline
+-- applied only to the first attempt. In schema 9 it applies to retries too, and could fail this job.
 local function lift_deadline(key)
   local start_by, attempts = unpack(redis.pcall('HMGET', key, 'start_by', 'attempts'))
   if not start_by or start_by == '' or attempts == '0' then
@@ -48,7 +54,7 @@ local function lift_deadline(key)
   return 1
 end
 
--- Deletes the keys that are no longer used, and lifts the deadlines that had ended.
+-- Scans one page of the profile's keys. Deletes the obsolete ones, and clears the deadlines of jobs that have started.
 function Stages.keys(ctx, cursor)
   local page = call('SCAN', cursor, 'MATCH', ctx.prefix .. '*', 'COUNT', PAGE_SIZE)
   local names = page[2]
@@ -94,7 +100,8 @@ return function(keys, args)
   if not Auth.operator(ctx, 'operators') then
     return reject('UNAUTHENTICATED')
   end
-  -- Another run may have finished first. New workers could then be using the `turn` keys.
+  -- Do nothing if the schema is already current: another `shampoo upgrade` may have finished first. Going on could
+  -- delete `turn` keys that new workers are using.
   if not mismatch then
     return { 'unchanged', '0', 0, 0 }
   end
