@@ -2,6 +2,7 @@
 -- Flags:     no-writes
 -- Arguments: client ID, holder, kind ('' for any), cursor
 -- Reply:     the fields of _ClaimReply in operations/reports/explain.py
+-- Errors:    UNAUTHENTICATED if the caller is not an operator
 -- Cost:      O(grants), O(log N) per queue, and the checks of blockers.lua for at most MAX_CHECKED jobs
 local Auth = require('lib.auth')
 local Blockers = require('engine.views.blockers')
@@ -16,7 +17,7 @@ local call = redis.call
 local MAX_CHECKED = 100
 local HAS_END = { group_delayed = true, slot_reserved = true }
 
--- Continues the call as the principal. Returns the reason if it cannot claim at all.
+-- Switches `ctx` from the operator to the given principal. Returns a reason code if that principal cannot claim at all.
 local function impersonate(ctx, client_id, holder)
   ctx.operator = false
   ctx.actor = client_id
@@ -36,7 +37,9 @@ local function first_members(key, max_score, count)
   return ipairs(call('ZRANGE', key, '-inf', max_score, 'BYSCORE', 'LIMIT', 0, count))
 end
 
--- Returns groups, with their projects, that may lack a marker because of an expired lease, a delay or a reserved slot.
+-- Returns a sample of the groups that have an expired lease, a delay, or a slot that is reserved or held by a cancelled
+-- job. Each comes with its project. Such a group may have waiting jobs even though its placeholder (the marker
+-- `@<group>`) is not in the ready queue.
 local function find_blocked_groups(ctx)
   local found = {}
   for _, name in first_members(ctx.prefix .. 'timers', ctx.now_text, MAX_CHECKED) do
@@ -59,7 +62,8 @@ local function find_blocked_groups(ctx)
   return found
 end
 
--- Returns job IDs and group markers that are in the ready queue, or will be after the next promotion.
+-- Returns the job IDs and group markers that a claim might try: those in the ready queue, the jobs whose delay or lease
+-- has ended, and a marker for each of the project's groups from `find_blocked_groups`.
 local function find_candidates(ctx, search, queue, grouped)
   local entries = {}
   for _, index in ipairs({ 'ready', 'leases', 'delayed', 'retrying' }) do
@@ -77,7 +81,9 @@ local function find_candidates(ctx, search, queue, grouped)
   return entries
 end
 
--- Returns the reason for a queue that has due jobs, and when it ends. Sets `search.job_id` if a job is claimable.
+-- Explains a queue that has due jobs. If it finds a claimable job, sets `search.job_id` and returns 'claimable'.
+-- Otherwise returns the obstacle's reason code and, if known, when the obstacle ends. Once `search.job_id` is set,
+-- later calls check no jobs, and return a reason only if the whole queue or its kind is blocked.
 local function explain_queue(ctx, search, queue, grouped)
   local control = Blockers.controls(ctx, queue)[1]
   if control then

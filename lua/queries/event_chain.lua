@@ -1,8 +1,10 @@
--- Follows one entity's events backwards from its latest.
+-- Returns one page of an entity's events, newest first. If the type is '' and several entities share the ID, their
+-- events come one entity after another.
 -- Flags:     no-writes
--- Arguments: cursor; count; 'job', 'lane', or '' for any type (operators only); entity ID; event number to stop above
+-- Arguments: cursor; count; 'job', 'lane', or '' for any type (operators only); entity ID; an event number (only later
+--            events are returned)
 -- Reply:     time, next cursor ('' at the end), whether there may be more (1 or 0), stream entries
--- Errors:    JOB_NOT_FOUND, UNKNOWN_LANE
+-- Errors:    JOB_NOT_FOUND, UNKNOWN_LANE; for other types, UNAUTHENTICATED if the caller is not an operator
 -- Cost:      O(log N) per event, for at most MAX_EVENTS
 local Context = require('lib.context')
 local History = require('lib.history')
@@ -14,7 +16,8 @@ local int = require('lib.codec').int
 local MAX_EVENTS = 200
 local TYPES = { 'job', 'lane', 'kind', 'principal', 'quorum', 'task', 'token', 'project' }
 
--- Entities of different types can share a name, so a cursor lists the next event of each chain.
+-- Returns the event numbers to read next, from the cursor or else from the entity's `last_event`. There can be several,
+-- because entities of different types can share a name, and each has its own chain of events.
 local function chain_heads(ctx, entity_type, entity_id, cursor)
   local keys = {}
   local heads = {}
@@ -52,7 +55,7 @@ return Script.query(function(ctx, cursor, count, entity_type, entity_id, floor)
   local entries = {}
   while heads[1] and #entries < math.min(MAX_EVENTS, tonumber(count)) do
     local event = History.get(ctx, tonumber((table.remove(heads))))
-    -- A forged cursor must not reach another entity's events.
+    -- Check that the event belongs to the requested entity, because a forged cursor could point to any event.
     if
       event
       and event.entity_id == entity_id

@@ -1,4 +1,4 @@
--- Lists the events that the caller may see. Those of the registry and of operator controls need the wildcard grant.
+-- Lists the events that the caller may see. A caller without the wildcard grant sees only events of jobs and lanes.
 -- Flags:     no-writes
 -- Arguments: cursor; count; 'back' or ''; filters as JSON: event (the start of its name), project, actor
 -- Reply:     time, next cursor, whether there may be more (1 or 0), stream entries

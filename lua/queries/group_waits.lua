@@ -1,7 +1,9 @@
--- Finds the oldest waits in one page of the full and delayed groups, which queue_status.lua does not see.
+-- Finds the longest-waiting jobs in groups that are at their concurrency limit or delayed, one page of groups per call.
+-- queue_status.lua misses these jobs, because such groups normally have no entry in the ready queue.
 -- Flags:     no-writes
 -- Arguments: the offset, 0 at first; up to 1,000 projects
--- Reply:     the next offset (0 at the end); per queue: its project, its kind, and since when its oldest job is due
+-- Reply:     the next offset (0 at the end); per queue: its project, its kind, and when the oldest job found on this
+--            page became due
 -- Cost:      O(projects + PAGE_SIZE * log N), and a bounded read of a project's running jobs
 local Auth = require('lib.auth')
 local Groups = require('engine.scheduling.groups')
@@ -10,9 +12,11 @@ local Queues = require('engine.store.queues')
 local Script = require('entry.script')
 local Stats = require('engine.views.stats')
 
-local PAGE_SIZE = 500 -- entries; a page also ends once it has searched as many pairs of a group and a kind
+-- A page ends after this many entries of `Oldest.list_groups`, or once it has searched this many (group, kind) pairs.
+local PAGE_SIZE = 500
 
--- Lowers each queue's time in `oldest` to that of its jobs in the group. Returns the number of those queues.
+-- For each kind with jobs waiting in the group, finds when its oldest job became due, and keeps the earliest such time
+-- in `oldest[queue]`. Returns the number of kinds searched.
 local function search_group(ctx, oldest, project, group)
   local kinds = redis.call('ZRANGE', Groups.key(ctx, 'group_kinds', project, group), '0', PAGE_SIZE - 1)
   for _, kind in ipairs(kinds) do

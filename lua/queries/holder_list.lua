@@ -1,4 +1,4 @@
--- Lists the paused holders. Like the events of operator controls, they need the wildcard grant.
+-- Lists the paused holders (worker processes). A caller without the wildcard grant gets an empty list.
 -- Flags:     no-writes
 -- Arguments: none
 -- Reply:     their names

@@ -1,8 +1,9 @@
--- Finds the visible jobs, or lanes in one state, whose IDs have a prefix. Reads one part of the index, newest first.
+-- Finds jobs or lanes by ID prefix, among those that the caller may see. Each call scans one page of an index, newest
+-- first: either the index of all jobs, or the index of the lanes in one state.
 -- Flags:     no-writes
 -- Arguments: a lane state, or '' for jobs; prefix; cursor (an event number, or '')
 -- Reply:     next cursor ('' at the end), IDs
--- Cost:      O(log N + MAX_READ); reads the records of at most MAX_MATCHES
+-- Cost:      O(log N + MAX_READ); reads at most MAX_MATCHES records
 local Lanes = require('lib.lanes')
 local Script = require('entry.script')
 local Views = require('engine.views.views')

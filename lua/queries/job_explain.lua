@@ -4,8 +4,8 @@
 -- Arguments: job ID
 -- Reply:     the fields of _JobReply in operations/reports/explain.py
 -- Errors:    JOB_NOT_FOUND
--- Cost:      O(log N), a sample of the leases of a full kind or group, for an operator O(MAX_PRINCIPALS), and for a
---            claimable job that of unserved.lua
+-- Cost:      O(log N), plus O(MAX_PRINCIPALS) for an operator. If the job's kind or group is at its limit, also reads
+--            a sample of its leases. If the job is claimable, also runs the checks of unserved.lua.
 local Blockers = require('engine.views.blockers')
 local Controls = require('engine.scheduling.controls')
 local Groups = require('engine.scheduling.groups')
@@ -19,7 +19,8 @@ local int = require('lib.codec').int
 local call = redis.call
 local MAX_PRINCIPALS = 1000
 
--- Returns a principal that may claim from the project; or nil, the reason, and whether some were not checked.
+-- Returns a principal that may claim from the project. If none is found, returns nil, a reason code, and whether the
+-- search stopped at MAX_PRINCIPALS with principals left unchecked.
 local function find_claimer(ctx, project)
   local principals = call('ZRANGE', ctx.prefix .. 'principals', 0, MAX_PRINCIPALS)
   local reason = 'no_principal_covers'
@@ -36,7 +37,9 @@ local function find_claimer(ctx, project)
   return nil, reason, #principals > MAX_PRINCIPALS
 end
 
--- A job that awaits promotion will join the back of its priority. Each other group counts as one job.
+-- Returns how many jobs are ahead of this job in its queue. If the job is due but not in the queue yet, it counts as
+-- the last of its priority. A group other than the job's own counts as one job at most, because a group has at most one
+-- entry in the ready queue.
 local function count_ahead(ctx, queue, job)
   local ready = Queues.key(ctx, 'ready', queue)
   local grouped = job.group and Groups.queue_key(ctx, queue, job.group)

@@ -1,7 +1,7 @@
--- Lists all jobs, or those of a lane, newest first. See also job_list_by_status.
+-- Lists the jobs that the caller may see and that match the filters, newest first. See also job_list_by_status.
 -- Flags:     no-writes
--- Arguments: cursor (an event number, or ''), count, filters as JSON: field values (see views.lua);
---            'details' or ''
+-- Arguments: cursor (an event number, or ''); count; filters, as a JSON object of job fields and their required values
+--            (see views.lua); 'details' or ''
 -- Reply:     time, next cursor ('' at the end); per job: its cursor, its row and, if asked for, its details
 -- Cost:      O(log N + MAX_READ); stops after Limits.batch_bytes of details
 local Auth = require('lib.auth')

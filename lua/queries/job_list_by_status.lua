@@ -1,10 +1,13 @@
--- Lists the jobs of one status in one page of the caller's queues, by merging their indexes (see index.lua).
--- A cursor is `<score>:<job ID>`. Promotion keeps a job's score, and a cursor stays valid after its job has left.
+-- Lists the jobs that have one status. A call covers one page of the caller's queues, and merges their indexes (see
+-- index.lua). So there are two cursors: the queue cursor selects the page, and the job cursor a position in its jobs.
+--
+-- The job cursor is `<score>:<job ID>`. It stays valid after that job has left the index. A job keeps its score when
+-- timers.lua moves it from a lease index to `expired` or `exhausted`, so that move does not disturb the order.
 -- Flags:     no-writes
--- Arguments: direction (1 or -1), cursor, count, filters as in job_list, with a status; cursor of the page of queues;
+-- Arguments: direction (1 or -1), job cursor, count, filters (as in job_list, but a status is required), queue cursor,
 --            'details' or ''
--- Reply:     time, next cursor ('' at the end); per job: the same as job_list; cursor of the next page of queues
--- Cost:      O(grants), O(log^2 N) per queue, and O(log N) per job for at most MAX_READ
+-- Reply:     time, next job cursor ('' at the end), the jobs (as in job_list), next queue cursor
+-- Cost:      O(grants), O(log^2 N) per queue, and O(log N) per job for at most MAX_READ jobs
 local Queues = require('engine.store.queues')
 local Script = require('entry.script')
 local Stats = require('engine.views.stats')
@@ -36,7 +39,8 @@ local function bisect(low, high, test)
   return low
 end
 
--- Returns the range of ranks, [low, high), that is left to list in a part of an index.
+-- Returns the ranks [low, high) of an index that lie beyond the cursor. `part` selects the entries by score: 'due' (up
+-- to now), 'future' or 'all'.
 local function open_range(ctx, merge, key, part)
   local low = 0
   local high = call('ZCOUNT', key, '-inf', part == 'due' and ctx.now_text or '+inf')
@@ -58,7 +62,8 @@ local function open_range(ctx, merge, key, part)
   return { key = key, low = low, high = high }
 end
 
--- Reads a range's next entry, and inserts the range into `merge.ranges`, which has the next one to list at its end.
+-- Reads a range's next entry, and inserts the range into `merge.ranges`. That list is kept sorted, so that its last
+-- range always has the next job to list.
 local function advance(merge, range)
   if range.low >= range.high then
     return

@@ -1,7 +1,8 @@
 -- Returns a page of a job's log (see logs.lua).
 -- Flags:     no-writes
--- Arguments: job ID; the ID of the last entry read, '0' to start at the oldest, or '' for the newest entries
--- Reply:     the job's status; 1 if the cursor's entry is gone, else 0; the next cursor; per entry: attempt, time, text
+-- Arguments: job ID; cursor: the ID of the last entry read, '0' to start at the oldest, or '' for the newest entries
+-- Reply:     the job's status; 1 if the cursor's entry is gone (for the cursor '0', if the log was trimmed), else 0;
+--            the next cursor; per entry: attempt, time, text
 -- Errors:    JOB_NOT_FOUND
 -- Cost:      O(bytes returned)
 local Limits = require('limits')

@@ -1,4 +1,5 @@
--- Returns the progress and the start of the payload of several jobs. Clients mask and search the payloads.
+-- Returns the progress and the start of the payload of several jobs. Payloads are returned as stored: the client masks
+-- credentials in them and does any text search.
 -- Flags:     no-writes
 -- Arguments: number of bytes per payload, job IDs...
 -- Reply:     per job, until Limits.batch_bytes or MAX_JOBS: its progress, the start of its payload and the payload's

@@ -1,7 +1,9 @@
--- Reads the activity of each kind in the caller's projects, from the newest buckets of a window to the oldest.
+-- Reads the throughput counters of each kind in the caller's projects, for the last hour or day. The counters are kept
+-- in time buckets, which are read in pages from the newest to the oldest.
 -- Flags:     no-writes
 -- Arguments: 'hour' or 'day'; a kind, or '' for all; the index of the bucket to continue with, or ''
--- Reply:     time, the index to continue with (0 at the end), kinds and their rows of throughput.lua, alternating
+-- Reply:     time; the index to continue with (0 at the end); a flat list of kind, row, kind, row and so on. A row is
+--            a bucket's index and counters, as throughput.lua encodes them
 -- Cost:      O(PAGE_ROWS + the rows of one bucket)
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')

@@ -1,9 +1,13 @@
--- Returns what the lane board shows of up to MAX_LANES lanes, besides the fields of lane_list.
+-- Returns the details that the lane board needs in addition to the fields of lane_list, for up to MAX_LANES lanes.
 -- Flags:     no-writes
 -- Arguments: how many bytes of a note and of a log to return, lane IDs
--- Reply:     per lane, nothing if it is missing or hidden, or else: its FIELDS; the FIELDS of the lane that it depends
---            on, if any; the number of notes; the start of the last note's entry, or ''; its running job, if any, as
---            ID, kind and the end of that attempt's output
+-- Reply:     one list per lane, which is empty if the lane is missing or hidden. Otherwise it has five items:
+--              1. the lane's FIELDS
+--              2. the FIELDS of the lane that it depends on, if that lane is visible
+--              3. the number of notes
+--              4. the first bytes of the last note as stored, or ''
+--              5. a running job among its newest MAX_JOBS, if any: ID, kind, and the last bytes of this attempt's log
+--            Items 4 and 5 are empty if the lane has ended. Items 3 to 5 are 0 or empty outside the caller's grants.
 -- Cost:      O(lanes * (log N + MAX_JOBS + MAX_ENTRIES))
 local Auth = require('lib.auth')
 local Lanes = require('lib.lanes')

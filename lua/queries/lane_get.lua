@@ -1,7 +1,9 @@
--- Returns a lane that is visible to the caller, or in which it holds the live lease of the given job.
+-- Returns a lane's fields and notes. The caller must be allowed to see the lane, or hold a live lease on the given job
+-- of that lane.
 -- Flags:     no-writes
 -- Arguments: lane ID, job ID or '', the number of the note to continue after ('' reads no notes), field names
--- Reply:     time, the fields' values ('' if unset), the number of notes, a page of their entries
+-- Reply:     time, the fields' values ('' if unset), the number of notes, a page of notes. The last two are 0 and empty
+--            if the caller asked for no notes, or has no grant for the lane's project
 -- Errors:    UNKNOWN_LANE
 -- Cost:      O(fields + Limits.note_page)
 local Auth = require('lib.auth')
@@ -25,7 +27,8 @@ return Script.query(function(ctx, lane_id, job_id, notes_after, ...)
   for n = 1, #values do
     values[n] = values[n] or ''
   end
-  -- A conductor sees every lane, but notes are content, like payloads.
+  -- Return notes only if the caller has a grant for the lane's project, as with payloads. This also applies to a
+  -- conductor, which needs no grant to see the lane itself.
   if notes_after == '' or not Auth.covers(ctx, lane.project) then
     return { ctx.now_text, values, 0, {} }
   end

@@ -1,4 +1,5 @@
--- Returns the statuses of one page of a lane's jobs. A lane outside the caller's grants has none, like a missing one.
+-- Returns the statuses of one page of a lane's jobs. The page is empty if the lane is missing or outside the caller's
+-- grants.
 -- Flags:     no-writes
 -- Arguments: lane ID, cursor ('0' at first)
 -- Reply:     the statuses, the ID of a job whose live lease the caller holds (or ''), the next cursor (or '')
@@ -10,7 +11,8 @@ local Views = require('engine.views.views')
 local call = redis.call
 local PAGE_SIZE = 100
 
--- Most jobs of a large lane are finished, and one field gives their status.
+-- Returns a job's view, or only its status if the job is finished. Reads the `state` field first, because most jobs of
+-- a large lane are finished and need no other field.
 local function read_job(ctx, job_id)
   local state = redis.pcall('HGET', ctx.prefix .. 'job:' .. job_id, 'state')
   if state == 'completed' or state == 'failed' then
@@ -21,7 +23,9 @@ end
 
 return Script.query(function(ctx, lane_id, cursor)
   local project = redis.pcall('HMGET', ctx.prefix .. 'lane:' .. lane_id, 'project')[1]
-  -- Read the index of an impossible ID, so that a missing lane costs as much as a hidden one of the caller's project.
+  -- If the lane is missing or outside the caller's grants, read the index of '-', an ID that no lane has. Returning
+  -- early would be faster than reading an empty lane. That difference could reveal a lane that is in the caller's
+  -- project but hidden from the caller.
   if not (Auth.covers(ctx, project or '') and project) then
     lane_id = '-'
   end

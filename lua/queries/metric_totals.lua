@@ -1,7 +1,8 @@
--- Reads the totals of metrics.lua. Operators only.
+-- Reads the job counts and durations that metrics.lua keeps for Prometheus. Operators only.
 -- Flags:     no-writes
 -- Arguments: none
--- Reply:     fields and amounts, alternating; a field that occurs twice has the sum of its amounts
+-- Reply:     fields and amounts, alternating. A field can occur twice, and the caller must then add its two amounts
+-- Errors:    DENIED
 -- Cost:      O(fields), of which metrics.lua keeps about 10,000 at most
 local Metrics = require('engine.store.metrics')
 local Script = require('entry.script')

@@ -1,5 +1,5 @@
--- Reads the activity in one page of the caller's projects. With the wildcard grant, the only page has the sum of all
--- projects.
+-- Reads job counts and durations by minute or by hour, for one page of the caller's projects. A caller with the
+-- wildcard grant gets a single page, with the totals of all projects.
 -- Flags:     no-writes
 -- Arguments: 'minute' or 'hour'; how many projects to skip
 -- Reply:     time, how many projects to skip for the next page (0 at the end), the rows of throughput.lua

@@ -1,9 +1,13 @@
 -- Counts the jobs in one page of the caller's queues.
 -- Flags:     no-writes
 -- Arguments: cursor
--- Reply:     time, next cursor ('' at the end), number of damaged jobs (-1 without the wildcard grant); per queue: its
---            counts (see stats.lua), its kind's concurrency limit (0 for none), whether the kind is paused, and
---            whether any pause keeps the caller from claiming (each 1 or 0), and its kind's rate limit or ''
+-- Reply:     time, next cursor ('' at the end), number of damaged jobs (-1 without the wildcard grant), and a list
+--            with one row per queue. Each row has:
+--              the queue's counts (see stats.lua)
+--              the kind's concurrency limit, or 0 for none
+--              1 if the kind is paused, or else 0
+--              1 if any pause keeps the caller from claiming from the queue, or else 0
+--              the kind's rate limit, or '' for none
 -- Cost:      O(grants), and O(log N) per queue
 local Blockers = require('engine.views.blockers')
 local Controls = require('engine.scheduling.controls')

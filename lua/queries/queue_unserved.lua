@@ -1,8 +1,9 @@
--- Finds the queues, in one page of the caller's, whose claimable jobs nobody is there to claim (see unserved.lua).
+-- Reads one page of the caller's queues, and returns the queues that have claimable jobs but nobody to claim them
+-- (see unserved.lua).
 -- Flags:     no-writes
 -- Arguments: cursor
 -- Reply:     next cursor ('' at the end); per queue: its project, its kind and its number of due jobs
--- Cost:      O(grants), O(log N) per queue, and a bounded read of the heartbeats if a queue shows no other claimer
+-- Cost:      O(grants), O(log N) per queue, and at most one bounded read of the workers' heartbeats
 local Script = require('entry.script')
 local Stats = require('engine.views.stats')
 local Unserved = require('engine.views.unserved')

@@ -1,8 +1,10 @@
 -- Reports the default retention limits on this server. Operators only.
--- A client cannot work them out itself, because a server may allow it INFO and still deny that to scripts.
+-- The defaults depend on `maxmemory` as a script reads it from INFO. A client cannot compute them, because a server may
+-- allow INFO for clients but deny it to scripts.
 -- Flags:     no-writes
 -- Arguments: the names of the limits
 -- Reply:     their defaults, in the same order
+-- Errors:    DENIED
 -- Cost:      O(1)
 local Memory = require('lib.memory')
 local Script = require('entry.script')

@@ -1,8 +1,10 @@
 -- Reports whether retention keeps up. Operators only.
 -- Flags:     no-writes
 -- Arguments: none
--- Reply:     the error of the latest step, or ''; the age in ms of the oldest job that `keep_jobs` keeps, or -1 while
---            that limit is not reached; per limit that is exceeded by more than its slack: the setting and the excess
+-- Reply:     the error of the latest retention step, or ''; the age in ms of the oldest completed job within the
+--            `keep_jobs` limit, or -1 if that limit is not reached or there is no such job; per limit that is exceeded
+--            by more than its SLACK_* constant: the setting's name and the excess
+-- Errors:    DENIED
 -- Cost:      O(log N)
 local Finished = require('engine.store.finished')
 local History = require('lib.history')
@@ -13,13 +15,16 @@ local int = require('lib.codec').int
 local call = redis.call
 local floor = math.floor
 
--- More than what accumulates between two steps: 100 events, or as many jobs that are too small to ask for one.
--- The history is trimmed in whole nodes, and an idle profile relies on heartbeats or `shampoo serve`.
+-- How far a limit may be exceeded before it is reported. Some excess is normal: up to 100 events or small jobs pile up
+-- between two retention steps, and the history is trimmed only in whole stream nodes. On an idle profile, steps run
+-- only for heartbeats, or from `shampoo serve` or `shampoo prune`.
 local SLACK_JOBS = 500
 local SLACK_EVENTS = 1000
 local SLACK_BYTES = 8 * 2 ^ 20
 local SLACK_SECONDS = 3600
--- A busy profile hovers around the share of `maxmemory` at which it deletes. These margins keep the report steady.
+-- By default, retention keeps fewer jobs once memory use passes a threshold (ROOM in retention.lua). Memory use can
+-- hover around that threshold, which would make this report flip back and forth. So the check for exceeded limits adds
+-- MARGIN_ABOVE to the threshold, and `is_out_of_room` subtracts MARGIN_BELOW. Both are fractions of `maxmemory`.
 local MARGIN_ABOVE = 0.15
 local MARGIN_BELOW = 0.05
 
@@ -29,7 +34,8 @@ local function check(overruns, setting, excess, slack)
   end
 end
 
--- Returns when the job at a rank finished, counted from the oldest. Returns nil if there is none.
+-- Returns the finish time of the job at position `rank` in `index`, where 0 is the oldest. Returns nil if there is no
+-- such job.
 local function finished_at(ctx, index, rank)
   local job_id = call('ZRANGE', Finished.key(ctx, index), int(rank), int(rank))[1]
   return job_id and tonumber(redis.pcall('HGET', ctx.prefix .. 'job:' .. job_id, 'changed_at'))
@@ -47,7 +53,7 @@ end
 
 local function check_history(ctx, overruns, profile)
   local length = call('XLEN', ctx.history_key)
-  -- The newest event always stays.
+  -- Retention never deletes the newest event, so a history of one event exceeds no limit, however old it is.
   if length <= 1 then
     return
   end
@@ -57,7 +63,9 @@ local function check_history(ctx, overruns, profile)
   check(overruns, 'keep_history_seconds', age_seconds - profile.keep_history_seconds, SLACK_SECONDS)
 end
 
--- Whether completed jobs beyond the default minimum are being deleted for lack of room.
+-- Whether completed jobs are at their limit: retention has deleted some, and at least `keep_jobs` remain. The default
+-- `keep_jobs` drops once memory use passes a threshold. We test against that threshold minus MARGIN_BELOW, so that the
+-- answer does not flip back and forth while memory use hovers around it.
 local function is_out_of_room(ctx)
   local profile = Retention.read(ctx, -MARGIN_BELOW)
   return profile.completed_pruned and Retention.excess(ctx, profile, 'completed').jobs >= 0

@@ -1,9 +1,9 @@
 -- Lists one page of the live workers that the caller may see.
 -- Flags:     no-writes
--- Arguments: cursor ('' at first); it may be the ID of any principal, so it must not be passed on to the caller
--- Reply:     1 if there may be more than MAX_PRINCIPALS; per worker: its client ID and its heartbeat (see
---            heartbeats.lua); the next cursor ('' at the end)
--- Cost:      sorts at most MAX_PRINCIPALS, and reads them until it has seen MAX_READ grants and heartbeats
+-- Arguments: cursor ('' at first). Never show a cursor to the user: it may name a principal that they may not see
+-- Reply:     1 if the caller has the wildcard grant and the list may be cut off at MAX_PRINCIPALS, else 0; per worker:
+--            its client ID and its heartbeat (see heartbeats.lua); the next cursor ('' at the end)
+-- Cost:      sorts at most MAX_PRINCIPALS client IDs; a page ends once MAX_READ grants and heartbeats have been read
 local Auth = require('lib.auth')
 local Heartbeats = require('lib.heartbeats')
 local Script = require('entry.script')
@@ -11,8 +11,8 @@ local Script = require('entry.script')
 local MAX_PRINCIPALS = 1000
 local MAX_READ = 2000
 
--- A worker's kinds and load describe every project that it serves, so the caller must cover them all.
--- Also returns the number of grants read.
+-- Returns whether the caller may see a principal's workers, and the number of grants read. The caller needs access to
+-- all of that principal's projects, because a worker's kinds and load reveal something about each of them.
 local function is_visible(ctx, client_id)
   if ctx.has_wildcard or client_id == ctx.actor then
     return true, 0
@@ -31,7 +31,8 @@ return Script.query(function(ctx, cursor)
   local truncated = ctx.has_wildcard and #principals == MAX_PRINCIPALS and 1 or 0
   local rows = {}
   local read = 0
-  table.sort(principals) -- every heartbeat reorders the index, so pages go by client ID
+  -- Page by client ID, because the index's own order changes with every heartbeat.
+  table.sort(principals)
   for _, client_id in ipairs(principals) do
     if client_id > cursor then
       local visible, grants = is_visible(ctx, client_id)
