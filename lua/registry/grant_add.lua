@@ -1,10 +1,10 @@
 -- Adds a grant to a principal.
 -- Flags:     allow-oom
 -- Arguments: client ID, project
--- Reply:     effect; 1 if the call made a change, else 0
+-- Reply:     effect (such as 'written'); 1 if the call made a change, else 0
 -- Errors:    UNKNOWN_PRINCIPAL, LIMIT_REACHED
 -- Cost:      O(1), plus a bounded search for idle workers
--- Retry:     returns the first result
+-- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local IdleWorkers = require('engine.scheduling.idle_workers')
 local Limits = require('limits')
 local Registry = require('lib.registry')
@@ -23,6 +23,7 @@ return Script.registry(function(ctx, client_id, project)
   end
 
   Registry.add_member(ctx, record, project)
-  IdleWorkers.request_polls(ctx, 'client_id', client_id) -- they are registered for their old projects
+  -- Ask the principal's idle workers to poll now. Until they poll, jobs in the newly granted project do not wake them.
+  IdleWorkers.request_polls(ctx, 'client_id', client_id)
   return 'written'
 end)

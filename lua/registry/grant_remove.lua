@@ -1,10 +1,10 @@
 -- Removes a grant from a principal.
 -- Flags:     allow-oom
 -- Arguments: client ID, project
--- Reply:     effect; 1 if the call made a change, else 0
+-- Reply:     effect (such as 'written'); 1 if the call made a change, else 0
 -- Errors:    UNKNOWN_PRINCIPAL
 -- Cost:      O(1)
--- Retry:     returns the first result
+-- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local Registry = require('lib.registry')
 local Script = require('entry.script')
 

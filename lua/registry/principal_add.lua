@@ -1,10 +1,10 @@
 -- Registers a principal. Adding an identical one again changes nothing.
 -- Flags:     allow-oom
--- Arguments: client ID, conductor ('1' or '0'), its distinct grants
--- Reply:     effect; 1 if the call made a change, else 0
--- Errors:    PRINCIPAL_EXISTS
+-- Arguments: the principal's client ID, whether it is a conductor ('1' or '0'), its grants (without duplicates)
+-- Reply:     effect (such as 'written'); 1 if the call made a change, else 0
+-- Errors:    PRINCIPAL_EXISTS if the existing principal is disabled, or has a different role or different grants
 -- Cost:      O(grants)
--- Retry:     returns the first result
+-- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local Registry = require('lib.registry')
 local Script = require('entry.script')
 

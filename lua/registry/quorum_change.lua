@@ -1,10 +1,11 @@
--- Closes a quorum, or adds or removes a participant. A principal needs the rights of quorum_open.
+-- Closes a quorum, or adds or removes a participant. The caller must be an operator, or a conductor with an explicit
+-- grant for the quorum's project.
 -- Flags:     allow-oom
 -- Arguments: quorum ID; 'close', or 'add' or 'remove' and a client ID
--- Reply:     effect; 1 if the call made a change, else 0
+-- Reply:     effect (such as 'written'); 1 if the call made a change, else 0
 -- Errors:    DENIED, UNKNOWN_QUORUM, UNKNOWN_PRINCIPAL, LIMIT_REACHED
 -- Cost:      O(1)
--- Retry:     returns the first result
+-- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local Auth = require('lib.auth')
 local Limits = require('limits')
 local Registry = require('lib.registry')

@@ -1,10 +1,11 @@
--- Opens a quorum. A principal must be a conductor with an explicit grant for the project.
+-- Opens a quorum. The caller must be an operator, or a conductor with an explicit grant for the project.
 -- Flags:     none
 -- Arguments: quorum ID, project, the client IDs of its participants
--- Reply:     effect, quorum ID
+-- Reply:     effect (such as 'written'), quorum ID
 -- Errors:    INVALID_ARGUMENT, DENIED, UNKNOWN_PRINCIPAL
 -- Cost:      O(participants)
--- Retry:     returns the first result. The client chooses the ID, so even a very late copy opens nothing twice.
+-- Retry:     returns the first result. The client chooses the ID, so even after the stored result has expired, a resent
+--            call does not duplicate the quorum.
 local Auth = require('lib.auth')
 local Idempotency = require('lib.idempotency')
 local Limits = require('limits')

@@ -1,7 +1,7 @@
--- Lists a page of principals, quorums, tasks or tokens, oldest first. A principal without the wildcard grant sees only
--- itself.
+-- Lists a page of principals, quorums, tasks or tokens, oldest first. A caller without the wildcard grant sees only
+-- its own principal record. Operators see every record.
 -- Flags:     no-writes
--- Arguments: family, the cursor to start after, limit
+-- Arguments: family ('principal', 'quorum', 'task' or 'token'), the cursor to start after, limit
 -- Reply:     per record: cursor, ID, the fields and values of its hash
 -- Cost:      O(log N + fields returned)
 local Script = require('entry.script')

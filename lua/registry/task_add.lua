@@ -1,10 +1,10 @@
 -- Registers a task. A closed task cannot be added again.
 -- Flags:     none
 -- Arguments: task ID
--- Reply:     effect; 1 if the call made a change, else 0
--- Errors:    UNKNOWN_TASK
+-- Reply:     effect (such as 'written'); 1 if the call made a change, else 0
+-- Errors:    UNKNOWN_TASK if the task is closed
 -- Cost:      O(log N)
--- Retry:     returns the first result
+-- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local Registry = require('lib.registry')
 local Script = require('entry.script')
 

@@ -1,10 +1,12 @@
--- Issues a token. If it replaces another, that one expires after an overlap, and its lifetime is the default.
+-- Issues a token, which may replace an old token. The old token then stays valid for at most `overlap_ms`. If no
+-- lifetime is given, the new token gets the same lifetime as the old token had.
 -- Flags:     allow-oom
 -- Arguments: token ID, client ID, scope, digest, lifetime in ms or '', the replaced token's ID or '', overlap in ms
--- Reply:     effect, expires_at or ''
+-- Reply:     effect (such as 'written'), expires_at or ''
 -- Errors:    UNKNOWN_PRINCIPAL, UNKNOWN_TOKEN, TOKEN_NOT_LIVE
 -- Cost:      O(log N)
--- Retry:     returns the first result
+-- Retry:     returns the first result. The client chooses the ID, so even after the stored result has expired, a resent
+--            call does not duplicate the token.
 local Idempotency = require('lib.idempotency')
 local Registry = require('lib.registry')
 local Script = require('entry.script')
@@ -14,7 +16,8 @@ return Script.operator(function(ctx, token_id, client_id, scope, digest, ttl_ms,
   if ctx.replay then
     return { 'replayed', ctx.replay }
   end
-  -- A copy that outlived its idempotency record must not revive a token that has been revoked since.
+  -- A resent call can arrive after its idempotency record is gone. If the token exists, leave it alone: creating it
+  -- again would make a revoked token live.
   local existing = Registry.read(ctx, 'token', token_id, 'expires_at')
   if existing then
     return { 'replayed', existing.expires_at }

@@ -1,10 +1,11 @@
--- Revokes a token. A principal may revoke its own tokens, and a conductor with the wildcard grant any.
+-- Revokes a token. A principal may revoke its own tokens. An operator, or a conductor with the wildcard grant, may
+-- revoke any token.
 -- Flags:     allow-oom
 -- Arguments: token ID
--- Reply:     effect; 1 if the call made a change, else 0
+-- Reply:     effect (such as 'written'); 1 if the call made a change, else 0
 -- Errors:    UNKNOWN_TOKEN
 -- Cost:      O(1)
--- Retry:     returns the first result
+-- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local Registry = require('lib.registry')
 local Script = require('entry.script')
 
