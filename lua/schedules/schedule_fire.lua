@@ -1,11 +1,12 @@
--- Creates the job for a due tick, with the rights of the schedule's owner. Deletes a long-abandoned schedule instead.
--- If a job holds the unique key, the tick creates none. If that job waits for a retry, the tick makes it due now.
+-- Creates the job for a schedule's due tick, with the rights of the schedule's owner. If another job holds the same
+-- unique key, no job is created. If that other job is waiting for a retry, the retry becomes due now.
+-- A schedule that workers have stopped declaring in code does not fire. It is deleted once its tick is 30 days late.
 -- Flags:     none
 -- Arguments: schedule ID, the version and tick that the caller read, the first tick after now, job ID
--- Reply:     effect, the job's ID if one was created
+-- Reply:     effect (such as 'written'), the job's ID if one was created
 -- Errors:    INVALID_ARGUMENT
 -- Cost:      O(log N)
--- Retry:     safe: only one call finds the tick that it read
+-- Retry:     runs again. If the first call advanced the schedule, the tick no longer matches and nothing changes.
 local Auth = require('lib.auth')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
@@ -25,7 +26,8 @@ return Script.scoped(
     end
     local schedule = Schedules.read(ctx, id)
     local is_current = schedule.version == version and schedule.next_at == tonumber(tick)
-    -- A caller that stalled past `next_tick` must read again, or the missed ticks would not collapse.
+    -- Fire only while `next_tick` is still ahead. A caller that stalled past it must compute it again. Otherwise the
+    -- schedule would be due again at once, and missed ticks would create several jobs instead of one.
     local is_due = schedule.next_at <= ctx.now and ctx.now < tonumber(next_tick)
     if not (Auth.covers(ctx, schedule.project) and is_current and is_due) then
       return { 'unchanged' }
@@ -44,7 +46,8 @@ return Script.scoped(
     local duplicate = options
       and options.unique_key
       and Unique.holder(ctx, schedule.project, schedule.kind, options.unique_key)
-    -- An expression that was replaced while a tick fired can point at that tick again.
+    -- Create no job for a tick that is not after the last firing. If the cron expression was replaced just as a tick
+    -- fired, `next_at` can point at that tick again.
     local is_new_tick = schedule.next_at > schedule.last_at
     if is_new_tick and duplicate and Views.job(ctx, duplicate).status == 'retrying' then
       Transitions.expedite(ctx, Records.read(ctx, duplicate))

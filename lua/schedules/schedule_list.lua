@@ -1,7 +1,7 @@
 -- Lists the schedules in the caller's projects.
 -- Flags:     no-writes
--- Arguments: none for only the time; or the cursor, then
---            '' for all, or milliseconds: omit those due later, unless declared in code
+-- Arguments: cursor, within_ms. Schedules that are not due within that many milliseconds are left out, unless they are
+--            declared in code. Pass '' as within_ms to list all. A call without arguments only reads the time.
 -- Reply:     time, next cursor ('' at the end), schedules as JSON
 -- Cost:      O(grants * log N + PAGE_SIZE)
 local Pages = require('lib.pages')

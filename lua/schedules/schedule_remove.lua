@@ -1,10 +1,10 @@
--- Removes a schedule. A principal needs the rights to create it.
+-- Removes a schedule. The caller must be an operator, or a conductor with an explicit grant for the project.
 -- Flags:     allow-oom
 -- Arguments: project, name
--- Reply:     effect
+-- Reply:     effect (such as 'written')
 -- Errors:    DENIED
 -- Cost:      O(log N)
--- Retry:     safe: replies 'unchanged'
+-- Retry:     runs again, and replies 'unchanged' unless the schedule has been set again in between
 local Auth = require('lib.auth')
 local Schedules = require('engine.lifecycle.schedules')
 local Script = require('entry.script')

@@ -1,10 +1,10 @@
 -- Creates or replaces a schedule, owned by the caller.
 -- Flags:     none
 -- Arguments: project, name, next tick, 'declared' or '', cron expression, time zone, kind, payload, options
--- Reply:     effect, whether the definition or its owner changed (1 or 0)
+-- Reply:     effect (such as 'written'), whether the definition or its owner changed (1 or 0)
 -- Errors:    INVALID_ARGUMENT, DENIED, QUOTA_EXCEEDED
 -- Cost:      O(log N + Limits.schedules)
--- Retry:     safe: the same expression keeps its pending tick
+-- Retry:     runs again. Setting the same cron expression again does not skip or repeat a tick.
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')
 local Events = require('lib.events')
@@ -49,11 +49,14 @@ return Script.tool(function(ctx, project, name, tick, declared, cron, timezone, 
 
   local next_at = tonumber(tick)
   local same_ticks = not old.damaged and old.cron == cron and old.timezone == timezone
-  -- Keep the pending tick, unless a faulty client has put it too late.
+  -- If the cron expression and time zone are unchanged, keep the stored `next_at` when the caller's value would skip a
+  -- pending tick or repeat a fired tick. Otherwise use the caller's value. That corrects a `next_at` that a faulty
+  -- client stored too far ahead.
   if same_ticks and (old.next_at < next_at or next_at <= old.last_at) then
     next_at = old.next_at
   end
-  -- Workers that run the same code as different principals must not keep taking the schedule from each other.
+  -- If a schedule is declared in code and is unchanged, keep its owner for as long as that owner is authorized.
+  -- Otherwise workers that run the same code as different principals would keep taking the schedule from each other.
   local same_owner = old.owner == ctx.actor or declared ~= '' and Schedules.is_authorized(ctx, old)
   local same = same_ticks and same_owner and old.kind == kind and old.payload == payload and old.options == options
   -- stylua: ignore
