@@ -20,7 +20,10 @@ def list_libraries(queue: Shampoo) -> dict[str, bool]:
 
 
 def load_library(queue: Shampoo) -> str:
-    """Load this version's library and redis-cli commands. Return the library's name, or without Functions the key."""
+    """Load this version's library and redis-cli commands, and return the library's name.
+
+    Without Redis Functions, only the redis-cli commands are installed, in a key. Return that key's name instead.
+    """
     if not queue.transport.scripting.uses_functions:
         command = scripts.cli_install_command(queue.profile, as_function=False)
         queue.execute(run_step(Command(command)))

@@ -34,7 +34,7 @@ def upgrade_steps(queue: Shampoo) -> Iterator[tuple[str, int]]:
     for stage, label in _SCANS.items():
         for checked in _scan(queue, stage):
             yield label, checked
-    # Where there are no Functions, each profile has its own copy of the redis-cli commands.
+    # Without Redis Functions, a profile keeps the redis-cli commands in its `cli` key. Update that key if it exists.
     if queue.execute(run_step(Command(("EXISTS", keys.build_key(queue.profile, "cli"))))):
         queue.execute(run_step(Command(scripts.cli_install_command(queue.profile, as_function=False))))
     _run_step(queue, "finish")

@@ -28,7 +28,8 @@ from shampoo_queue.admin.checks.scan_state import JobCount
 from shampoo_queue.contract.states import FINISHED_STATES
 from shampoo_queue.storage.codec import decode_hash, decode_int
 
-# Changes with every deletion of jobs and every repair. A recount is valid only while this stays the same.
+# Reads two fields that reveal whether jobs were deleted or a repair was made. A recount is discarded if either field
+# changes during the recount.
 _GUARD = ("HMGET", "profile", "pruned", "last_event")
 _OFFSET = ("HGET", "profile", "offset")
 _TOTALS = tuple(f"{state}_bytes" for state in FINISHED_STATES)
@@ -44,7 +45,10 @@ class _Version(NamedTuple):
 
 
 def read_counters(scanner: Scanner) -> bool:
-    """Save a page of `counts:<project>` hashes. This precedes `recount`, so its SCAN finds every job they count."""
+    """Read a page of `counts:<project>` hashes into the scan's state, and return whether there are more.
+
+    This stage runs before `recount`, so that every job in these counters already exists when that SCAN begins.
+    """
     state = scanner.state
     if state.key_cursor is None:
         newest, offset, guard, totals = scanner.read(NEWEST_EVENT, _OFFSET, _GUARD, ("HMGET", "profile", *_TOTALS))

@@ -38,7 +38,7 @@ _MAX_GAPS = 1_000
 _PRUNED_FIELDS = tuple(f"{index}_pruned" for index in FINISHED_INDEXES)
 
 _LOST = "the record is missing and was not pruned"
-# An option that requires another means nothing alone.
+# The stored job options, except those that are only valid with another option, as `group_limit` is with `group`.
 _STANDALONE_OPTIONS = [option.script_name for option in JOB_OPTIONS.values() if option.stored and not option.requires]
 _EXTENDED_FIELDS = (*_STANDALONE_OPTIONS, "has_dependents", "start_by", "watchers")
 _UNCLAIMED_FAILURES = ("cancelled", "after", "start_by")  # the fields that explain a failure without a claim
@@ -82,13 +82,18 @@ def _read_page(scanner: Scanner, stream: str, first: int, last: int) -> Any:
 
 
 def scan_journal(scanner: Scanner) -> bool:
-    """Check a page of the events that only the journal still has. Their numbers have gaps where job events were."""
+    """Check a page of the events that were trimmed from the history, but are still in the journal.
+
+    The journal holds no job events, so gaps in its event numbers are normal.
+    """
     history = scanner.state.history
     if not scanner.check_type("journal"):
         return False
     entries = _read_page(scanner, "journal", history.journal_position + 1, history.start)
     (oldest,) = scanner.read(OLDEST_IN_JOURNAL)
-    if first_number(oldest) > history.journal_position:  # events may have been trimmed since the last page
+    # If the journal now starts after our position, events may have been trimmed since the last page. The cached results
+    # of earlier replays would lack those events, so drop them.
+    if first_number(oldest) > history.journal_position:
         scanner.replayed.clear()
     _check_page(scanner, filter(None, map(parse_event, entries)))
     if entries:
@@ -181,7 +186,10 @@ def scan_absent_records(scanner: Scanner) -> bool:
 
 
 def check_paused_holders(scanner: Scanner) -> bool:
-    """Compare the paused holders with their events, if the scan has seen all events other than those of jobs."""
+    """Compare the paused holders in the profile hash with those that the events say are paused.
+
+    The comparison is skipped if the scan may have missed a pause or resume event.
+    """
     history = scanner.state.history
     if history.gaps or history.skipped_events or "journal" in scanner.state.wrong_type_keys:
         return False
@@ -208,7 +216,9 @@ class _Snapshot:
         if entity.family != "job":
             return False
         pruned_to = self.pruned_to.get(event["to"], 0)
-        if event["to"] == "failed" and event["attempts"] == "0":  # either index: it may have run before a requeue
+        # A job that failed with 0 attempts can be in the `never_ran` index. It can also be in `failed`, because a
+        # requeue resets the attempts. So allow for pruning from either index.
+        if event["to"] == "failed" and event["attempts"] == "0":
             pruned_to = max(pruned_to, self.pruned_to["never_ran"])
         return int(event["number"]) <= pruned_to
 
@@ -231,7 +241,8 @@ def check_events(scanner: Scanner, entity: Entity, events: list[StoredEvent]) ->
     if snapshot.record:
         yield from _check_record(scanner, entity, number, fields, snapshot)
     elif not snapshot.may_be_pruned(entity, events[-1]):
-        history.without_record.add(number)  # a later event may show that it finished and was pruned
+        # Do not report the missing record yet. A later event may show that the job finished and was pruned.
+        history.without_record.add(number)
 
     if missing_event and not history.in_gap(decode_int(missing_event)):
         message = f"its events refer to event {quote(missing_event)}, which is not one of its earlier events"
@@ -292,7 +303,7 @@ def _check_record(scanner: Scanner, entity: Entity, number: int, fields: Fields 
 
 
 def _impossible_values(job: Fields, replayed: Fields) -> Iterator[str]:
-    """Describe what no script would have written to the job's fields that events do not determine."""
+    """Yield a message for each impossible value among the job fields that replaying events cannot check."""
     if "cancelled" in job and (job["cancelled"], replayed.get("state")) != ("1", "failed"):
         yield f"cancelled is {quote(job['cancelled'])}, but can only be 1, on a failed job"
     if replayed.get("state") == "failed" and "owner" not in replayed and job.keys().isdisjoint(_UNCLAIMED_FAILURES):
@@ -304,7 +315,10 @@ def _impossible_values(job: Fields, replayed: Fields) -> Iterator[str]:
 
 
 def _replay_entity(entity: Entity, number: str, before: int) -> Reading[tuple[Fields | None, str]]:
-    """Replay up to event ``number``, which must precede ``before``. Return the fields or a missing event's number."""
+    """Replay an entity's events up to event ``number``, which must be lower than ``before``.
+
+    Return the replayed fields and "", or None and the number of an event that is missing from the `prev` chain.
+    """
     events = []
     fields = None
     while number:
@@ -343,7 +357,10 @@ class _Lookup(NamedTuple):
 
 
 def _find_event(entity: Entity, number: int) -> Reading[_Lookup]:
-    """Look for an event of this entity. Unless it is a job's, it counts as trimmed only once it left the journal."""
+    """Look up event ``number`` of this entity, and report whether it has been trimmed.
+
+    Events of entities other than jobs are also copied to the journal, so look there if the history was trimmed.
+    """
     entries, oldest = yield [event_read(number), OLDEST_EVENT]
     if entity.family != "job" and number < first_number(oldest):
         entries, oldest_copy = yield [event_read(number, "journal"), OLDEST_IN_JOURNAL]

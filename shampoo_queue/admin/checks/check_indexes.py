@@ -9,13 +9,14 @@ from shampoo_queue.admin.checks.reads import Entity, key, split_key
 from shampoo_queue.admin.checks.replay import FAMILIES
 from shampoo_queue.admin.checks.scan import IndexCheck, Scanner, expected_type
 
-# Losing one of these changes no job or lane, so their contents are not checked.
+# The key families that must have a TTL. Their contents are not checked, because losing such a key changes no job or
+# lane.
 _TEMPORARY = (
     *("replay", "maintenance", "heartbeats", "workers", "turn", "group_stopping", "rates"),
     *("subscription", "kind_subscribers", "project_subscribers", "idle", "waiting", "waiter", "wake", "sleepers"),
 )
 _JOB_INDEXES = ("blocked", "ready", "delayed", "retrying", "leases", "last_leases", "expired", "exhausted", "failed")
-# The family of the records that each index lists.
+# Maps an index to the type of record that it lists. For example, the members of the `failed` index are job IDs.
 _MEMBER_FAMILIES = {
     **dict.fromkeys((*_JOB_INDEXES, "grouped", "group_leases", "group_slots", "damaged", "jobs_of"), "job"),
     **dict.fromkeys(("finished", "held", "readers", "deadlines"), "job"),
@@ -37,7 +38,8 @@ def scan_keys(scanner: Scanner) -> bool:
         if family:
             lifetime = "temporary" if family in _TEMPORARY else "permanent"
             if family == "notes":
-                lifetime = ""  # it depends on the lane
+                # Skip the TTL check here, because notes have a TTL only once their lane has ended.
+                lifetime = ""
             checks.append(IndexCheck(("key", name, expected_type(name), lifetime)))
         else:
             advice = "rename it out of the profile's prefix, or UNLINK it"
@@ -118,5 +120,7 @@ def _entry_check(index: str, member: str) -> IndexCheck:
             entity = Entity(_MEMBER_FAMILIES[family], member)
     request = ("entry", *entity, index, expected_type(index), member)
     if family in ("group_leases", "group_slots"):
-        return IndexCheck(request)  # a slot is freed even if its job is lost, because it blocks other jobs
+        # Omit `entity.key`, which would prevent the repair if the job's record is lost or edited. A stale entry here
+        # must be removed anyway, because it occupies one of the group's slots and blocks other jobs.
+        return IndexCheck(request)
     return IndexCheck(request, entity.key)

@@ -12,10 +12,13 @@ _PRUNE = "run 'shampoo prune'"
 
 
 def check_limits(scanner: Scanner) -> bool:
-    """Report a failed step and exceeded limits. A repair's lock suspends deletion, so this must run early."""
+    """Report a failed retention step, and retention limits that are exceeded.
+
+    This stage must run early: a repair holds the maintenance lock, which suspends deletion and can cause an excess.
+    """
     state = scanner.state
     if WRONG_TYPE in scanner.read(*(("ZCARD", key("finished", name)) for name in FINISHED_INDEXES)):
-        return False  # reported with the other keys
+        return False  # the `keys` stage reports keys of the wrong type
     status = scanner.queue.execute(read_retention(scanner.queue.operator))
     if status.error:
         advice = f"remove the cause, such as an outdated ACL (this version's are in deploy/redis/), and {_PRUNE}"
@@ -23,7 +26,9 @@ def check_limits(scanner: Scanner) -> bool:
     if state.passes == 1:
         state.over_limits = set(status.over_limits)
     for name, excess in status.over_limits.items():
-        if name in state.over_limits:  # any other excess has built up behind the lock
+        # Report only the limits that were already exceeded in the first pass. Any other excess has built up because our
+        # own repair suspends deletion.
+        if name in state.over_limits:
             message = f"{name} is exceeded by {excess:,} {SETTINGS[name].unit}"
             scanner.report_damage("over_limits", "profile", message, _PRUNE)
     return False

@@ -19,7 +19,8 @@ Read = tuple[str, ...]
 Reading = Generator[list[Read], list[Any], T]
 Check = Reading[None]
 
-WRONG_TYPE = -1  # returned in place of a value
+# A read returns this instead of a value if its key has the wrong Redis type.
+WRONG_TYPE = -1
 NEWEST_EVENT: Read = ("XREVRANGE", "history", "+", "-", "COUNT", "1")
 OLDEST_EVENT: Read = ("XRANGE", "history", "-", "+", "COUNT", "1")
 OLDEST_IN_JOURNAL: Read = ("XRANGE", "journal", "-", "+", "COUNT", "1")

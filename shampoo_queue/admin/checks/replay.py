@@ -28,7 +28,7 @@ Holders have events but no record of their own: one for every process that was e
 UNKNOWN = "\0"
 """The value of a field that only trimmed events would determine. It matches any value."""
 
-# The hash fields that events determine. Grants and participants add one prefixed field each.
+# The hash fields that can be rebuilt from events. `compare` also checks the `grant:*` and `participant:*` fields.
 _REPLAYED_FIELDS = {
     "job": ("project", "state", "owner", "holder", "attempts", "fence", "reason", "created_at", "changed_at"),
     "lane": ("project", "state", "review_state", "merge_state", "created_at", "changed_at", "seq"),
@@ -42,7 +42,7 @@ _REPLAYED_FIELDS = {
 }
 _SUMMARIES = {"job": ("state", "owner", "attempts", "fence"), "lane": ("state", "review_state", "merge_state")}
 _CREATIONS = ("created", "added", "opened", "issued")
-# The field that an event changes from its `from` to its `to`, where that is not the state.
+# Most events change the field `state`, from their `from` value to their `to` value. These change another field.
 _CHANGED_FIELD = {
     "lane.reviewed": "review_state",
     "lane.merged": "merge_state",
@@ -50,7 +50,8 @@ _CHANGED_FIELD = {
     "kind.limited": "limit",
     "kind.rate_limited": "rate",
 }
-# The states in which each job event is allowed. Operators can also cancel or requeue a queued job.
+# For each job event, the states that the job may be in before it. "failed" and "requeued" allow "queued" too, because
+# an operator can cancel or requeue a queued job.
 _JOB_SOURCE_STATES = {
     **dict.fromkeys(("reclaimed", "completed", "released", "deferred"), ("claimed",)),
     **dict.fromkeys(("claimed", "failed"), ("queued", "claimed")),
@@ -82,7 +83,8 @@ def compare(family: str, fields: Fields, stored: Fields) -> list[tuple[str, str,
     if family == "job":
         stored = {"attempts": "0", "changed_at": fields.get("created_at", "")} | stored
     names = set(fields)
-    # Without the first events, a grant or participant that no retained event mentions may be legitimate.
+    # Look for unexpected grants and participants in the stored record only if we have replayed its whole history. If
+    # its first events were trimmed, those events may have added them.
     if fields["first"] != UNKNOWN:
         names.update(stored)
     members = sorted(name for name in names if name.startswith(("grant:", "participant:")))

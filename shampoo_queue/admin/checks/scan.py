@@ -27,7 +27,7 @@ from shampoo_queue.storage import keys
 from shampoo_queue.storage.steps import Command, ScriptCall, run_step
 
 LOCK_SECONDS = 25.0
-LOCK_WAIT_SECONDS = 30  # long enough for the lock of a killed doctor to expire
+LOCK_WAIT_SECONDS = 30  # long enough for the lock of a killed `shampoo doctor` process to expire
 SCAN_COUNT = 300
 CHECKS_PER_CALL = 100
 
@@ -57,8 +57,9 @@ class Scanner:
         self.state = state
         self.repair = repair
         self._retention = Retention(queue.operator, queue.profile)
-        self._lock_forbidden = False  # set once the Redis user turns out to be read-only
-        # Recently replayed entities, by family and ID. This is only a cache, so it is not part of the state.
+        self._lock_forbidden = False  # set once locking fails permanently, as it does for a read-only Redis user
+        # Records recently rebuilt from their history events, by type (such as job) and ID. This is only a cache, so it
+        # is not saved in `state`.
         self.replayed: dict[str, dict[str, Fields]] = defaultdict(dict)
         self._prefix = keys.prefix(queue.profile)
         self._findings: dict[Finding, None] = {}  # an ordered set
@@ -104,7 +105,10 @@ class Scanner:
                 self.queue.execute(self._retention.release_lock(self.state.lock_name))
 
     def _takes_writes(self) -> bool:
-        """Ask first, because a rejected write would be retried for ``retry_seconds``."""
+        """Return whether the queue accepts writes.
+
+        Check this before an optional write, because a rejected write would be retried for ``retry_seconds``.
+        """
         return self.queue.execute(takes_writes())
 
     def check_type(self, name: str) -> bool:
@@ -176,7 +180,8 @@ class Scanner:
         batch: list[IndexCheck] = []
         for check in dict.fromkeys(checks):
             batch.append(check)
-            large = check.record.startswith(("quorum:", "principal:"))  # up to 1,000 participants or grants each
+            # Use smaller batches for slow checks. A quorum or principal can have 1,000 participants or grants.
+            large = check.record.startswith(("quorum:", "principal:"))
             large |= check.request[0] in ("log", "log_total")
             if len(batch) >= CHECKS_PER_CALL or (large and len(batch) >= _LARGE_CHECKS_PER_CALL):
                 self.check_batch(batch)
@@ -202,7 +207,8 @@ class Scanner:
         return self._repair(to_repair)
 
     def _parse_finding(self, check: IndexCheck, code: str, key: str, message: str, *fix: str) -> Finding:
-        # Following an edited record could give a job a second owner; following a lost one would delete its payload.
+        # Withhold the fix if it is based on a record that was edited or lost. Repairing to match an edited record could
+        # give a job a second owner, and repairing to match a lost one would delete the job's payload.
         if check.record in self.state.untrusted_records:
             return Finding(code, key, message, advice=f"restore {check.record} from a backup, then repair again")
         if not is_unicode("".join((key, *check.request, *fix))):

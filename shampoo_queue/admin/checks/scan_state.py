@@ -78,7 +78,8 @@ class HistoryState:
     position: int = 0
     journal_position: int = 0
     gaps: list[tuple[int, int]] = field(default_factory=list)  # inclusive ranges, already reported
-    without_record: set[int] = field(default_factory=set)  # the latest event of each entity that has no record
+    # For each entity whose record is missing, its latest event so far. Jobs that may have been pruned are left out.
+    without_record: set[int] = field(default_factory=set)
     paused_holders: set[str] = field(default_factory=set)  # according to the events so far
     skipped_events: bool = False  # some were trimmed before the scan reached them
 
@@ -89,16 +90,18 @@ class HistoryState:
 
 @dataclass(slots=True)
 class JobCount:
-    """A recount in progress. The first three dicts are keyed by ``counts:<project>``, or ``profile``."""
+    """A recount in progress. `as_of`, `stored` and `counted` are keyed by ``counts:<project>``, or ``profile``."""
 
-    start: int = 0  # the newest event when it began
+    start: int = 0  # the number of the newest event when the recount began
     offset: str | None = None
     guard: list[str | None] = field(default_factory=list)
-    is_outdated: bool = False  # an event that it needed was trimmed
+    is_outdated: bool = False  # whether the recount needed an event that was already trimmed from the history
     as_of: dict[str, int] = field(default_factory=dict)  # the newest event when `stored` was read
     stored: dict[str, dict[str, str]] = field(default_factory=dict)
     counted: dict[str, dict[str, int]] = field(default_factory=dict)
-    seen_jobs: dict[int, int] = field(default_factory=dict)  # a sparse bitmap of events; SCAN can repeat a key
+    # Remembers the jobs counted so far, so that a key that SCAN returns twice is counted once. This is a sparse bitmap,
+    # in which a job's bit is the number of its latest event up to `as_of`.
+    seen_jobs: dict[int, int] = field(default_factory=dict)
     seen_groups: set[str] = field(default_factory=set)
 
     def add(self, key: str, amounts: dict[str, int]) -> None:

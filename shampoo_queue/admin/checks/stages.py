@@ -14,8 +14,8 @@ from shampoo_queue.contract.errors import InvalidArgument, Unavailable
 _MAX_PASSES = 6
 _DONE = "done"
 
-# Each call does one page of work and returns whether the stage has more. Records are checked before indexes, so that
-# no index is repaired to match a corrupt record.
+# The stages of a scan, in order. A stage's function does one page of work per call, and returns whether more is left.
+# Records are checked before indexes, so that no index is repaired to match a corrupt record.
 _STAGES: dict[str, Callable[[Scanner], bool]] = {
     "history": check_history.find_bounds,
     "limits": check_retention.check_limits,
@@ -28,7 +28,9 @@ _STAGES: dict[str, Callable[[Scanner], bool]] = {
     "counters": check_counters.read_counters,
     "recount": check_counters.recount,
 }
-_COUNTING_STAGES = ("counters", "recount")  # the other checks allow for deletion
+# These stages try to take the maintenance lock, which stops retention from deleting jobs while they are counted. The
+# other stages tolerate deletions, and take the lock only when repairing.
+_COUNTING_STAGES = ("counters", "recount")
 _ORDER = {"doctor": (*_STAGES, _DONE), "verify": ("history", "journal", "events", "absent", "holders", _DONE)}
 
 
@@ -81,7 +83,7 @@ def scan_pages(queue: Shampoo, state: ScanState, *, repair: bool = False) -> Ite
     if repair and state.command != "doctor":
         raise InvalidArgument("a check of only the history cannot repair")
     yield from _run_pass(Scanner(queue, state, repair=repair))
-    # One fix can reveal the next: the upper indexes are derived from the lower ones.
+    # Scan again after a repair. Some indexes are derived from other indexes, so one fix can reveal another problem.
     while state.needs_another_pass and state.passes < _MAX_PASSES:
         state = ScanState(state.command, state.passes + 1, state.repaired, over_limits=state.over_limits)
         yield from _run_pass(Scanner(queue, state, repair=repair))
@@ -90,7 +92,7 @@ def scan_pages(queue: Shampoo, state: ScanState, *, repair: bool = False) -> Ite
 def _run_pass(scanner: Scanner) -> Iterator[ScanPage]:
     state = scanner.state
     order = _ORDER[state.command]
-    # Every script reads these two keys, so nothing can be checked without them.
+    # Stop if either of these keys has the wrong type, because the checks depend on both.
     if not all(scanner.check_type(name) for name in ("profile", "history")):
         state.stage = _DONE
         yield ScanPage(scanner.take_findings(), state)
