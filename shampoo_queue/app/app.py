@@ -198,7 +198,7 @@ class App:
                 job.build_job((), {})
             except InvalidArgument as error:
                 raise ConfigurationError(f"every parameter of a cron job needs a default: {error.message}") from None
-            # On a spare worker first, so that an invalid schedule leaves no handler behind.
+            # Validate the schedule on a throwaway worker first, so that an invalid one leaves no handler registered.
             Worker().schedule(job.kind, cron, timezone=timezone, **options)
         self.worker.handles(job.kind, **execution)(job.handler)
         if "concurrency" not in execution:

@@ -18,7 +18,8 @@ from pydantic import BaseModel
 from shampoo_queue.app.markers import COMPUTED, UNSET
 from shampoo_queue.util.type_names import advise_on_type, name_type
 
-MAX_EXACT_INT_BITS = 1024  # far below the length at which the JSON parser gives up
+# Integers of up to this many bits skip the JSON round-trip check. The JSON parser rejects only far larger ones.
+MAX_EXACT_INT_BITS = 1024
 
 Predicate = Callable[[Any], bool]
 
@@ -121,11 +122,11 @@ def _get_field_hints(cls: Any) -> dict[str, Any]:
 def _check_conversion(sent: object, received: object, path: str) -> None:
     if type(sent) is int and type(received) is float and sent == received:
         return
-    # Such as Django's SafeString, a StrEnum, or numpy's float64.
+    # Accept a subclass that arrives as its base type, such as Django's SafeString, a StrEnum, or numpy's float64.
     is_subclass = type(received) in (str, int, float) and isinstance(sent, type(received))
     if is_subclass and not isinstance(sent, bool) and _is_equal(sent, received):
         return
-    # In a test under freezegun, `datetime.now()` returns its stand-in for the real class.
+    # Treat freezegun's fake date classes as the real ones. In a frozen test, `datetime.now()` returns a fake.
     is_frozen = {type(sent).__module__, type(received).__module__} == {"freezegun.api", "datetime"}
     if is_frozen and isinstance(sent, datetime) == isinstance(received, datetime) and _is_equal(sent, received):
         return
@@ -144,14 +145,17 @@ def _check_conversion(sent: object, received: object, path: str) -> None:
         remedy = f"create it as {received_name}(...)"
     elif isinstance(sent, BaseModel) or dataclasses.is_dataclass(sent):
         remedy = f"name {sent_name} in the annotation, and give each class in a union its own Literal field"
-    elif not isinstance(sent, float | str):  # converting a numpy.float64 would only give another float
+    elif not isinstance(sent, float | str):
+        # For a numpy value, advise `.item()` or `.tolist()`. Floats and strings keep the default advice, because
+        # converting them would not help.
         remedy = advise_on_type(sent_name, remedy)
     raise ChangedValue(path, f"{sent_name} would arrive as {received_name}", remedy)
 
 
 def _check_model(sent: BaseModel, received: BaseModel, path: str) -> None:
     model = type(sent)
-    for name, field in model.model_fields.items():  # vars() does not warn about deprecated fields
+    # Read the fields through `vars()`, because attribute access emits a warning for a deprecated field.
+    for name, field in model.model_fields.items():
         check_same(vars(sent).get(name), vars(received).get(name), f"{path}.{name}", field.annotation)
     check_same(sent.model_extra, received.model_extra, f"{path}.model_extra")
     if sent.model_fields_set != received.model_fields_set:
@@ -174,14 +178,15 @@ def _check_members(sent: Any, received: Iterable[Any], path: str) -> None:
         else:
             missing.append(member)
     if missing and unmatched:
-        check_same(missing[0], next(iter(unmatched)), path)  # for its more precise message
+        # The missing member probably arrived changed. Comparing the two raises a more precise error than the one below.
+        check_same(missing[0], next(iter(unmatched)), path)
     if missing or unmatched:
         raise ChangedValue(path, "it would be lost or added", "annotate it with its exact type")
 
 
 def _is_equal(sent: Any, received: Any) -> bool:
     if isinstance(sent, Decimal | complex):
-        return str(sent) == str(received) or sent == received  # NaN does not equal itself
+        return str(sent) == str(received) or sent == received  # compare the text too, as NaN does not equal itself
     if isinstance(sent, float) and isinstance(received, float) and math.isnan(sent):
         return math.isnan(received)
     if isinstance(sent, datetime | time) and sent.fold != getattr(received, "fold", None):

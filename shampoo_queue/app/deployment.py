@@ -13,13 +13,14 @@ DEFAULT_WAIT_SECONDS = 3600.0
 MIN_DELAY_SECONDS = 1.0
 MAX_DELAY_SECONDS = 60.0
 
-# The type of the error that is stored with the first deferral. Its time tells every worker when the wait began.
+# When a job is first deferred for an unknown argument, an error of this type is stored. That error's timestamp tells
+# every worker when the job began to wait.
 WAITING = "UnknownArgument"
 
 
 @dataclass(frozen=True)
 class UnknownArgumentPolicy:
-    """Defers such a job for `wait_seconds` from when a worker first saw it, and then fails it."""
+    """Defers a job with an unknown argument for `wait_seconds` from when a worker first saw it, and then fails it."""
 
     wait_seconds: float
 
@@ -27,11 +28,13 @@ class UnknownArgumentPolicy:
         """Return the exception that ends this claim."""
         try:
             job = client.job(job_id)
-        except ShampooError:  # must not cost the job an attempt
+        except ShampooError:
+            # Defer the job if we cannot read it. Raising the error would use up one of its attempts.
             return Defer(problem, delay_seconds=MAX_DELAY_SECONDS)
         is_waiting = bool(job.errors) and job.errors[-1].type == WAITING
         waited_seconds = 0.0
-        if is_waiting:  # both times are the server's, and the job last changed when it was claimed
+        if is_waiting:
+            # Measure up to `changed_at`, the time of this claim, so that both times come from the server.
             waited_seconds = (job.changed_at - job.errors[-1].at).total_seconds()
         if waited_seconds >= self.wait_seconds:
             remedy = "deploy a worker that does and retry the job, or raise unknown_argument_seconds"

@@ -66,8 +66,8 @@ class LazyConnection:
         self.settings = settings  # the fields of `Environment` that the app was given
         self.inline: InlineWorker | None = None  # runs the jobs during `App.testing`
         self.enqueue_hooks = EnqueueHooks()
-        self.warns_of_missing_url = True  # until it has, or the app runs a worker
-        # Each queue with its default client, by class and `job_profile`.
+        self.warns_of_missing_url = True  # cleared after the first warning, or when the app runs a worker
+        # The open (queue, default client) pairs. The key is the queue's class and the value of `job_profile`.
         self._opened: dict[tuple[type, str | None], tuple[Any, Any]] = {}
 
     @property
@@ -91,7 +91,7 @@ class LazyConnection:
         self._warn_of_missing_url()
         queue = factory(self.url, environment or Environment.read(**self.settings), waits_for_restart=waits_for_restart)
         queue.enqueue_hooks = self.enqueue_hooks
-        # Threads may race here, and the first one wins. A lock could be inherited by a fork while it is held.
+        # If threads race to connect, the first one wins. We use no lock, because a fork could inherit it while held.
         opened = self._opened.setdefault(key, (queue, queue.client()))
         if opened[0] is not queue:
             _close(queue)
@@ -111,7 +111,8 @@ class LazyConnection:
         for queue in worker_queues:
             if queue not in producers and queue.project == (first_project or DEFAULT_NAME):
                 queue.project = project
-        # A producer keeps the project that it was opened with, and the jobs that it creates need a worker too.
+        # Also claim from the projects of the app's open connections. Each keeps creating jobs in the project that it
+        # was opened with, and those jobs need a worker too.
         projects = sorted({project, *(queue.project for queue in producers)})
         if len(projects) > 1:
             log.warning(
@@ -122,7 +123,10 @@ class LazyConnection:
         return projects
 
     def _warn_of_missing_url(self) -> None:
-        """A worker keeps the embedded server running. If none does, the workers are probably on another server."""
+        """Warn once if the app falls back to the embedded server while that is not running.
+
+        A worker would keep that server running, so the application's workers probably use another one.
+        """
         if self.url is not None or has_url():
             return
         server = EmbeddedServer(default_path())
@@ -151,7 +155,9 @@ class LazyConnection:
         try:
             self.open(AsyncShampoo, environment)
             queue, _ = self.open(Shampoo, environment)
-            for setting in ("keep_jobs_seconds", "keep_failed_seconds"):  # a drain may skip weeks of retries
+            # Keep finished jobs for years. `InlineWorker.drain` skips delays by moving the clock ahead, perhaps by
+            # weeks, and the jobs would otherwise be pruned.
+            for setting in ("keep_jobs_seconds", "keep_failed_seconds"):
                 queue.ops.change_setting(setting, TESTING_RETENTION_SECONDS)
             with closing(worker.inline(queue)) as self.inline:
                 yield self.inline
@@ -165,7 +171,9 @@ def _close(queue: Shampoo | AsyncShampoo) -> None:
     if isinstance(queue, Shampoo):
         queue.close()
     elif not queue.remote:
-        queue.transport.route.close()  # each event loop closes its own sockets when it ends
+        # Close only the `Route`, which releases the embedded server if the queue uses it. The asyncio sockets are
+        # closed when their event loop ends.
+        queue.transport.route.close()
 
 
 class EnqueueOptions(JobOptions, total=False):
@@ -264,7 +272,8 @@ class JobFunction(Generic[P, T, R]):
             if name in ExecutionOptions.__optional_keys__:
                 raise InvalidArgument(f"{name} cannot differ between calls: set it in @app.job(...)")
         merged = dict(self._options)
-        if options.keys() & {"delay_seconds", "run_at"}:  # either replaces both
+        # Both options set the start time, so giving either one discards the earlier values of both.
+        if options.keys() & {"delay_seconds", "run_at"}:
             merged.update(delay_seconds=None, run_at=None)
         merged.update(options)
         job = copy(self)
@@ -335,16 +344,17 @@ class JobFunction(Generic[P, T, R]):
 
 
 def warn_of_bad_annotations(jobs: Mapping[str, JobFunction[..., Any, Any]], kinds: Sequence[str]) -> None:
-    """Name the jobs of these kinds, or of all, that a starting worker could not run.
+    """Warn of each job function whose annotations are unusable. An empty ``kinds`` means all kinds.
 
-    The decorator cannot tell an import under `TYPE_CHECKING` from a class that is defined further down.
+    This runs when a worker starts. At import time, `@app.job` cannot tell a name that is imported only under
+    `TYPE_CHECKING`, which is an error, from a class that is defined further down, which is not.
     """
     for kind, job in jobs.items():
         if kinds and kind not in kinds:
             continue
         try:
             job._codec.check_annotations()  # noqa: SLF001
-        except Exception as error:  # an annotation is the application's code
+        except Exception as error:  # evaluating an annotation runs application code, which may raise anything
             log.warning("jobs of the kind %r will fail: %s", kind, error)
 
 
@@ -354,7 +364,7 @@ def _build_handler(
     def decide(job: Job, error: UnknownArgument) -> Exception:
         try:
             client = job.client
-        except RuntimeError:  # in a child process
+        except RuntimeError:  # `job.client` is not available in a child process
             client = connection.client
         return policy.decide(client, job.job_id, str(error))
 

@@ -63,7 +63,8 @@ class _Format:
             return self._verify(self.dump(value), check)
         try:
             text = self.dump(value)
-        except ValueError:  # a default may be a sentinel that has no JSON
+        except ValueError:
+            # Try again without the unset fields. A field's default may be a sentinel that cannot be converted to JSON.
             text = self.dump(value, exclude_unset=True)
         *preferred_rules, last_rule = markers.OMIT_RULES
         for omit in preferred_rules:
@@ -88,11 +89,11 @@ class _Formats(NamedTuple):
     is_exact_argument: dict[str, Predicate]
     result: _Format
     is_exact_result: Predicate
-    hints: dict[str, Any]  # of the parameters that have one, and of "return"
+    hints: dict[str, Any]  # the annotations by parameter name; the key "return" has the return annotation
 
 
 class Codec:
-    """The JSON format of one function. Raises `ConfigurationError` if its signature has none."""
+    """Encodes one function's arguments and result. Raises `ConfigurationError` if its signature is unsupported."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
         if (
@@ -103,7 +104,8 @@ class Codec:
             raise ConfigurationError("@app.job takes a function that does not yield, and options by name: kind=...")
         self._function = function
         self._name = function.__name__
-        if _is_unbound_class_method(function):  # `enqueue` would take its first argument for `cls`
+        # Reject class methods, because the first argument passed to `enqueue` would be bound to `cls`.
+        if _is_unbound_class_method(function):
             advice = "remove cls and make it a plain function, or annotate cls if it is an ordinary argument"
             raise ConfigurationError(f"job {self._name} is a class method: {advice}")
         self._signature = read_signature(function)
@@ -115,12 +117,14 @@ class Codec:
                 raise ConfigurationError(f"job {self._name} is a method: use a function that takes the object's ID")
             if isinstance(parameter.default, FieldInfo):
                 raise ConfigurationError(f"job {self._name}: write {name}: Annotated[..., Field(...)]")
-        with suppress(NameError):  # an annotation may name a class further down in the module
+        # Check the annotations now, unless they use a name that is not defined yet. That name may be a class further
+        # down in the module.
+        with suppress(NameError):
             get_type_hints(function)
             self.check_annotations()
 
     def check_annotations(self) -> None:
-        """Raise what every job would, if an annotation cannot be resolved or has no JSON format."""
+        """Raise an error if an annotation cannot be resolved or has no JSON format."""
         _ = self._formats
 
     @cached_property
@@ -131,7 +135,7 @@ class Codec:
             for name, parameter in self._signature.parameters.items():
                 hint = hints.get(name, Any)
                 fields[name] = hint if parameter.default is parameter.empty else NotRequired[hint]
-            # Unlike a model, a TypedDict has no reserved field names.
+            # Describe the arguments with a TypedDict, because a pydantic model would reserve some parameter names.
             arguments = _Format(cast(Any, TypedDict)(self._name, fields))
             returns = hints.get("return", Any)
             result = _Format(returns)
@@ -159,12 +163,13 @@ class Codec:
             if all(formats.is_exact_argument[name](value) for name, value in arguments.items()):
                 return formats.arguments.encode_exact(arguments, check)
             return formats.arguments.encode(arguments, check)
-        except Exception as error:  # validators and serializers are the application's code
+        except Exception as error:
+            # Catch any exception, because encoding runs the application's own validators and serializers.
             problem = _describe(error, self._find_culprits(arguments), redact=False)
             raise InvalidArgument(f"{self._name}(): {problem}{self._advise_on_decorator(len(arguments))}") from None
 
     def _advise_on_keywords(self, names: Iterable[str]) -> str:
-        """RQ takes a job's options among its function's arguments."""
+        """Return a hint if a job option was passed among the function's arguments, as is usual in RQ."""
         for name in names:
             if name in self._signature.parameters:
                 continue
@@ -175,13 +180,19 @@ class Codec:
         return ""
 
     def _advise_on_decorator(self, argument_count: int = 0) -> str:
-        """`functools.wraps` shows the inner function's signature, even a parameter that its callers never pass."""
+        """Return a hint for a decorated function that got fewer arguments than it has parameters.
+
+        `functools.wraps` shows the inner function's signature, including any parameter that the decorator supplies.
+        """
         if hasattr(self._function, "__wrapped__") and argument_count < len(self._signature.parameters):
             return "; if a decorator supplies an argument, call this function from a job without that parameter"
         return ""
 
     def _find_culprits(self, arguments: Mapping[str, Any]) -> str:
-        """Name the argument that has no JSON, which pydantic's error does not, or else all that could have failed."""
+        """Return the name of the argument that cannot be serialized, because pydantic's error does not give it.
+
+        If each can be serialized by itself, return the names of all the arguments that JSON might change.
+        """
         for name, value in arguments.items():
             try:
                 self._formats.arguments.dump({name: value})
@@ -220,7 +231,7 @@ class Codec:
                 raise UnknownArgument(f"this worker's {self._name}() does not know a field in the argument {name!r}")
 
     def encode_result(self, value: object) -> Result | Unstored | None:
-        """Return the result to store, if any. Raises `Fail`, because a retry would repeat the job's side effects."""
+        """Return the result to store, if any. An invalid one raises `Fail`, as a retry would repeat side effects."""
         formats = self._formats
         hint = formats.hints.get("return", Any)
         if value is None and hint in (type(None), Any):
@@ -244,7 +255,10 @@ class Codec:
         return None if text == "null" else Result(text)
 
     def _encode_unannotated(self, value: object) -> Result | Unstored:
-        """Store what JSON can hold, such as a list for a tuple. The work is done, and often nobody reads the result."""
+        """Encode the result of a function without a return annotation, allowing changes such as a tuple to a list.
+
+        A value that JSON cannot hold does not fail the job: the work is done, and often nobody reads the result.
+        """
         if isinstance(value, Iterator):  # converting it would use it up, and might never end
             return Unstored(f"{type(value).__name__} is an iterator: return a list instead")
         try:
@@ -274,7 +288,10 @@ def _is_unbound_class_method(function: Callable[..., Any]) -> bool:
 
 
 def _name_cause(error: Exception) -> str:
-    """Name the type that pydantic has no JSON for, or else that of the error, whose message may quote a value."""
+    """Return the name of the type that pydantic could not serialize, or else the name of the error's class.
+
+    The error's message is not returned, because it may quote a value.
+    """
     message = str(error) if isinstance(error, PydanticSerializationError) else ""
     match = re.search(r"Unable to serialize unknown type: <class '([\w.<>]+)'>$", message)
     return match[1] if match else type(error).__name__

@@ -28,7 +28,7 @@ class ImportFailed(ConfigurationError):
     def __init__(self, module: str, error: BaseException) -> None:
         super().__init__(f"module {safe_name(module)} cannot be imported: {_describe(error)}")
         self.traceback_text = drop_frames("".join(traceback.format_exception(error)), _HIDDEN_PATHS)
-        # No frame remains for a mistyped module name, and `sys.exit("message")` needs no traceback.
+        # Omit the traceback if it has no frames left, as for a mistyped module name, or after `sys.exit`.
         if '  File "' not in self.traceback_text or isinstance(error, SystemExit):
             self.traceback_text = ""
 
@@ -80,7 +80,9 @@ def _describe_other(value: object) -> str:
     if value is None:
         return ""
     description = f": it is a {type(value).__name__} object"
-    if callable(value) and not isinstance(value, JobFunction | type):  # as WSGI and ASGI applications are
+    # Assume that a callable is a WSGI or ASGI application, unless it is a job function or a class. Web applications are
+    # often named `app` too.
+    if callable(value) and not isinstance(value, JobFunction | type):
         description += ", and a worker does not run a web application"
     return description
 
@@ -109,6 +111,7 @@ def _describe(error: BaseException) -> str:
     if not frames:
         return description
     last_frames = {find_installed_package(frame.filename): frame for frame in frames}
-    # Code that is not installed is the application's. If every frame is installed, take the first one's package.
+    # Take the last frame outside any installed package (the key ""), which is the application's own code. If all frames
+    # are in installed packages, assume that the first frame's package is the application.
     own = last_frames.get("", last_frames[find_installed_package(frames[0].filename)])
     return f"{description} ({Path(own.filename).name}:{own.lineno})"

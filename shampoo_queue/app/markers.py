@@ -33,7 +33,7 @@ OmitRule = Callable[[FieldInfo, Any], bool]
 
 def build_adapter(hint: Any) -> TypeAdapter[Any]:
     """Return the converter for an annotation."""
-    # pydantic accepts a configuration for a TypedDict, dataclass or model only when another type wraps it.
+    # Wrap the hint in a NewType, because pydantic rejects `config` for a bare TypedDict, dataclass or model.
     return TypeAdapter(cast(Any, NewType)("Value", hint), config=_CONFIG)
 
 
@@ -68,8 +68,12 @@ def _is_constant_default(field: FieldInfo, value: Any) -> bool:
     return bool(field.default == value)
 
 
-# Which unset fields to leave out, in order of preference. A union may need every field to tell its members apart,
-# and a default is never validated, so it may not be valid as input.
+# Rules for leaving a model's unset fields out of its JSON. They are tried in order until the value survives a round
+# trip through JSON:
+# 1. Omit the fields with an empty default.
+# 2. Omit nothing, because a union may need every field to tell its members apart.
+# 3. Omit the fields with an empty or constant default. pydantic does not validate defaults, so a default may be
+#    rejected when it is read back.
 OMIT_RULES: tuple[OmitRule, ...] = (_is_empty_default, lambda _field, _value: False, _is_constant_default)
 
 
@@ -93,7 +97,8 @@ def read_with_markers(adapter: TypeAdapter[Any], text: str) -> Any:
         data = json.loads(text)
         plain_text = _dump(json.loads(text, object_hook=_drop_markers))
     except (ValueError, RecursionError):
-        return adapter.validate_json(text)  # reports it like any other invalid JSON
+        # The text could not be parsed. Pass it to pydantic, so that the caller gets the usual `ValidationError`.
+        return adapter.validate_json(text)
     value = adapter.validate_json(plain_text)
     for record, fields in _find_records(value, data, _input_key):
         if isinstance(record, BaseModel):
@@ -115,7 +120,8 @@ def has_dropped_field(value: object, data: object) -> bool:
         unset = fields.get(UNSET)
         if isinstance(unset, list):
             unknown -= {UNSET, *map(str, unset)}
-        # The model's own serializer may write other keys, which its validator then reads.
+        # A custom validator may read a key that is not a declared field, and we cannot see whether it did. So if the
+        # key appears when we dump the model again, assume that the model knows it, and do not count it as dropped.
         if unknown and unknown - record.model_dump(by_alias=True, warnings=False).keys():
             return True
     return False
@@ -151,7 +157,8 @@ def _find_records(value: Any, data: Any, get_key: Callable[[Any, str], str]) -> 
     if isinstance(value, RootModel):
         children = [(value.root, data)]
     elif isinstance(data, list) and isinstance(value, list | tuple | deque | set | frozenset):
-        # The receiver's set has another order, so there is no telling which member a marker belongs to.
+        # Look inside a set only when sending. The receiver's set may have another order than the JSON list, so its
+        # members cannot be matched with their markers.
         if get_key is _output_key or not isinstance(value, set | frozenset):
             children = zip(value, data, strict=False)
     elif isinstance(data, dict) and isinstance(value, Mapping):
@@ -189,7 +196,8 @@ def _read_dataclass_aliases(cls: type) -> dict[str, FieldInfo]:
     infos = {}
     for field in arguments["fields"]:
         alias = field.get("validation_alias")
-        if isinstance(alias, list):  # one path, or a choice of paths, of which only a single key is usable
+        # A list is an `AliasPath` or an `AliasChoices`. Use the first choice that is a single key, if there is one.
+        if isinstance(alias, list):
             alias = next((path[0] for path in alias if isinstance(path, list) and len(path) == 1), None)
         infos[field["name"]] = Field(validation_alias=alias, serialization_alias=field.get("serialization_alias"))
     return infos
@@ -230,7 +238,8 @@ def _mark_unset(model: BaseModel, fields: dict[str, Any], omit: OmitRule) -> Non
         elif key in fields:
             unset.append(name)
         elif field.default_factory not in (None, *_EMPTY_FACTORIES):
-            # The factory may give the same value now, and another one when the job runs.
+            # Reject an excluded field that has a default factory, other than `list`, `dict` and the like. The factory
+            # may give the same value now, so that the round-trip check passes, but another value when the job runs.
             raise ValueError(f"{type(model).__name__}.{name} is generated but not sent: do not exclude it")
     if unset:
         fields[UNSET] = unset
@@ -255,7 +264,8 @@ def _restore_computed(record: Any, values: object) -> None:
         if field.init or field.name not in values:
             continue
         adapter = _build_field_adapter(cast(Any, type(record)), field.name)
-        # What __post_init__ has computed is better than a copy from JSON, if they agree.
+        # Keep the value that `__post_init__` has computed if its JSON matches what was sent, because a copy from JSON
+        # may lose exact types: in a field of type `Any`, a tuple would become a list.
         computed = adapter.dump_json(getattr(record, field.name, None), warnings=False)
         if not hasattr(record, field.name) or json.loads(computed) != values[field.name]:
             object.__setattr__(record, field.name, read_with_markers(adapter, _dump(values[field.name])))
