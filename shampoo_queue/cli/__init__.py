@@ -15,7 +15,8 @@ def main(arguments: list[str] | None = None) -> int:
     """Run a command as this process's main task, by default the one in `sys.argv`, and return its exit status."""
     if arguments is None:
         arguments = sys.argv[1:]
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it was inherited as ignored, exit statuses would be lost
+    # Reset SIGCHLD, in case our parent ignored it. While it is ignored, the exit statuses of our children are lost.
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     if os.getpid() == 1:
         fork_init()
     try:

@@ -21,7 +21,7 @@ from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 
 Lines = Iterable[Mapping[str, Any]]
 
-_LINE_PREFIX = b'{"cursor":"'  # of every line in an export
+_LINE_PREFIX = b'{"cursor":"'  # every line of an export starts with this
 _CURSOR = re.compile(re.escape(_LINE_PREFIX) + rb'([a-z]+:[0-9]+)"')
 
 
@@ -75,7 +75,8 @@ def open_lines(path: str, *, exist_ok: bool, sync: bool) -> Iterator[tuple[Calla
         if sync:
             os.fsync(file.fileno())
 
-    open_private = partial(os.open, mode=0o600)  # it will contain payloads
+    # Only the owner may read a new file, because an export can contain job payloads.
+    open_private = partial(os.open, mode=0o600)
     mode = "a+b" if exist_ok else "xb"
     with file_errors(path), open(path, mode, opener=open_private) as file:
         _lock(path, file)

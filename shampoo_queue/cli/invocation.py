@@ -38,14 +38,15 @@ class Invocation:
     argv: list[str] = field(default_factory=list)
     url: str | None = None
     url_file: str | None = None
-    token: str | None = field(default=None, repr=False)  # an app's; an option would show in the process list
+    # Set only from an `App`'s settings. There is no --token option, because it would show in the process list.
+    token: str | None = field(default=None, repr=False)
     profile: str | None = None  # the first of `profiles`
     profiles: list[str] = field(default_factory=list)
     project: str | None = None
     operator: str | None = None
     durability: str | None = None
     durability_seconds: float | None = None
-    retry_seconds: float | None = None  # an app's
+    retry_seconds: float | None = None  # set only from an `App`'s settings
     json: bool = False
     principal: str | None = None
     holder: str | None = None
@@ -55,7 +56,8 @@ class Invocation:
     meta: bool = False
     durability_error: NotDurable | None = None
     failed: bool = False  # the latest result reported a failure
-    calls_tool: bool = False  # an invalid argument is then the tool's error, not a usage error
+    # True for `shampoo call`, which reports an invalid argument as the tool's error instead of as a usage error.
+    calls_tool: bool = False
     has_noted_server: bool = False
 
     @property
@@ -74,7 +76,10 @@ class Invocation:
         return read_url(self.url_file)
 
     def note_nothing_found(self) -> None:
-        """Say where the command looked if nobody chose the server. The jobs may be on one that only `App` names."""
+        """After an empty result, point out that the command used the embedded queue, if no URL was configured.
+
+        The user's jobs may be on another server, whose URL is only in the code of their `App`.
+        """
         from shampoo_queue.client.environment import has_url
         from shampoo_queue.transport.embedded import default_path
 
@@ -137,7 +142,7 @@ class ProfileOption(click.Option):
 
 
 def setting_option(flag: str, variable: str, metavar: str, description: str, **attributes: Any) -> SharedOption:
-    """Build an option that overrides a variable. Reading that is left to `Environment`."""
+    """Build an option that overrides an environment variable. `Environment` reads the variable, and click does not."""
     return SharedOption(flag, metavar=metavar, help=f"{description}  [env var: {variable}]", **attributes)
 
 
@@ -170,7 +175,8 @@ class Command(click.Command):
         self._several_profiles = several_profiles
         kwargs.setdefault("epilog", "See 'shampoo --help' for global options.")
         super().__init__(*args, **kwargs)
-        self.short_help = " ".join((self.help or "").partition("\n\n")[0].split())  # or click would truncate it
+        # Use the help's whole first paragraph as the short help. By default, click would truncate it.
+        self.short_help = " ".join((self.help or "").partition("\n\n")[0].split())
         declared = {param.name for param in self.params}
         self.params += [option for option in global_options(hidden=True) if option.name not in declared]
 
@@ -187,7 +193,8 @@ class Group(Command, click.Group):
     command_class = Command
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        if not args and not ctx.resilient_parsing:  # click 8.1 reports a missing command as success
+        # If no subcommand is given, print the help and exit with a usage error. click 8.1 would exit with 0.
+        if not args and not ctx.resilient_parsing:
             streams.log(*ctx.get_help().splitlines())
             ctx.exit(click.UsageError.exit_code)
         return super().parse_args(ctx, args)

@@ -17,11 +17,12 @@ from shampoo_queue.transport.base import run_blocking
 
 T = TypeVar("T")
 
-STRAGGLER_SECONDS = 1.0  # once a profile has connected, for the others to report a wrong setting
+# Once one profile has connected, wait this long for the others, so that their configuration errors are raised too.
+STRAGGLER_SECONDS = 1.0
 
 
 class LazyShampoo(Shampoo):
-    """Connects to Redis and checks it before the first call, and tries that again for as long as it fails."""
+    """A queue that connects to Redis on its first call. If connecting fails, the next call tries again."""
 
     _is_open = False
 
@@ -47,13 +48,16 @@ class LazyShampoo(Shampoo):
 
 
 def select_profiles() -> list[LazyShampoo]:
-    """Return a queue for each selected profile, until the command ends."""
+    """Return a queue for each selected profile. The queues are closed when the command ends."""
     names: Sequence[str | None] = current().profiles or [None]
     return [cast(LazyShampoo, connect(LazyShampoo, name)) for name in names]
 
 
 def call_each(function: Callable[[LazyShampoo], T], queues: Sequence[LazyShampoo]) -> list[Future[T]]:
-    """Call a function for all queues at once, so that timeouts do not add up. Unlike an executor, it allows Ctrl-C."""
+    """Call a function for all queues in parallel, so that their timeouts do not add up.
+
+    This uses daemon threads, because after Ctrl-C an executor would wait for the running calls.
+    """
 
     def call(queue: LazyShampoo, future: Future[T]) -> None:
         try:
@@ -74,6 +78,7 @@ def connect_all() -> list[LazyShampoo]:
     if all(future.exception() for future in as_completed(futures)):
         futures[0].result()
     for future in wait(futures, STRAGGLER_SECONDS).done:
-        with suppress(Unavailable):  # the worker logs it, and keeps trying
+        # Ignore a profile that cannot be reached. The worker will log the outage, and keep trying to connect.
+        with suppress(Unavailable):
             future.result()
     return queues

@@ -21,7 +21,8 @@ from shampoo_queue.cli import streams
 from shampoo_queue.cli.invocation import ExitStatus, Group, Invocation, global_options
 from shampoo_queue.version import __version__
 
-# The tools' fixed messages that only repeat their code. Commands other than `call` print these instead.
+# Some of the tools' fixed error messages only repeat the error code. Every command except `call` prints these
+# explanations in their place.
 _EXPLANATIONS = {
     "job not found": "there is no such job, it was deleted, or you may not see it; check the ID and the profile",
     "unauthenticated": "the token is invalid, or the principal is unknown or disabled; check --url and --profile",
@@ -83,7 +84,7 @@ SECTIONS = {
     ],
 }
 COMMANDS = {entry.name: entry for entries in SECTIONS.values() for entry in entries}
-# Our spelling of the commands that people try first. These are no aliases.
+# Command names that new users often guess, each with the command that the error message suggests instead.
 HABITS = {
     "worker": "work MODULE:APP",
     "jobs": "job list",
@@ -127,7 +128,7 @@ class RootGroup(Group):
 
 
 def _load_module(name: str) -> ModuleType:
-    """Import a module, and keep the garbage collector away from what that creates.
+    """Import a module with the garbage collector off, and exclude the objects created so far from later collections.
 
     Classes and schemas live as long as the process. Scanning them during the import and again at exit is a large part
     of a short command's time.
@@ -203,7 +204,9 @@ def _report(error: BaseException, invocation: Invocation, logged_errors: list[st
             status, line = _describe_failure(error, invocation, logged_errors)
             streams.log(line)
             if getattr(error, "http_status", None) in (HTTPStatus.NOT_FOUND, HTTPStatus.UNAUTHORIZED):
-                invocation.note_nothing_found()  # no such entry, or no such principal
+                # A missing record or an unknown principal can mean that the command used the wrong server. So if no
+                # URL was configured, tell the user that the command looked in the embedded queue.
+                invocation.note_nothing_found()
             return status
 
 
@@ -223,7 +226,8 @@ def _describe_failure(error: BaseException, invocation: Invocation, logged_error
             return ExitStatus.FAILED, f"output_failed: cannot write to stdout: {error}"
         case InvalidArgument() if not invocation.calls_tool:
             return ExitStatus.USAGE, f"invalid_argument: {error.detail}"
-        case Unavailable(__notes__=notes):  # a failure to connect, with the address and the cause
+        # After a failure to connect, the exception's first note has the address and the cause.
+        case Unavailable(__notes__=notes):
             return ExitStatus.UNAVAILABLE, f"unavailable: {_join_lines(notes[0])}"
         case CallError() if error.message in _EXPLANATIONS and not invocation.calls_tool:
             return ExitStatus.FAILED, f"{error.code}: {_EXPLANATIONS[error.message]}"

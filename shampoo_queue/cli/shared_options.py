@@ -96,7 +96,7 @@ def parse_int(text: str) -> int | str:
     """Parse a decimal integer. Other text is returned unchanged, for the library to reject with its usual message."""
     if not re.fullmatch("-?[0-9]+", text):
         return text
-    # int() rejects very long input, and 100 digits already exceed every limit.
+    # Keep only the first 100 digits, because int() rejects very long input. Such a number still exceeds every limit.
     number = int(text.lstrip("-").lstrip("0")[:100] or "0")
     return -number if text.startswith("-") else number
 

@@ -36,7 +36,8 @@ def reserve_descriptors() -> None:
     while descriptor <= 2:
         descriptor = os.open(os.devnull, os.O_RDWR)
     os.close(descriptor)
-    if sys.stdout is None:  # becomes a pipe without a reader, so that writing raises OutputClosed
+    # If stdout was closed at startup, make it a pipe without a reader, so that writing raises `OutputClosed`.
+    if sys.stdout is None:
         read_end, write_end = os.pipe()
         os.dup2(write_end, 1)
         os.close(read_end)
@@ -45,7 +46,8 @@ def reserve_descriptors() -> None:
     sys.stderr = sys.stderr or os.fdopen(2, "w", closefd=False)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            # For click and job handlers, which print directly. Without a terminal, Python would hold back 8 KiB.
+            # click and job handlers print to these streams directly. Escape what cannot be encoded, and flush each
+            # line, because Python buffers 8 KiB of stdout when it is not a terminal.
             stream.reconfigure(errors="backslashreplace", line_buffering=True)
 
 
@@ -140,7 +142,8 @@ def write_stderr(text: str, stream: TextIO | None = None) -> None:
 def _is_open_file(stream: object) -> TypeGuard[TextIO]:
     """Return whether a stream is open, and has an encoding and a binary buffer. A detached file has no buffer."""
     buffer = getattr(stream, "buffer", None)
-    # Check what the buffer is, because a stand-in may collect its text in a list or a `StringIO` of that name.
+    # Require `buffer` to be a binary stream. An application's replacement for stderr may have a `buffer` attribute that
+    # is a list or a `StringIO`.
     if not hasattr(buffer, "write") or hasattr(buffer, "encoding"):
         return False
     return bool(getattr(stream, "encoding", None)) and not getattr(stream, "closed", False)
@@ -166,7 +169,7 @@ def flush() -> None:
             stream.flush()
         except OSError:
             _discard(stream)
-        except (AttributeError, ValueError):  # a job has left None or a closed stream there
+        except (AttributeError, ValueError):  # a job has closed the stream, or set it to None
             pass
 
 

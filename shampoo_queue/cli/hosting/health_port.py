@@ -88,7 +88,10 @@ class HealthServer(ThreadingTCPServer):
         return [attempts, running, slots, up]
 
     def process_request(self, request: Any, client_address: Any) -> None:
-        """Respond in this thread if the system refuses another, as when a pump's DNS lookups have taken them all."""
+        """Handle a request in a new thread, or in the current thread if no new one can be started.
+
+        A process can run out of threads when a pump's DNS lookups have taken them all.
+        """
         try:
             super().process_request(request, client_address)
         except RuntimeError:

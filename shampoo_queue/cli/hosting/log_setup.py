@@ -38,7 +38,8 @@ class LogHandler(logging.Handler):
     def __init__(self, as_json: bool) -> None:
         super().__init__()
         self._as_json = as_json
-        self.stream: TextIO | None = None  # None follows `sys.stderr`; see `keep_log_stream`
+        # None means the current `sys.stderr` at each write. `keep_log_stream` sets a fixed stream.
+        self.stream: TextIO | None = None
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
@@ -100,7 +101,7 @@ def log_by_default(level: str, log_format: str) -> None:
 
 
 def keep_log_stream() -> None:
-    """Keep the log on the present `sys.stderr`, so that one job's `redirect_stderr` cannot take the lines of others."""
+    """Pin the log to the current `sys.stderr`, so that a job's `redirect_stderr` cannot capture other jobs' logs."""
     for handler in (logging.lastResort, *logging.root.handlers):
         if isinstance(handler, LogHandler):
             handler.stream = sys.stderr

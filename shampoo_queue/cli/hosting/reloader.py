@@ -27,14 +27,16 @@ class Reloader:
         self._arguments = arguments
         self._folder = folder
         self._child: Child | None = None
-        self._outdated = True  # a new process is due, and a running one has been asked to stop
+        # True while a new child process needs to be started. If an old one is still running, it has had SIGTERM.
+        self._outdated = True
 
     def run(self) -> int:
         """Run until a stop signal, and return the exit status."""
         with stop_on_signals(lambda _force: None, exiting=True) as request, closing(_watch(self._folder)) as batches:
             lifecycle_log.info("watching the Python files in %s", quote(self._folder))
             try:
-                # The first process starts inside the loop, so that no change after its imports is missed.
+                # The first child also starts inside this loop, when the watcher is already running. If it started
+                # earlier, we could miss a change to a file that it has imported.
                 for paths in batches:
                     if request.received_at is not None:
                         break
@@ -69,7 +71,8 @@ def _watch(folder: str) -> Generator[list[str], None, None]:
     """Yield the Python files that have changed, or an empty list after `POLL_SECONDS` without a change."""
     logging.getLogger("watchfiles").setLevel(logging.WARNING)
     is_source = watchfiles.PythonFilter()
-    # With a filter of its own, `watch` would not yield while another file, such as a log, keeps changing.
+    # Filter the changes ourselves, below. With a `watch_filter`, `watch` would not yield at all, not even on timeout,
+    # while an ignored file such as a log keeps changing.
     batches = watchfiles.watch(
         folder,
         watch_filter=None,

@@ -33,7 +33,8 @@ from shampoo_queue.util.signals import reset_handlers_in_forks
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.telemetry import enable_loggers, lifecycle_log, log
 
-EXIT_SECONDS = 5.0  # more than the two that Sentry takes to send its last events
+# How long Python may take to exit before we force it. Sentry takes up to 2 s to send its last events.
+EXIT_SECONDS = 5.0
 
 EPILOG = """\b
 Exit status:
@@ -88,7 +89,8 @@ class Runner:
     health_host: str
     log_level: str | None
     log_format: str
-    quiet: bool = False  # leave other libraries' loggers off, and by default log successes only to a terminal
+    # If true, do not set up the root logger. The log level also defaults to WARNING unless stderr is a terminal.
+    quiet: bool = False
     reload: bool = False
 
     def run(self, load: Loader) -> int:
@@ -99,15 +101,18 @@ class Runner:
             return self._watch(handler)
         with ExitStack() as stack:
             if self.processes and not pipe:
-                load()  # the application may choose the queue
+                # Import the application in the supervisor too, because its `App` may set the URL and the profile.
+                load()
                 return self._supervise(self.processes, handler, stack)
             try:
                 existing_threads = set(threading.enumerate())
-                # Before the import, so that the application's own fork hooks run after these, and may log.
+                # Register our fork hooks before importing the application, so that ours run first in a child. They
+                # reset the stream buffers, which may be locked, so that the application's fork hooks can log safely.
                 reset_locks_in_forks()
                 reset_handlers_in_forks()
                 worker, run = load()
-                # As the last hooks, these follow the application's own setup and also run in handler processes.
+                # Finish the logging setup in startup hooks. They are registered last, so they run after the
+                # application's own hooks, and they also run in handler processes.
                 if not (self.quiet or logging.root.handlers):
                     hook = partial(log_by_default, (self.log_level or "info").upper(), self.log_format)
                     worker.on_startup(update_wrapper(hook, log_by_default))
@@ -123,7 +128,8 @@ class Runner:
                     self._serve_health(queues, lambda: [worker.stats()], stack)
                 status = self._work(queues, worker, run)
             except (ConfigurationError, Unauthenticated, Denied) as error:
-                # The supervisor has connected with the same settings, so the server has changed, and may change back.
+                # Send None to tell the supervisor that a restart would not help. An `EngineError` is worth a restart:
+                # the supervisor connected with the same settings, so the server has changed and may recover.
                 if pipe and not isinstance(error, EngineError):
                     pipe.send(None)
                 raise
@@ -152,7 +158,8 @@ class Runner:
 
     def _supervise(self, count: int, handler: LogHandler, stack: ExitStack) -> int:
         self._configure_logging(handler, logging.INFO)
-        # Connecting first also ties an embedded server to this process, so that it survives any child.
+        # Connect before starting the children. An embedded server stops when the process that started it exits, so the
+        # supervisor must start it, and not a child.
         queues = [stack.enter_context(queue) for queue in connect_all()]
         if queues[0].in_memory:
             raise ConfigurationError("processes cannot share an in-memory queue: use a server or omit --processes")
@@ -190,20 +197,27 @@ class Runner:
 
 
 def _limit_exit(status: int) -> None:
-    """Give Python's own exit, which ends the threads of idle executors, `EXIT_SECONDS` before forcing it."""
+    """Let Python exit normally, but force the exit if that takes more than `EXIT_SECONDS`.
+
+    A normal exit is worth trying, because it stops the threads of idle executors.
+    """
     exiting = threading.Event()
 
     def start_clock() -> None:
         exiting.set()
-        # Late in the exit, as in a `__del__` that hangs, no Python thread runs. This timer does, and exits with 1.
+        # A fallback for a hang late in the exit, such as in a `__del__`, when Python threads like `watch` no longer
+        # run. The timer of `faulthandler` still fires then, and exits with status 1.
         faulthandler.dump_traceback_later(EXIT_SECONDS + 2, file=2, exit=True)
 
     def watch() -> None:
-        exiting.wait()  # the caller of Django's `call_command` may have more to do
+        # Start counting only once Python begins to exit. If the worker was run by Django's `call_command`, the calling
+        # program may have more to do first.
+        exiting.wait()
         time.sleep(EXIT_SECONDS)
         _force_exit(status)
 
-    # A hook of the public `atexit` would run only after all threads have ended.
+    # Use the private exit hook of `threading`, which runs before Python waits for its threads to end. An `atexit` hook
+    # runs after that wait, so a stuck thread would keep it from running.
     threading._register_atexit(start_clock)  # type: ignore[attr-defined]  # noqa: SLF001
     try:
         threading.Thread(target=watch, name="shampoo-exit", daemon=True).start()

@@ -95,10 +95,13 @@ def wait_for_exit(children: list[Child], request: StopRequest) -> int:
         codes = [child.poll() for child in children]
         if None not in codes:
             break
-        if request.exit_status:  # repeated, because a child may take one signal for a duplicate
+        # On a forced stop, send SIGTERM on every pass. A child ignores a signal that closely follows its first one, so
+        # sending it once might not be enough.
+        if request.exit_status:
             _terminate(children)
         time.sleep(POLL_SECONDS)
-    # A stop signal kills only a child that is still starting, which is no failure.
+    # Do not count death by a stop signal as a failure. It happens to a child that is still starting, and has not
+    # installed its signal handlers yet.
     failures = [max(code, 1) for code in codes if code and -code not in STOP_SIGNALS]
     return request.exit_status or max(failures, default=0)
 
@@ -148,7 +151,9 @@ class Supervisor:
                 continue
             try:
                 os.getcwd()
-            except FileNotFoundError:  # as when a deploy prunes this release. A service manager starts the new one.
+            except FileNotFoundError:
+                # The working directory is gone, for example because a deploy removed this release. No child could
+                # start, so exit and let the service manager start the new release.
                 message = "process %d exited with %d, and cannot restart: the working directory has been deleted"
                 lifecycle_log.error(message, child.process.pid, code)
                 self._has_lost_directory = True

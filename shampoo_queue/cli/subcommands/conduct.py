@@ -117,7 +117,8 @@ def _run_with_workers(conductor: Conductor, queue: Shampoo, project: str, option
         plan, conductor.directory, project, concurrency=options["concurrency"], time_limit=options["time_limit"]
     )
     _announce(plan.commands)
-    # Before the target is created, so that the next run starts from the repaired base.
+    # Run the plan's check command before `conductor.start` creates the target branch. That way, if the check fails and
+    # the user fixes the base branch, the next run creates the target from the fixed commit.
     needs_check = workers.has_check and not conductor.is_finished and not options["allow_failing_base"]
     if needs_check and not _check_base(workers, conductor.start_branch):
         return ExitStatus.FAILED

@@ -103,7 +103,8 @@ def resume(whole_profile: bool, **names: str | None) -> None:
 
 def _warn_if_unknown(queue: Shampoo, target: str, name: str) -> None:
     """Warn about a likely typo. Unlike principals, these targets are not registered, so any name is accepted."""
-    with suppress(CallError):  # the change is already committed
+    # Ignore a failed lookup. The command's change is already committed, so the command must not report an error.
+    with suppress(CallError):
         if target == "holder":
             listing = queue.ops.workers()
             if not listing.more and all(worker["holder"] != name for worker in listing.workers):
@@ -144,7 +145,8 @@ def _wait_for_leases(queue: Shampoo, target: PauseTarget, name: str) -> None:
         if message != previous:
             streams.log(message)
             previous = message
-        # Scanning many claims is expensive: spend a tenth of the time on it. The cap is for scans that hit an outage.
+        # Scanning many claims is expensive, so sleep ten times as long as the scan took. Cap the sleep, because a scan
+        # that waited for an outage to end would otherwise cause a very long one.
         time.sleep(min(MAX_DRAIN_POLL_SECONDS, max(DRAIN_POLL_SECONDS, 10 * (time.monotonic() - started_at))))
 
 

@@ -28,7 +28,7 @@ PAGE_SIZE = contract.limit("history_page")
 DEFAULT_LIMIT = 100
 POLL_SECONDS = 1.0
 DETAILS = ("project", "attempts", "fence", "delay_ms", "group", "group_delay_ms", "reason", "missed")
-# Any other event has the color of the state that it leads to.
+# Colors by the last part of an event's name. An event that is not listed gets the color of its `to` state.
 EVENT_COLORS = {
     **dict.fromkeys(("created", "requeued", "resumed", "group_resumed", "expired"), "cyan"),
     **dict.fromkeys(("claimed", "reclaimed", "released", "deferred"), "yellow"),
@@ -37,7 +37,10 @@ EVENT_COLORS = {
 
 
 class _Page(NamedTuple):
-    """Events, and the ID to continue after. If Redis lost writes, that ID has gone back from ``rollback_from``."""
+    """A page of events, and the event ID to continue after.
+
+    If Redis has lost writes, ``position`` moves backward, and ``rollback_from`` is the previous position.
+    """
 
     events: list[Event]
     position: int
@@ -93,7 +96,9 @@ def history(
         if resume:
             append, last_cursor = stack.enter_context(files.open_lines(resume, exist_ok=True, sync=True))
             write = partial(_append_page, append)
-            if last_cursor:  # newer than the cursor file, if the process was killed between the two writes
+            # Prefer the --resume file to the cursor file. The --resume file is written first, so it is ahead if the
+            # process was killed between the two writes.
+            if last_cursor:
                 after = _parse_line_cursor(resume, last_cursor)
         for page in _iter_pages(queue, entity_id, after, follow=follow, limit=limit):
             _warn_of_gaps(page.events)

@@ -34,7 +34,8 @@ PAGE_SIZE = 100
 DEFAULT_LIMIT = 50
 ERROR_PREVIEW_LENGTH = 200
 FULL_ID_LENGTH = 36
-LOG_WAIT_SECONDS = 5  # also how long it takes to notice that stdout was closed
+# How long each read of `job log --follow` waits for output. A closed stdout is only noticed between reads.
+LOG_WAIT_SECONDS = 5
 
 # A terminal narrower than WIDE_TERMINAL shows only the first four columns, so that ids are never truncated.
 WIDE_TERMINAL = 100
@@ -45,7 +46,10 @@ COLUMNS = {
 
 
 def _reject_short_id(_context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
-    """The dashboard shows shortened IDs, and "not found" would suggest that such a job or lane is gone."""
+    """Reject a shortened ID, such as one copied from the dashboard, and say how to find the full ID.
+
+    Looking it up would give "not found", which suggests that the job or lane is gone.
+    """
     prefix = parse_id_prefix(text or "")
     if not prefix or len(prefix) >= FULL_ID_LENGTH:
         return text
@@ -136,7 +140,7 @@ def job_log(job_id: str, follow: bool) -> None:
             streams.write_json({"attempt": entry.attempt, "at": format_time(entry.at), "text": entry.text})
         return
     attempt = 1
-    line_ending = ""  # what the last line lacks
+    line_ending = ""  # a newline if the text printed last did not end with one
     is_empty = True
     for entry in entries:
         is_empty = False
@@ -158,7 +162,8 @@ def _read_log(job_id: str, follow: bool) -> Iterator[contract.LogEntry]:
     page = read(job_id, cursor="0")
     while True:
         is_last = not page.entries and (page.ended or not follow)
-        if page.dropped and (page.entries or is_last):  # an evicted log reports it on every read
+        # A log that was evicted sets `dropped` on every read. Skip empty polls, so that the notice is not repeated.
+        if page.dropped and (page.entries or is_last):
             streams.log("[earlier output was dropped]")
         yield from page.entries
         if is_last or streams.wait_for_hangup(0):
@@ -205,7 +210,8 @@ def _failures_view(causes: Sequence[Mapping[str, Any]]) -> Iterator[RenderableTy
         error.truncate(ERROR_PREVIEW_LENGTH, overflow="ellipsis")
         if cause["label"]:
             error = render.cell(f"{cause['label']}: ") + error
-            error.overflow = "fold"  # a task's path is one long word, and its end says the most
+            # Wrap long words instead of cutting them. A label can be a dotted path, whose end matters most.
+            error.overflow = "fold"
         if cause["cancelled"]:
             error.append(" (cancelled)", "dim")
         for status in ("retrying", "exhausted"):
@@ -311,7 +317,8 @@ def _apply_in_bulk(label: str, action: Callable[[dict[str, int]], BulkResult], s
                 rejected.update(code for _, code in result.rejected)
                 report(f"jobs {label}", succeeded, len(selection.events))
     finally:
-        if succeeded or rejected or not selection.events:  # earlier batches stay committed after an error or Ctrl-C
+        # Print the counts even after an error or Ctrl-C, because the earlier batches stay committed.
+        if succeeded or rejected or not selection.events:
             emit({label: succeeded, "rejected": dict(rejected)}, committed=True, failed=bool(rejected))
 
 
@@ -340,7 +347,7 @@ def lane_show(lane_id: str) -> None:
     record = _read_lane(queue, lane_id, notes_after=0)
     while len(record["notes"]) < record["note_count"]:
         page = _read_lane(queue, lane_id, notes_after=len(record["notes"]))
-        if not page["notes"]:  # they have just expired
+        if not page["notes"]:  # the notes have expired since the first read
             break
         record["notes"] += page["notes"]
     emit(record, _describe_record(record))
@@ -370,7 +377,8 @@ def _print_listing(
     entries: list[Mapping[str, Any]] = []
     limit = limit or DEFAULT_LIMIT
     found = 0
-    while len(entries) < limit:  # A stream collects no entries, so it continues to the end.
+    # With `stream`, entries are printed instead of collected, so the loop runs until the last page.
+    while len(entries) < limit:
         page_size = PAGE_SIZE if stream else min(limit - len(entries), PAGE_SIZE)
         page = fetch(limit=page_size, cursor=cursor, **filters)
         found += len(page.entries)
@@ -483,7 +491,9 @@ def explain(job_id: str | None, principal: str | None, kind: str | None, holder:
     else:
         claim = inspect().ops.explain_claim(principal, kind, holder)
         emit(asdict(claim), [*_describe_verdict(claim), "", *_describe_claim(claim)])
-        current().note_nothing_found()  # it is asked because a claim found nothing
+        # If no URL is configured, point out that this used the embedded queue. People run `explain --claim` when a
+        # claim finds nothing, and their jobs may be on another server.
+        current().note_nothing_found()
 
 
 def _describe_verdict(result: JobExplanation | ClaimExplanation) -> Iterator[RenderableType]:

@@ -51,7 +51,8 @@ def doctor(repair: bool, dry_run: bool, history_only: bool, resume: str | None) 
         raise InvalidArgument("--repair, --dry-run and --history-only cannot be combined")
     queue = connect()
     rejection = queue.execute(find_rejection())
-    if rejection:  # not a finding, because profiles are paused and replicas are started in order to be checked
+    # Only warn, and do not fail: operators may pause a profile, or start a replica, precisely in order to check it.
+    if rejection:
         streams.log(f"warning: the queue rejects new work: {rejection.reason}; {rejection.advice}")
     if history_only:
         _print_history_summary(_scan(queue, admin.ScanState("verify"), resume))

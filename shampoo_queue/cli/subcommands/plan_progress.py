@@ -21,7 +21,9 @@ from shampoo_queue.util import clock
 
 STEP_STYLES = {"merged": "green", "problem": "yellow", "stuck": "red", "waiting": "dim", "start": "dim"}
 LASTING_STEPS = ("problem", "merged", "stuck")
-RESERVED_LINES = 6  # for the header, the count of omitted tasks, and the latest message above them
+# Terminal lines that task rows may not use. They leave room for the header, the "and N more" line, and the latest
+# message above the table.
+RESERVED_LINES = 6
 
 
 def show(text: str, style: str = "") -> None:
@@ -60,7 +62,8 @@ class StepPrinter:
         if decision.job_id:
             detail = f"round {decision.round}, {detail} (job {decision.job_id})"
         show(f"{name:<{self._name_width}}  {decision.step:<7}  {detail}", STEP_STYLES.get(decision.step, ""))
-        if decision.remedy:  # the other tasks may run for hours before the summary is printed
+        # Print the remedy at once, because the other tasks may run for hours before the final summary is printed.
+        if decision.remedy:
             show(f"{'':<{self._name_width}}  to continue: {decision.remedy}")
 
 
@@ -76,7 +79,7 @@ class LiveRows:
 
     @contextmanager
     def showing(self) -> Iterator[None]:
-        """Let other output erase the rows until their next update, and erase them at the end."""
+        """Within the block, erase the rows before any other output is written. Erase them again when it ends."""
         streams.before_write.append(self._erase)
         try:
             yield
@@ -87,7 +90,8 @@ class LiveRows:
     def _erase(self) -> None:
         if self._live:
             self._live.stop()
-        self._live = None  # if it were started again, it would erase as many lines as it had before
+        # Do not reuse a stopped `Live`. It remembers its height, and on a restart would erase that many lines.
+        self._live = None
 
     def report(self, decided: Decisions) -> None:
         """Draw the rows again."""
@@ -122,7 +126,9 @@ class LiveRows:
             table.add_column(title, no_wrap=True)
         table.add_column("latest", no_wrap=True, ratio=1)
         rows = sorted(self._steps.items(), key=lambda row: row[1][0].step == "merged")
-        if len(rows) > max_rows:  # a row that has scrolled off the screen cannot be erased
+        # If the rows do not all fit, show only the most important ones. A row that scrolled off the screen could not be
+        # erased for the next redraw.
+        if len(rows) > max_rows:
             rows.sort(key=lambda row: _rank(row[1][0]))
             table.caption = f"and {len(rows) - max_rows:,} more"
         for name, (decision, began_at) in rows[:max_rows]:
@@ -145,6 +151,9 @@ def _rank(decision: Decision) -> int:
 
 
 def _is_lasting(decision: Decision) -> bool:
-    """A job's error and the time of its next attempt would not fit into its row."""
+    """Return whether to print a decision as a permanent line above the live rows.
+
+    That includes a delayed job, because its error and the time of its next attempt would not fit into its row.
+    """
     is_job_delayed = bool(decision.job_id) and decision.detail not in ("running", "queued")
     return decision.step in LASTING_STEPS or bool(decision.remedy) or decision.is_warning or is_job_delayed

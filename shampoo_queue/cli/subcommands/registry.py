@@ -22,7 +22,7 @@ from shampoo_queue.operations.manage.registry import IssuedToken
 
 
 def _add_change(group: click.Group, usage: str, method: Callable[..., bool], summary: str) -> None:
-    """Add a command that passes the arguments in `usage` to a `Registry` method, and prints whether that changed it."""
+    """Add a command that calls a `Registry` method with the arguments in `usage`, and prints its result."""
     name, *arguments = usage.lower().split()
 
     @group.command(name, params=[click.Argument([argument]) for argument in arguments], help=summary)
@@ -204,7 +204,10 @@ _add_list(token, Registry.tokens, "List issued tokens, without their secrets.")
 
 
 def _print_token(queue: Shampoo, issued: IssuedToken, error_suffix: str = "", **more_details: str) -> None:
-    """Print a new token. If stdout fails, revoke it: the usual fallback would leak the secret to stderr."""
+    """Print a new token, and revoke it if stdout fails.
+
+    This does not use `emit`, which would print the result, and thus the secret, to stderr in that case.
+    """
     details = asdict(issued) | more_details
     try:
         if current().json:

@@ -111,7 +111,8 @@ def serve(limit_concurrency: int, grace_seconds: float, log_level: str | None, l
         environment=current().environment,
         **options,
     )
-    logging.getLogger("uvicorn.error").setLevel(logging.ERROR)  # its warnings are only about malformed requests
+    # Hide uvicorn's warnings, which are about malformed requests and unsupported protocol upgrades.
+    logging.getLogger("uvicorn.error").setLevel(logging.ERROR)
     log_to_stderr(log_level or "info", log_format)
     with bind(config) as listener:
         if log_format == "text" and _is_private(config, listener):
@@ -158,7 +159,7 @@ def _announce(url: str, link: SignInLink | None, log_format: str) -> None:
         log.info("%s", advice)
     elif link:
         streams.log(f"serving {url}")
-        # Not through `log`, which would mask the code.
+        # Write directly to stderr, because `streams.log` would mask the sign-in code as a credential.
         streams.write_stderr(f"dashboard: {url}/ui/sign-in?code={link.code} (signs in once, within ten minutes)\n")
     else:
         streams.log(f"serving {url}", advice)
@@ -177,7 +178,8 @@ def mcp(with_extensions: bool) -> None:
     Exits with status 0 when the client closes stdin, 130 on SIGINT and 143 on SIGTERM.
     """
     invocation = current()
-    # Not an option, so that it stays out of the process list. Removed so that child processes do not inherit it.
+    # The token comes from the environment, because an option would show in the process list. Remove the variable, so
+    # that child processes do not inherit it.
     token = os.environ.pop("SHAMPOO_TOKEN", "").strip() or None
     token = read_token() or token
     if token is not None and invocation.principal is not None:
@@ -188,10 +190,12 @@ def mcp(with_extensions: bool) -> None:
         raise ConfigurationError("an HTTP URL requires a token in SHAMPOO_TOKEN")
     client_id = environment.principal
     if token is None and client_id is None:
-        if not url.startswith(LOCAL_SCHEMES):  # a forgotten token must not widen an agent's rights
+        # Fall back to the default principal only on an embedded or in-memory queue. On a shared server, a forgotten
+        # token must not give an agent that principal's rights.
+        if not url.startswith(LOCAL_SCHEMES):
             raise click.UsageError("Set SHAMPOO_TOKEN, or name a principal with --as; 'shampoo init' creates one.")
         client = connect().client()
-        client.grants()  # sets up the local principal
+        client.grants()  # the first call registers the default principal
         client_id = client.principal
     require_extra("mcp", "mcp", "cachetools", "starlette", "prometheus_client")
     from shampoo_queue.server.mcp import stdio
@@ -216,7 +220,10 @@ def mcp(with_extensions: bool) -> None:
 
 
 def _advise_on_principal(name: str, environment: Environment, url: str) -> str:
-    """Say where a principal was looked for. MCP clients often omit the user's environment, and so SHAMPOO_URL."""
+    """Return the message for an unknown principal, naming the server and the profile.
+
+    The server may be the wrong one, because MCP clients often do not pass on variables such as SHAMPOO_URL.
+    """
     server = redacted(url)
     profile = environment.profile
     project = DEFAULT_NAME if environment.project is None else environment.project

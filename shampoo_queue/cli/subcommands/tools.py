@@ -23,13 +23,14 @@ from shampoo_queue.operations.tools import call_tool
 STDIN_LIMITS = {"payload": "payload", "result": "result", "result_ref": "result_ref", "text": "note"}
 JOB_CREATORS = ("job_create", "job_enqueue")
 METAVARS = {"string": "TEXT", "integer": "NUMBER", "number": "NUMBER", "boolean": "true|false"}
-# JSON escaping can turn one payload byte into six.
+# The most bytes that --args reads from stdin. It allows for JSON escaping, which can turn one payload byte into six.
 MAX_ARGS_BYTES = 8 * contract.limit("payload")
 
 # For each tool that searches, the field that is empty or false if it finds nothing.
 _FOUND_FIELDS = {"job_claim": "claimed", "job_list": "jobs", "lane_list": "lanes", "queue_status": "kinds"}
 _SELECTING_TOOLS = ("job_claim", "job_list", "lane_list")
-_FILTERS = ("kind", "lane_id", "owner", "project", "quorum_id", "state", "status")  # of those tools
+# The arguments that act as filters in `_SELECTING_TOOLS`.
+_FILTERS = ("kind", "lane_id", "owner", "project", "quorum_id", "state", "status")
 
 
 @click.command(cls=Command)
@@ -93,7 +94,8 @@ class ToolGroup(Group):
         if context.resilient_parsing and cmd_name not in contract.BY_NAME:
             return None
         tool = _find_tool(cmd_name)
-        names = [name for name in tool.arguments.model_fields if name != "fence"]  # every tool has --fence
+        # Skip the `fence` argument, because `_call_options` adds --fence to every tool.
+        names = [name for name in tool.arguments.model_fields if name != "fence"]
         return Command(
             tool.name,
             callback=partial(_call_tool, tool),
@@ -105,7 +107,8 @@ class ToolGroup(Group):
 def build_option(tool: contract.Tool, name: str) -> click.Option:
     """Return the option for one of a tool's arguments. Its value is text, for `parse_value`."""
     description = _describe_argument(tool, name)
-    if tool.name in JOB_CREATORS and name == "project":  # see `_call_tool`
+    # `_call_tool` fills in a default project, so describe that default instead of the tool's own.
+    if tool.name in JOB_CREATORS and name == "project":
         default = "SHAMPOO_PROJECT, or else 'default' (untagged for a principal that you name)"
         description = description.replace("untagged", default)
     if _reads_stdin(tool, name):
@@ -146,21 +149,25 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     invocation.calls_tool = True
     arguments = _collect_arguments(tool, {name: value for name, value in options.items() if value is not None})
     if tool.name in (*JOB_CREATORS, "quorum_open") and invocation.environment.principal is None:
-        invocation.project = options.get("project")  # so that a local principal is granted it
+        # Use --project as the connection's project, so that automatic setup gives the default principal access to it.
+        invocation.project = options.get("project")
     environment = invocation.environment
     fence: Any = None
     if invocation.fence is not None:
         fence = parse_int(invocation.fence)
-    # No process id in the default holder: a retry comes from another process.
+    # Leave the process ID out of the default holder name. A retry with --request-id runs in a new process, but must use
+    # the same holder.
     holder = environment.holder or f"{socket.gethostname()[:100]}/cli"
     queue = connect()
     if environment.principal is None:
         client = queue.client()
-    else:  # a named principal gets the tools' errors without setup hints
+    else:
+        # Naming the principal turns off the setup hints, so the tools' errors are printed unchanged.
         client = queue.client(environment.principal)
     if tool.name in JOB_CREATORS and arguments.get("project") is None and arguments.get("lane_id") is None:
         arguments["project"] = client.project
-    # If the principal may not create a job in this project, the error suggests a `shampoo init` command that names it.
+    # Pass the new job's project to `execute`, so that automatic setup can give the default principal access to it. If
+    # the call is denied, the error can also suggest a `shampoo init` command for that project.
     projects = [arguments.get("project")] if tool.name in JOB_CREATORS else []
     call = call_tool(client.caller, tool.name, arguments, request_id=invocation.request_id, fence=fence, holder=holder)
     try:

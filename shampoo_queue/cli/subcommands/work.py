@@ -24,8 +24,8 @@ from shampoo_queue.shell.inspection import check_command
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.telemetry import enable_loggers, log
 
-# At the default, the collector keeps scanning the requests in flight, which takes a tenth of the CPU time. A much
-# higher value would let the connections that are discarded during an outage pile up.
+# The pump's garbage collection threshold. At Python's default, the collector keeps scanning the requests in flight,
+# which takes a tenth of the CPU time. A much higher value would let discarded connections pile up during an outage.
 GC_THRESHOLD = 10_000
 
 
@@ -124,7 +124,9 @@ def _build_exec_worker(command: str, kinds: tuple[str, ...], checkouts: Checkout
 def _load_app(target: str) -> App | Worker:
     try:
         return load_worker(target)
-    except ImportFailed as error:  # the pump shows no traceback, because its source lines may hold a signing secret
+    except ImportFailed as error:
+        # Print the traceback of the failed import. Keep this out of the shared loading code: `shampoo pump` uses that
+        # code for its --secrets-from module, whose traceback could show a signing secret.
         streams.log_redacted(*streams.redact(error.traceback_text).splitlines())
         raise
 

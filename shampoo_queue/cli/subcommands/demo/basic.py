@@ -41,7 +41,8 @@ PROJECT = "demo"
 FINAL_EVENTS = ("job.completed", "job.failed")
 MAX_FILES = 5_000
 POLL_SECONDS = 0.05
-STALL_SECONDS = 120.0  # includes starting Python on an overloaded machine
+# How long the demo waits for a worker to make progress. This leaves time to start Python on an overloaded machine.
+STALL_SECONDS = 120.0
 
 Record = Mapping[str, Any]
 

@@ -45,7 +45,7 @@ case $SHAMPOO_JOB_KIND in
 esac
 """
 
-# Like a real agent, it learns of a rejection or a conflict only from its input.
+# A stand-in for a coding agent. Like a real one, it learns of a rejected review or a conflict only from its stdin.
 SCRIPTED_AGENT = """\
 #!/bin/sh
 input=$(cat)
@@ -78,7 +78,7 @@ case $SHAMPOO_LANE_BRANCH:$input in
 esac
 """
 
-# Whatever the user has configured, such as signed commits, must not stop the demo.
+# Ignore the user's Git configuration, because a setting such as commit signing could make the demo fail.
 GIT_VARIABLES = {
     "GIT_CONFIG_GLOBAL": os.devnull,
     "GIT_CONFIG_NOSYSTEM": "1",
@@ -146,7 +146,8 @@ def _run_worker(variables: dict[str, str]) -> Iterator[Child]:
     try:
         yield child
     finally:
-        # Its folder is about to be deleted, and after Ctrl-C a `with` block would not wait for it.
+        # Wait for the worker to exit, because its folder is about to be deleted. `with child.process` would not wait
+        # for that after Ctrl-C.
         child.process.terminate()
         child.process.wait()
 
@@ -157,8 +158,8 @@ def _conduct(worker: Child, variables: dict[str, str], kill_at: str | None = Non
     command = [sys.executable, "-P", "-m", "shampoo_queue.cli", *shlex.split(CONDUCT)]
     environment = without_location(os.environ) | variables
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, encoding="utf-8") as process:
-
-        def stop_with_worker() -> None:  # or the conductor would wait for another one for ever
+        # Kill the conductor if the worker exits. Otherwise the conductor would wait forever for its jobs to be claimed.
+        def stop_with_worker() -> None:
             worker.process.wait()
             process.kill()
 

@@ -31,7 +31,10 @@ def hash_file(job: Job) -> str:
 
 @crashing_worker.handles(KIND, runs_in="thread", lease_seconds=LEASE_SECONDS, concurrency=8)
 def crash(_job: Job) -> None:
-    """Die by SIGKILL while holding a job. Sent by another process, the signal could arrive between jobs or too late."""
+    """Kill this process with SIGKILL while it holds a job.
+
+    The worker kills itself, because a signal from another process could arrive between jobs or after the last one.
+    """
     os.kill(os.getpid(), signal.SIGKILL)
 
 
@@ -44,4 +47,5 @@ def run_worker(url: str, profile: str, principal: str, attribute: str = "worker"
         try:
             yield child
         finally:
-            process.kill()  # its jobs are finished, or the demo is being abandoned
+            # The worker needs no graceful shutdown: either its jobs are finished, or the demo is being abandoned.
+            process.kill()
