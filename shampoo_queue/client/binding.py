@@ -61,7 +61,8 @@ class Method(Generic[P, T]):
         self._operation = operation
         self._group = group
 
-    # The overloads describe to type checkers the function that replaces this object.
+    # At runtime, `_define_methods` replaces this object with a function. The overloads give type checkers that
+    # function's signature.
     @overload
     def __get__(self, instance: Blocking, owner: object) -> Callable[P, T]: ...
     @overload

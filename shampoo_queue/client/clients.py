@@ -49,7 +49,7 @@ class _ClientMethods(Generic[Execute]):
     resend = Method(tools.resend)
     grants = Method(records.list_grants)
 
-    # The nine tools
+    # The nine core tools (see docs/reference/tools.md)
     job_create = Method(creation.job_create)
     job_claim = Method(claims.job_claim)
     job_complete = Method(claims.job_complete)

@@ -36,7 +36,8 @@ from shampoo_queue.transport.executor import RedisTransport
 from shampoo_queue.transport.rollback import Rollback
 from shampoo_queue.transport.sync_io import SyncTransport
 
-# The server keeps generated request IDs for 60 seconds. A retry after that could apply a write twice.
+# The highest allowed `retry_seconds`. It must stay below 60, because the server forgets a generated request ID after 60
+# seconds, and a later retry could apply a write twice.
 MAX_RETRY_SECONDS = 45
 
 ClientT = TypeVar("ClientT")
@@ -78,7 +79,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         self.rollbacks: list[Rollback] = []
         if self.remote:
             self._transport = self._create_http_transport(target)
-            self.principal = environment.principal or ""  # until the server names it
+            self.principal = environment.principal or ""  # `_identify` replaces this with the token's principal
         else:
             self._transport = self.transport = self._transport_type(target, profile, retry_seconds, level)
             self.warnings = self.transport.warnings
@@ -122,7 +123,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         try:
             identity = yield RemoteCall(IDENTIFY)
         except (Unavailable, InvalidArgument) as error:
-            # The server may be up, and reporting that its Redis is down.
+            # Do not blame the HTTP server in the message. It may be up, and reporting that its Redis is down.
             description = f"cannot reach the queue through {self.url}: {error.message.partition(': ')[2]}"
             if isinstance(error, InvalidArgument):
                 raise EngineError(description) from None
@@ -198,7 +199,8 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
         """
         if holder is None:
             holder = self._environment.holder
-        # The default is not None, so that an application's missing user ID cannot select the default principal.
+        # `principal` defaults to `...` instead of None. An application that passes a missing user ID as None must not
+        # get the default principal.
         caller = Caller(self.principal if principal is ... else principal, holder, remote=self.remote)
         caller.location = self.url if self.remote else f"profile {self.profile} on {self.url}"
         caller.enqueue_hooks = self.enqueue_hooks
@@ -207,7 +209,8 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             return self._client_type(caller, self.execute)
         caller.project = self.project
         if not self.remote:
-            # A forgotten URL must not give a token's holder the rights of the default principal.
+            # A token with a Redis connection suggests that the user forgot to set the URL. Raise, instead of ignoring
+            # the token and acting with the rights of the default principal.
             if self._environment.token and self._environment.principal is None and not self.in_memory:
                 raise ConfigurationError("a token needs the https:// URL of a `shampoo serve`: set SHAMPOO_URL to it")
             caller.with_setup = self.default_principal.wrap

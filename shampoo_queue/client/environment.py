@@ -17,7 +17,7 @@ DEFAULT_NAME = "default"  # of the profile, the principal and the project
 DURABILITY_SECONDS = 3.0
 RETRY_SECONDS = 10.0
 
-# In a worker with several profiles, that of the running job. It takes the place of SHAMPOO_PROFILE.
+# The profile of the running job, in a worker that serves several profiles. It overrides SHAMPOO_PROFILE.
 job_profile: ContextVar[str | None] = ContextVar("job_profile", default=None)
 
 

@@ -23,7 +23,9 @@ from shampoo_queue.util.safe_logger import SafeLogger
 
 ListProfiles = Callable[[], Awaitable[Mapping[str, AsyncShampoo]]]
 
-QUIET_ERRORS = (Unavailable, EngineError)  # not logged: the host process reports outages, and a pause is deliberate
+# Periodic tasks do not log these errors. The worker or server already reports outages. A paused profile also raises
+# `Unavailable`, but a pause is deliberate and needs no warning.
+QUIET_ERRORS = (Unavailable, EngineError)
 
 log = SafeLogger(__name__)
 
@@ -33,7 +35,7 @@ class PeriodicTask(ABC):
 
     def __init__(self, action: str, interval_seconds: float, *, start_now: bool = False) -> None:
         self.wait_seconds = 0 if start_now else interval_seconds  # the time until the next pass
-        self.caught_up = False  # a pass has ended without one of the `QUIET_ERRORS`
+        self.caught_up = False  # whether any pass has ended without one of the `QUIET_ERRORS`
         self._action = action
         self._interval_seconds = interval_seconds
         self._problems: set[str] = set()
@@ -55,7 +57,8 @@ class PeriodicTask(ABC):
 
         thread = threading.Thread(target=run, name=f"shampoo-{type(self).__name__.lower()}", daemon=True)
         thread.start()
-        self._thread = thread  # only now can another thread's `stop` join it
+        # Store the thread only after it has started. A concurrent `stop` would fail to join an unstarted thread.
+        self._thread = thread
 
     @property
     def is_started(self) -> bool:
@@ -108,7 +111,8 @@ class Scheduler(PeriodicTask):
         self._scope = scope
         self._index = build_key(profile, "schedules")
         self._declared = declared
-        self.denied: list[tuple[str, str]] = []  # of the latest pass; see `FireResult`
+        # The project and name of each declared schedule that the caller was not allowed to store in the latest pass.
+        self.denied: list[tuple[str, str]] = []
 
     def once(self) -> Operation[list[str]]:
         """Create the jobs that are due, and shorten the wait if a tick is near."""

@@ -35,7 +35,8 @@ from shampoo_queue.util.safe_logger import SafeLogger
 
 log = SafeLogger("shampoo_queue")
 
-MAX_EXPECTED_PROJECTS = limit("grants") - 3  # leaves room for the connection's own project, "" and "*"
+# Three of the principal's grants are reserved: the connection's own project, "" (no project) and "*" (all projects).
+MAX_EXPECTED_PROJECTS = limit("grants") - 3
 
 
 @dataclass
@@ -56,7 +57,7 @@ class DefaultPrincipal:
     is_named: bool
     shows_url: bool
     has_schedules: bool = False
-    _projects: set[str] = field(default_factory=set)  # those that the connection has created in, or works on
+    _projects: set[str] = field(default_factory=set)  # the projects that this connection creates in or claims from
     _local_grants: set[str] = field(default_factory=set)
     _was_accepted: bool = False
 
@@ -93,17 +94,20 @@ class DefaultPrincipal:
             self._local_grants.clear()
             yield from self._grant_locally({*grants, "", "*"})
             return
-        had_data = self._was_accepted  # read now: another thread's call may be accepted right after the set-up
+        # If Redis has accepted an earlier call, the profile once had data. Read `_was_accepted` before registering the
+        # principal, because another thread's call may succeed and set the flag right afterwards.
+        had_data = self._was_accepted
         try:
             is_new = yield from self.registry.add_first_principal(self.name, grants)
-        except NotDurable:  # the call that follows reports this itself
+        except NotDurable:
+            # The principal was written, so go on. The user's call follows, and has its own durability check.
             is_new = True
         except InvalidArgument:  # the connection's project has an invalid name, so no grant would help
             return
         except Unavailable as error:
             if error.retryable:
                 raise
-            return  # an ACL forbids it, so the call's error will name `shampoo init`
+            return  # a Redis ACL forbids the set-up; the user's call will fail and suggest `shampoo init`
         yield from self.transport.note_newest_event()
         if is_new:
             self._log_set_up(grants, had_data)
@@ -141,7 +145,9 @@ class DefaultPrincipal:
     def _grant_locally(self, grants: set[str]) -> Operation[None]:
         missing = grants
         with suppress(NotDurable, InvalidArgument):  # the operation that follows reports these itself
-            with suppress(Unauthenticated):  # Reading first also works while the profile is paused or full.
+            # Read the grants first, and write only if some are missing. Unlike a write, the read also works while the
+            # profile is paused or full.
+            with suppress(Unauthenticated):
                 missing = grants - set((yield from list_grants(Caller(self.name))))
             if missing:
                 ensure = self.registry.ensure_principal(self.name, conductor=True, grants=sorted(missing))
@@ -149,7 +155,7 @@ class DefaultPrincipal:
         self._local_grants |= grants
 
     def _send(self, step: Step) -> Operation[Any]:
-        """Send a step. A rejected call has changed nothing, so it can be sent again after the set-up."""
+        """Send a step. If it raises `Unauthenticated`, it has changed nothing, so run `set_up` and send it again."""
         if isinstance(step, (list, Stream)):
             return (yield from self._send_pipeline(step))
         try:
@@ -163,8 +169,10 @@ class DefaultPrincipal:
 
     def _send_pipeline(self, step: list[Any] | Stream) -> Operation[list[Any]]:
         if not (self._was_accepted or self._is_local):
-            # Set up first. If another process did so halfway through, the first jobs would be stored after the last.
-            with suppress(ShampooError):  # each call of the pipeline gets its own error
+            # Send a read first, so that any set-up happens before the pipeline. Otherwise another process could
+            # register the principal halfway through the pipeline. The first jobs would then be rejected and resent, and
+            # end up behind the later jobs.
+            with suppress(ShampooError):  # on failure, go on: each call of the pipeline then reports its own error
                 yield from _drive(list_grants(Caller(self.name)), self._send)
         requests: list[Any] = []
         if isinstance(step, Stream):
@@ -194,11 +202,15 @@ class DefaultPrincipal:
         return shlex.join([*command, "--profile", self.transport.profile, *arguments])
 
     def _suggest_init(self, error: Unauthenticated | Denied, project: object, *, creates: bool) -> None:
-        """Advise the least that the call needs. Producers and workers share `default`, so that gets both roles."""
+        """Add to the error the `shampoo init` command that grants the least that the call needs.
+
+        Suggest `--worker-only` only for a principal that the user has named. Producers and workers share the default.
+        """
         needs_conductor = creates or self.has_schedules or isinstance(error, Denied) or error._needs_conductor  # noqa: SLF001
         role = ["--worker-only"] if self.is_named and not needs_conductor else []
         if not isinstance(project, str):
-            # Only the server knows the project of a job or lane, and an operation that creates has added its own hint.
+            # The call did not name a project, so suggest the connection's default. Skip that for `Denied`, which may
+            # concern a job or lane in another project. Also skip it if the message already suggests `shampoo init`.
             if isinstance(error, Denied) or "shampoo init" in error.message:
                 return
             project = self.project
@@ -210,7 +222,7 @@ class DefaultPrincipal:
 
 
 def _drive(operation: Operation[T], send: Callable[[Step], Operation[Any]]) -> Operation[T]:
-    """Run an operation, with ``send`` in place of each of its steps."""
+    """Run an operation, but pass each step that it yields to ``send``, and resume it with the reply or error."""
     resume: Callable[[Any], Step] = operation.send
     value = None
     while True:
@@ -222,7 +234,8 @@ def _drive(operation: Operation[T], send: Callable[[Step], Operation[Any]]) -> O
         try:
             value = yield from send(step)
             resume = operation.send
-        except BaseException as error:  # also a cancellation, after which the operation may clean up
+        except BaseException as error:
+            # Pass cancellations to the operation too, so that it can clean up.
             value = error
             resume = operation.throw
 
