@@ -21,7 +21,7 @@ class Commands:
     usage_limit: str = ""
 
 
-# These allow edits and commands, but leave each program's permission system and sandbox on.
+# The `code` commands may edit files and run commands. No preset turns off its agent's permission system or sandbox.
 PRESETS = {
     "claude": Commands(
         code="claude -p --permission-mode acceptEdits --allowedTools Bash",

@@ -29,9 +29,13 @@ from shampoo_queue.util import clock
 from shampoo_queue.util.git import GitError
 
 POLL_SECONDS = 1.0
-MAX_FAILURES = 5  # of the same writes in a row, after which the task is stuck
-MAX_NOTES_FOR_STATUS = limit("notes") * 3 // 4  # leaves room for the notes that the rules need
-# Most of these mean that somebody else has changed something since it was read, and go away with the next read.
+# A task is stuck once its writes have failed this many times in a row. Errors in `OBSTACLES` do not count, and neither
+# does an exceeded quota while the plan has an active job.
+MAX_FAILURES = 5
+# A lane with this many notes gets no more routine status notes, which leaves room for the notes that the rules need.
+MAX_NOTES_FOR_STATUS = limit("notes") * 3 // 4
+# Errors that fail one task's writes without stopping the conductor. Most mean that somebody changed the queue or the
+# repository since we read it, and go away after the next read.
 REJECTIONS = (
     GitError,
     errors.IllegalLaneTransition,
@@ -44,7 +48,7 @@ REJECTIONS = (
     errors.QuorumNotOpen,
     errors.QuotaExceeded,
 )
-# What Git says about an obstacle that will pass, and how a person can remove it. Such a write is retried for ever.
+# Patterns of Git errors that are temporary, each with its remedy. A write that fails with one is retried for ever.
 OBSTACLES = {
     "is currently checked out|checked out branch": "switch to another branch in the repository",
     r"Unable to create '.*\.lock'": "let the other Git process finish, or delete the lock file",
@@ -112,7 +116,8 @@ class Conductor:
             except GitError as error:
                 raise ConfigurationError(f"target: cannot create {plan.target!r}: {error}") from None
         if any(map(self._is_edited, plan.tasks)):
-            self.apply(self.decide())  # before the conductor's own workers can claim a job with the old prompt
+            # Replace the jobs that have an old prompt now, before the conductor's own workers start and claim them.
+            self.apply(self.decide())
 
     def run(self, report: Callable[[Decisions], None]) -> Decisions:
         """Work until every task is merged or stuck, and return the last decisions. Outages are waited out."""
@@ -274,7 +279,8 @@ def open_conductor(
         ConfigurationError: The plan does not suit its repository or its lanes, or another conductor is running it.
         Denied: The client is not a conductor with an explicit grant for the project.
     """
-    # Without the queue's URL, so that a new address or a switch to HTTP continues the plan instead of repeating it.
+    # The directory's name does not depend on the queue's URL. If the queue moves to a new address or is reached over
+    # HTTP, the plan then continues instead of starting again.
     digest = hashlib.sha256(json.dumps([profile, project, plan.repo]).encode()).hexdigest()
     directory = data_directory / "plans" / f"{plan.name}-{digest[:16]}"
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -294,7 +300,8 @@ def open_conductor(
         if restart or not quorum_id:
             quorum_id = client.quorum_open(project=project).quorum_id
         if quorum_id != known:
-            print(quorum_id, file=saved, flush=True)  # appended, so that a crash cannot lose the previous one
+            # Append the new ID instead of rewriting the file, so that a crash cannot lose the previous ID.
+            print(quorum_id, file=saved, flush=True)
         if commands:
             plan = plan.with_commands(commands, quorum_id)
         conductor = Conductor(client, repository, plan, quorum_id, directory)
@@ -306,7 +313,8 @@ def _open_repository(plan: Plan, directory: Path, *, is_new: bool) -> Repository
     repository = Repository(plan, directory)
     try:
         repository.open()
-        # Later on, somebody is looking at the work so far, and the conductor waits. At the start it is a mistake.
+        # Reject a checked-out target only for a new plan, where it is a mistake in the setup. In a plan that is under
+        # way, somebody is probably looking at the work so far, so the conductor waits for them instead.
         if is_new and repository.is_target_checked_out():
             raise ConfigurationError(
                 f"target: {plan.target!r} is checked out in {plan.repo}, so Git would refuse to push to it; "
@@ -318,7 +326,7 @@ def _open_repository(plan: Plan, directory: Path, *, is_new: bool) -> Repository
 
 
 def _abandon_quorum(client: Client, quorum_id: str) -> None:
-    """Cancel its unfinished lanes and their jobs, so that no agent goes on with them. Their branches stay."""
+    """Cancel a quorum's unfinished lanes and jobs, so that no agent continues them, and close it. Branches are kept."""
     for lane in client.lane_list(quorum_id=quorum_id, limit=limit("list_max")).lanes:
         for job in client.call("job_list", {"lane_id": lane.lane_id})["jobs"]:
             if job["state"] in ("queued", "claimed"):
@@ -326,12 +334,13 @@ def _abandon_quorum(client: Client, quorum_id: str) -> None:
                     client.cancel(job["job_id"], reason="the plan was restarted")
         if lane.state in ("open", "in_progress"):
             client.lane_set_state(lane_id=lane.lane_id, state="cancelled")
-    with suppress(errors.UnknownQuorum, errors.QuorumNotOpen):  # it may belong to another queue
+    # The quorum may be unknown here, because the saved ID can come from a run on another queue.
+    with suppress(errors.UnknownQuorum, errors.QuorumNotOpen):
         client.quorum_close(quorum_id)
 
 
 def _find_obstacle(error: Exception) -> tuple[str, str] | None:
-    """Return the line of Git's message that names a passing obstacle, and the remedy."""
+    """If the error matches one of `OBSTACLES`, return the matching line of Git's message and the remedy."""
     for pattern, remedy in OBSTACLES.items():
         for line in str(error).splitlines():
             if re.search(pattern, line):

@@ -41,7 +41,7 @@ class RecordMerge:
 
 @dataclass(frozen=True)
 class AddNote:
-    """Add a note, unless the lane has its key."""
+    """Add a note, unless the lane already has a note with this key."""
 
     lane_id: str
     key: str
@@ -50,7 +50,7 @@ class AddNote:
 
 @dataclass(frozen=True)
 class NoteDiff:
-    """Add a note with the start of the difference between two commits, unless the lane has its key."""
+    """Add a note with the diff from `base` to `tip`, cut to fit, unless the lane already has a note with this key."""
 
     lane_id: str
     key: str
@@ -79,7 +79,7 @@ class CancelJob:
 
 @dataclass(frozen=True)
 class StartBranch:
-    """Start the task's branch with the target's files. `tip` is that of a branch that an earlier run has left."""
+    """Start the task's branch with the target's files. `tip` is set if the branch exists from an earlier run."""
 
     tip: str | None
     target: str
@@ -149,5 +149,5 @@ class Decision:
 
     @property
     def is_passing(self) -> bool:
-        """Whether it is not worth showing, because the decision after its writes says more."""
+        """Whether this is a brief intermediate step, which is not printed because the next decision says more."""
         return bool(self.writes) and self.step not in ("problem", "merge") and not (self.remedy or self.is_warning)

@@ -19,7 +19,10 @@ TIMEOUT_SECONDS = 30
 
 
 def prefer_checkout(check: str, repo: str) -> str:
-    """Return the check, preceded by a `PYTHONPATH` if the repository is installed as editable and it sets none."""
+    """Prefix the check command with a `PYTHONPATH` for its checkout, if the repository is installed as editable.
+
+    A command that mentions `PYTHONPATH` itself is returned unchanged.
+    """
     root = Path(repo)
     if "PYTHONPATH" in check or not root.is_absolute():
         return check

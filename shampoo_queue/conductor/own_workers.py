@@ -23,11 +23,12 @@ from shampoo_queue.util.process_tree import list_descendants, send_signal
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.job import Decision
 
-LEASE_SECONDS = 30  # how long the next run waits for the jobs of one that was killed
+# Leases are short, because after `shampoo conduct` is killed, the next run must wait for them to expire.
+LEASE_SECONDS = 30
 
 
 class OwnWorkers:
-    """Runs the commands of a plan that has them, in checkouts under the plan's directory."""
+    """Runs a plan's code, check and review commands, in checkouts under the plan's directory."""
 
     def __init__(self, plan: Plan, directory: Path, project: str, *, concurrency: int, time_limit: float) -> None:
         assert plan.commands
@@ -37,7 +38,7 @@ class OwnWorkers:
         self._checkouts = Checkouts.configure(str(directory / "checkouts"), [plan.repo])
         code = Settings(plan.commands.code, time_limit, commits=True, usage_limit=plan.commands.usage_limit)
         review = Settings(plan.commands.review or "", time_limit, usage_limit=plan.commands.usage_limit)
-        # Two runs of a test suite may need the same database or port.
+        # Run one check at a time, because two runs of a test suite may need the same database or port.
         self._check = Settings(plan.commands.check or "", time_limit, is_in_checkout=True, concurrency=1)
         self._check_kind = next((task.check for task in plan.tasks if task.check), None)
         commands = {task.code: code for task in plan.tasks}
@@ -95,7 +96,8 @@ class OwnWorkers:
     def running(self, queue: Shampoo) -> Iterator[Callable[[], None]]:
         """Run the workers, and yield a function that raises their error if they have stopped.
 
-        At the end their commands are killed at once. Those jobs keep their attempts, and code jobs their files.
+        When the block ends, running commands are killed at once. That costs their jobs no attempt, and the unfinished
+        files of code jobs are kept.
         """
         with ThreadPoolExecutor(1, "shampoo-own-workers") as pool:
             run = pool.submit(self._worker.run, queue, projects=[self._project], signals=False)

@@ -69,7 +69,7 @@ class Plan:
         A step without a command is skipped or manual, as is one that the plan's file turns off.
         """
         suffix = f"{self.name[:MAX_NAME_IN_KIND]}.{quorum_id[:SHORT_ID_LENGTH]}"
-        # A task that has passed one check is checked again if the command changes.
+        # Put a hash of the check command into its job kind, so that a task is checked again if the command changes.
         check_digest = hashlib.sha256(repr(commands.check).encode()).hexdigest()[:SHORT_ID_LENGTH]
         tasks = []
         for task in self.tasks:

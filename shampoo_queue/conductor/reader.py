@@ -36,9 +36,9 @@ class Reader:
         self._lanes: dict[str, Lane] = {}
         self._branches: dict[str, str] = {}  # by lane ID, oldest lane first
         self._outdated: set[str] = set()
-        self._warned: set[tuple[str, str]] = set()  # job IDs and reasons
+        self._warned: set[tuple[str, str]] = set()  # the (job ID, reason) pairs that need no further warning
         self._is_first_read = True
-        self.errors: dict[str, str] = {}  # see `TaskState.error`
+        self.errors: dict[str, str] = {}  # by task name: why the conductor's writes for it keep failing
 
     def invalidate(self, task: Task) -> None:
         """Read a task's lanes again next time."""
@@ -50,9 +50,10 @@ class Reader:
         return tuple(self._lanes[lane_id] for lane_id, name in self._branches.items() if name == branch)
 
     def read(self, *, poll: bool) -> Snapshot:
-        """Return the current state. Without `poll`, skip the lanes that only a job or a note can have changed."""
+        """Return the current state. With `poll`, also look for changes to jobs and notes, which `lane_list` omits."""
         self.read_queue(poll=poll)
-        self._repository.fetch()  # second, so that it includes the commit of every job that was seen to complete
+        # Fetch after reading the queue, so that the clone has the commit of every job that we saw as completed.
+        self._repository.fetch()
         target = self._repository.find_tip(self._plan.target)
         if not target:
             raise ConfigurationError(f"target: the branch {self._plan.target!r} was deleted; {RESTORE_TARGET}")
@@ -73,10 +74,11 @@ class Reader:
                     self._read_lane(self._entries[lane.lane_id])
 
     def _has_news(self, lane: Lane) -> bool:
-        """Poll for what `lane_list` does not show."""
+        """Return whether the lane's jobs or notes may have changed, which `lane_list` does not show."""
         if lane.merge_state == "merged":
             return False
-        if lane.review_state == "changes_requested" and lane.submitted:  # a person's note is due
+        # A person has requested changes. Keep reading the lane, to find their note that says what to change.
+        if lane.review_state == "changes_requested" and lane.submitted:
             return True
         if all(job.status == "completed" for job in lane.jobs):
             return False
@@ -110,7 +112,8 @@ class Reader:
         self._outdated.discard(entry.lane_id)
 
     def _read_jobs(self, lane: Lane) -> tuple[Job, ...]:
-        # A completed job never changes. Keeping it means that retention cannot cause its step to be run again.
+        # Keep the completed jobs from the previous read, since they never change. Otherwise, if retention deleted such
+        # a job, the conductor could run its step again.
         jobs = {job.job_id: job for job in lane.jobs if job.status == "completed"}
         failed = {job.job_id: job for job in lane.jobs if job.status == "failed"}
         listed: list[JobInfo] = []
@@ -162,7 +165,8 @@ class Reader:
             return str(json.loads(job.result)) if job.result.startswith('"') else job.result
         entries = self._client.job_log(job_id=job.job_id).entries
         output = "".join(entry.text for entry in entries if entry.attempt == job.attempts)
-        if not output and job.status == "failed" and job.errors:  # logs may be disabled or evicted
+        # Fall back to the last error's detail, because logs may be disabled or evicted.
+        if not output and job.status == "failed" and job.errors:
             output = job.errors[-1].detail
         return output or job.reason or ""
 
@@ -176,7 +180,8 @@ class Reader:
         self._warned.add((job.job_id, explanation.reason))
         if not explanation.claimable:
             log.warning("job %s has waited a minute. %s", job.job_id, explanation.message)
-        elif not self._plan.commands:  # the conductor's own workers are running, but they are busy
+        # Do not warn if the conductor runs its own workers. No worker is missing then: they are only busy.
+        elif not self._plan.commands:
             log.warning("job %s has waited a minute for a worker of the kind %r", job.job_id, job.kind)
 
     def _read_task(self, task: Task, target: str) -> TaskState:

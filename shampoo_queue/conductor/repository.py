@@ -26,7 +26,8 @@ BASE_TRAILER = "Shampoo-Base"
 JOB_TRAILER = "Shampoo-Job"
 CONFLICT_TRAILER = "Shampoo-Conflict"
 SIDES = ("shampoo-branch", "shampoo-incoming")  # the labels of conflict markers
-MARKER_PATTERN = f"^(<+|>+) ({'|'.join(SIDES)}|[0-9a-f]{{40}})"  # version 1.0 labelled them with commit IDs
+# Matches the conflict markers of the conductor's merges. Version 1.0 labelled its markers with commit IDs.
+MARKER_PATTERN = f"^(<+|>+) ({'|'.join(SIDES)}|[0-9a-f]{{40}})"
 IDENTITY_PATTERN = r"^(user|author|committer|gpg)\.|^commit\.gpgsign$"
 SUBJECT_LENGTH = 72
 MAX_LISTED_COMMITS = 20
@@ -49,10 +50,11 @@ class Repository:
         self._git = Git(directory)
         self._refs: dict[str, str] = {}
         self._attributes_of = ""  # the commit whose `.gitattributes` files are checked out
-        # A pattern, unlike a name, may match nothing, and takes part in pruning.
+        # Fetch by pattern, because fetching a branch by name fails if the branch does not exist. Patterns also let
+        # `--prune` remove deleted branches.
         prefixes = {plan.base, plan.target, plan.branch_prefix}
         self._patterns = [*sorted(f"refs/heads/{prefix}*" for prefix in prefixes), "refs/shampoo/*"]
-        # These depend only on commits, which never change.
+        # Cache these lookups. Their results depend only on commits, which never change.
         self.contains = lru_cache(CACHE_SIZE)(self._contains)
         self.find_base = lru_cache(CACHE_SIZE)(self._find_base)
         self.find_markers = lru_cache(CACHE_SIZE)(self._find_markers)
@@ -70,9 +72,11 @@ class Repository:
         listing = self._git.run("ls-remote", "--", self._plan.repo, *self._patterns)
         for lock in list(directory.rglob("*.lock")):  # left by a conductor that was killed
             lock.unlink(missing_ok=True)
-        (directory / ".git/config").unlink(missing_ok=True)  # it has the identity of an earlier run
+        # Start with a fresh config, because the old one has the author and signing settings of an earlier run.
+        (directory / ".git/config").unlink(missing_ok=True)
         object_format = "sha256" if re.match("[0-9a-f]{64}", listing) else "sha1"
-        # Git would refuse to fetch into the branch of HEAD. No plan uses the name `lanes` for one.
+        # Git refuses to fetch into the current branch, so point HEAD at `lanes`. No target or task branch can have that
+        # name.
         self._git.run("init", "--quiet", "--template=", "--initial-branch=lanes", f"--object-format={object_format}")
         self._copy_identity()
         self._download()
@@ -84,7 +88,7 @@ class Repository:
         return Git(path) if path.is_absolute() else None
 
     def _copy_identity(self) -> None:
-        """Commit and sign as the user does in a local repository, whose settings may differ from the global ones."""
+        """If the repository is local, copy its author and signing settings, which may differ from the global ones."""
         repo = self._open_local_repo()
         if repo is None:
             return
@@ -147,7 +151,10 @@ class Repository:
         return self._git.run("rev-parse", f"{commit}^{{tree}}")
 
     def _search_own_commit(self, tip: str) -> tuple[str, dict[str, str]]:
-        """Return a branch's newest commit by the conductor, and its trailers. An agent's commits are second parents."""
+        """Return a branch's newest commit by the conductor, and its trailers.
+
+        Following only first parents skips the agents' commits, which are merged in as second parents.
+        """
         search = ("--max-count=1", "--first-parent", f"--grep=^{BASE_TRAILER}: ")
         found = self._git.run("rev-list", *search, "--no-commit-header", "--format=%H%n%(trailers:only)", tip, "--")
         commit, *lines = found.split("\n")
@@ -156,12 +163,17 @@ class Repository:
     def _find_base(self, tip: str, target: str) -> str:
         commit, trailers = self._find_own_commit(tip)
         base = trailers.get(BASE_TRAILER, "")
-        if not self.contains(tip, base):  # version 1.0 started the branch, or somebody has rewritten it
+        # Fall back to Git's merge base if no trailer names a base in the branch's history. That happens if version 1.0
+        # started the branch, or if somebody has rewritten it.
+        if not self.contains(tip, base):
             return self._find_merge_base(tip, target) or target
         return self._advance_base(base, commit, tip, target)
 
     def has_recorded_base(self, tip: str) -> bool:
-        """Return whether the tip names its base. Otherwise the base is a guess, which a reset of the target changes."""
+        """Return whether the tip's own commit message names the branch's base in a trailer.
+
+        If it does not, the base is inferred from the history, and can change when somebody resets the target.
+        """
         commit, trailers = self._find_own_commit(tip)
         return commit == tip and self.contains(tip, trailers.get(BASE_TRAILER, ""))
 
@@ -185,7 +197,7 @@ class Repository:
         return message if trailers.startswith(f"{CONFLICT_TRAILER}: ") else ""
 
     def _find_markers(self, base: str, tip: str) -> tuple[str, ...]:
-        """Return the files to which a task's change adds the markers of one of the conductor's merges."""
+        """Return the files changed between ``base`` and ``tip`` that still have conflict markers from our merges."""
         changed = self._git.run("diff-tree", "-r", "-z", "--name-only", "--text", f"-G{MARKER_PATTERN}", base, tip)
         paths = changed.split("\0")[:-1]
         if not paths:
@@ -212,7 +224,8 @@ class Repository:
         """Apply the change between two bases to the tip's tree."""
         if self.contains(new, old):
             return self._merge(old, tip, new, attributes_of=new)
-        # `merge=union` keeps the lines of both sides, and so would keep those of a commit that was removed.
+        # Commits were removed from the target, so merge without `.gitattributes`. Its `merge=union` setting keeps the
+        # lines of both sides, and would thus keep the lines of the removed commits.
         return self._merge(old, tip, new, attributes_of="")
 
     def _merge(self, ancestor: str, ours: str, theirs: str, *, attributes_of: str) -> Merge:
@@ -221,7 +234,8 @@ class Repository:
             return Merge(self.read_tree(theirs))
         if self.read_tree(ancestor) == self.read_tree(theirs):
             return Merge(self.read_tree(ours))
-        # `--merge-base` needs Git 2.40. Copies of the three commits, without other history, have the same effect.
+        # Make Git use `ancestor` as the merge base, by copying the three commits into a new history with it as the
+        # root. `git merge-tree --merge-base` would be simpler, but needs Git 2.40.
         root = self._copy_commit(ancestor)
         for side, commit in zip(SIDES, (ours, theirs), strict=True):
             self._git.run("update-ref", f"refs/{side}", self._copy_commit(commit, "-p", root))
@@ -231,13 +245,17 @@ class Repository:
         tree, *files = head.rstrip("\n").split("\n")
         if not merged.returncode:
             return Merge(tree)
-        return Merge(tree, files or ["."], messages.strip())  # a directory's conflict has no file
+        # Git lists no file for a conflict between directories. Use ".", so that the list of conflicts is not empty.
+        return Merge(tree, files or ["."], messages.strip())
 
     def _copy_commit(self, commit: str, *parents: str) -> str:
         return self._git.run("commit-tree", self.read_tree(commit), *parents, "-m", commit)
 
     def _check_out_attributes(self, commit: str) -> None:
-        """Git reads settings such as `merge=union` only from the working tree. Without a commit, there are none."""
+        """Check out only the `.gitattributes` files of a commit, or remove them all if ``commit`` is empty.
+
+        Git reads settings such as `merge=union` only from the working tree.
+        """
         if commit == self._attributes_of:
             return
         self._git.run("clean", "--quiet", "--force", "-d", "-x")
@@ -264,7 +282,8 @@ class Repository:
         if self._find_own_commit(tip)[1].get(JOB_TRAILER) == job_id:
             return
         ancestor = self._find_merge_base(tip, result)
-        # After an amend or a rebase, the common ancestor is older. From there, what the job removed would come back.
+        # If the job amended or rebased commits, Git's merge base is older than `start`. Merge from `start` instead,
+        # because a merge from the older commit would bring back what the job has removed.
         if self.can_merge(tip, start) and not self.contains(ancestor, start):
             ancestor = start
         base = self._advance_base(self.find_base(tip, target), tip, result, target)
@@ -280,7 +299,9 @@ class Repository:
         parent = tip
         if not self.contains(target, base):
             subject += f"\n\n{self._describe_removal(base, target)}"
-            # An agent's `git rebase` would replay the removed commits and skip the merge. It replays this commit too.
+            # Commits were removed from the target. Undo their changes in an ordinary commit, not only in the merge. If
+            # an agent runs `git rebase`, Git replays the removed commits but drops merge commits, which would bring
+            # those changes back.
             parent = self._git.run("commit-tree", merge.tree, "-p", tip, "-m", "Take out what has left the target")
         self._push(branch, tip, self._commit(parent, target, merge, subject, {BASE_TRAILER: target}))
 
@@ -306,12 +327,12 @@ class Repository:
         title = f"{task.name}: {prompt}"
         paragraphs = [title.splitlines()[0][:SUBJECT_LENGTH]]
         if paragraphs != [title]:
-            # Indented, a line of the prompt cannot pass for a trailer, such as that of another lane.
+            # Indent the prompt's lines that start with "Shampoo-", so that they cannot be mistaken for our trailers.
             paragraphs.append(re.sub("(?m)^(?=Shampoo-)", " ", prompt))
         message = "\n\n".join([*paragraphs, f"{LANE_TRAILER}: {lane_id}\n"])
         options = ["-p", parent]
         if self._git.call("config", "--type=bool", "commit.gpgSign").stdout.strip() == "true":
-            options.append("--gpg-sign")  # unlike `git commit`, this command does not read the setting
+            options.append("--gpg-sign")  # unlike `git commit`, `git commit-tree` ignores `commit.gpgSign`
         commit = self._git.run("commit-tree", self.read_tree(tip), *options, stdin=message)
         self._push(self._plan.target, parent, commit)
         self._git.run("update-ref", _landed_ref(lane_id), commit)
@@ -335,7 +356,7 @@ class Repository:
 
 
 def _landed_ref(lane_id: str) -> str:
-    """This ref exists only in the clone."""
+    """Return the name of the ref that records a lane's landed commit. The ref exists only in the conductor's clone."""
     return f"refs/landed/{lane_id}"
 
 

@@ -80,7 +80,10 @@ class Lane:
 
     @property
     def left_out(self) -> Mapping[str, bool]:
-        """`Job.left_out` of this revision's code job or, without that job, the summary in the last answer."""
+        """The paths that this revision's code job left out of its commit, each with whether Git ignores it.
+
+        Without a completed code job, they are read from the summary in the last `answer` note.
+        """
         jobs = [job for job in self.find_jobs("code") if job.status == "completed"]
         if jobs:
             return jobs[-1].left_out
@@ -99,7 +102,7 @@ class Lane:
 
     @property
     def revision(self) -> int:
-        """How often it has been sent back, for either reason. Notes and jobs have this number in their keys."""
+        """How often the lane was sent back for a problem or a conflict. Keys of notes and jobs include this number."""
         return len(self.problems) + len(self.conflicts)
 
     @property
@@ -180,7 +183,7 @@ class TaskState:
 
     @property
     def ticket(self) -> int:
-        """Its latest number from the merge queue, or 0; see `rules.decide`."""
+        """The number of the task's latest ticket for the merge queue, or 0; see `rules.decide`."""
         notes = [note for lane in self.lanes for note in lane.list_notes("ticket")]
         return max((decode_int(note.key.removeprefix("ticket:")) for note in notes), default=0)
 

@@ -16,10 +16,11 @@ from shampoo_queue.shell.uncommitted import format_paths, summarize
 OUTPUT_BYTES = 8_192
 NOTES_BYTES = 65_536
 APPROVED = "APPROVED"
-DECORATION = "[\\s*_`#\"'\N{WHITE HEAVY CHECK MARK}]*"  # Markdown, but not the `>` of a quotation
+# The Markdown and other decoration allowed around a verdict. `>` is excluded, so that a block quote cannot approve.
+DECORATION = "[\\s*_`#\"'\N{WHITE HEAVY CHECK MARK}]*"
 APPROVAL = re.compile(f"{DECORATION}(Verdict{DECORATION}:{DECORATION})?{APPROVED}{DECORATION}[.!]?{DECORATION}")
 MAX_APPROVAL_CHARS = 100
-BOOKKEEPING_NOTES = ("task", "submit", "diff", "ticket", "status")  # no agent reads these
+BOOKKEEPING_NOTES = ("task", "submit", "diff", "ticket", "status")  # notes left out of a job's payload
 DIFF_CUT = "\n\n[The rest is left out. To see it, run the command in the first line.]"
 
 DO_TASK = "Do the task, and fix every problem and conflict in the notes that follow the last answer."
@@ -38,7 +39,8 @@ REVIEW = (
     "Otherwise say what must change."
 )
 
-# For a job that any worker, or an agent without one, may claim.
+# Each step's instruction when the conductor runs no workers itself. The job may then be claimed by a worker, or
+# directly by an agent.
 INSTRUCTIONS = {
     "code": (
         f"{DO_TASK} Work in a checkout of the branch. {DRAFT} "
@@ -72,7 +74,9 @@ def build_payload(plan: Plan, task: Task, lane: Lane, step: str, branch: Branch)
     if notes:
         parts += ["# Notes, oldest first", *notes]
     parts += ["# Instruction", instruction]
-    if step == "code" and lane.left_out:  # a failed check or a conflict sends it back before rule 6 names these
+    # Ask the agent to restore any needed files that its last commit left out. A note normally asks for that, but no
+    # such note exists if the task came back because of a failed check or a conflict.
+    if step == "code" and lane.left_out:
         parts.append(RESTORE)
     return "\n\n".join(parts) + "\n"
 
@@ -103,13 +107,17 @@ def _format_latest_notes(lane: Lane) -> list[str]:
 
 
 def _format_title(note: Note) -> str:
-    if note.key.startswith("copy:"):  # its text names the author
+    # Omit the author of a note that was copied from an earlier lane. The note's text names the original author.
+    if note.key.startswith("copy:"):
         return "Note"
     return note.key or f"Note from {note.author}"
 
 
 def is_approval(output: str) -> bool:
-    """Return whether the last line of a review that has words is `APPROVED`, `**Verdict: APPROVED**` or the like."""
+    """Return whether a review ends with a line such as `APPROVED` or `**Verdict: APPROVED**`.
+
+    Lines without letters or digits are ignored.
+    """
     lines = [line for line in output.splitlines() if re.search(r"[^\W_]", line)]
     return any(APPROVAL.fullmatch(line) for line in lines[-1:] if len(line) <= MAX_APPROVAL_CHARS)
 
@@ -133,7 +141,10 @@ def read_diff_tip(note: Note) -> str:
 
 
 def format_status(decision: Decision) -> str:
-    """Return the note for the dashboard. That reads a job's own status itself, so a retry needs no new note."""
+    """Return the text of a task's status note, which the dashboard shows.
+
+    The status of an active job is left out. The dashboard reads that from the job, so a retry needs no new note.
+    """
     detail = "" if decision.job_id and decision.step != "stuck" else decision.detail
     status = Status(decision.step, str(decision.round), detail, decision.remedy or "", decision.job_id or "")
     return keep_start(status.encode())
@@ -150,5 +161,5 @@ def keep_start(text: str) -> str:
 
 
 def keep_end(output: str, max_bytes: int = OUTPUT_BYTES) -> str:
-    """Return the end of a job's output. It is never empty, as a note cannot be."""
+    """Return the end of a job's output, or "(no output)", because a note must not be empty."""
     return output.strip().encode(errors="replace")[-max_bytes:].decode(errors="ignore") or "(no output)"
