@@ -124,7 +124,7 @@ NoteText = Annotated[str, Field(min_length=1, max_length=limit("note")), _limit_
 NoteKey = Annotated[str, Field(min_length=1, max_length=limit("note_key"), pattern=NO_CONTROLS)]
 JsonContainer = dict[str, Any] | list[Any]
 
-# The outcome of a claim can change these job options.
+# The types of the job options that job_finish or job_defer also take as arguments.
 Delay: Any = JOB_OPTIONS["delay_seconds"].type.annotation
 Group: Any = JOB_OPTIONS["group"].type.annotation
 GroupLimit: Any = JOB_OPTIONS["group_limit"].type.annotation

@@ -56,10 +56,11 @@ class CallError(ShampooError):
     base_message: ClassVar[str]
     http_status: ClassVar[int] = 409
     retryable: bool = False
-    # Maps the keyword that a script can add after the code to an explanation. A keyword may depend only on the
-    # caller and on entries that it can see.
+    # A script can add a keyword after the error code. This maps each keyword to its explanation. To avoid leaks, the
+    # choice of keyword must depend only on the caller's own rights and on records that the caller can see.
     details: ClassVar[dict[str, str]] = {}
-    # Explains a message that would only repeat the code. It lists all causes, so that it reveals no hidden entry.
+    # The detail to use when none is given, for errors whose message would only repeat the code. It must not reveal
+    # whether a record is missing or only hidden.
     _default_detail: ClassVar[str] = ""
 
     def __init__(self, detail: str = "", *, request_id: str | None = None, outcome_unknown: bool = False) -> None:
@@ -94,7 +95,8 @@ class ToolError(CallError):
 class Unauthenticated(ToolError, code="unauthenticated", message="unauthenticated", http=401):
     """The principal is unknown or disabled, or the token is invalid."""
 
-    _needs_conductor = False  # whether the rejected call would, for the advice on how to set the principal up
+    # Whether the rejected call needs the conductor role. The advice on how to set up the principal depends on this.
+    _needs_conductor = False
 
 
 class Denied(ToolError, code="denied", message="outside client scope", http=403):
@@ -418,7 +420,8 @@ ERRORS_BY_CODE = TOOL_ERRORS | OPERATOR_ERRORS
 def connection_failed(description: str) -> Unavailable:
     """Return the error for an outage while connecting.
 
-    The description names hosts or paths. It becomes a note, because a server passes the message on to its callers.
+    The description names hosts or paths, so it goes into an exception note. The message must not name them, because
+    `shampoo serve` passes messages on to its callers.
     """
     error = Unavailable("the connection failed")
     error.add_note(description)
@@ -436,6 +439,7 @@ def parse_script_error(location: str, message: str, request_id: str | None) -> C
 def log_internal_error(location: str, message: str, request_id: str | None) -> Internal:
     """Log an unexpected failure under a random ID, and return an error that reveals only that ID."""
     log_id = uuid.uuid4().hex[:12]
-    with suppress(Exception):  # a worker retries after `Internal`, but a broken log's error would stop it
+    # Ignore a failure to log. A worker retries after `Internal`, but an exception from logging would stop it.
+    with suppress(Exception):
         logging.getLogger("shampoo_queue").error("internal error %s in %s: %s", log_id, location, message)
     return Internal(f"see the log for {log_id}", request_id=request_id, outcome_unknown=True)

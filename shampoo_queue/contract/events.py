@@ -5,7 +5,8 @@ from typing import Any
 
 from shampoo_queue.contract.results import EventEntry
 
-# For checks and metrics: the entity's previous event, the change in a job's size in bytes, and the end of its delay.
+# Event fields that history queries leave out of their results. `prev` is the entity's previous event, `growth` is the
+# change in a job's size in bytes, and `due_at` is the end of a job's delay.
 INTERNAL_FIELDS = ("prev", "growth", "due_at")
 EVENT_FIELDS = (
     *(field.alias or name for name, field in EventEntry.model_fields.items() if name != "id"),
@@ -64,7 +65,8 @@ FIELDS_BY_EVENT: dict[str, tuple[str, ...]] = {
     "token.revoked": ("from", "to", "reason"),
 }
 
-# Labels for the events whose names would mislead: by name and `to` where that decides what happened, or else by name.
+# Labels for events whose names would mislead. This table is keyed by the event's name and its `to` field, and is tried
+# first. `_LABELS` is keyed by the name alone.
 _LABELS_BY_OUTCOME = {
     ("lane.reviewed", "pending"): "lane submitted for review",
     ("lane.reviewed", "approved"): "lane approved",

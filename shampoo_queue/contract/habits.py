@@ -1,4 +1,4 @@
-"""Our spelling of what people know from Celery, RQ and Dramatiq. Errors name it, and nothing here is an alias."""
+"""Hints for names that people know from Celery, RQ and Dramatiq. We reject those names, and say what to use instead."""
 
 from __future__ import annotations
 
@@ -37,6 +37,7 @@ def explain_missing(hints: Mapping[str, str]) -> Callable[[object, str], Any]:
     def __getattr__(self: object, name: str) -> Any:
         if name in hints:
             raise AttributeError(f"{type(self).__name__} has no attribute {name!r}: {hints[name]}")
-        return object.__getattribute__(self, name)  # raises the usual error, also one from inside a property
+        # Repeat the normal lookup to raise its original error, which may come from inside a property.
+        return object.__getattribute__(self, name)
 
     return __getattr__

@@ -1,4 +1,4 @@
-"""The types of job options. Each says how a value is validated, how it reaches a script, and how that checks it."""
+"""The types of job options. Each defines how a value is validated, encoded for Lua, and checked again in Lua."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class ScriptRule(NamedTuple):
 class OptionType(ABC):
     """The values of an option."""
 
-    script_suffix: ClassVar[str] = ""  # the unit in the name under which scripts get the value
+    script_suffix: ClassVar[str] = ""  # the unit at the end of the option's name in Lua, such as "_ms"
 
     @property
     @abstractmethod
@@ -54,7 +54,7 @@ class OptionType(ABC):
     @property
     @abstractmethod
     def script_rule(self) -> ScriptRule:
-        """The check of the encoded value."""
+        """The rule by which Lua scripts check the encoded value."""
 
     def encode(self, value: Any) -> Any:
         """Return a validated value as the number or text that scripts get."""

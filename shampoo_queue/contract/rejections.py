@@ -13,7 +13,7 @@ class Rejection(NamedTuple):
     advice: str
 
 
-# By the code of the Redis error.
+# Maps the code of a Redis error to its explanation.
 REJECTIONS = {
     "OOM": Rejection(
         "memory",

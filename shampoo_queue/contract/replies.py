@@ -79,7 +79,8 @@ def _decode_meta(meta: dict[str, Any]) -> Meta:
 
 
 def _decode_error(code: str, message: str, document: dict[str, Any]) -> CallError:
-    # Callers need to handle only the errors of a direct connection.
+    # Some error codes exist only in the HTTP API. Convert them to the exceptions that a direct Redis connection raises,
+    # so that callers handle the same exceptions with either transport.
     if code == "bad_request":
         return InvalidArgument(message)
     if code == "too_large":

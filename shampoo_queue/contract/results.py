@@ -77,14 +77,15 @@ class ToolResult(dict[str, Any]):
 
 
 class _Model(BaseModel):
-    # A newer server may send more fields.
+    # Ignore unknown fields, because a newer server may send fields that this version lacks.
     model_config = ConfigDict(frozen=True, extra="ignore", populate_by_name=True)
 
 
 class ToolReply(_Model):
     """Base class of the result models. `meta` is not part of the JSON result."""
 
-    # An excluded field rather than a private attribute, which would triple the cost of building a result.
+    # `meta` is a field with `exclude=True`. Making it a pydantic private attribute instead would triple the cost of
+    # building a result.
     meta: SkipJsonSchema[InstanceOf[Meta] | Meta] = Field(
         default=Meta(), union_mode="left_to_right", exclude=True, repr=False
     )
@@ -242,7 +243,8 @@ class Progress:
     message: str = ""
 
 
-@with_config(ConfigDict(extra="forbid"))  # Not strict, so that a tool argument can be a dict.
+# Leave pydantic's strict mode off, so that a tool's caller can pass a dict in place of an instance.
+@with_config(ConfigDict(extra="forbid"))
 @dataclass(frozen=True, slots=True)
 class AttemptError:
     """The cause of a failed attempt, to store with the job. Text that is too long is truncated.
@@ -262,7 +264,8 @@ class AttemptError:
     duration_ms: StrictInt | None = None
 
 
-@with_config(ConfigDict(extra="ignore"))  # part of a result, unlike its base class
+# Unlike `AttemptError`, ignore unknown fields: this class is part of a result, to which a newer server may add some.
+@with_config(ConfigDict(extra="ignore"))
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailedAttempt(AttemptError):
     """A stored error.
@@ -416,7 +419,7 @@ class JobInfo(ToolReply):
     reason: str | None
     last_error: str | None
 
-    # A brief listing does not read these.
+    # The fields below keep their defaults in a listing made with `brief=True`, such as that of job_list.
     result: str | None = None
     errors: list[FailedAttempt] = []
     attempt_log: list[Attempt] = []

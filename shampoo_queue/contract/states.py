@@ -13,7 +13,8 @@ LANE_STATES: tuple[LaneState, ...] = get_args(LaneState)
 FINISHED_STATES = ("completed", "failed")
 LANE_TRANSITIONS = {"open": ("in_progress", "cancelled"), "in_progress": ("done", "failed", "cancelled")}
 
-# A job's status is derived from its stored state, its attempts and the current time.
+# A job's status is not stored. It is derived from its state, attempts, dependencies and the current time, and from
+# whether the job is damaged.
 JobStatus = Literal[
     "queued", "delayed", "retrying", "blocked", "claimed", "expired", "exhausted", "completed", "failed", "damaged"
 ]

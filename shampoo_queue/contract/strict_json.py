@@ -60,7 +60,7 @@ def parse_object(body: bytes) -> dict[str, Any]:
         raise BadRequest("the body is not UTF-8") from None
     except InvalidJson as error:
         raise BadRequest(f"invalid body: {error}") from None
-    except ValueError:  # the limit of `int`
+    except ValueError:  # `int` limits how many digits it parses
         raise BadRequest("a number has too many digits") from None
     if body.count(b"{") + body.count(b"[") > _MAX_DEPTH:
         _check_depth(document)

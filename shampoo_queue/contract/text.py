@@ -10,7 +10,7 @@ from pydantic import Field, WithJsonSchema
 CONTROLS = r"\x00-\x1f\x7f-\x9f"  # Unicode category Cc
 NO_CONTROLS = rf"^[^{CONTROLS}]*$"
 
-# pydantic rejects lone surrogates only in a string that has a constraint.
+# `min_length=0` makes pydantic reject lone surrogates, which it does only for a string that has a constraint.
 Text = Annotated[str, Field(min_length=0), WithJsonSchema({"type": "string"})]
 
 # Sent in place of a malformed ID. No record has this ID, so the caller gets the same error as for a missing one.

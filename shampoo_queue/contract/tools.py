@@ -27,13 +27,16 @@ class Tool:
     result: type[ToolReply]
     boundaries: str  # who may call the tool, and on which records
     lifecycle: str = "Read-only; no event is recorded."  # the state changes it makes
-    destructive: bool = False  # whether a call can end something for good, so that an agent may ask first
+    # Whether a call can end a job, a lane or a quorum. An MCP agent may ask its user before such a call.
+    destructive: bool = False
     idempotent: bool = False  # whether repeating a write changes nothing, even under a new request ID
     omits: tuple[str, ...] = ()  # the fields of a shared result model that this tool never sets
-    errors: tuple[str, ...] = ()  # the error codes that do not follow from `access`, in the order they are checked
+    # The tool's own error codes, in the order they are checked. `error_codes` adds the codes that `access` implies.
+    errors: tuple[str, ...] = ()
     events: tuple[str, ...] = ()  # the events it can record
     example: Mapping[str, Any]  # the arguments of an example call
-    returns: Mapping[str, Any] = field(default_factory=dict)  # the notable fields of that call's result, at any depth
+    # Values to show in the example call's result, by field name. The names also match fields of nested objects.
+    returns: Mapping[str, Any] = field(default_factory=dict)
 
     @cached_property
     def writes(self) -> bool:

@@ -56,7 +56,8 @@ def result_schema(tool: Tool | str) -> dict[str, Any]:
 
 def describe_limits(name: str, schema: dict[str, Any]) -> str:
     """Describe the values that a field's schema allows, or return an empty string if it has no limits."""
-    if schema.get("type") == "boolean":  # such as job_get's payload, which only shares the name of a limit
+    # Skip booleans, whose name may match an unrelated entry in `LIMITS`. An example is job_get's `payload` flag.
+    if schema.get("type") == "boolean":
         return ""
     if "enum" in schema:
         return " or ".join(schema["enum"])
@@ -96,7 +97,8 @@ def _simplify(schema: Any) -> Any:
         dropped.add("description")
     simplified = {}
     for key, value in schema.items():
-        if key in ("properties", "$defs"):  # Their keys are names, which may equal a dropped keyword.
+        # Keep every key of these two mappings. They are field or type names, and a field may be called "title".
+        if key in ("properties", "$defs"):
             simplified[key] = {name: _simplify(part) for name, part in value.items()}
         elif key not in dropped:
             simplified[key] = _simplify(value)
@@ -109,7 +111,8 @@ def validate_arguments(tool: Tool, arguments: Any) -> Arguments:
     Raises:
         InvalidArgument: The message names the argument and the rule, but never repeats the value.
     """
-    if not isinstance(arguments, (dict, Mapping)):  # Checking for a dict is much faster.
+    # `dict` is listed first only for speed: the check against `Mapping` is much slower.
+    if not isinstance(arguments, (dict, Mapping)):
         raise InvalidArgument("arguments must be an object")
     if not tool.argument_names.issuperset(arguments):
         unknown = next(name for name in arguments if name not in tool.argument_names)
