@@ -18,12 +18,14 @@ from shampoo_queue.django.discovery import list_tasks
 from shampoo_queue.django.execution import set_up_django
 from shampoo_queue.django.policies import get_task_options, list_task_options
 
-LOCKING_MODES = ("IMMEDIATE", "EXCLUSIVE")  # these take the write lock at the start, and can therefore wait for it
+# SQLite transaction modes that take the write lock at BEGIN, and wait if it is held. In the default mode, a transaction
+# that reads and then writes can fail at once with "database is locked".
+LOCKING_MODES = ("IMMEDIATE", "EXCLUSIVE")
 RETRY_OPTIONS = ("retry_on", "backoff")
 
 
 class ShampooConfig(AppConfig):
-    """Imports the tasks at startup, because a stored path is never imported."""
+    """Imports every app's tasks at startup, because a worker looks for a job's task only in loaded modules."""
 
     name = APP_NAME
     label = "shampoo"
@@ -69,7 +71,7 @@ def _check_retry_options(backend: ShampooBackend) -> Iterator[checks.CheckMessag
     defaults = backend.config.task_defaults
     if "max_attempts" in defaults or backend.config.retries:
         return
-    set_up_django()  # a task may be declared beside a view
+    set_up_django()  # imports the URLconf, so that tasks that are declared beside views are checked too
     tasks = {task.module_path: get_task_options(task.module_path) for task in list_tasks(backend.alias)}
     for name in RETRY_OPTIONS:
         for path, options in tasks.items():
@@ -79,7 +81,7 @@ def _check_retry_options(backend: ShampooBackend) -> Iterator[checks.CheckMessag
                     hint="Add max_attempts to its task_options, for example max_attempts=3.",
                     id="shampoo.W005",
                 )
-        # Any task can reach this backend, with `using(backend=...)`.
+        # Look at the tasks of all backends, because `using(backend=...)` can send any of them to this one.
         is_used = any("max_attempts" in options and name not in options for options in list_task_options())
         if defaults.get(name) and not is_used:
             yield checks.Warning(

@@ -29,7 +29,8 @@ ALL_OPTIONS = (
 MAX_RETRIES = limit("attempts") - 1
 
 
-@dataclass(frozen=True, repr=False)  # the URL and the token are secrets
+# Generate no `repr`, because it would show the URL and the token, which are secrets.
+@dataclass(frozen=True, repr=False)
 class Options:
     """Validated options.
 
@@ -59,7 +60,7 @@ class Options:
 
     @classmethod
     def parse(cls, options: Mapping[str, Any]) -> Options:
-        """Validate options, of which None counts as omitted. Raises `ConfigurationError`."""
+        """Validate the options. A value of None counts as omitted. Raises `ConfigurationError`."""
         if "cron" in options:
             raise ConfigurationError("cron would run every task: give it to one with @task_options(cron=...)")
         for name in options:

@@ -17,7 +17,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 BACKPORT = "django_tasks"
 
-# The newest API that is installed. Its classes also serve as annotations for those of the other.
+# Import the newest API that is installed. Type annotations use its classes, even for objects of the other API.
 if django.VERSION >= (6, 0):
     from django.tasks.backends.base import BaseTaskBackend
     from django.tasks.base import Task, TaskError, TaskResult

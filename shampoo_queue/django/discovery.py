@@ -37,7 +37,8 @@ def find_task(path: str) -> Task | None:
     """Return the task with this `module_path`, or None."""
     if path in _declared:
         return _declared[path]
-    # A task that is declared for another backend gets here through `using(backend=...)`.
+    # Search the loaded modules too. `using(backend=...)` can send us a task that was declared for another type of
+    # backend, and is therefore not in `_declared`.
     found = _find_loaded(path)
     if any(issubclass(type(found), api.Task) for api in list_apis()):
         return found

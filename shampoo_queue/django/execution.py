@@ -42,7 +42,7 @@ class Selection(NamedTuple):
     """What `manage.py shampoo_work` was asked to run. The environment carries it to supervised processes."""
 
     alias: str
-    queue_names: list[str]  # empty for all, which may be others after a reload
+    queue_names: list[str]  # empty means all queues, which are listed anew after each reload
     concurrency: int | None
 
     def export(self) -> None:
@@ -62,14 +62,15 @@ class _Ending(NamedTuple):
     error: BaseException | None
 
 
-# With these, `task_finished` has the original exception and needs no read, which retention could precede.
+# How each task ended, kept for the `task_finished` signal. This lets `_send_finished` pass on the original exception.
+# It also saves reading the job, which retention may have deleted by then.
 _endings: dict[Job, _Ending] = {}
 
 
 def build_app(backend: ShampooBackend, queue_names: Sequence[str], concurrency: int | None = None) -> App:
     """Return an app that runs these queues, or else all. `concurrency` applies to each, unless the options set it."""
     connection = backend.config.connection
-    # Never all projects, because this worker would fail the tasks of another site as unknown.
+    # Claim from one project only. Other projects may belong to other sites, whose tasks we would fail as unknown.
     project = Environment.read(project=connection.get("project")).project or DEFAULT_NAME
     app = App(**connection, projects=[project])
     options = backend.config.handler.copy()
@@ -111,15 +112,17 @@ class _Policies:
 
     def __init__(self, config: Options) -> None:
         self._config = config
-        self._by_path: dict[str, Handler] = {}  # only for known tasks, because anyone can invent paths
+        # Cache handlers only for tasks that exist. Paths come from payloads, so unknown ones could fill the cache.
+        self._by_path: dict[str, Handler] = {}
 
     def choose(self, handler: Handler, payload: str) -> Handler:
         path = read_task_path(payload)
         if path is None or find_task(path) is None:
-            return handler  # `run_task` fails it
+            return handler  # `run_task` will fail the job
         if path not in self._by_path:
             options = self._config.for_task(path)
-            # `run_task` decides about the task's own exceptions. This filter is for the time limit.
+            # The `no_retry_on` that we set here only controls whether a task is retried after exceeding its time limit.
+            # If the task raises an exception, `run_task` decides whether to retry.
             retries_timeout = "max_attempts" in options and _build_filter(options).allows(TimeoutError)
             self._by_path[path] = replace(
                 handler,
@@ -148,8 +151,8 @@ def set_up_django() -> None:
     """Load the settings, apps and tasks in a process that `manage.py` did not start."""
     if not apps.ready:
         django.setup()
-    # The system checks import this in the first process. Without it, a task that is declared beside a view would
-    # run in a plain worker, but be unknown with --processes, with --reload and in a handler process.
+    # Import the URLconf, to load the tasks that are declared beside views. Django's system checks import it too, but
+    # they do not run in the child processes of --processes and --reload, or in handler processes.
     urlconf = getattr(settings, "ROOT_URLCONF", None)
     if urlconf and isinstance(urlconf, str):  # it may also be the module itself
         import_module(urlconf)
@@ -197,17 +200,19 @@ def _call(result: TaskResult) -> Any:
 
 
 def _describe(error: BaseException) -> AttemptError:
-    # This class copes with a `__str__` that raises.
+    # Use `TracebackException` for the message too, because it copes with an exception whose `__str__` raises.
     summary = traceback.TracebackException(type(error), error, trim_traceback(error))
     return AttemptError(class_path(type(error)), str(summary), "".join(summary.format()))
 
 
 def _remember(backend: ShampooBackend, job: Job, ending: _Ending) -> None:
-    if backend.config.handler.get("runs_in") == "process":  # the hooks run in the parent
+    # Store nothing in a handler process. The hooks that read and clear `_endings` run in its parent.
+    if backend.config.handler.get("runs_in") == "process":
         return
     update_result(ending.result, finished_at=timezone.now())
     _endings[job] = ending
-    # A lost job's hook may have run already. Reading `job.lost` would count as the task having been stopped.
+    # If the job is lost, the `on_lost` hook may have run already, so remove the entry here. Avoid `job.lost`, because
+    # reading it tells the worker that the task has seen the loss and stopped early.
     if job._lease_handle.is_lost():  # noqa: SLF001
         _forget(job)
 
@@ -223,7 +228,9 @@ def _send_finished(job: Job, stored: JobResult) -> None:
     alias, _ = parse_kind(job.kind)
     backend = NEWEST_API.backends[alias]
     has_failed = stored.outcome == "failed"
-    if ending is None or (has_failed and ending.error is None):  # as for a return value that is too large
+    # Read the result from the queue if `_endings` has none, or if the job failed although the task returned normally.
+    # For example, a job fails if its task's return value is too large.
+    if ending is None or (has_failed and ending.error is None):
         try:
             ending = _Ending(backend.get_result(job.job_id), None)
         except backend.api.TaskResultDoesNotExist:
@@ -236,11 +243,13 @@ def _send_finished(job: Job, stored: JobResult) -> None:
     try:
         raise failure  # noqa: TRY301 - receivers, such as Django's own logging, take it from `sys.exc_info()`
     except BaseException:
-        failure.with_traceback(trim_traceback(failure))  # an assignment would raise for a frozen dataclass
+        # Use `with_traceback`, because assigning to `__traceback__` fails if the exception is a frozen dataclass.
+        failure.with_traceback(trim_traceback(failure))
         _notify(backend, ending.result)
 
 
 def _notify(backend: ShampooBackend, result: TaskResult) -> None:
-    # The hooks have a thread of their own, and so their own database connections.
+    # Close broken and expired database connections before and after the signal's receivers run. This hook runs in a
+    # different thread from the task, so it has its own connections.
     with django_connections.RequestScope():
         api_of(result.task).signals.task_finished.send_robust(type(backend), task_result=result)

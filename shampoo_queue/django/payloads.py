@@ -28,7 +28,9 @@ class Payload(BaseModel):
     args: list[Any] = []
     kwargs: dict[str, Any] = {}
     run_after: AwareDatetime | None = None
-    enqueued_at: AwareDatetime | None = None  # the reply to an enqueue has no time, and results must agree on one
+    # The client's time, stored so that `get_result` reports the same time as `enqueue` did. `enqueue` cannot report the
+    # job's `created_at`, because the server does not return it.
+    enqueued_at: AwareDatetime | None = None
 
 
 def encode_payload(result: TaskResult) -> dict[str, Any]:
@@ -52,7 +54,8 @@ def decode_result(job: JobInfo, payload_json: str, alias: str, queue_name: str) 
     """Return the result that a job stands for, or raise `UnknownTask`."""
     try:
         payload = Payload.model_validate(json.loads(payload_json))
-    except (ValueError, RecursionError):  # the message would quote the payload
+    except (ValueError, RecursionError):
+        # Hide the original error, because its message can quote the payload.
         raise UnknownTask('the payload must be a JSON object such as {"task": "shop.tasks.report"}') from None
     starts = [_to_project_time(attempt.started_at) for attempt in job.attempt_log]
     task = _decode_task(payload, job.priority, alias, queue_name)
@@ -86,7 +89,9 @@ def decode_error(error: AttemptError, api: TaskApi) -> TaskError:
     """Convert a stored error, whose type is the path of a class if a task raised it."""
     traceback = error.detail
     class_name = error.type.rpartition(".")[2]
-    if not traceback or class_name not in traceback:  # after a time limit, the detail is only the task's stack
+    # Append the error's type and message if the traceback lacks the type. For example, when a task exceeds its time
+    # limit, `error.detail` has only the task's stack.
+    if not traceback or class_name not in traceback:
         traceback = f"{traceback}\n{error.type}: {error.message}\n".removeprefix("\n")
     return api.TaskError(exception_class_path=safe_exception_path(error.type), traceback=traceback)
 
@@ -107,7 +112,10 @@ def _to_project_time(time: datetime | str) -> datetime:
 
 
 def _list_workers(job: JobInfo) -> list[str]:
-    """Return one ID per attempt, because Django counts them. Those that the job's log has dropped are empty."""
+    """Return one worker ID per attempt, because Django derives the number of attempts from this list.
+
+    The ID is empty for an old attempt that is no longer in `attempt_log`.
+    """
     workers = [attempt.holder or attempt.owner for attempt in job.attempt_log]
     dropped = max(0, job.attempts - len(workers))
     return [""] * dropped + workers
@@ -140,7 +148,8 @@ def _decode_status(job: JobInfo) -> str:
 def _decode_errors(job: JobInfo, api: TaskApi) -> list[TaskError]:
     errors: list[AttemptError] = [error for error in job.errors if not error.deferred]
     has_failed = job.ended and job.status != "completed"
-    if has_failed and (job.cancelled or job.status != "failed" or not errors):  # no exception has ended it
+    # If the job ended for another reason than an exception, such as a cancellation, add an error that says why.
+    if has_failed and (job.cancelled or job.status != "failed" or not errors):
         status = "cancelled" if job.cancelled else job.status
         errors.append(AttemptError(status, job.reason or job.last_error or "the task did not finish"))
     return [decode_error(error, api) for error in errors]

@@ -45,7 +45,8 @@ class TaskOptions(TypedDict, total=False):
 JOB_OPTIONS = ("max_attempts", "ttl_seconds")  # stored with each job
 HANDLER_OPTIONS = ("backoff", "retry_on", "no_retry_on", "time_limit")  # applied by the worker
 
-_options: dict[str, dict[str, Any]] = {}  # by the task's path, so they also apply to the copies from `Task.using`
+# Each task's options. The key is the task's path, so that a copy made by `Task.using` gets the same options.
+_options: dict[str, dict[str, Any]] = {}
 _cron_tasks: dict[str, Task] = {}
 
 

@@ -20,7 +20,7 @@ from shampoo_queue.django.execution import Selection
 ENTRY_MODULE = "shampoo_queue.django.entry"
 EXEC_OPTIONS = {"command", "lease_seconds", "time_limit", "idle_limit", "attempts"}
 CHECKOUT_OPTIONS = {"checkout", "checkout_dir", "allowed_repos"}
-# These are passed on as they are given, for `shampoo work` to validate.
+# The options of `shampoo work` that this command accepts. Their values are passed on for `shampoo work` to validate.
 WORK_OPTIONS: list[Any] = [
     option for option in work.params if option.name not in {"target", *EXEC_OPTIONS, *CHECKOUT_OPTIONS}
 ]
@@ -56,9 +56,12 @@ class Command(BaseCommand):
         queue_names = sorted(set(options["queues"] or ()))
         _check_queues(backend, queue_names)
         Selection(backend.alias, queue_names, int(concurrency) if concurrency.isdecimal() else None).export()
-        sys.modules.pop(ENTRY_MODULE, None)  # after an earlier `call_command`, it has that call's selection
+        # Force a new import. After an earlier `call_command`, the cached module would have that call's `Selection`.
+        sys.modules.pop(ENTRY_MODULE, None)
         _export_import_path()
-        db.connections.close_all()  # the system checks may have opened some, and this thread runs no task
+        # Close any database connections that Django's system checks opened. This thread runs no tasks, so it does not
+        # need them.
+        db.connections.close_all()
         status = cli.main(["work", f"{ENTRY_MODULE}:app", *_list_arguments(options)])
         if status:
             sys.exit(status)
