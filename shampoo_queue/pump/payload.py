@@ -24,9 +24,13 @@ from shampoo_queue.util.masking import is_secret_name
 METHODS = ("DELETE", "GET", "PATCH", "POST", "PUT")
 DEFAULT_PORTS = {"http": 80, "https": 443}
 MAX_HEADERS = 64
-MIN_SECRET_BYTES = 4  # masking a placeholder, as in "KEY:x", would garble the response
-MIN_HEADER_SECRET_BYTES = 8  # a shorter value is usually a word, as in the cookie theme=dark
-MIN_PATH_SECRET_BYTES = 16  # a shorter part of a path is usually a word, which helps to explain a 404
+# A URI's user name or password is not masked in responses if it is shorter than this. Masking a placeholder, like the
+# "x" in "KEY:x", would garble the response.
+MIN_SECRET_BYTES = 4
+MIN_HEADER_SECRET_BYTES = 8  # a shorter value is not masked: it is usually a word, as in the cookie theme=dark
+# A path segment or query value of a `Destination` is not masked if it is shorter than this. A short one is usually a
+# word that helps to explain a 404.
+MIN_PATH_SECRET_BYTES = 16
 MAX_MASKED_COOKIES = 16
 # Each secret costs a search of the response, which blocks the event loop, so their number is limited.
 MAX_PAYLOAD_SECRETS = 16
@@ -39,9 +43,11 @@ _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,256}")
 _HEADER_VALUE = re.compile(r"([!-~]([ -~]*[!-~])?)?")
 _SCHEME = re.compile("^(basic|bearer) ", re.IGNORECASE)
 _JSON_STRING = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?')
-# The headers that a destination replaces. A receiver may need others that previews hide, such as X-Event-Key.
+# The payload's headers that are dropped when a `Destination` gives the address. This is narrower than `is_secret_name`,
+# which also matches headers that a receiver may need, such as X-Event-Key.
 _CREDENTIAL = re.compile("(authorization|cookie|api-?key)$")
-# Headers that control HTTP framing, or that the pump sets itself.
+# Headers that a payload or a `Destination` may not set. They control HTTP framing, the connection or a proxy, or their
+# names are reserved for the pump's own headers.
 _RESERVED = re.compile(
     "host|content-length|transfer-encoding|connection|keep-alive|te|trailer|upgrade|expect"
     "|proxy-.*|webhook-.*|shampoo-.*",
@@ -76,10 +82,12 @@ class Origin(NamedTuple):
         return f"{host}:{self.port}"
 
 
-NO_ORIGIN = Origin("https", "", 443)  # of a payload that leaves its address to a `Destination`
+# The placeholder origin for a payload without `uri`. Such a payload must get its address from a `Destination`.
+NO_ORIGIN = Origin("https", "", 443)
 
 
-@dataclass(slots=True)  # not a tuple, whose items Sentry would report instead of its repr
+# This is not a NamedTuple, because Sentry reports a tuple's items, secrets included, instead of using its `repr`.
+@dataclass(slots=True)
 class Delivery:
     """A validated request. ``repr`` shows only the origin, to protect secrets.
 
@@ -104,7 +112,8 @@ class Delivery:
 def parse(payload: str, *, needs_uri: bool = True) -> Delivery:
     """Return the request that a payload describes, or raise `BadPayload`."""
     try:
-        fields = load_object(payload, parse_int=len)  # No field is a number, and converting a huge one is slow.
+        # Pass `len` as a cheap stand-in for `int`, which is slow on huge integers. No field that we read is a number.
+        fields = load_object(payload, parse_int=len)
     except InvalidJson as error:
         raise BadPayload(f'{error}; it must be a JSON object such as {{"uri": "https://example.com/hook"}}') from None
     uri = fields.get("uri")
@@ -153,7 +162,8 @@ def parse_destination(uri: object, headers: object) -> Delivery:
 
 def readdress(delivery: Delivery, destination: Delivery) -> Delivery:
     """Return a delivery with a destination's address and credentials in place of its own. Raises `BadPayload`."""
-    if not delivery.has_own_body:  # the payload would be sent instead, with the old address and credentials in it
+    # Require a body. Without one, the whole payload would be sent as the body, revealing its address and credentials.
+    if not delivery.has_own_body:
         raise BadPayload('body is missing: a delivery to a Destination needs one, which may be ""')
     replaced = {_fold_name(name) for name, _ in destination.headers}
     headers = []
@@ -161,7 +171,8 @@ def readdress(delivery: Delivery, destination: Delivery) -> Delivery:
         if not (_fold_name(name) in replaced or _CREDENTIAL.search(_fold_name(name))):
             headers.append((name, value))
     headers += destination.headers
-    # The destination's come first. Otherwise a job's creator could have the start of a token masked, and read the rest.
+    # Mask the destination's secrets first. Otherwise a job's creator could choose a secret that masks just the start of
+    # the destination's token, and read the rest in the recorded response.
     secrets = destination.secrets + delivery.secrets
     return replace(destination, method=delivery.method, headers=tuple(headers), body=delivery.body, secrets=secrets)
 
@@ -196,7 +207,7 @@ def _list_target_secrets(target: str) -> set[bytes]:
 
 
 def _list_forms(part: str, min_bytes: int) -> set[bytes]:
-    """Return the ways to quote a percent-encoded part of a URI, or none if it is too short."""
+    """Return the forms in which a response might quote a percent-encoded part of a URI, or none if it is too short."""
     decoded = unquote_to_bytes(part)
     if len(decoded) < min_bytes:
         return set()
@@ -209,7 +220,8 @@ def _list_header_secrets(headers: Iterable[tuple[str, str]]) -> set[bytes]:
         if name.lower() == "cookie":
             secrets += [_remove_name(cookie).strip(' "') for cookie in value.split(";", MAX_MASKED_COOKIES)]
         else:
-            # The first word may be a scheme, which a receiver need not quote. A known one stays visible.
+            # Mask two forms of the value: without a leading "Basic" or "Bearer", and without its first word. That word
+            # may be another authentication scheme, and a response may quote only the token after it.
             secrets += [_SCHEME.sub("", value, count=1), value.split(" ", 1)[-1]]
     forms = set()
     for secret in set(secrets):
@@ -219,7 +231,7 @@ def _list_header_secrets(headers: Iterable[tuple[str, str]]) -> set[bytes]:
 
 
 def _remove_name(pair: str) -> str:
-    """Return the value in ``name=value``. A bare token stays, even if it ends with the padding of base64."""
+    """Return the value in ``name=value``, or the whole text if it has no name. Base64 padding is stripped first."""
     return pair.rstrip("=").split("=", 1)[-1]
 
 
@@ -228,8 +240,8 @@ def _escape_as_json(text: str) -> bytes:
 
 
 def _order_secrets(forms: set[bytes]) -> tuple[bytes, ...]:
-    """Return the longest first, because one may contain another."""
-    forms |= {form.replace(b"/", b"\\/") for form in forms}  # as some JSON encoders write it
+    """Return the secrets in the order to mask them: longest first, because one may contain another."""
+    forms |= {form.replace(b"/", b"\\/") for form in forms}  # some JSON encoders escape slashes
     return tuple(sorted(forms, key=len, reverse=True))
 
 
@@ -254,7 +266,7 @@ def _default_content_type(fields: dict[str, Any]) -> str:
     return ""
 
 
-@lru_cache(maxsize=32)  # few, because a URI can be as long as a payload
+@lru_cache(maxsize=32)  # keep the cache small, because a URI can be as long as a payload
 def _parse_uri(uri: str) -> tuple[Origin, str, str]:
     """Return the origin, the path with the query, and the percent-encoded credentials."""
     if not (uri.isascii() and uri.isprintable()) or " " in uri or "\\" in uri:
@@ -273,7 +285,7 @@ def _parse_origin(scheme: str, authority: str) -> Origin:
     parts = _AUTHORITY.fullmatch(authority)
     if parts is None:
         raise BadPayload("uri has no valid host and port")
-    # Certificates and virtual hosts omit the trailing dot of a fully qualified name.
+    # Remove the trailing dot of a fully qualified name, because certificates and virtual hosts omit it.
     host = parts[1].removesuffix(".").strip("[]").lower()
     if authority.startswith("["):
         try:
@@ -305,7 +317,7 @@ def _parse_headers(headers: Any, content_type: str) -> Headers:
 
 
 def _fold_name(name: str) -> str:
-    """CGI and WSGI servers treat underscores and hyphens alike, so ``X_Key`` is the same header as ``x-key``."""
+    """Normalize a header name for comparison. CGI and WSGI servers treat ``X_Key`` and ``x-key`` as the same header."""
     return name.lower().replace("_", "-")
 
 

@@ -21,19 +21,20 @@ from shampoo_queue.worker import Job
 from shampoo_queue.worker.django_connections import RequestScope
 from shampoo_queue.worker.runtime.helper_threads import SerialThread
 
-THREADS = 8  # each may hold a database connection
+# How many threads run a synchronous lookup function. We use few, because each may hold a database connection.
+THREADS = 8
 LOOKUP_SECONDS = 10.0
 
 log = SafeLogger(__name__)
 
 
 class LookupFailed(Exception):
-    """The function gave no usable result. The message is safe to store and log."""
+    """The lookup function gave no usable result. The message is safe to store and log."""
 
 
 @dataclass(frozen=True, repr=False)
 class FoundSecret:
-    """What the function has returned, once it is checked. It has no keys if that was None."""
+    """The validated result of the lookup function. ``keys`` is empty if the function returned None."""
 
     keys: list[Key]
 
@@ -46,7 +47,7 @@ class FoundSecret:
 
 @dataclass(frozen=True, repr=False)
 class FoundDestination(FoundSecret):
-    """A `Destination`, once it is checked."""
+    """The validated result of a lookup function that returned a `Destination`."""
 
     destination: Delivery
 
@@ -55,7 +56,7 @@ class FoundDestination(FoundSecret):
 
 
 class SecretLookup:
-    """Calls the function during one run of a pump."""
+    """Calls the application's `Signer.lookup` function during one run of a pump."""
 
     def __init__(self, function: FindSecret) -> None:
         self.turns = Turns(THREADS)
@@ -66,7 +67,11 @@ class SecretLookup:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Start the threads now, before DNS lookups can take all that the system allows. No exit waits for them."""
+        """Run the threads for a synchronous lookup function during the block.
+
+        They start up front, because DNS lookups may later use up the system's thread limit. Neither the end of the
+        block nor the process's exit waits for them.
+        """
         with ExitStack() as stack:
             for _ in range(0 if self._is_async else THREADS):
                 thread = SerialThread("secrets")
@@ -76,14 +81,16 @@ class SecretLookup:
             yield
 
     async def find(self, job: Job) -> FoundSecret:
-        """Return what the function has for a job. Raises `LookupFailed` or `NoTurn`."""
+        """Call the lookup function for a job, and return its validated result. Raises `LookupFailed` or `NoTurn`."""
         if self._is_async:
             value = self._call(job)
         else:
             await self.turns.take_in_time("the lookup of its secret")
             value = await _wait_for(self._call_in_thread(job))
-        if inspect.isawaitable(value):  # also from a plain function that wraps an async one
-            # The scope outlasts the timeout, so a hung query keeps its delivery's slot, and threads cannot pile up.
+        if inspect.isawaitable(value):  # from an async function, or from a synchronous wrapper around one
+            # Under Django, `RequestScope` runs the ORM calls in a new thread, and waits for that thread even after our
+            # timeout. A job whose query hangs thus stays running, so the worker's concurrency limits the number of hung
+            # threads.
             async with RequestScope():
                 value = await _wait_for(asyncio.create_task(self._await(value)))
         if isinstance(value, LookupFailed):
@@ -98,24 +105,29 @@ class SecretLookup:
         """Return a `FoundSecret`, a `LookupFailed`, or the function's awaitable."""
         try:
             value = self._function(job)
-            return value if inspect.isawaitable(value) else _decode(value)  # a lazy value can raise too
+            # Decode inside the `try`, because evaluating a lazy string runs application code, which can raise.
+            return value if inspect.isawaitable(value) else _decode(value)
         except BaseException as error:
             return self._describe(error)
 
     async def _await(self, result: Awaitable[object]) -> object:
         try:
             return _decode(await result)
-        except BaseException as error:  # in a task, SystemExit would stop the loop
+        except BaseException as error:  # includes SystemExit, which would stop the event loop if it escaped the task
             return self._describe(error)
 
     def _call_in_thread(self, job: Job) -> asyncio.Future[object]:
-        """The thread keeps the caller's turn until the function returns, even if the caller has given up."""
+        """Call the lookup function in an idle thread, and return a future for its result.
+
+        The caller must have acquired `turns`. It is released only when the function returns, even after a timeout.
+        """
         loop = asyncio.get_running_loop()
         future = loop.create_future()
         thread = self._idle_threads.pop()
 
         def call() -> None:
-            with RequestScope():  # or an idle thread would keep its connection from Django's pool
+            # Clean up Django's connections after the call, so that this thread holds no pooled connection while idle.
+            with RequestScope():
                 value = self._call(job)
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(finish, value)
@@ -130,7 +142,10 @@ class SecretLookup:
         return future
 
     def _describe(self, error: BaseException) -> LookupFailed:
-        """Name the exception's type and its last line in the function's module. Its message may quote a secret."""
+        """Describe an exception by its type and its innermost traceback line in the lookup function's module.
+
+        Its message is left out, because that may quote a secret.
+        """
         module = getattr(self._function, "__module__", None)
         place = ""
         for frame, line in list(traceback.walk_tb(error.__traceback__))[1:]:  # the first frame is ours
@@ -154,7 +169,8 @@ def _decode_destination(destination: Destination) -> FoundDestination | LookupFa
     if isinstance(headers, Mapping):
         headers = {_evaluate(name): _evaluate(value) for name, value in headers.items()}
     try:
-        keys = decode_keys("", destination.secret or "")  # None would mean an unsigned request
+        # Turn None into "", which is rejected. `decode_keys` accepts None as "unsigned", but a secret is required here.
+        keys = decode_keys("", destination.secret or "")
         return FoundDestination(keys, parse_destination(_evaluate(destination.uri), headers))
     except ConfigurationError:
         return LookupFailed("returned an invalid Destination: secret must be a base64 secret or a list of two")
@@ -164,7 +180,7 @@ def _decode_destination(destination: Destination) -> FoundDestination | LookupFa
 
 def _evaluate(value: object) -> object:
     """Turn a lazy string, such as Django's `SimpleLazyObject`, into a plain one. It may query a database."""
-    # A lazy string passes this check too, and its slice is the real one.
+    # A lazy string passes `isinstance(value, str)` too. Slicing it forces its evaluation, and returns a real `str`.
     return value[:] if isinstance(value, str) else value
 
 

@@ -181,7 +181,10 @@ def _read_file(path: str) -> tuple[bytes, bool]:
 
 
 def _needs_chmod(descriptor: int) -> bool:
-    """``chmod 600`` would lock the pump out of another user's file, as under Compose, and fail on a read-only mount."""
+    """Return whether other users can access the file, and ``chmod 600`` would be the right advice.
+
+    That command would lock the pump out of another user's file, as under Docker Compose, and fail on a read-only mount.
+    """
     status = os.fstat(descriptor)
     is_own_file = stat.S_ISREG(status.st_mode) and status.st_uid == os.geteuid()
     is_shared = bool(status.st_mode & (stat.S_IRWXG | stat.S_IRWXO))
@@ -223,7 +226,7 @@ def _decode_key(project: str, secret: Any) -> bytes:
     if isinstance(secret, str):
         text = secret.removeprefix("whsec_").rstrip("=")
     try:
-        # The signing library would silently skip invalid characters.
+        # Decode the secret strictly here, because the signing library would silently skip invalid characters.
         key = base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
     except ValueError:
         key = b""
