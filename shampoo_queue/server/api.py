@@ -50,7 +50,7 @@ _OAUTH_METADATA_PATH = "/.well-known/oauth-protected-resource"
 _SINGLE_HEADERS = ("Content-Encoding", "Content-Type", "Expect", "Idempotency-Key", "Shampoo-Fence", "Shampoo-Holder")
 _WAIT_PREFERENCE = re.compile(r'wait\s*=\s*("?)(?P<seconds>[0-9]+)\1', re.IGNORECASE)
 
-# Other lists are batches of jobs.
+# The maximum length of an operation's list arguments, by name. Any other list gets the limit of a batch of jobs.
 _MAX_ITEMS = {"declared": limit("schedules"), "kinds": 2_000, "projects": limit("grants")}
 
 
@@ -90,7 +90,8 @@ async def _call_tool(service: ToolService, request: Request) -> Response:
     context = await service.admit(request, get_scope(tool))
     call = partial(service.call, context, interface="http")
     if tool not in BY_NAME:
-        await call(tool, {})  # raises the appropriate error, whatever the body contains
+        # Fail without reading the body. This call raises `UnknownTool`, or an error that takes precedence over it.
+        await call(tool, {})
     try:
         options = _parse_options(request.headers)
         arguments = parse_object(await read_json_body(request))
@@ -102,7 +103,8 @@ async def _call_tool(service: ToolService, request: Request) -> Response:
     wait_seconds = _parse_wait(request.headers) if tool == "job_claim" else None
     result = await call(tool, arguments, wait_seconds=wait_seconds or 0, **options)
     if wait_seconds and await request.is_disconnected():
-        # With an idempotency key, a retry may already have received this job, so deferring it could give it two owners.
+        # The caller is gone, so return its claimed job to the queue, unless it sent an idempotency key. In that case a
+        # retry may already have received the job, which could then have two owners.
         if result["claimed"] and "request_id" not in options:
             with suppress(CallError):  # at worst the lease expires
                 job = {"job_id": result["job_id"]}
@@ -222,7 +224,8 @@ async def run_operation(service: ToolService, request: Request) -> Response:
 def _get_operation_scope(name: str) -> str | None:
     if name == IDENTIFY:
         return None
-    if name == CALL_TOOL or name not in OPERATIONS:  # the tool's name is in the body
+    # We do not know the tool until the body is read, so require only the narrowest tools scope for now.
+    if name == CALL_TOOL or name not in OPERATIONS:
         return "tools:read"
     return get_scope(OPERATIONS[name].tool)
 
@@ -234,7 +237,8 @@ async def _dispatch_operation(
         tool = arguments.pop("name")
         fields = arguments.pop("arguments", None)
         return await service.call(context, tool, fields, interface="http", **arguments)
-    if arguments.get("waiter") is not None:  # so that nobody can take another principal's wake-ups
+    # Hash the waiter ID with the caller's client ID, so that nobody can take another principal's wake-ups.
+    if arguments.get("waiter") is not None:
         arguments["waiter"] = call_digest(context.identity.client_id, ascii(arguments["waiter"]))
     if "timeout" in arguments:
         arguments["timeout"] = min(arguments["timeout"], MAX_WAIT_SECONDS)
@@ -252,7 +256,7 @@ def _parse_operation(name: str, body: bytes, client_version: str) -> tuple[_Enve
             if isinstance(value, list | dict) and len(value) > maximum:
                 raise InvalidArgument(f"{safe_name(key)} may have at most {maximum:,} items per request")
         parsed = _build_model(name).model_validate(envelope.arguments)
-        # pydantic validates an iterable only as it is consumed.
+        # Turn iterators into lists inside this `try`, because pydantic validates their items only as they are read.
         arguments = {key: list(value) if isinstance(value, Iterator) else value for key, value in parsed}
     except ValidationError as error:
         problem = error.errors()[0]
@@ -266,7 +270,10 @@ def _parse_operation(name: str, body: bytes, client_version: str) -> tuple[_Enve
 
 
 def _cut_details(argument: Any) -> Any:
-    """Our clients shorten their tracebacks themselves, so the server spends no time on choosing frames."""
+    """Cut the middle out of any oversized traceback in an argument's job outcomes.
+
+    Choosing which frames to keep could block the server for seconds. Our own clients do that before they send.
+    """
     if isinstance(argument, list):
         return [_cut_details(item) for item in argument]
     if isinstance(argument, JobOutcome) and argument.error:

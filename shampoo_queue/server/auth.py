@@ -113,12 +113,18 @@ class RequestContext:
         """Raise `Denied` unless the credential has a scope. An invalid credential takes precedence."""
         if not self.has_scope(scope):
             await self.verify()
-            if scope == "tools:read":  # also checked before the tool is known
+            # Suggest the wider `tools` scope instead of `tools:read`. This check can run before we know which tool is
+            # called, and that tool may need to write.
+            if scope == "tools:read":
                 hint = f"this needs a token with the tools scope, not {self.identity.scope}; tools:read can only read"
             raise errors.Denied(hint or f"this needs a token with the {scope} scope, not {self.identity.scope}")
 
     async def run(self, op: Callable[Concatenate[Caller, P], Operation[T]], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Run an operation as the caller. If it fails before a script checks the token, a bad token still wins."""
+        """Run an operation as the caller.
+
+        If it fails before a script has checked the token, check the token now. An invalid token then raises
+        `Unauthenticated` instead of the operation's error.
+        """
         try:
             return await self.execute(op(self.caller, *args, **kwargs))
         except (errors.InvalidArgument, errors.UnknownTool):
@@ -240,7 +246,8 @@ class Authenticator:
         principal = identity.principal
         if principal not in self._request_ids:
             self._request_ids[principal] = RequestIds()
-        # The holder is empty because a retry may arrive at another server process.
+        # Use an empty holder instead of this process's name. The holder is part of the call's digest, which must match
+        # when a retry arrives at another server process.
         caller = Caller(token or identity.client_id, "", self._request_ids[principal])
         record_failure = partial(self._record_failure, token or identity)
         return RequestContext(identity, token, caller, self._backend.get_queue(identity.profile), record_failure)
@@ -261,7 +268,11 @@ def _read_bearer_credential(request: Request) -> str:
 
 
 def _build_failure_key(address: str, identity: Identity | None, token: TokenCredential | None) -> str:
-    """Count known credentials separately, so that others at the same address do not turn their 401 into a 429."""
+    """Return the key under which a failed attempt is rate-limited.
+
+    A known credential, such as a revoked token, has its own key. Failures by others at the same address then cannot
+    turn its 401 into a 429.
+    """
     if identity is None:
         return address
     if token:

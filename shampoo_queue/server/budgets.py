@@ -15,7 +15,7 @@ T = TypeVar("T")
 Principal = tuple[str, str]  # profile and client ID
 
 SMALL_BODY_BYTES = 64 * 1024
-MAX_BUFFERED_BYTES = 32 * 1024 * 1024  # per principal
+MAX_BUFFERED_BYTES = 32 * 1024 * 1024  # for one principal's open request bodies; small bodies get extra room
 _MAX_LIMITER_KEYS = 10_000
 
 
@@ -41,7 +41,7 @@ class RateLimiter:
 @dataclass(slots=True)
 class _Usage:
     requests: int = 0
-    active: int = 0  # the requests that are not waiting for their body or in a long poll
+    active: int = 0  # the requests that are neither waiting for their body nor in a long poll
     body_bytes: int = 0
 
 
@@ -55,7 +55,7 @@ class Capacity:
 
     @property
     def full(self) -> bool:
-        """Whether principals that have their share of the concurrency are being rejected."""
+        """Whether the concurrency limit is reached. Principals that have used up their share are then rejected."""
         return self.active >= self.concurrency
 
 
@@ -90,7 +90,8 @@ class Ticket:
         if self._usage is None or extra <= 0:
             return
         allowed = MAX_BUFFERED_BYTES
-        if body_bytes <= SMALL_BODY_BYTES:  # uploads must not cost a worker its leases
+        # Give small bodies extra room, so that a principal's large uploads cannot block its lease renewals.
+        if body_bytes <= SMALL_BODY_BYTES:
             allowed *= 2
         if self._usage.body_bytes + extra > allowed:
             raise RateLimited("too many bytes in this principal's open requests")
@@ -98,7 +99,7 @@ class Ticket:
         self._body_bytes = body_bytes
 
     async def wait(self, receive: Callable[[], Awaitable[T]]) -> T:
-        """Wait for the client, which does not count against the concurrency."""
+        """Await the client's next message. Meanwhile the request does not count against the concurrency limit."""
         self._add_active(-1)
         try:
             return await receive()
@@ -106,7 +107,7 @@ class Ticket:
             self._add_active(1)
 
     def release(self) -> None:
-        """Return everything at the end of the request."""
+        """Release the request's concurrency slot and its reserved body bytes, when it ends."""
         if self._usage is None or self.principal is None:
             return
         self._add_active(-1)

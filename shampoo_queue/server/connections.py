@@ -26,17 +26,19 @@ from shampoo_queue.util.clock import now
 
 # Seconds that a client may take to send its headers, send its body and read the response.
 CLIENT_TIMEOUTS = {"headers": 10.0, "body": 60.0, "response": 60.0}
-ANONYMOUS_SECONDS = 10.0  # the same without a valid credential
+ANONYMOUS_SECONDS = 10.0  # the limit for each of those phases, for a client without a valid credential
 MAX_CONNECTIONS = 10_000
 MAX_ANONYMOUS_CONNECTIONS = 1_500
 MAX_ANONYMOUS_TLS_CONNECTIONS = 400  # each has a buffer of 256 KiB
-MAX_UNREAD_BYTES = 64 * 1024 * 1024  # per owner
+MAX_UNREAD_BYTES = 64 * 1024 * 1024  # of responses that clients have not read yet, per principal
 _MAX_PIPELINED_BYTES = 64 * 1024
 _ACCEPT_BATCH = 64
 _ACCEPT_RETRY_SECONDS = 0.1
 _READ_BYTES = 64 * 1024
 _ANONYMOUS_READ_BYTES = 1024
-_MAX_HEADER_LINES = 200  # beyond the number that still gets an error response
+# A connection is dropped if it sends more header lines than this without finishing its headers. The middleware has a
+# lower limit, so a request with slightly too many headers still gets an error response.
+_MAX_HEADER_LINES = 200
 
 
 def share_of_open_files(wanted: int, divisor: int) -> int:
@@ -64,11 +66,11 @@ async def accept_connections(listener: socket.socket, create_protocol: Callable[
     while True:
         try:
             client, _ = await loop.sock_accept(listener)
-        except OSError:  # for example, no file is left
+        except OSError:  # for example, the process is out of file descriptors
             await asyncio.sleep(_ACCEPT_RETRY_SECONDS)
             continue
         clients = [client]
-        with suppress(OSError):  # usually, no more are waiting
+        with suppress(OSError):  # `accept` raises BlockingIOError when no more clients are waiting
             while len(clients) < _ACCEPT_BATCH:
                 clients.append(listener.accept()[0])
         await asyncio.gather(*map(attach, clients))
@@ -79,8 +81,10 @@ class Connections:
 
     def __init__(self, tls: ssl.SSLContext | None) -> None:
         self.tls = tls
-        self.read_buffer = memoryview(bytearray(_READ_BYTES))  # shared, because each read is consumed at once
-        self._max_total = share_of_open_files(MAX_CONNECTIONS, 2)  # long polls need files for Redis too
+        # All connections share one buffer, because `buffer_updated` copies the data out right after each read.
+        self.read_buffer = memoryview(bytearray(_READ_BYTES))
+        # Clients get at most half of the file descriptors, because each long poll also needs a Redis connection.
+        self._max_total = share_of_open_files(MAX_CONNECTIONS, 2)
         self._max_anonymous = share_of_open_files(
             MAX_ANONYMOUS_TLS_CONNECTIONS if tls else MAX_ANONYMOUS_CONNECTIONS, 4
         )
@@ -139,7 +143,7 @@ class Connection(asyncio.BufferedProtocol):
         self._connections = connections
         self._http = H11Protocol(app_state=app_state | {"connection": self}, **options)
         self._socket: asyncio.Transport
-        self._handshake: asyncio.Task[None] | None = None  # None again once it has succeeded
+        self._handshake: asyncio.Task[None] | None = None  # the TLS handshake; reset to None when it succeeds
         self._early_data = b""
         self._header_lines = 0
         self._blocked_on: object = None
@@ -176,7 +180,10 @@ class Connection(asyncio.BufferedProtocol):
             await self._http.flow.drain()
 
     def is_overdue(self) -> bool:
-        """Return whether the client has been blocking one phase for too long, counted from the first call in it."""
+        """Return whether the client has taken too long to send its headers or body, or to read the response.
+
+        The time counts from the first call of this method that found the connection in that phase.
+        """
         phase = self._get_blocked_phase()
         blocked_on = (self._http.cycle, phase)
         if phase is None or blocked_on != self._blocked_on:
@@ -196,7 +203,7 @@ class Connection(asyncio.BufferedProtocol):
             return "body"
         if http.cycle and not http.cycle.response_complete:
             return None
-        if http.timeout_keep_alive_task:  # idle
+        if http.timeout_keep_alive_task:  # the connection is idle between requests, and uvicorn times it out
             return None
         return "headers"
 
@@ -215,7 +222,8 @@ class Connection(asyncio.BufferedProtocol):
             try:
                 transport = await asyncio.get_running_loop().start_tls(self._socket, self, context, server_side=True)
             except OSError as error:
-                error.__traceback__ = None  # a reference cycle would keep the TLS buffer
+                # Drop the traceback. It forms a reference cycle that would keep the TLS buffer in memory.
+                error.__traceback__ = None
         if transport is None or self._socket.is_closing():
             self.abort()
             return
@@ -235,7 +243,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Read in small steps until a credential has been checked."""
-        if self.owner is None and self._http.conn.our_state is not h11.DONE:  # when done, the rest is discarded
+        # Once the response is sent (DONE), full reads are safe, because the rest of the body is only discarded.
+        if self.owner is None and self._http.conn.our_state is not h11.DONE:
             return self._connections.read_buffer[:_ANONYMOUS_READ_BYTES]
         return self._connections.read_buffer
 
@@ -243,18 +252,21 @@ class Connection(asyncio.BufferedProtocol):
         """Parse what was read."""
         http = self._http
         data = bytes(self._connections.read_buffer[:nbytes])
-        if self._handshake:  # it has ended, but its task has yet to run
+        # The TLS handshake has ended, but `_start_tls` has not resumed yet. Keep the data for it to pass on.
+        if self._handshake:
             self._early_data += data
             return
         is_pipelined = http.conn.their_state in (h11.DONE, h11.MUST_CLOSE)
         if is_pipelined and len(http.conn.trailing_data[0]) > _MAX_PIPELINED_BYTES:
-            # uvicorn would read on during every request. HTTP tells the client to resend what gets no response.
+            # Too many pipelined requests are buffered, and uvicorn would keep reading more. Stop reading, and close
+            # after the current response. HTTP tells the client to resend the unanswered requests.
             http.cycle.keep_alive = False
             http.flow.pause_reading()
             return
         is_new_request = http.conn.their_state is h11.IDLE
         http.data_received(data)
-        if is_new_request and http.conn.their_state is h11.IDLE:  # thousands of headers would be slow to parse
+        # While the headers are incomplete, count their lines, and abort at the limit: thousands are slow to parse.
+        if is_new_request and http.conn.their_state is h11.IDLE:
             self._header_lines += data.count(b"\n")
             if self._header_lines > _MAX_HEADER_LINES:
                 self.abort()

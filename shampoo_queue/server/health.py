@@ -40,7 +40,7 @@ class Monitoring:
         return JsonResponse({"status": "live", "version": __version__})
 
     async def _readyz(self, _request: Request) -> Response:
-        # Concurrent requests share one probe, and a flood gets the latest result.
+        # Concurrent requests share one probe. Requests above the rate limit reuse the result of the last probe.
         if self._probe is None or (self._probe.done() and self._probe_limiter.allow()):
             self._probe = asyncio.create_task(self._check_dependencies())
         checks = {**await asyncio.shield(self._probe), "capacity": "ok", "draining": "ok"}
@@ -85,7 +85,8 @@ async def _check_redis(backend: Backend) -> str:
         return "misconfigured"
     except Unavailable as error:
         code = redis_error_code(error)
-        if code != "PAUSED":  # a pause is unrelated to this server's health
+        # Report a paused profile as ok, because a pause is unrelated to this server's health.
+        if code != "PAUSED":
             return TRANSIENT_ERRORS.get(code) or PERSISTENT_ERRORS.get(code) or "unreachable"
     except CallError as error:
         if not isinstance(error, Unauthenticated):

@@ -15,7 +15,8 @@ from starlette.responses import Response
 from shampoo_queue.contract.errors import CallError, TooLarge, UnsupportedMediaType
 from shampoo_queue.server.budgets import Ticket
 
-MAX_BODY_BYTES = 8 * 1024 * 1024  # a 1 MiB payload of NUL characters is 6 MiB of JSON
+# Large enough for a 1 MiB payload in the worst case: JSON escapes each NUL character as 6 bytes, which makes 6 MiB.
+MAX_BODY_BYTES = 8 * 1024 * 1024
 DEFAULT_HEADERS = {"cache-control": "no-store", "x-content-type-options": "nosniff"}
 ERROR_HEADERS = {
     413: {"connection": "close"},
@@ -74,12 +75,17 @@ async def read_body(request: Request, max_bytes: int) -> bytes:
     chunks = request.stream()
     declared_bytes = int(request.headers.get("content-length", 0))
     if declared_bytes > max_bytes:
-        if ticket.principal and "expect" not in request.headers:  # with Expect: 100-continue, nothing was sent yet
+        # Drain an authenticated caller's upload, because a client that is cut off while sending may not read the 413.
+        # Skip this for `Expect: 100-continue`, where the client has not sent the body yet.
+        if ticket.principal and "expect" not in request.headers:
             await _discard(chunks)
         raise TooLarge(too_large)
-    if ticket.principal is None and "transfer-encoding" in request.headers:  # tiny chunks are slow to parse
+    # Reject chunked bodies from anonymous callers, who could waste our CPU with tiny chunks.
+    if ticket.principal is None and "transfer-encoding" in request.headers:
         raise TooLarge(f"send a Content-Length of at most {max_bytes:,} bytes")
-    ticket.reserve(declared_bytes)  # all at once, so that concurrent uploads cannot all fail halfway
+    # Reserve memory for the whole body up front. If concurrent uploads reserved it chunk by chunk, they could all run
+    # out halfway.
+    ticket.reserve(declared_bytes)
     body = bytearray()
     async for chunk in chunks:
         body += chunk

@@ -31,8 +31,8 @@ ALGORITHMS = {"RS256": ("RSA", None), "ES256": ("EC", "P-256"), "EdDSA": ("OKP",
 FETCH_SECONDS = 5.0
 REFRESH_SECONDS = 30.0  # the minimum interval between fetches
 _LEEWAY_SECONDS = 30.0  # tolerated clock skew
-_FRESH_SECONDS = 600.0  # how long a withdrawn key stays valid
-_STALE_SECONDS = 86_400.0  # the same, while the issuer is unreachable
+_FRESH_SECONDS = 600.0  # the key set is reloaded at this age, so a withdrawn key stays valid this long
+_STALE_SECONDS = 86_400.0  # while reloading fails, the old key set is used up to this age
 _MAX_KEYS = 100
 _MIN_RSA_BITS = 2048
 _MAX_EXPIRY = 10**12  # Unix seconds
@@ -81,7 +81,7 @@ class JwtVerifier:
         try:
             unverified = jwt.decode_complete(credential, options={"verify_signature": False})
             header = unverified["header"]
-            # Checked early, so that unrelated tokens cannot trigger a fetch.
+            # Check the issuer and header first, so that an unrelated token cannot make us fetch the key set.
             if unverified["payload"]["iss"] != self.issuer or header["alg"] not in ALGORITHMS or "crit" in header:
                 return None
             key = await self._keys.get(header.get("kid"), header["alg"])
@@ -164,7 +164,8 @@ class _KeyCache:
                 self._keys = await asyncio.wait_for(asyncio.to_thread(self._load), FETCH_SECONDS)
                 self._loaded_at = now()
             except (OSError, *_PARSE_ERRORS) as error:
-                log.warning("cannot load the JWT key set: %s", type(error).__name__)  # the message may quote the body
+                # Log only the error's type, because its message may quote the response body.
+                log.warning("cannot load the JWT key set: %s", type(error).__name__)
 
     def _load(self) -> list[jwt.PyJWK]:
         if urlsplit(self._source).scheme in ("http", "https"):

@@ -68,8 +68,9 @@ class Middleware:
         request = Request(scope)
         state = request.state
         state.request_id = request.headers.get("x-request-id", "")
-        if not _REQUEST_ID.fullmatch(state.request_id) or "shp_" in state.request_id:  # not safe to log
-            state.request_id = secrets.token_hex(8)  # a counter would reveal traffic
+        # Replace an ID that is missing or unsafe to log. Access tokens start with "shp_".
+        if not _REQUEST_ID.fullmatch(state.request_id) or "shp_" in state.request_id:
+            state.request_id = secrets.token_hex(8)  # random, because a counter would reveal how busy the server is
         state.token_id = ""
         state.status = 0
         self._forwarding.apply(request)
@@ -88,7 +89,9 @@ class Middleware:
             try:
                 await send(message)
             except h11.LocalProtocolError:
-                raise ClientDisconnect from None  # uvicorn has already rejected a malformed chunk and closed
+                # Treat this as a disconnect: uvicorn has already rejected a malformed chunk of the request's body, and
+                # closed the connection.
+                raise ClientDisconnect from None
 
         try:
             await connection.wait_until_read()
@@ -101,7 +104,8 @@ class Middleware:
             connection.end_request()
             level = logging.INFO
             if state.status == 200 and scope["path"] == "/v1/client/worker.exchange.v1":
-                # A busy worker sends hundreds of these per second, and the history already records their effects.
+                # Log successful requests to this route at DEBUG. A busy worker sends hundreds per second, and the
+                # history already records their effects.
                 level = logging.DEBUG
             access_log.log(
                 level,
@@ -114,12 +118,18 @@ class Middleware:
                 state.request_id,
                 state.token_id or "-",
             )
-            scope["state"].clear()  # an idle connection keeps its last scope, and the state may hold the parsed body
+            # Free the request's state, which may hold the parsed body. An idle connection keeps its last scope alive.
+            scope["state"].clear()
 
     def _may_keep_alive(self, headers: Headers) -> bool:
-        """Return whether an anonymous caller may keep its connection, on which it could send without pause."""
+        """Return whether an anonymous caller may keep its connection open.
+
+        This is rate-limited, because an open connection lets a caller send requests as fast as it likes.
+        """
         if "transfer-encoding" in headers or int(headers.get("content-length", 0)) > MAX_BODY_BYTES:
-            return False  # the rest of the body would have to be parsed and discarded
+            # Close the connection after a chunked or oversized body. To reuse the connection, the server would have to
+            # parse and discard the rest of that body.
+            return False
         return self._keep_alive_limiter.allow()
 
     async def _convert_errors(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -149,7 +159,8 @@ class Middleware:
             response = ErrorResponse(report_internal_error(error, state.request_id))
         if response.status_code == 401:
             response.headers["www-authenticate"] = build_challenge(self._config.verifier, self._config.root_path)
-        if not state.status:  # otherwise the response has started, and uvicorn closes the connection
+        # Send the error only if no response has started. If a response is half sent, uvicorn closes the connection.
+        if not state.status:
             await response(scope, receive, send)
 
     async def _admit(self, scope: Scope, receive: Receive, send: Send) -> None:

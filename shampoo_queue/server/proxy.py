@@ -20,7 +20,8 @@ _LOOPBACK_ADDRESSES = ("127.0.0.1", "::1")
 _PROXY_HEADERS = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto")
 _HOST_AND_PORT = re.compile(r"(?P<host>\[[0-9a-fA-F:.]+\]|[^:\[\]/@*\s]+)(:[0-9]{1,5})?")
 _ROOT_PATH = re.compile(r"(/[A-Za-z0-9_~-][A-Za-z0-9._~-]*)*")
-# With one of these as its prefix, a path could be read both with and without the prefix.
+# Paths that `--root-path` may not be. Requests are accepted with or without the root path, so if it were `/ui`, a
+# request for `/ui/jobs` could mean `/jobs` or `/ui/jobs`.
 _OWN_PATHS = re.compile(r"/(tools|mcp|metrics|livez|readyz|v1|(ui|v1/tools|v1/client)(/.*)?)")
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
@@ -67,7 +68,8 @@ class Forwarding:
     def _strip_root_path(self, path: str) -> str:
         if f"{path}/".startswith(f"{self._root_path}/"):
             path = path.removeprefix(self._root_path)
-        return "/" + path.lstrip("/")  # nginx leaves two slashes if its location lacks the trailing one
+        # Collapse leading slashes. nginx sends two if the path in its `location` directive has no trailing slash.
+        return "/" + path.lstrip("/")
 
     def _trusts(self, peer: str) -> bool:
         address = ipaddress.ip_address(peer)
@@ -100,12 +102,14 @@ class SitePolicy:
     def check(self, scope: Scope, headers: Headers) -> None:
         """Raise `BadRequest` for an unknown host, which could be DNS rebinding, and `Denied` for an unknown origin."""
         host = headers.get("host", "")
-        # Prometheus scrapes unpredictable addresses, and the endpoint requires a token.
+        # Skip the host check for /metrics, because Prometheus uses addresses that we cannot list in advance. That is
+        # safe only while the endpoint requires a token.
         is_scrape = scope["path"] == "/metrics" and not self._open_metrics
         if not (is_scrape or self._allows_host(scope, host)):
             log.warning("rejected host '%s'; if it is yours, pass --allow-host", sanitize(host))
             raise BadRequest("host not allowed; an operator can add it with --allow-host")
-        # Static files are public, and a browser names the proxy's origin when it loads the script.
+        # Skip the origin check for static files, which are public. A browser sends Origin when it loads our script.
+        # Behind a proxy, Origin may not match Host, so the check could block the script.
         if scope["path"].startswith("/ui/static/") or self._allows_origin(scope, headers):
             return
         log.warning("rejected origin '%s' for host '%s'", sanitize(headers["origin"]), sanitize(host))
@@ -123,9 +127,10 @@ class SitePolicy:
         if not origin or origin in self.origins:
             return True
         _, _, host = origin.partition("://")
-        # Only the browser knows the public port, because a proxy may rewrite Host. No page can forge this header.
+        # If the browser says that the request is same-origin, do not compare Origin with Host: a proxy may have
+        # rewritten Host or dropped its port. A page cannot forge Sec-Fetch-Site.
         if headers.get("sec-fetch-site") == "same-origin":
-            # The dashboard's no-referrer policy makes browsers hide its origin.
+            # Accept "Origin: null", which browsers send because of the dashboard's no-referrer policy.
             return origin == "null" or self._allows_host(scope, host)
         return host == headers.get("host", "").lower()
 

@@ -15,7 +15,8 @@ from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.util.clock import now
 
-# Anybody can cause a lookup of a token or session, and each running command occupies a Redis connection.
+# Limit the commands on the shared keys, which belong to no profile and include tokens and sessions. Even an anonymous
+# caller can cause a lookup of these keys, and each running command occupies a Redis connection.
 _MAX_RUNNING_COMMANDS = 32
 _MAX_PENDING_COMMANDS = 2_000
 _QUEUE_SECONDS = 5.0
@@ -29,7 +30,7 @@ class Backend:
         self._environment = environment
         level = DurabilityLevel.parse(environment.durability, environment.durability_seconds)
         self.transport = AsyncTransport(url, keys.GLOBAL_PROFILE, retry_seconds, level=level)
-        # Only an operator can add a profile, by issuing a token, so callers cannot make this grow.
+        # One client per profile. This needs no size limit, because only an operator can add a profile.
         self._queues: dict[str, AsyncShampoo] = {}
         self._slots = asyncio.Semaphore(_MAX_RUNNING_COMMANDS)
         self._pending_commands = 0
@@ -59,7 +60,9 @@ class Backend:
         self._pending_commands += 1
         try:
             async with self._slots:
-                if now() - queued_at > _QUEUE_SECONDS:  # in an outage, the retries of those ahead must not add up
+                # Give up if we have waited long for a slot. Otherwise, in an outage, the queued commands would each
+                # retry in turn, and the last would wait for them all.
+                if now() - queued_at > _QUEUE_SECONDS:
                     raise Unavailable
                 return await self.transport.run(operation)
         finally:

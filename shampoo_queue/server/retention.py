@@ -14,7 +14,7 @@ from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util.clock import now
 
 INTERVAL_SECONDS = 60.0
-PASS_SECONDS = 1.0  # per profile; the next pass continues with a larger backlog
+PASS_SECONDS = 1.0  # the time limit of a pass over one profile; the next pass continues with what is left
 
 
 class RetentionTask(PeriodicTask):

@@ -40,9 +40,9 @@ _DECLINED_PAUSE_SECONDS = 1.0
 _DECLINED_CHECK_SECONDS = 0.01
 _MIN_PUBLIC_BURST = 20  # enough for a page and its static files
 _OPTIONAL_AUTH_SECONDS = 1.0
-# How the names of the operations begin that a remote worker calls even while it is idle.
+# Name prefixes of the operations that a remote worker calls even while it is idle. They start no trace of their own.
 _WORKER_OPERATIONS = ("worker.", "waiter.", "schedule.fire.", "grant.list.")
-# For each tool that has `wait_seconds`: the operation that waits for it, and the arguments that this takes.
+# For each tool that has `wait_seconds`: the operation that does the waiting, and which of the tool's arguments it gets.
 _WATCHES: dict[str, tuple[AnyOperation, tuple[str, ...]]] = {
     "job_get": (watch_job, ("job_id",)),
     "job_log": (watch_log, ("job_id", "cursor")),
@@ -58,9 +58,10 @@ class ServerConfig:
     tls_cert: str | None = None
     tls_key: str | None = None
     behind_proxy: bool = False
-    trusted_proxies: Sequence[str] = ()  # addresses or networks, with `behind_proxy`; loopback if empty
+    # The addresses or networks of the proxies to trust if `behind_proxy` is set. If empty, only loopback is trusted.
+    trusted_proxies: Sequence[str] = ()
     root_path: str = ""  # such as "/queue", without a trailing slash
-    hosts: Sequence[str] = ()  # in addition to loopback and `host`; "*" allows any
+    hosts: Sequence[str] = ()  # allowed Host names, besides loopback and `host`; "*" allows any
     origins: Sequence[str] = ()
     extensions: bool = False
     open_metrics: bool = False
@@ -69,11 +70,12 @@ class ServerConfig:
     failed_per_minute: int = 60
     calls_per_second: float | None = None
     anonymous_per_second: float = 50  # for all callers without a valid credential together
-    concurrency: int = 1_000  # uploads and long polls do not count while they wait
+    # The limit on concurrent requests. Uploads and long polls do not count while they wait.
+    concurrency: int = 1_000
     max_long_polls: int = 1_000  # each occupies a Redis connection
     grace_seconds: float = 20.0
     retry_seconds: float = 5.0  # how long a call is retried while Redis is unavailable
-    environment: Environment = field(default_factory=Environment)  # decides the durability of writes
+    environment: Environment = field(default_factory=Environment)  # client settings, such as the durability of writes
 
 
 class ToolService:
@@ -112,7 +114,9 @@ class ToolService:
         profiles = {name for name in map(decode_text, members) if keys.PROFILE.fullmatch(name)}
         if self.auth.verifier:
             profiles.add(self.auth.verifier.profile)
-        if not profiles:  # only then, because it may be a mere default that the Redis user cannot read
+        # Use the server's own profile only as a last resort. It may just be the default name, which an ACL may not let
+        # our Redis user read.
+        if not profiles:
             profiles.add(self.config.environment.profile)
         return {profile: self.backend.get_queue(profile) for profile in sorted(profiles)}
 
@@ -130,7 +134,8 @@ class ToolService:
             await context.require_scope(scope, hint)
         is_large = int(request.headers.get("content-length", 0)) > SMALL_BODY_BYTES
         if is_large or "transfer-encoding" in request.headers:
-            await context.verify()  # worth a round trip: the token may have been revoked since its last call
+            # Check the token in Redis before reading a possibly large body. A cached token may have been revoked.
+            await context.verify()
         if is_large:
             await self.limit_rate(context)
         return context
@@ -145,7 +150,8 @@ class ToolService:
         """
         principal = None
         if "authorization" in request.headers or "cookie" in request.headers:
-            with suppress(CallError, TimeoutError):  # public routes work without Redis
+            # If identification fails or is slow, treat the caller as anonymous. Public routes must work without Redis.
+            with suppress(CallError, TimeoutError):
                 async with asyncio.timeout(_OPTIONAL_AUTH_SECONDS):
                     principal = (await identify(request)).identity.principal
         self.limit_public_rate(principal, cost)
@@ -162,10 +168,12 @@ class ToolService:
         if self._call_limiter is None or context.counted:
             return
         context.counted = True
-        # Other calls must not cost a worker its leases, and its jobs' output must not cost it anything.
+        # Renewals, identification and log appends each have their own bucket. A worker's other calls then cannot block
+        # its lease renewals, and a job with much output cannot block those other calls.
         bucket = tool if tool in ("job_renew", IDENTIFY, APPEND_LOG) else ""
         if not self._call_limiter.allow((context.identity.principal, bucket)):
-            await context.verify()  # an invalid token takes precedence
+            # Check the token first, so that an invalid token gets `Unauthenticated` instead of `RateLimited`.
+            await context.verify()
             raise RateLimited("too many calls by this principal")
 
     async def call(
@@ -209,7 +217,8 @@ class ToolService:
                 if wait_seconds and tool == "job_claim":
                     return await self._claim_until(context, arguments, options, started_at + wait_seconds)
                 if tool in _WATCHES and isinstance(arguments, dict) and arguments.get("wait_seconds"):
-                    with suppress(InvalidArgument):  # the call below reports it
+                    # If the arguments are invalid, skip the wait. `call_tool` below reports the error.
+                    with suppress(InvalidArgument):
                         validate_arguments(BY_NAME[tool], arguments)
                         watch, names = _WATCHES[tool]
                         watched = {name: arguments.get(name) for name in names}
@@ -235,7 +244,9 @@ class ToolService:
                 raise Unavailable("the server is shutting down")
         else:
             result = await context.run(operation, **arguments)
-        if not find_all(result, ToolReply):  # only a result shows that a script has accepted the token
+        # A `ToolReply` proves that a script has accepted the token. Without one, the operation may have run no script,
+        # so check here that the token is still valid.
+        if not find_all(result, ToolReply):
             await context.verify_if_reachable()
         return result
 
@@ -293,4 +304,5 @@ def _metric_label(tool: str, operation: RemoteOperation | None) -> str:
         return operation.name
     if tool in BY_NAME:
         return tool
-    return "other"  # so that callers cannot create a time series per name
+    # Give all unknown tool names one label. Otherwise each name that a caller made up would add a time series.
+    return "other"

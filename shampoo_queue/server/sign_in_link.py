@@ -19,7 +19,7 @@ class SignInLink:
         self._is_used = False
 
     def redeem(self, code: str) -> bool:
-        """Return whether this is the code and it is still valid. If so, it no longer is."""
+        """Return whether the code is correct, unused and unexpired. If so, mark it as used."""
         is_right = hmac.compare_digest(code.encode(), self.code.encode())
         if not is_right or self._is_used or clock.now() >= self._expires_at:
             return False

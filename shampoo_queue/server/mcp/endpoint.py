@@ -29,7 +29,7 @@ class McpEndpoint:
             json_response=True,
             max_request_body_size=2 * MAX_BODY_BYTES,
         )
-        # Both forms are served because some clients do not follow redirects.
+        # Serve the path with and without a trailing slash, because some clients do not follow redirects.
         self.routes = [Route(path, self, methods=["POST"]) for path in ("/mcp", "/mcp/")]
         self.lifespan = lambda _app: self._manager.run()
 
@@ -51,7 +51,9 @@ class McpEndpoint:
             await self._check_caller(context)
         request.state.tool_call = partial(self._service.call, context, interface="mcp"), message
         response = await self._run_sdk(request, message.encoded)
-        if is_tool_call and not message.dispatched:  # the SDK rejected it, so no script has checked the token
+        # A tool's Lua script normally checks the token. If the MCP SDK rejected the call, no script ran, so check the
+        # token here.
+        if is_tool_call and not message.dispatched:
             await self._check_caller(context)
         if isinstance(message.error, Unauthenticated):
             raise message.error

@@ -26,7 +26,7 @@ from shampoo_queue.server.mcp.tools import CallTool, MalformedMessage, create_se
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.transport.secret_files import reread
 
-DRAIN_SECONDS = 10.0  # for calls still running at end of input
+DRAIN_SECONDS = 10.0  # how long to wait for running calls after stdin is closed
 
 
 async def serve_local(
@@ -40,7 +40,7 @@ async def serve_local(
         EngineError: Redis is misconfigured.
     """
     async with service:
-        if token is None:  # this user has direct access to Redis anyway
+        if token is None:  # trust `client_id` without proof, because this user has direct access to Redis anyway
             context = service.auth.create_context(Identity(client_id, profile, "tools"), None)
         else:
             context = await service.auth.identify(token)
@@ -116,7 +116,7 @@ class StdioTransport:
         message = parse_message(line)
         self._pending += isinstance(message.envelope, JSONRPCRequest)
         call = self._call_tool, message
-        # A request that the client cancels gets no response, but is no longer pending.
+        # Also count a request as finished if it gets no response, which happens when the client cancels it.
         metadata = ServerMessageMetadata(request_context=call, on_request_unanswered=self._finish_request)
         return SessionMessage(message.envelope, metadata)
 

@@ -64,7 +64,8 @@ results with job_get and wait_seconds."""
 CallTool = Callable[..., Awaitable[ToolResult]]
 
 _OPTIONS = ("request_id", "fence", "holder")
-_MAX_METHOD_LENGTH = 128  # the SDK echoes unknown method names
+# We reject longer method names, because the SDK would echo an unknown name in its error, however long the name is.
+_MAX_METHOD_LENGTH = 128
 _ERROR_FIELDS = {
     "type": "object",
     "properties": {"code": {"type": "string"}, "message": {"type": "string"}},
@@ -75,7 +76,8 @@ _ERROR_SCHEMA = {"type": "object", "properties": {"error": _ERROR_FIELDS}, "requ
 
 def create_server(tools: Iterable[Tool]) -> Server[Any]:
     """Build an SDK server. The transport must attach a `CallTool` and the `ParsedMessage` to each request."""
-    logging.getLogger("mcp").setLevel(logging.CRITICAL)  # its tracebacks would quote client input
+    # Silence the SDK's logger, because its tracebacks would put client input in our log.
+    logging.getLogger("mcp").setLevel(logging.CRITICAL)
     descriptions = [_describe(tool) for tool in tools]
     disabled = BY_NAME.keys() - {tool.name for tool in descriptions}
 
@@ -120,12 +122,17 @@ def _describe(tool: Tool) -> mcp_types.Tool:
 
 
 def _build_output_schema(tool: Tool) -> dict[str, Any]:
-    """Admit the error document too. Gemini CLI checks an error's text against this, and hides one that does not fit."""
+    """Return a schema that matches either the tool's result or an error document.
+
+    Gemini CLI validates an error's text against the output schema too, and hides an error that does not match.
+    """
     result = dict(result_schema(tool))
     schema = {"type": "object", "anyOf": [result, _ERROR_SCHEMA]}
-    if "properties" in result:  # FastMCP before 4.2 builds the class of a result from the root alone
+    # Repeat the result's fields at the root, because FastMCP before 4.2 ignores `anyOf` when it builds a result class.
+    if "properties" in result:
         schema["properties"] = result["properties"]
-    if "$defs" in result:  # references start at the root
+    # Move the definitions to the new root, because each `$ref` is resolved from there.
+    if "$defs" in result:
         schema["$defs"] = result.pop("$defs")
     return schema
 
@@ -150,7 +157,8 @@ async def _call_tool(
     except CallError as error:
         call.error = error
         return _convert_error(error)
-    except Exception as error:  # the SDK would send its message to the client
+    except Exception as error:
+        # Catch unexpected exceptions here, because the SDK would send the exception's message to the client.
         return _convert_error(report_internal_error(error))
     meta = result.meta
     return mcp_types.CallToolResult(
@@ -170,7 +178,8 @@ def _convert_error(error: CallError) -> mcp_types.CallToolResult:
     request_id = None
     with suppress(InvalidArgument):  # never echo an invalid ID
         request_id = check_request_id(error.request_id)
-    # No structured content: popular clients validate it against the output schema and then lose the error.
+    # Send the error as text only. Popular clients validate `structured_content` against the output schema, and lose an
+    # error that does not match.
     return mcp_types.CallToolResult(
         _meta=_build_meta(request_id=request_id, outcome_unknown=error.outcome_unknown or None),
         content=[mcp_types.TextContent(text=orjson.dumps(format_error(error)).decode())],
@@ -228,7 +237,7 @@ def parse_message(raw: bytes) -> ParsedMessage:
         raise MalformedMessage(INVALID_REQUEST, "expected a single JSON-RPC message") from None
     if isinstance(message, JSONRPCRequest | JSONRPCNotification) and len(message.method) > _MAX_METHOD_LENGTH:
         raise MalformedMessage(INVALID_REQUEST, f"the method name exceeds {_MAX_METHOD_LENGTH} characters")
-    # A request with an invalid ID validates as a notification, and would never get a response.
+    # Reject an invalid ID ourselves. The SDK parses such a request as a notification, and would never respond to it.
     if isinstance(message, JSONRPCNotification) and "id" in body:
         raise MalformedMessage(INVALID_REQUEST, "id must be a string or an integer")
     return ParsedMessage(message, encoded, arguments, options)

@@ -21,7 +21,8 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
     return [
         Route("/", lambda request: redirect(request, HOME_PATH)),
         Route("/tools", login.limit_public(show_catalogue, cost=10)),
-        # Every link stays under `/ui/`, because a proxy may forward nothing else.
+        # The dashboard links only to paths under `/ui/`, because a proxy may forward nothing else. That is why the
+        # catalogue is served at `/ui/tools` too.
         Route(HOME_PATH, view(views.show_overview)),
         Route("/ui", view(views.show_overview)),
         Route("/ui/tools", login.limit_public(show_catalogue, cost=10)),

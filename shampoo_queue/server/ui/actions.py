@@ -96,7 +96,7 @@ async def update_lane(service: ToolService, page: Page, form: Form, lane_id: str
 
 
 async def review_task(service: ToolService, page: Page, form: Form, name: str) -> Response:
-    """Decide on the change that a plan's page has shown, unless the task has submitted another since."""
+    """Record a review decision from a plan's page, unless the task has submitted a newer diff than the page showed."""
     lane_id = form.get("lane_id", "")
     diff = await page.user.run(plans.find_last_note, lane_id, "diff")
     if not diff or str(diff["number"]) != form.get("diff"):

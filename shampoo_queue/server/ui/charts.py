@@ -13,12 +13,17 @@ from shampoo_queue.operations.reports.rates import JOB_COUNTERS
 # In viewBox units.
 WIDTH = 600
 HEIGHT = 120
-OUTCOMES = ("completed", "retried", "failed")  # from the bottom up
+OUTCOMES = ("completed", "retried", "failed")  # the order of a stacked bar's segments, from the bottom up
 _TABLE_ROWS = 12
-_WEIGHTS = {"wait_ms": "claimed", "run_ms": "runs"}  # the number of jobs behind each mean
-_UNITS_MS = (1, 60_000, 3_600_000)  # so that an axis ends at 20 minutes, not at 1,000 seconds
+# Maps each mean duration of a bucket to the field that counts the jobs measured. An average over several buckets is
+# weighted by that count.
+_WEIGHTS = {"wait_ms": "claimed", "run_ms": "runs"}
+# The top of a duration axis is a round number of milliseconds, minutes or hours: for example 20 minutes, rather than
+# 1,000 seconds.
+_UNITS_MS = (1, 60_000, 3_600_000)
 _AXIS_STEPS = (10, 12, 15, 20, 25, 30, 40, 50, 60, 80, 100)
-_PERIODS = {("hour", 60): "minute", ("hour", 12): "5 minutes", ("day", 24): "hour"}  # by window and number of buckets
+# The length of one bucket in words, keyed by the window and its number of buckets.
+_PERIODS = {("hour", 60): "minute", ("hour", 12): "5 minutes", ("day", 24): "hour"}
 
 Buckets = Sequence[Mapping[str, Any]]
 

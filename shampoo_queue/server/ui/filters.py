@@ -22,9 +22,10 @@ _INVISIBLE = frozenset(
     "\u034f\u115f\u1160\u17b4\u17b5\u180b\u180c\u180d\u180f\u2800\u3164\uffa0\ufffc\U00016fe4\U0001d159"
     + "".join(map(chr, (*range(0xFE00, 0xFE10), *range(0xE0100, 0xE01F0))))
 )
-_UNUSUAL_RUN = re.compile(r"[^ -~\t\n]+")  # logs and notes are long, and nearly all plain ASCII
+# Runs of characters other than plain ASCII. Only these are inspected one by one, which keeps long logs and notes fast.
+_UNUSUAL_RUN = re.compile(r"[^ -~\t\n]+")
 _MAX_COMBINING_MARKS = 3  # per letter; more would overlap the neighboring lines
-# A string, an empty object or array, a punctuation mark, or another value.
+# Matches one JSON token: a string, an empty object or array, a punctuation mark, or a number, boolean or null.
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[{}\[\],:]|[^\s{}\[\],:]+')
 _MAX_INDENT = 20
 _DIFF_STYLES = {"diff --git ": "file", "+": "added", "-": "removed", "@@": "hunk"}
@@ -64,7 +65,10 @@ def format_untrusted_block(text: str) -> Markup:
 
 
 def indent_json(text: str) -> str:
-    """Indent a JSON object or array, and leave other text alone. Parsing and dumping it would change its numbers."""
+    """Indent a JSON object or array, and leave other text alone.
+
+    Only whitespace is changed. `json.dumps` would also rewrite numbers, such as 1.10 to 1.1.
+    """
     try:
         if not isinstance(json.loads(text), dict | list):
             return text
@@ -105,7 +109,8 @@ def _reveal_invisible(text: str) -> str:
 
 def _reveal_run(run: re.Match[str]) -> str:
     result = []
-    marks = 0 if run.start() else _MAX_COMBINING_MARKS  # a leading mark would attach to the surrounding text
+    # At the start of the text, allow no combining marks. They would attach to whatever precedes the text on the page.
+    marks = 0 if run.start() else _MAX_COMBINING_MARKS
     for character in run[0]:
         if unicodedata.category(character).startswith("M"):
             marks += 1
@@ -155,7 +160,7 @@ def format_count(number: float) -> str:
 
 
 def format_percent(fraction: float | None) -> str:
-    """Format a fraction, or a dash for None. One that is above zero never looks like zero."""
+    """Format a fraction as a percentage, or a dash for None. A small positive fraction is "<1%", never "0%"."""
     if fraction is None:
         return "–"
     if 0 < fraction < 0.01:
@@ -206,7 +211,10 @@ def build_lane_url(lane_id: str) -> str:
 
 
 def build_kind_url(kind: str) -> str:
-    """Return the address of a kind's page. In a path, a proxy or browser could alter a kind such as `a/../b`."""
+    """Return the address of a kind's page.
+
+    The kind goes in the query, because a proxy or browser could normalize a kind such as `a/../b` in a path.
+    """
     return f"/ui/kinds?kind={quote(kind, safe='')}"
 
 

@@ -34,7 +34,7 @@ SIGN_IN_PATH = "/ui/sign-in"
 _SESSION_SECONDS = 12 * 60 * 60
 MAX_SESSIONS = 50  # per principal
 _MAX_FORM_BYTES = 4 * 1024
-_MAX_SESSION_FORM_BYTES = 1024 * 1024  # a bulk action lists its jobs
+_MAX_SESSION_FORM_BYTES = 1024 * 1024  # for signed-in users; the form of a bulk action has the ID of every job
 _MAX_FORM_FIELDS = 20
 _NEXT_ADDRESS = re.compile(r"/ui/[!-~]{0,1000}")
 
@@ -55,11 +55,14 @@ class Login:
         """Show the sign-in form, or exchange a token or the code of a `SignInLink` for a session."""
         next_path = _check_next(request.query_params.get("next", ""))
         values: dict[str, Any] = {"next": next_path, "code": "", "tries_next": False}
-        try:  # the form is shown with every error, so anonymous requests cannot keep an operator from signing in
+        # Show the form even with an error, such as the rate limit. Otherwise a flood of anonymous requests could keep
+        # an operator from signing in.
+        try:
             if request.method != "POST":
                 await self._service.admit_public(request, self._identify)
                 values["code"] = request.query_params.get("code", "")
-                # A link from another site arrives without the cookie. The page's own request will have it.
+                # A signed-in user who follows a link from another site lands here, because the cookie is
+                # SameSite=Strict. With `tries_next`, the page redirects to `next`, and that request has the cookie.
                 is_from_elsewhere = request.headers.get("sec-fetch-site") == "cross-site"
                 values["tries_next"] = is_from_elsewhere and not values["code"]
                 return render(request, "sign_in.html", **values)
@@ -122,7 +125,7 @@ class Login:
                     return _redirect_to_sign_in(request)
                 await self._admit(request, page.user)
                 return await view(page, **request.path_params)
-            except Unauthenticated:  # the token expired or was revoked after sign-in
+            except Unauthenticated:  # since sign-in, the token expired or was revoked, or its principal was disabled
                 await self._end_session(request)
                 return _redirect_to_sign_in(request)
             except ClientDisconnect:
@@ -156,7 +159,8 @@ class Login:
         page = await self._load_session(request)
         if page:
             return page.user
-        if "authorization" not in request.headers:  # an expired session is not a failed attempt
+        # Raise here, because `identify_request` would count a merely expired session as a failed authentication.
+        if "authorization" not in request.headers:
             raise Unauthenticated
         return await self._auth.identify_request(request)
 
@@ -217,7 +221,7 @@ def _is_cross_site(request: Request) -> bool:
 
 
 def _require_private_connection(request: Request) -> None:
-    # A loopback Host proves nothing if a proxy may have written it.
+    # Do not trust a loopback Host header if a proxy may have relayed a remote request. Proxies can rewrite that header.
     is_local = is_loopback(request.url.hostname or "") and not request.state.maybe_remote
     if not (request.url.is_secure or is_local):
         raise Denied(
@@ -227,7 +231,7 @@ def _require_private_connection(request: Request) -> None:
 
 
 def _check_next(address: str) -> str:
-    """Return where to go after signing in: an untrusted address within the dashboard, or else the overview."""
+    """Return where to go after signing in: the untrusted ``address`` if it is a dashboard page, else the overview."""
     path = unquote(address.partition("?")[0].partition("#")[0])
     has_way_out = ".." in path or "\\" in path  # browsers read a backslash as a slash
     if has_way_out or not _NEXT_ADDRESS.fullmatch(address) or path.startswith(("/ui/sign-in", "/ui/sign-out")):
@@ -236,7 +240,8 @@ def _check_next(address: str) -> str:
 
 
 def _redirect_to_sign_in(request: Request) -> Response:
-    if "part" in request.query_params:  # live.js reloads the page on a 401
+    # Answer a background refresh with a 401 instead of a redirect. live.js then reloads the whole page.
+    if "part" in request.query_params:
         return Response(status_code=401, headers=HEADERS)
     address = SIGN_IN_PATH
     if request.method == "GET":
@@ -246,7 +251,9 @@ def _redirect_to_sign_in(request: Request) -> Response:
         if _check_next(wanted) != HOME_PATH:
             address += "?" + urlencode({"next": wanted})
     response = redirect(request, address)
-    if _get_cookie(request):  # a link from another site arrives without the cookie, and must not clear it
+    # Clear the cookie only if the request sent it. A link from another site arrives without the cookie, and must not
+    # sign the user out.
+    if _get_cookie(request):
         _set_cookie(request, response, "", 0)
     return response
 
@@ -254,7 +261,9 @@ def _redirect_to_sign_in(request: Request) -> Response:
 def _get_cookie_name(request: Request) -> str:
     if not request.url.is_secure:
         return "shampoo"
-    if request.state.root_path:  # a __Host- cookie would also go to the host's other applications
+    # Under a root path, use the __Secure- prefix. A __Host- cookie must have the path "/", so browsers would also send
+    # it to the host's other applications.
+    if request.state.root_path:
         return "__Secure-shampoo"
     return "__Host-shampoo"
 

@@ -133,7 +133,7 @@ def _render_live_blocks(request: Request, template: Template, values: dict[str, 
     # Timers tick in the browser, so their text does not count as a change.
     digest = hashlib.sha256(_TIMER_TEXT.sub(r"\1", html).encode()).hexdigest()
     headers = HEADERS | {"etag": f'"{digest[:32]}"'}
-    # A proxy that compresses the response makes its ETag weak.
+    # Ignore the "W/" (weak) prefix, which a proxy adds to the ETag when it compresses the response.
     if request.headers.get("if-none-match", "").removeprefix("W/") == headers["etag"]:
         return Response(status_code=304, headers=headers)
     return HTMLResponse(html, headers=headers)
@@ -142,7 +142,8 @@ def _render_live_blocks(request: Request, template: Template, values: dict[str, 
 async def serve_static(request: Request) -> Response:
     """Serve a static file with the dashboard's security headers. Browsers may cache it but must revalidate."""
     name = request.path_params["name"]
-    if "\0" in name:  # older releases of Starlette raise ValueError
+    # Answer 404 for a name that contains NUL. Older releases of Starlette would raise ValueError.
+    if "\0" in name:
         raise HTTPException(404)
     response = await _STATIC_FILES.get_response(name, request.scope)
     response.headers.update(HEADERS | {"cache-control": "no-cache"})

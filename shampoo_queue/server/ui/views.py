@@ -29,7 +29,8 @@ from shampoo_queue.storage.codec import format_timestamp
 _PAGE_SIZE = 50
 _OVERVIEW_ROWS = 10
 _PAYLOAD_PREVIEW_BYTES = 16_384
-# A whole log, though each page may fall short by an entry. A job that keeps writing would never reach the end.
+# Enough pages to read a log of the maximum size, even if each page is one entry short of full. Without a limit,
+# `show_log` might never finish for a job that keeps writing.
 _MAX_LOG_PAGES = limit("log") // (limit("log_page") - limit("log_entry")) + 1
 _BULK_JOBS = 10_000
 _BULK_SEARCH_SECONDS = 20
@@ -111,7 +112,8 @@ async def show_kinds(page: Page) -> Response:
     counts = await page.user.run(stats.count_jobs)
     role = await page.user.verify()
     kinds: dict[str, dict[str, Any]] = {row["kind"]: dict(row) for row in counts.kinds}
-    if role.all_projects:  # the counts omit kinds that have no jobs
+    # Add the paused or limited kinds that have no jobs, which `count_jobs` omits.
+    if role.all_projects:
         controls = await page.user.execute(page.user.controls.controls())
         paused = controls["paused_kinds"]
         limits = controls["limited_kinds"]
@@ -125,7 +127,8 @@ async def show_kinds(page: Page) -> Response:
         return await _show_kind(page, chosen, kinds.get(chosen, {}), values)
     summaries = {kind: charts.Summary(each) for kind, each in (await page.user.run(rates.read_kind_rates)).items()}
     for kind, summary in summaries.items():
-        if any(summary.totals.values()):  # retention may have deleted all its jobs
+        # List a kind with recent activity, even if retention has deleted all its jobs.
+        if any(summary.totals.values()):
             kinds.setdefault(kind, {})
     return page.render("kinds.html", kinds=kinds, summaries=summaries, no_activity=charts.Summary([]), **values)
 
@@ -134,7 +137,8 @@ async def _show_kind(page: Page, kind: str, row: Mapping[str, Any], values: Mapp
     window = _read_window(page)
     buckets = (await page.user.run(rates.read_kind_rates, window, kind))[kind]
     failures = triage.Failures([], partial=False)
-    if not page.is_refresh:  # too costly to repeat every two seconds
+    # Skip grouping the failures on an automatic refresh. It is too costly to repeat every two seconds.
+    if not page.is_refresh:
         failures = await page.user.run(triage.group_failures, kind=kind)
     return page.render(
         "kind.html",
@@ -189,7 +193,11 @@ async def show_jobs(page: Page) -> Response:
 
 
 async def _search_kinds_and_errors(page: Page, filters: Mapping[str, str]) -> dict[str, Any]:
-    """These are listed apart from the jobs, because `search` also selects what a bulk action cancels."""
+    """Return the kinds and the failure groups that match the search text.
+
+    The page shows them apart from the matching jobs. Bulk actions use the same `search` filter, so if that matched
+    kinds and errors too, it would widen what a bulk action cancels.
+    """
     text = filters.get("search", "").lower()
     if not text or page.get("cursor"):
         return {"matching_kinds": [], "matching_causes": []}
@@ -210,7 +218,8 @@ async def _locate(user: RequestContext, text: str) -> str:
     paths = [*map(build_job_url, matches.jobs), *map(build_lane_url, matches.lanes)]
     if len(paths) == 1:
         return paths[0]
-    if matches.partial and encode_id(text.lower()) == text.lower():  # a full ID needs no search
+    # If the lookup was incomplete but the text is a full ID, assume that it is a job's, and go to that page.
+    if matches.partial and encode_id(text.lower()) == text.lower():
         return build_job_url(text.lower())
     return f"/ui/jobs?{urlencode({'search': text})}"
 
