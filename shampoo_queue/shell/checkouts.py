@@ -1,7 +1,8 @@
 """`shampoo work --checkout`: run a command in a reused clone of its lane's repository, and publish its commits.
 
-Git gets the operator's spelling of a repository, never the lane's. A clone keeps its objects, refs and ignored files
-between jobs, but not its configuration, with which one job could redirect the fetches and pushes of the next.
+The URL or path that Git gets comes from the worker's list of allowed repositories, never from the lane. A clone keeps
+its objects, refs and ignored files between jobs, but not its configuration, with which one job could redirect the
+fetches and pushes of the next.
 """
 
 from __future__ import annotations
@@ -31,12 +32,14 @@ from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Fail, Job, Release
 
 FETCH_DELAY_SECONDS = 10.0
-# Longer than an idle worker's poll, and random. After a shorter one, the worker that deferred the job would always be
-# the one that polls for it.
+# If this worker may not fetch a job's repository, it defers the job for a random time in this range. The delay exceeds
+# an idle worker's poll interval. With a shorter delay, this same worker would keep claiming the job.
 REFUSED_DELAY_SECONDS = (9.0, 12.0)
 PUSH_DELAYS_SECONDS = (0.5, 2.0)
-PUBLISHED_REF = "refs/shampoo/published"  # the clone's last commit that the repository is known to have
-LEFTOVERS_REF = "refs/shampoo/leftovers"  # its reflog keeps earlier leftovers until `git gc` expires them
+# The commit that the clone last fetched or pushed for a job. The remote repository is known to have this commit.
+PUBLISHED_REF = "refs/shampoo/published"
+# The unpublished changes that a job left in the clone. The reflog keeps older ones until `git gc` expires them.
+LEFTOVERS_REF = "refs/shampoo/leftovers"
 KEPT_IN_GIT_DIRECTORY = ("HEAD", "index", "objects", "refs", "packed-refs", "logs", "shallow", "lfs", "modules")
 BRANCHES_REFSPEC = "+refs/heads/*:refs/remotes/origin/*"
 SHA256_ID_CHARS = 64
@@ -60,7 +63,8 @@ class Checkouts:
         repos = [check_repo(repo) for repo in allowed_repos] or _find_enclosing_repo()
         path = Path(folder or default_path() / "checkouts").resolve()
         try:
-            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)  # the embedded server needs a private folder
+            # Make the parent private too. By default it is the embedded server's folder, which has to be private.
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             path.mkdir(mode=0o700, exist_ok=True)
         except OSError as error:
             raise ConfigurationError(f"cannot create {path}: {error.strerror}; give another --checkout-dir") from None
@@ -90,7 +94,9 @@ class Checkouts:
             clone = Clone(directory, repo, job, lane, environment)
             try:
                 clone.prepare(keep_ignored=label not in (CODE_LABEL, CHECK_LABEL))
-                if label == CODE_LABEL:  # any other job must see exactly the commit that it reports
+                # Only a code job resumes its previous attempt's changes. Any other job, such as a check, must run on
+                # exactly the commit that it reports.
+                if label == CODE_LABEL:
                     clone.resume()
             except (GitError, OSError) as error:
                 raise use_attempt(job, "CheckoutFailed", "could not check out the lane", error) from None
@@ -122,7 +128,7 @@ class Clone:
         self._repo = repo
         self._job = job
         self._lane = lane
-        # Another format would be recorded only in the configuration, which is not kept.
+        # Force the "files" ref format. Git records any other format in `.git/config`, which we delete between jobs.
         self._git = Git(directory, environment=self.environment | {"GIT_DEFAULT_REF_FORMAT": "files"})
         self._start = ""
 
@@ -167,7 +173,8 @@ class Clone:
             self._remove_metadata()
             self._initialize()
             if commit:
-                self._git.call("add", "--all", "--ignore-errors")  # what Git cannot add is reported below
+                # Skip the files that Git cannot add. For a plan's job, they are named in `left_out` below.
+                self._git.call("add", "--all", "--ignore-errors")
                 self._git.run(
                     "commit", "--quiet", "--allow-empty", "--no-gpg-sign", f"--message=Job {self._job.job_id}"
                 )
@@ -225,7 +232,10 @@ class Clone:
         raise GitError(f"{self._repo} has neither the branch {self._lane.branch} nor the base_ref {base}")
 
     def _list_refs(self, names: Sequence[str]) -> str:
-        """This is the first contact with the repository. An outage is not the job's fault, so it raises `Defer`."""
+        """Return the output of `git ls-remote` for these refs.
+
+        This is the job's first contact with the repository. An outage is not the job's fault, so it raises `Defer`.
+        """
         try:
             return self._git.run("ls-remote", "--", self._repo, *names)
         except GitError as error:
@@ -238,7 +248,8 @@ class Clone:
     def _initialize(self) -> None:
         object_format = "sha256" if len(self._start) == SHA256_ID_CHARS else "sha1"
         self._git.run("init", "--quiet", f"--object-format={object_format}")
-        # The command can fetch and commit. A push of its own would bypass the fence, so `origin` accepts none.
+        # Let the command fetch and commit, but give `origin` an unusable push URL. A push by the command would bypass
+        # the fencing token: it could succeed after the job has lost its lease.
         remote = {"url": self._repo, "fetch": BRANCHES_REFSPEC, "pushurl": os.devnull}
         settings = {f"remote.origin.{key}": value for key, value in remote.items()} | self._git.missing_identity()
         for key, value in settings.items():
@@ -249,9 +260,11 @@ class Clone:
     def _save_leftovers(self) -> None:
         git = self._git
         head = git.find_commit("HEAD")
-        _remove(self.directory / ".git/index")  # it can mark changed files as unchanged
+        # Rebuild the index, because flags in the old one, such as assume-unchanged, could hide changed files.
+        _remove(self.directory / ".git/index")
         git.run("read-tree", head or "--empty")
-        git.call("add", "--all", "--ignore-errors")  # such as a nested repository without commits
+        # Skip what Git cannot add, such as a nested repository without commits.
+        git.call("add", "--all", "--ignore-errors")
         if not head:
             return
         commit = head
@@ -271,7 +284,8 @@ class Clone:
         git = self._git
         self._start = git.run("rev-parse", "--verify", f"{PUBLISHED_REF}^{{commit}}")
         git.run("checkout", "--quiet", "--force", "--detach", self._start)
-        # An earlier lane's branch `a` would block this lane's `a/b`.
+        # Delete what earlier jobs left in `refs/heads`, `refs/replace` and `refs/stash`. For example, an old branch `a`
+        # would block a new branch `a/b`.
         deletions = git.run("for-each-ref", "--format=delete %(refname)", "refs/heads", "refs/replace", "refs/stash")
         if deletions:
             git.run("update-ref", "--no-deref", "--stdin", stdin=f"{deletions}\n")
@@ -282,11 +296,11 @@ class Clone:
         self._empty_submodules()
 
     def _remove_build_output(self) -> None:
-        """The output of another commit could make a check pass.
+        """Delete ignored files, except installed dependencies. Another commit's build output could make a check pass.
 
-        An editable install in `.venv` may need some of it. hatch never writes `_version.py` or `*.egg-info` again, so
-        those stay, but not their copies in an ignored folder such as `build`. uv builds the rest again only if
-        `pyproject.toml` has a new timestamp.
+        An editable install in `.venv` may need some of that output. hatch does not regenerate `_version.py` or
+        `*.egg-info`, so we keep those, unless they are in an ignored folder such as `build`. uv rebuilds the rest only
+        if `pyproject.toml` has a new timestamp, so we touch that file.
         """
         kept = [f"--exclude={name}" for name in uncommitted.DEPENDENCY_FOLDERS]
         for path in map(Path, uncommitted.read_status(self._git)):
@@ -296,10 +310,14 @@ class Clone:
         for name in self._git.run("ls-files", "-z").split("\0"):
             if os.path.basename(name) == "pyproject.toml":
                 os.utime(self.directory / name, follow_symlinks=False)
-        self._git.call("update-index", "--refresh")  # or `resume` could not apply a change to those files
+        # Record the new timestamps in the index. Otherwise `git apply --index` in `resume` would reject those files.
+        self._git.call("update-index", "--refresh")
 
     def _empty_submodules(self) -> None:
-        """Git leaves them as they are. If an earlier job had moved one, `git add -A` would commit that in this job."""
+        """Empty the folder of each submodule, which `git checkout` and `git clean` leave as it is.
+
+        If an earlier job had moved a submodule to another commit, `git add --all` would commit that move in this job.
+        """
         for name in uncommitted.list_submodules(self._git):
             _remove(self.directory / name)
             (self.directory / name).mkdir()
@@ -314,7 +332,8 @@ class Clone:
         self._push_once(commit)
 
     def _push_once(self, commit: str) -> None:
-        if any(self.directory.glob(".git/lfs/objects/*")):  # LFS would do this in a hook, and hooks are off
+        # Push the LFS objects ourselves. Git LFS normally does that in a pre-push hook, but we turn hooks off.
+        if any(self.directory.glob(".git/lfs/objects/*")):
             self._git.run("lfs", "push", "origin", commit)
         self._git.run("push", "--quiet", "--", self._repo, f"{commit}:refs/shampoo/{self._lane.lane_id}/{commit}")
 
@@ -366,7 +385,8 @@ def _identify(location: str) -> str:
     """Return the same text for the usual spellings of one repository."""
     if not os.path.isabs(location):
         return location.rstrip("/").removesuffix(".git")
-    if not os.path.exists(location):  # as Git does; but if both exist, `app` and `app.git` are two repositories
+    # Like Git, try `app.git` only if `app` does not exist. If both exist, they are two different repositories.
+    if not os.path.exists(location):
         location = os.path.realpath(f"{location}.git")
     return location.removesuffix("/.git")
 
@@ -379,9 +399,9 @@ def _folder_name(job: Job, repo: str) -> str:
 
 @contextmanager
 def _hold_slot(folder: Path, job: Job) -> Iterator[Path]:
-    """Lock a free clone of the folder, and yield its path. The lock file names the holder's session.
+    """Lock a free clone in the folder, and yield its path. The lock file holds the handler's process session ID.
 
-    A clone that still has the job's previous attempt goes first.
+    A clone that still has the changes of the job's previous attempt is tried first.
     """
     folder.mkdir(parents=True, exist_ok=True)
     for slot in itertools.chain(drafts.list_clones(folder, job.job_id), itertools.count()):
@@ -393,7 +413,7 @@ def _hold_slot(folder: Path, job: Job) -> Iterator[Path]:
             lock.seek(0)
             holder = lock.read()
             if holder.isdigit() and any(map(is_running, list_session(int(holder)))):
-                continue  # its handler was killed, but its command still works in the clone
+                continue  # the last handler was killed, but its command is still running in this clone
             lock.truncate(0)
             lock.write(str(os.getsid(0)))
             lock.flush()

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from shampoo_queue.util.git import Git
 
-KEEP_SECONDS = 7 * 86_400  # for the patch of a job that never comes back
+KEEP_SECONDS = 7 * 86_400  # older patches are deleted, because their job may never run here again
 
 
 def mark(clone: Path, job_id: str, start: str) -> None:
@@ -32,13 +32,13 @@ def list_clones(folder: Path, job_id: str) -> list[str]:
 
 
 def save(git: Git, commit: str) -> None:
-    """If the clone is marked, write its patch. ``commit`` has the clone's files. Raises `GitError`."""
+    """If the clone is marked, save the changes from the marker's commit to ``commit`` as a patch. Raises `GitError`."""
     name, start = _read(_marker(git.directory))
     if not start:
         return
     folder = git.directory.parent
     for patch in folder.glob("*.patch"):
-        with suppress(FileNotFoundError):  # another worker was faster
+        with suppress(FileNotFoundError):  # another worker may have just deleted the patch
             if patch.stat().st_mtime < time.time() - KEEP_SECONDS:
                 patch.unlink()
     if git.call("diff-tree", "-r", "--quiet", start, commit).returncode:

@@ -40,9 +40,10 @@ PRIVATE_PREFIXES = ("SHAMPOO_", "_SHAMPOO_", "REDISCLI_AUTH", "CREDENTIALS_DIREC
 NOT_RUNNABLE_STATUSES = (126, 127)
 DEFER_SECONDS = 10.0
 TEMPFAIL_SECONDS = 300.0
-USAGE_LIMIT_LINES = 5  # how far from the end of its output a program may report its usage limit
+USAGE_LIMIT_LINES = 5  # how many final lines of a command's output to search for its "usage limit" message
 MAX_LIMIT_SECONDS = 10_000_000
-# The handler applies the time limit, so that the command can clean up. The pool's own limit catches a stuck handler.
+# The process pool's time limit is the command's time limit plus this margin, so the pool only kills a stuck handler.
+# The handler enforces the command's limit itself, so that the command gets time to clean up.
 BACKSTOP_SECONDS = 3600.0
 TRUNCATED_RESULT_CHARS = 100_000  # fits in a result even if JSON escapes every character
 
@@ -118,7 +119,7 @@ def _not_started(error: Exception) -> Defer:
 
 
 def _fail_if_edited(clone: Clone, job: Job) -> None:
-    """A check that runs a formatter first, for example, has passed on other files than those of the commit."""
+    """Fail a check that has changed tracked files, as a formatter does, because it has not tested the commit itself."""
     reason = clone.describe_edits()
     if reason:
         job.log(f"{reason}\n")
@@ -128,7 +129,8 @@ def _fail_if_edited(clone: Clone, job: Job) -> None:
 def _defer_at_usage_limit(run: Run, pattern: str) -> None:
     """Raise `Defer` if the command has said that its usage limit is reached.
 
-    Some programs exit with 0 even then. That counts only if they print nothing else, as a summary may quote the words.
+    Some programs exit with 0 even then. After status 0, the message counts only if it is the only line of output,
+    because a successful run may quote the same words in its summary.
     """
     lines = strip_colors(run.output.decode_tail()).strip().splitlines()
     if run.status == 0 and len(lines) > 1:
@@ -180,7 +182,7 @@ def _find_secrets() -> list[str]:
     """Return the worker's credentials. Other variables may contain them, as with --url "$REDIS_URL"."""
     tokens = [os.environ.get("SHAMPOO_TOKEN", "")]
     urls = [os.environ.get("SHAMPOO_URL", "")]
-    # A worker that was given these as arguments does not need the files to exist.
+    # Ignore a token file or URL file that cannot be read. The worker may have been given the values as arguments.
     with suppress(ConfigurationError):
         tokens.append(read_token() or "")
     with suppress(ConfigurationError):
@@ -192,7 +194,9 @@ def _find_secrets() -> list[str]:
 def _to_variables(entity: str, fields: dict[str, Any]) -> dict[str, str]:
     variables = {}
     for name, value in fields.items():
-        text = "" if value is None else str(value)  # never with a NUL: the queue rejects control characters
+        # An environment variable cannot contain NUL. No check is needed, because the queue rejects control characters
+        # in these fields.
+        text = "" if value is None else str(value)
         variables[f"SHAMPOO_{entity}_{name.removeprefix('lane_')}".upper()] = os.fsdecode(text.encode())
     return variables
 
@@ -210,7 +214,7 @@ def _wait(process: subprocess.Popen[bytes], settings: Settings, job: Job) -> byt
     if run.status in NOT_RUNNABLE_STATUSES and not (run.exceeded or settings.is_in_checkout):
         try:
             check_command(settings.command)
-        except ConfigurationError as error:  # the shell has started, but the program is not installed
+        except ConfigurationError as error:  # the shell has started, but the program is missing or not executable
             raise _not_started(error) from None
     if settings.usage_limit:
         _defer_at_usage_limit(run, settings.usage_limit)

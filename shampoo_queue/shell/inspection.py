@@ -48,7 +48,9 @@ def resolve_program(command: str) -> str:
         return command
     (program,) = shlex.split(match["program"])
     if "/" not in program:
-        program = shutil.which(program) or ""  # PATH can have relative entries
+        # Look the program up in PATH. If it is found through a relative entry, such as `.`, its path must be made
+        # absolute too.
+        program = shutil.which(program) or ""
     if not program or os.path.isabs(program):
         return command
     return match["prefix"] + shlex.quote(str(Path.cwd() / program)) + command[match.end() :]

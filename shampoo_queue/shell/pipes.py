@@ -41,7 +41,7 @@ class Output:
         self.written_at = now()
         self._job = job
         self._tail = ""
-        # A read can end in the middle of a character.
+        # Decode incrementally, because a chunk can end in the middle of a UTF-8 character.
         self._decoders = {name: codecs.getincrementaldecoder("utf-8")("replace") for name in ("stdout", "stderr")}
 
     def add(self, stream: str, chunk: bytes) -> None:
@@ -57,7 +57,8 @@ class Output:
             self._tail = (self._tail + text)[-TAIL_BYTES:]
             self._job.log(text, newline=False)
         if chunk:
-            self.written_at = now()  # last, because time spent passing the output on is not the command's silence
+            # Take the time last, so that the time spent on logging does not count toward the command's idle limit.
+            self.written_at = now()
 
     def decode_tail(self) -> str:
         """Return the last `TAIL_BYTES` of both streams, in the order in which they were read."""
@@ -95,8 +96,10 @@ def supervise(process: subprocess.Popen[bytes], job: Job, time_limit: float | No
             pipes.drain(LINGER_SECONDS)
     finally:
         _kill_leftovers()
-        with suppress(PermissionError):  # it has become another user, as with sudo
-            process.kill()  # in case it cannot be listed. The pool then kills the rest of the process group.
+        with suppress(PermissionError):  # raised if the command has switched to another user, as with sudo
+            # Kill the command directly too, because `_kill_leftovers` misses it if processes cannot be listed. In that
+            # case the worker's process pool kills the rest of the process group.
+            process.kill()
     return Run(process.wait(), output, exceeded)
 
 
@@ -143,7 +146,7 @@ class _Pipes:
         """Write as much as a ready pipe takes without blocking."""
         try:
             written = os.write(descriptor, self._payload[: select.PIPE_BUF])
-        except BrokenPipeError:  # the command need not read its input
+        except BrokenPipeError:  # the command has closed its stdin, which is allowed, so drop the rest of the payload
             written = len(self._payload)
         self._payload = self._payload[written:]
         if not self._payload:
@@ -157,8 +160,8 @@ def _terminate(pipes: _Pipes) -> None:
     Waiting for the shell alone would not do: it dies at once, while the program that it started is cleaning up.
     """
     processes = _list_processes()
-    if not processes:  # they cannot be listed
-        os.killpg(os.getpid(), signal.SIGTERM)  # this process ignores it
+    if not processes:  # listing the processes has failed, so signal the whole process group
+        os.killpg(os.getpid(), signal.SIGTERM)  # this process is in the group too, but ignores SIGTERM
         pipes.drain(TERMINATE_SECONDS)
         return
     send_signal(processes, signal.SIGTERM)
@@ -171,7 +174,8 @@ def _terminate(pipes: _Pipes) -> None:
 def _list_processes() -> list[psutil.Process]:
     """Return this process's descendants, even those with a session of their own, and the orphans in its session.
 
-    Parents come first. A script whose child was signalled before it could go on, or exit without cleaning up.
+    Parents come first, so that they are signalled first. A script whose child died first could go on to its next
+    command, or exit without cleaning up.
     """
     descendants = list_descendants(os.getpid())
     return descendants + [process for process in _list_own_session() if process not in descendants]
