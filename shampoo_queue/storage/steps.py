@@ -31,9 +31,10 @@ class ScriptCall:
     script: str
     arguments: tuple[str | bytes, ...]  # its `ARGV`
     request_id: str | None = None  # reported in errors, so that the caller can retry
-    # Set by the transport when an attempt got no reply. That copy may still reach the server later.
+    # Set by the transport when an attempt got no reply. That attempt may still reach the server later.
     unanswered: bool = False
-    # A probe is not retried. Its reply is the code with which the server was unavailable, such as "OOM", or else "".
+    # A probe only tests whether the server would run the script, and is not retried. Its reply is the error code with
+    # which the server refused, such as "OOM". The reply is "" if there is no code that the transport recognizes.
     is_probe: bool = False
 
 
