@@ -20,26 +20,29 @@ PROTOCOLS = ("https", "http", "ssh", "git", "file")
 DEFAULT_IDENTITY = {"user.name": "Shampoo", "user.email": "shampoo@localhost"}
 COMMITTING_COMMANDS = ("commit", "commit-tree", "merge")
 SETTINGS = {
-    "core.hooksPath": os.devnull,  # the hooks of a repository that receives a push still run
+    "core.hooksPath": os.devnull,  # disables local hooks; those of a repository that receives a push still run
     "core.fsmonitor": "false",
     "submodule.recurse": "false",
     "fetch.recurseSubmodules": "false",
     "push.recurseSubmodules": "no",
     "push.followTags": "false",
-    "gc.autoDetach": "false",  # a background process would hold locks after the call
+    # Run Git's housekeeping in the foreground. A background process would still hold locks after the call returned.
+    "gc.autoDetach": "false",
     "maintenance.autoDetach": "false",
 }
 VARIABLES = {
     "GIT_ALLOW_PROTOCOL": ":".join(PROTOCOLS),
     "GIT_TERMINAL_PROMPT": "0",
     "GCM_INTERACTIVE": "never",
-    "SSH_ASKPASS": "false",  # with the next one, ssh fails instead of asking on the terminal
+    # Together, these two make ssh fail instead of prompting on the terminal.
+    "SSH_ASKPASS": "false",
     "SSH_ASKPASS_REQUIRE": "force",
     "GIT_LITERAL_PATHSPECS": "1",
     "GIT_NO_REPLACE_OBJECTS": "1",
     "LC_ALL": "C",
 }
-# These point Git at another repository than the one in its directory. Git sets some of them for its hooks.
+# Variables that can make Git use a repository other than the one in its working directory. `without_location` removes
+# them. We may inherit some, because Git sets them when it runs a hook.
 LOCATION_VARIABLES = (
     "GIT_DIR",
     "GIT_WORK_TREE",
@@ -109,7 +112,8 @@ class Git:
         except OSError as error:
             raise GitError(f"could not run git, which must be installed and on PATH: {error}") from None
         if status not in statuses:
-            reason = mask_credentials(stderr.strip() or stdout.strip())  # before the cut, which could split a URL
+            # Mask credentials before truncating the text, because a truncated URL might no longer be recognized.
+            reason = mask_credentials(stderr.strip() or stdout.strip())
             raise GitError(f"git {name} failed with status {status}: {reason[-MAX_ERROR_CHARS:]}")
         return subprocess.CompletedProcess(arguments, status, stdout, stderr)
 
@@ -129,7 +133,8 @@ class Git:
         return {key: value for key, value in DEFAULT_IDENTITY.items() if not configured.get(key, "").strip()}
 
     def _execute(self, command: list[str], stdin: str) -> tuple[int, str, str]:
-        # Git stays in the caller's process group, so that it dies with a handler that has lost its job.
+        # Leave Git in the caller's process group. When a worker kills a handler's process group, for example because
+        # the job was cancelled, Git is then killed too.
         pipe = subprocess.PIPE
         with subprocess.Popen(
             command, cwd=self.directory, env=self._environment, stdin=pipe, stdout=pipe, stderr=pipe

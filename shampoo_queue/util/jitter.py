@@ -6,6 +6,7 @@ background thread must not draw from, and workers with the same seed would all r
 
 from random import SystemRandom
 
-_generator = SystemRandom()  # has no state, so forked processes differ too
+# Use `SystemRandom` because it has no state to inherit, so forked processes also get different numbers.
+_generator = SystemRandom()
 uniform = _generator.uniform
 shuffle = _generator.shuffle

@@ -23,7 +23,8 @@ _USER_AND_COLON = re.compile(r"[^:\[]*+:(?!(?:[0-9]{1,5}|port)(?:[,:;.)\]}>'`\\]
 _PARAMETER = re.compile(r'(?P<separator>[?&#])(?P<name>[^=?&#\s"]++)=(?P<value>[^&\s"]++)')
 _PUNCTUATION = "\\':,)]}>"
 
-# How the names of secret headers and fields end. A field's name also occurs in prose, such as "invalid token: ...".
+# Suffixes of the names of secret headers and fields. There are two patterns because an unquoted "name: value" is masked
+# only for a header. Field names also occur in ordinary messages, such as "invalid token: ...".
 _HEADER = r"authorization|cookie|api[-_]?key|(?<!idempotency)-(?:key|token|secret|password|auth|signature)"
 _FIELD = rf"{_HEADER}|token|secret|password|passwd|(?:access|secret|private)_?key"
 _SECRET_NAME = re.compile(rf"(?:{_FIELD})$", re.IGNORECASE)
@@ -67,7 +68,8 @@ def mask_credentials(text: str, *, truncated: bool = False, is_public: Callable[
     """
     if "shp_" in text:
         text = _TOKEN.sub(lambda match: f"{match[1] or 'shp_'}{MASK}", text)
-    has_secret_names = _HINTS.search(text.lower())  # much faster than the patterns, and most text has none
+    # Search for keywords first. Most text has none, and can skip the much slower `_QUOTED_VALUE` and `_BARE_VALUE`.
+    has_secret_names = _HINTS.search(text.lower())
     if has_secret_names:
         text = _QUOTED_VALUE.sub(rf"\g<name>{MASK}\g<end>", text)
     if "/" in text:
@@ -82,7 +84,8 @@ def mask_credentials(text: str, *, truncated: bool = False, is_public: Callable[
     return text
 
 
-@lru_cache(maxsize=1024)  # the pump asks for each header of each delivery
+# Cached, because the webhook pump calls this for every header of every delivery.
+@lru_cache(maxsize=1024)
 def is_secret_name(name: str) -> bool:
     """Return whether `mask_credentials` hides the value of a header or field with this name."""
     return bool(_SECRET_NAME.search(name))
@@ -99,7 +102,8 @@ def _mask_userinfo(text: str, *, truncated: bool) -> str:
     if truncated and authority and authority == text:
         return MASK
     has_password = _USER_AND_COLON.match(authority)
-    # People forget to percent-encode passwords, so the @ may come after a slash, a question mark or a space.
+    # Look for the @ in longer and longer prefixes of the text. People forget to percent-encode passwords, so the @ may
+    # come after a slash, a question mark or a space.
     candidates = [authority]
     if ":" in authority:
         candidates.append(_prefix(_BEFORE_QUERY, text))
@@ -108,7 +112,7 @@ def _mask_userinfo(text: str, *, truncated: bool) -> str:
     for candidate in candidates:
         if "@" in candidate:
             return MASK + text[candidate.rindex("@") :]
-    if has_password:  # cut off before the @
+    if has_password:  # there is a "user:password" but no @, so the text may have been cut off before it
         return MASK + text[len(_prefix(_REST_OF_URL, text).rstrip(_PUNCTUATION)) :]
     return text
 

@@ -44,7 +44,8 @@ def list_session(session_id: int) -> list[psutil.Process]:
     """Return the processes of a session, ordered by ID."""
     members = []
     with _record_listing_error():
-        for pid in sorted(set(psutil.pids()) - {0}):  # macOS lists 0, which would mean this process
+        # Skip PID 0, which macOS lists. `os.getsid(0)` would return the session of our own process.
+        for pid in sorted(set(psutil.pids()) - {0}):
             with suppress(ProcessLookupError, PermissionError, psutil.Error):
                 if os.getsid(pid) == session_id:
                     members.append(psutil.Process(pid))
@@ -62,5 +63,6 @@ def is_running(process: psutil.Process) -> bool:
 def send_signal(processes: Iterable[psutil.Process], signum: signal.Signals) -> None:
     """Signal each process in turn, unless it has exited or is another user's."""
     for process in processes:
-        with _record_listing_error(), suppress(psutil.Error):  # psutil reads /proc for this too
+        # psutil reads /proc before it sends a signal. If that read fails, record the error and go on.
+        with _record_listing_error(), suppress(psutil.Error):
             process.send_signal(signum)

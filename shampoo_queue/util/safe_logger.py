@@ -20,4 +20,6 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
             self.logger.log(level, msg, *args, stacklevel=2, **kwargs)
         except Exception:
             with suppress(Exception):
-                traceback.print_exc(chain=False)  # the error that was being logged may quote a secret
+                # Print the logging failure without its chained exceptions. The chain can include the error that was
+                # being logged, whose message may contain a secret.
+                traceback.print_exc(chain=False)

@@ -15,7 +15,8 @@ from typing import NamedTuple
 import orjson
 
 _GAP = "  [truncated]\n"
-_LONG_PART_SHARE = 1 / 8  # of the space; a message can be cut to this, to leave room for the frames
+# A long message in a traceback can be cut down to this fraction of the size limit, to leave room for the frames.
+_LONG_PART_SHARE = 1 / 8
 
 # The lines of an exception group have a margin of "|" and "+".
 _HEADING = r"(?P<heading>[ |+]*(?:Exception Group )?Traceback \(most recent call last\):\n)"
@@ -29,8 +30,8 @@ class _Part(NamedTuple):
     """A frame with its source lines, a heading, or the text between those, which is usually a message."""
 
     text: str
-    exception: int  # the number of headings up to here
-    package: str = ""  # of a frame; a file that is not installed counts as a package
+    exception: int  # which exception the part belongs to: the number of "Traceback" headings up to here
+    package: str = ""  # a frame's installed package, or else its file; empty for other parts
 
 
 def shorten_traceback(text: str, max_bytes: int) -> str:
@@ -46,7 +47,7 @@ def shorten_traceback(text: str, max_bytes: int) -> str:
     kept: dict[int, str] = {}
     for index in _order_by_importance(parts):
         shortened = cut_middle(parts[index].text, part_bytes)
-        room -= _measure(shortened) + gap_bytes  # a gap may follow any part
+        room -= _measure(shortened) + gap_bytes  # also reserve room for a "[truncated]" line after the part
         if room < 0:
             break
         kept[index] = shortened
@@ -108,7 +109,8 @@ def _order_by_importance(parts: list[_Part]) -> list[int]:
         distance = min(abs(exception - main) for main in main_exceptions)
         for position, index in enumerate(indexes):
             depth = min(position, len(indexes) - 1 - position)
-            # Among equals, messages go first, and then the frames of the raised exception, from the outermost.
+            # Lower ranks are kept first. On a tie, prefer messages to frames, then the raised exception to other
+            # exceptions, and then earlier parts to later ones.
             ranks[index] = (distance + depth, bool(package), exception != raised, index)
     return sorted(ranks, key=lambda index: ranks[index])
 

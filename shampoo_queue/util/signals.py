@@ -17,7 +17,8 @@ from weakref import WeakSet
 from shampoo_queue.util.clock import now
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
-# One request often arrives twice: sent to the whole process group, and forwarded by a wrapper.
+# A signal this soon after the first is a duplicate, and does not force the stop. One signal often arrives twice: sent
+# to the whole process group, and forwarded by a wrapper.
 DUPLICATE_SECONDS = 1.0
 
 _own_handlers: WeakSet[object] = WeakSet()
@@ -38,7 +39,7 @@ def install_signal_handlers(callback: Callable[[int], None]) -> dict[signal.Sign
     def handle(signum: int, _frame: FrameType | None) -> None:
         if os.getpid() == pid:
             callback(signum)
-        else:  # in a fork, through a handler of the application's that calls the previous one
+        else:  # a forked child gets here if the application's handler chains to ours; take the default action
             signal.signal(signum, signal.SIG_DFL)
             os.kill(os.getpid(), signum)
 
@@ -47,7 +48,8 @@ def install_signal_handlers(callback: Callable[[int], None]) -> dict[signal.Sign
     previous = {
         signum: signal.signal(signum, handle) or signal.SIG_DFL
         for signum in STOP_SIGNALS
-        # nohup ignores SIGHUP on purpose, as a shell does SIGINT for a background job.
+        # Install no handler for SIGHUP or SIGINT if that signal is already ignored. nohup ignores SIGHUP on purpose,
+        # and a shell ignores SIGINT for a background job.
         if signum == signal.SIGTERM or signal.getsignal(signum) != signal.SIG_IGN
     }
     signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
@@ -56,9 +58,10 @@ def install_signal_handlers(callback: Callable[[int], None]) -> dict[signal.Sign
 
 @cache  # a hook cannot be removed, so add it once
 def reset_handlers_in_forks() -> None:
-    """Replace our handlers with the default action in each fork, because Python runs none during native code.
+    """Make each forked child replace our signal handlers with the default action.
 
-    The signals are blocked until then, because Python discards those that a child gets while it starts.
+    Python runs no handler during native code, so a child that kept ours might not stop. The signals are blocked from
+    just before the fork until the reset, because Python discards those that a child gets while it starts.
     """
     forking_thread = threading.local()
 
@@ -66,7 +69,7 @@ def reset_handlers_in_forks() -> None:
         forking_thread.mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
 
     def unblock() -> None:
-        if hasattr(forking_thread, "mask"):  # it has none if these hooks were added during its fork
+        if hasattr(forking_thread, "mask"):  # unset if the hooks were registered during this thread's fork
             signal.pthread_sigmask(signal.SIG_SETMASK, forking_thread.mask)
 
     def reset() -> None:

@@ -17,12 +17,13 @@ from urllib.parse import parse_qsl, urlencode
 _NO_SPAN = nullcontext()
 _api: Any = None
 _next_check_at = 0.0
-_MAX_CONTEXT_BYTES = 1024  # as in options.lua
-MAX_FIELDS_BYTES = 512  # leaves room for a trace
+_MAX_CONTEXT_BYTES = 1024  # the limit of a job's stored context; must match MAX_TRACE_BYTES in options.lua
+MAX_FIELDS_BYTES = 512  # for the fields of enqueue hooks; the rest is left for OpenTelemetry's context
 _FIELD_PREFIX = "x."  # keeps the fields of hooks apart from those of OpenTelemetry
 _TRACE_HEADERS = (b"traceparent", b"tracestate")
 
-# A remote client's `export_context`, which a server passes on even if it does not use OpenTelemetry itself.
+# On a server, the trace context that the remote client sent with this request. `export_context` returns it unchanged,
+# so it reaches new jobs even if the server does not use OpenTelemetry.
 forwarded_context = ContextVar("forwarded_context", default="")
 _in_background = ContextVar("in_background", default=False)
 
@@ -68,7 +69,10 @@ def decode_fields(exported: str) -> dict[str, str]:
 
 
 def export_context(encoded_fields: str = "") -> str:
-    """Return a result of `encode_fields`, the current trace context and its baggage as a query string, maybe empty."""
+    """Return the context to store with a job, as a query string that may be empty.
+
+    It joins ``encoded_fields``, from `encode_fields`, with the current trace context and its baggage.
+    """
     forwarded = forwarded_context.get()
     if forwarded:
         return forwarded
