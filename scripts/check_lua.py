@@ -45,9 +45,9 @@ def check_layers(name: str, code: str) -> Iterator[str]:
             yield f"{name} requires {module}, which is in a higher layer: move the shared code down"
 
 
-def read_fields(source: str, variable: str) -> set[str]:
-    """Return the fields in the comment that starts with "The fields of `variable`". Each row starts with some."""
-    comment = source.partition(f"-- The fields of `{variable}`")[2].partition("\nlocal ")[0]
+def read_fields(source: str, subject: str) -> set[str]:
+    """Return the fields in the comment that starts with "The fields of <subject>". Each row starts with some."""
+    comment = source.partition(f"-- The fields of {subject}")[2].partition("\nlocal ")[0]
     rows = re.findall(r"^--   (\w+(?:, \w+)*)  ", comment, re.MULTILINE)
     return {field for row in rows for field in row.split(", ")}
 
@@ -61,7 +61,7 @@ def find_problems(folder: Path) -> list[str]:
         problems += check_layers(name, code)
         for variable, owner in SHARED_TABLES.items():
             used = set(re.findall(rf"\b{variable}\.(\w+)", code))
-            for field in sorted(used - read_fields(sources[owner], variable)):
+            for field in sorted(used - read_fields(sources[owner], f"`{variable}`")):
                 problems.append(f"{name} uses {variable}.{field}: list it, with its owner, in {owner}")
     return problems
 

@@ -136,3 +136,15 @@ def test_every_event_field_is_checked(sample: SampleProfile) -> None:
             fields[index] += "x"
             assert audit.problems(sample.queue.profile, snapshot), fields
             fields[index] = fields[index][:-1]
+
+
+def test_job_field_that_records_lua_does_not_list_is_reported(
+    sample: SampleProfile, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(audit, "LISTED_JOB_FIELDS", audit.LISTED_JOB_FIELDS - {"fence"})
+        assert "the field fence, which lua/engine/store/records.lua does not list" in sample.queue.problems()[0]
+
+
+def test_records_lua_lists_the_fields_that_the_history_cannot_confirm() -> None:
+    assert audit.NOT_IN_HISTORY["job"] - audit.LISTED_JOB_FIELDS == set()
