@@ -23,7 +23,7 @@ pytestmark = pytest.mark.integration
 def test_replication_moves_a_profile_from_redis_to_valkey(tmp_path: Path) -> None:
     with (
         Server(program("redis"), tmp_path, "--repl-diskless-sync-delay", "0") as source,
-        Server(valkey(), tmp_path) as target,
+        Server(valkey(), tmp_path, "--appendonly", "yes") as target,
         closing(open_queue(source.url)) as old,
     ):
         add_principals(old)
@@ -40,6 +40,7 @@ def test_replication_moves_a_profile_from_redis_to_valkey(tmp_path: Path) -> Non
         with closing(open_queue(target.url, old.profile)) as new:
             assert Cli(new).run("doctor").status == 0
             Cli(new).done("resume", "--whole-profile")
+            target.restart()
             worker = new.shampoo.client("w", holder="h")
             assert worker.job_complete(job_id=claim.job_id, outcome="completed", fence=claim.fence).state == "completed"
             assert worker.job_claim().job_id == queued
@@ -49,9 +50,8 @@ def test_replication_moves_a_profile_from_redis_to_valkey(tmp_path: Path) -> Non
 
 @pytest.fixture(scope="module", params=SERVERS)
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(
-        program(request.param), tmp_path_factory.mktemp("cluster"), "--cluster-node-timeout", "15000"
-    ) as cluster:
+    options = ("--cluster-node-timeout", "15000", "--appendonly", "yes")
+    with Cluster(program(request.param), tmp_path_factory.mktemp("cluster"), *options) as cluster:
         yield cluster
 
 
@@ -63,7 +63,7 @@ def move_slot_atomically(cluster: Cluster, slot: int) -> None:
 
 
 def migrate_under_load(cluster: Cluster, migrate: Callable[[Cluster, int], object]) -> None:
-    """Migrate two busy profiles, and assert that every job completes exactly once."""
+    """Migrate two busy profiles, and assert that every job completes exactly once, also after every node restarts."""
     with closing(open_queue(cluster.url)) as first, closing(open_queue(cluster.url)) as second:
         loads = {}
         with ExitStack() as stack:
@@ -74,6 +74,10 @@ def migrate_under_load(cluster: Cluster, migrate: Callable[[Cluster, int], objec
                 load.wait_for_progress()
                 migrate(cluster, queue.slot)
                 load.wait_for_progress()
+        for queue, load in loads.items():
+            load.drain_and_check(queue)
+        cluster.stop()
+        cluster.start()
         for queue, load in loads.items():
             load.drain_and_check(queue)
 

@@ -1,13 +1,16 @@
 """Planned maintenance by the guides, with the shipped configuration files and under load.
 
-Each procedure runs in the order of its page, and must lose no acknowledged job. The slow variants leave out one
-precaution and must lose jobs, which shows that the precaution is needed and that the test can fail.
+Each procedure runs in the order of its page, and must lose no acknowledged job, even after every server and sentinel
+has restarted. The slow variants leave out one precaution and must lose jobs, which shows that the precaution is needed
+and that the test can fail.
 """
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
+import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
@@ -23,6 +26,7 @@ from tests.project.docs.pages import PAGES
 from tests.support.cli import PROGRAM
 from tests.support.cluster import owns_slot
 from tests.support.deployment import CONFIGS, RECOVERY_SECONDS, SentinelGroup, configure_server
+from tests.support.http_server import RunningServer
 from tests.support.load import Load, RetryingLoad
 from tests.support.programs import require
 from tests.support.servers import HOST, Cluster, Server, wait_until
@@ -38,6 +42,7 @@ GRACEFUL_STOP = ("--shutdown-timeout", "10")
 HESITATION_SECONDS = 12
 
 Action = Callable[[str], object]
+Deployment = Server | SentinelGroup | Cluster
 
 
 @pytest.fixture(params=SERVERS)
@@ -133,9 +138,41 @@ def find_owner(cluster: Cluster) -> Server:
     return next(node for node in running if owns_slot(node, slot))
 
 
+def find_primary(deployment: Deployment) -> Server:
+    if isinstance(deployment, Cluster):
+        return find_owner(deployment)
+    if isinstance(deployment, SentinelGroup):
+        deployment.await_replicas()
+        return deployment.primary
+    return deployment
+
+
 def count_lost(server: Server, job_ids: Iterable[str]) -> int:
     prefix = f"shampoo:{{{PROFILE}}}:job:"
     return len({prefix + job_id for job_id in job_ids} - set(server.call("KEYS", f"{prefix}*")))
+
+
+def restart_everything(*deployments: Deployment) -> None:
+    """Restart every server and sentinel, as may happen a week later, and give them time to reconfigure each other.
+
+    A procedure can leave a line in a configuration file that does its harm only then.
+    """
+    servers = [server for each in deployments for server in ([each] if isinstance(each, Server) else each.servers)]
+    # A group lists its sentinels first. They stop first and start last, so that the restart causes no failover.
+    for server in servers:
+        server.stop(timeout=60)
+    for server in reversed(servers):
+        server.start()
+    if any(not isinstance(each, Server) for each in deployments):
+        hesitate()
+    await_info(*[server for server in servers if read_info(server).get("role") == "slave"])("master_link_status:up")
+
+
+def count_lost_after_restart(deployment: Deployment, job_ids: Sequence[str]) -> int:
+    """Restart everything, and return how many of the jobs the primary then lacks."""
+    saved = list(job_ids)  # a running load may add more
+    restart_everything(deployment)
+    return count_lost(find_primary(deployment), saved)
 
 
 class LightLoad(RetryingLoad):
@@ -233,6 +270,7 @@ def test_stopping_the_primary_under_sentinel_loses_no_job(binary: str, tmp_path:
         new = restart_with_failover(old, replicas, {"stop the primary through its supervisor": stop(old)})
         load.wait_for_progress()
         assert count_lost(new, load.created) == 0
+        assert count_lost_after_restart(group, load.created) == 0
 
 
 def test_coordinated_failover_loses_no_job(tmp_path: Path) -> None:
@@ -246,6 +284,7 @@ def test_coordinated_failover_loses_no_job(tmp_path: Path) -> None:
         new = restart_with_failover(old, replicas, {"`SENTINEL FAILOVER shampoo COORDINATED`": fail_over})
         load.wait_for_progress()
         assert count_lost(new, load.created) == 0
+        assert count_lost_after_restart(group, load.created) == 0
 
 
 @pytest.mark.slow
@@ -271,6 +310,7 @@ def test_cluster_failover_loses_no_job(binary: str, tmp_path: Path) -> None:
         new = restart_with_failover(old, replicas, {"`CLUSTER FAILOVER`": fail_over})
         load.wait_for_progress()
         assert count_lost(new, load.created) == 0
+        assert count_lost_after_restart(cluster, load.created) == 0
 
 
 @pytest.mark.parametrize(
@@ -293,6 +333,7 @@ def test_cluster_takes_writes_after_a_primary_dies(
         outcome = nullcontext() if takes_writes else pytest.raises(Unavailable, match="replica")
         with Shampoo.connect(cluster.url, retry_seconds=30) as shampoo, outcome:
             assert shampoo.client("c").job_create(kind="k", project="p").state == "queued"
+        assert count_lost_after_restart(cluster, load.created) == 0
 
 
 @pytest.fixture
@@ -301,70 +342,212 @@ def url_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "url"
 
 
-def plan_move(source: Server, source_url: str, target: Server, target_url: str, url_file: Path) -> dict[str, Action]:
-    """Return the steps that every move has."""
+def plan_restore(primary: Server, replicas: Sequence[Server], backup: Path) -> dict[str, Action]:
+    """Return the steps that every restore has."""
 
-    def await_link(line: str) -> None:
-        await_info(target)(line)
-        hesitate()
+    def await_links(line: str) -> None:
+        await_info(*[replica for replica in replicas if read_info(replica)["role"] == "slave"])(line)
 
     return {
-        "`REPLICAOF HOST PORT`": lambda _: target.call("REPLICAOF", HOST, source.port),
-        "`master_link_status:up`": await_link,
-        "`shampoo pause --whole-profile`": run_at(source_url),
-        "`master_repl_offset`": lambda _: await_offset(source, target),
-        "`REPLICAOF NO ONE`": send_to(target),
-        "`shampoo doctor`": run_at(target_url),
-        "`shampoo resume --whole-profile`": run_at(target_url),
-        "Switch clients": lambda _: url_file.write_text(target_url),
+        "Stop the primary": stop(primary),
+        "Replace `dump.rdb`": lambda _: shutil.copy(backup, primary.folder / "dump.rdb"),
+        "`appendonly no`": configure(primary),
+        "Start the primary": start(primary),
+        "turn on the append-only file": lambda _: turn_on_append_only_file(primary),
+        "`master_link_status:up`": await_links,
     }
 
 
-@also_without("stop all of them")
-def test_move_to_sentinel(binary: str, tmp_path: Path, url_file: Path, skipped: str) -> None:
-    with configure_server(binary, tmp_path, "single.conf") as source, SentinelGroup(binary, tmp_path) as group:
-        url_file.write_text(source.url)
-        actions = plan_move(source, source.url, group.primary, group.url, url_file)
-        actions["stop all of them"] = stop(*group.sentinels)
-        actions["each of its own replicas"] = lambda _: await_offset(source, *find_replicas(group.primary, group.nodes))
-        actions["start them again"] = start(*group.sentinels)
-        if skipped:
+def plan_switch(target: Deployment, url_file: Path) -> dict[str, Action]:
+    """Return the steps that every move has."""
+    return {
+        "`shampoo resume --whole-profile`": run_at(target.url),
+        "Switch clients": lambda _: url_file.write_text(target.url),
+        "`shampoo doctor`": run_at(target.url),
+    }
 
-            def await_stale_primary(_: str) -> None:
-                await_takeover(group.nodes[1:])
+
+def take_snapshot(server: Server, backup: Path) -> None:
+    wait_until(lambda: bool(server.call("BGSAVE")), "the snapshot starts")  # an error while a replica gets its copy
+    wait_until(lambda: not read_info(server)["rdb_bgsave_in_progress"], "the snapshot is written")
+    shutil.copy(server.folder / "dump.rdb", backup)
+
+
+def plan_move_by_backup(source: Deployment, target: Deployment, url_file: Path) -> dict[str, Action]:
+    backup = url_file.with_name("backup.rdb")
+
+    def restore_on_target(_: str) -> None:
+        primary = find_primary(target)
+        if isinstance(target, SentinelGroup):
+            steps = plan_restore(primary, find_replicas(primary, target.nodes), backup)
+            steps["stop every sentinel"] = stop(*target.sentinels)
+            steps["start the sentinels"] = start(*target.sentinels)
+        else:
+            steps = plan_restore(primary, [], backup)
+        follow(BACKUP, "Restore a backup", steps)
+
+    copying: dict[str, Action] = {
+        "`shampoo pause --whole-profile --reason TEXT`": run_at(source.url),
+        "`BGSAVE`": lambda _: take_snapshot(find_primary(source), backup),
+        "[Restore a backup]": restore_on_target,
+    }
+
+    def read_pause() -> object:
+        status = subprocess.check_output([*PROGRAM, "status", "--url", target.url], timeout=120)
+        return json.loads(status)["controls"]["paused"]
+
+    def check_pause(_: str) -> None:
+        if read_pause() != "TEXT":
+            follow(BACKUP, "With a backup", copying)
+        assert read_pause() == "TEXT"
+
+    return copying | {"`PAUSED`": check_pause} | plan_switch(target, url_file)
+
+
+def move(source: Deployment, target: Deployment, url_file: Path, procedure: Callable[[Load], object]) -> int:
+    """Run a procedure under load, and restart both sides. Return how many jobs the target lacked at most."""
+    url_file.write_text(source.url)
+    with run_load(source.url, from_file=True) as load:
+        procedure(load)
+        load.wait_for_progress()
+    lost = count_lost(find_primary(target), load.created)
+    restart_everything(source, target)
+    return max(lost, count_lost(find_primary(target), load.created))
+
+
+@also_without("`PAUSED`")
+def test_move_to_sentinel_with_a_snapshot_from_before_the_pause(
+    binary: str, tmp_path: Path, url_file: Path, skipped: str
+) -> None:
+    with configure_server(binary, tmp_path, "single.conf") as source, SentinelGroup(binary, tmp_path) as target:
+
+        def move_old_snapshot(load: Load) -> None:
+            actions = plan_move_by_backup(source, target, url_file)
+            # The snapshot is left over from an attempt that was called off, so it is paused too.
+            run_at(source.url)("shampoo pause --whole-profile --reason EARLIER")
+            actions.pop("`BGSAVE`")("BGSAVE")
+            run_at(source.url)("shampoo resume --whole-profile")
+            load.wait_for_progress()
+            follow(BACKUP, "With a backup", actions, skipped)
+
+        assert bool(move(source, target, url_file, move_old_snapshot)) == bool(skipped)
+
+
+def test_move_from_sentinel_survives_a_failover(binary: str, tmp_path: Path, url_file: Path) -> None:
+    with (
+        SentinelGroup(binary, tmp_path, *GRACEFUL_STOP) as source,
+        configure_server(binary, tmp_path, "single.conf") as target,
+    ):
+
+        def fail_over(_: str) -> None:
+            old, *replicas = source.nodes
+            restart_with_failover(old, replicas, {"stop the primary through its supervisor": stop(old)})
+
+        actions = plan_move_by_backup(source, target, url_file)
+        actions["the source's current primary"] = fail_over
+        assert move(source, target, url_file, lambda _: follow(BACKUP, "With a backup", actions)) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_replaced", [pytest.param(True, id="as-written"), pytest.param(False, id="careless")])
+def test_move_after_a_target_has_replicated_from_sentinel(
+    binary: str, tmp_path: Path, url_file: Path, is_replaced: bool
+) -> None:
+    with (
+        SentinelGroup(binary, tmp_path) as source,
+        configure_server(binary, tmp_path, "single.conf") as used,
+        configure_server(binary, tmp_path, "single.conf") as new,
+    ):
+        replicate_until_known(used, source)
+        stop(*source.sentinels)("")  # as at a reboot; they would otherwise undo the next command within seconds
+        used.call("REPLICAOF", "NO", "ONE")
+        target = new if is_replaced else used
+        # The source is given as its primary, because its sentinels stay down until everything restarts.
+        actions = plan_move_by_backup(source.primary, target, url_file)
+        url_file.write_text(source.primary.url)
+        with run_load(source.primary.url, from_file=True) as load:
+            follow(BACKUP, "With a backup", actions)
+            load.wait_for_progress()
+        assert count_lost(target, load.created) == 0
+        restart_everything(source, used, new)
+        assert bool(count_lost(target, load.created)) != is_replaced
+
+
+def replicate_until_known(target: Server, source: SentinelGroup) -> None:
+    """Make a server a replica of a group's primary, until every sentinel has recorded it."""
+
+    def is_known() -> bool:
+        return all(each.call("INFO", "sentinel")["master0"]["slaves"] == 3 for each in source.sentinels)
+
+    target.call("REPLICAOF", HOST, source.primary.port)
+    await_info(target)("master_link_status:up")
+    wait_until(is_known, "the sentinels know the target")
+
+
+@also_without("`master_replid`")
+def test_move_by_replication_survives_a_restart_of_the_source(
+    binary: str, tmp_path: Path, url_file: Path, skipped: str
+) -> None:
+    with (
+        configure_server(binary, tmp_path, "single.conf") as source,
+        configure_server(binary, tmp_path, "single.conf") as target,
+    ):
+
+        def await_same_id(name: str) -> None:
+            source.call("CONFIG", "SET", "repl-diskless-sync-delay", 0)
+            await_info(target)(f"{name}:{read_info(source)[name]}")
+
+        def move_with_restart(load: Load) -> None:
+            def restart_source(_: str) -> None:
+                load.wait_for_progress(50)  # raises the target's offset above any that the restarted source reaches
+                configure(source)("repl-diskless-sync-delay 600")  # holds up the new copy, as a large queue would
+                source.restart()
                 load.wait_for_progress()
 
-            actions["each of its own replicas"] = await_stale_primary
-            del actions["`master_repl_offset`"]  # once demoted by its sentinels, the target would never catch up
-        with run_load(source.url, from_file=True) as load:
-            follow(BACKUP, "To another server", actions, skipped)
-            hesitate()
-            load.wait_for_progress()
-        group.await_replicas()
-        assert bool(count_lost(group.primary, load.created)) == bool(skipped)
+            actions = plan_switch(target, url_file) | {
+                "`REPLICAOF HOST PORT`": lambda _: target.call("REPLICAOF", HOST, source.port),
+                "`master_link_status:up`": await_info(target),
+                "Let running jobs finish": restart_source,
+                "`shampoo pause --whole-profile`": run_at(source.url),
+                "`master_replid`": await_same_id,
+                "`master_repl_offset`": lambda _: await_offset(source, target),
+                "`REPLICAOF NO ONE`": send_to(target),
+            }
+            follow(BACKUP, "With replication", actions, skipped)
+
+        assert bool(move(source, target, url_file, move_with_restart)) == bool(skipped)
 
 
-@also_without("`SENTINEL REMOVE shampoo`")
-def test_move_from_sentinel(binary: str, tmp_path: Path, url_file: Path, skipped: str) -> None:
-    with SentinelGroup(binary, tmp_path) as group, configure_server(binary, tmp_path, "single.conf") as target:
-        url_file.write_text(group.url)
-        actions = plan_move(group.primary, group.url, target, target.url, url_file)
-        actions["`SENTINEL REMOVE shampoo`"] = send_to(*group.sentinels)
-        # The old sentinels are shut down here, and come back after the move, as at a reboot.
-        actions["Stopping them is not enough"] = stop(*group.sentinels)
-        with run_load(group.url, from_file=True) as load:
-            follow(BACKUP, "To another server", actions, skipped)
-            load.wait_for_progress()
-        for sentinel in group.sentinels:
-            sentinel.start()
-        hesitate()
-        if skipped:
-            await_info(target)("master_link_status:up")
+@pytest.mark.slow
+@also_without("delete the line")
+def test_repair_after_a_move_by_replication_from_sentinel(binary: str, tmp_path: Path, skipped: str) -> None:
+    with SentinelGroup(binary, tmp_path) as source, configure_server(binary, tmp_path, "single.conf") as target:
+        # Given a host name, the target seems to follow another primary. The sentinels correct that, and its file.
+        file = target.folder / "server.conf"
+        target.call("REPLICAOF", "localhost", source.primary.port)
+        wait_until(lambda: "replicaof" in file.read_text(), "the sentinels rewrite the file", RECOVERY_SECONDS)
+        stop(*source.sentinels[1:])("")
+        source.sentinels[0].call("SENTINEL", "REMOVE", "shampoo")
+        target.call("REPLICAOF", "NO", "ONE")
+
+        def retire_stopped_sentinels(_: str) -> None:
+            source.servers = [server for server in source.servers if server.running]
+
+        actions: dict[str, Action] = {
+            "delete its configuration file": retire_stopped_sentinels,
+            "`role:master`": await_info(target),
+            "delete the line": lambda _: file.write_text(re.sub(r"(?m)^replicaof .*", "", file.read_text())),
+        }
+        with run_load(target.url) as load:
+            follow(BACKUP, "After a move by replication from Sentinel", actions, skipped)
+        restart_everything(source, target)
         assert bool(count_lost(target, load.created)) == bool(skipped)
 
 
-def restore(url: str, primary: Server, replicas: list[Server], precautions: dict[str, Action], skipped: str) -> int:
-    """Back up, delete the saved jobs and restore them. Return how many saved or later jobs a server lacks at most."""
+def restore(
+    deployment: Deployment, primary: Server, replicas: list[Server], precautions: dict[str, Action], skipped: str
+) -> int:
+    """Back up, delete the saved jobs and restore them. Return how many saved or later jobs a server lacked at most."""
     dump = primary.folder / "dump.rdb"
     backup = primary.folder.parent / "backup.rdb"
 
@@ -375,21 +558,12 @@ def restore(url: str, primary: Server, replicas: list[Server], precautions: dict
         shutil.copy(backup, dump)
         load.created[:] = saved  # a restore is meant to drop the jobs since the backup
 
-    def await_links(line: str) -> None:
-        await_info(*[replica for replica in replicas if read_info(replica)["role"] == "slave"])(line)
-
-    actions: dict[str, Action] = {
-        "Keep a copy of the backup": lambda _: shutil.move(dump, backup),
-        "Stop the primary": stop(primary),
-        "Replace `dump.rdb`": replace_data,
-        "`appendonly no`": configure(primary),
-        "Start the primary": start(primary),
-        "turn on the append-only file": lambda _: turn_on_append_only_file(primary),
-        "`master_link_status:up`": await_links,
-    }
+    actions = plan_restore(primary, replicas, backup)
+    actions["Keep a copy of the backup"] = lambda _: shutil.move(dump, backup)
+    actions["Replace `dump.rdb`"] = replace_data
     if not skipped:
-        actions["`shampoo doctor`"] = run_at(url)
-    with run_load(url) as load:
+        actions["`shampoo doctor`"] = run_at(deployment.url)
+    with run_load(deployment.url) as load:
         saved = load.completed.copy()
         primary.call("SAVE")
         primary.call("DEL", *[f"shampoo:{{{PROFILE}}}:job:{job_id}" for job_id in saved])
@@ -397,7 +571,8 @@ def restore(url: str, primary: Server, replicas: list[Server], precautions: dict
         hesitate()
         load.wait_for_progress()
     await_offset(primary, *replicas)
-    return max(count_lost(server, load.created) for server in (primary, *replicas))
+    lost = max(count_lost(server, load.created) for server in (primary, *replicas))
+    return max(lost, count_lost_after_restart(deployment, load.created))
 
 
 @also_without("stop every sentinel")
@@ -405,7 +580,7 @@ def test_restore_under_sentinel(binary: str, tmp_path: Path, skipped: str) -> No
     with SentinelGroup(binary, tmp_path, *GRACEFUL_STOP) as group:
         primary, *replicas = group.nodes
         precautions = {"stop every sentinel": stop(*group.sentinels), "start the sentinels": start(*group.sentinels)}
-        assert bool(restore(group.url, primary, replicas, precautions, skipped)) == bool(skipped)
+        assert bool(restore(group, primary, replicas, precautions, skipped)) == bool(skipped)
 
 
 @also_without("`CONFIG SET cluster-replica-no-failover yes`")
@@ -422,7 +597,39 @@ def test_restore_in_a_cluster(binary: str, tmp_path: Path, skipped: str) -> None
             "`CLUSTER NODES`": lambda _: wait_until(is_cleared, "no replica takes the primary for failed"),
             "`CONFIG SET cluster-replica-no-failover no`": send_to(*replicas),
         }
-        assert bool(restore(cluster.url, primary, replicas, precautions, skipped)) == bool(skipped)
+        assert bool(restore(cluster, primary, replicas, precautions, skipped)) == bool(skipped)
+
+
+def test_restore_keeps_withdrawn_access_out(binary: str, tmp_path: Path) -> None:
+    def call_with(*tokens: str) -> list[int]:
+        with RunningServer(server.url) as http:
+            return [http.call("job_create", {"kind": "k", "project": "p"}, token).status for token in tokens]
+
+    def withdraw_again(_: str) -> None:
+        assert call_with(revoked.token, disabled.token, rotated.token, issued.token) == [200, 200, 200, 401]
+        registry.revoke_token(revoked.token_id)
+        registry.disable_principal("disabled")
+
+    backup = tmp_path / "backup.rdb"
+    with configure_server(binary, tmp_path, "single.conf") as server, Shampoo.connect(server.url) as shampoo:
+        registry = shampoo.registry
+        for name in ("revoked", "disabled", "rotated"):
+            registry.add_principal(name, conductor=True, grants=["p"])
+        revoked, disabled, rotated = map(registry.issue_token, ("revoked", "disabled", "rotated"))
+        take_snapshot(server, backup)
+        registry.revoke_token(revoked.token_id)
+        registry.disable_principal("disabled")
+        issued = registry.rotate_token(rotated.token_id, overlap_seconds=0)
+
+        replacements: list[str] = []
+        actions = plan_restore(server, [], backup) | {
+            "Withdraw the access of step 2 again": withdraw_again,
+            "For a rotated token, revoke the old one": lambda _: registry.revoke_token(rotated.token_id),
+            "Replace the tokens issued since": lambda _: replacements.append(registry.issue_token("rotated").token),
+        }
+        follow(BACKUP, "Restore a backup", actions)
+        restart_everything(server)
+        assert call_with(revoked.token, disabled.token, rotated.token, *replacements) == [401, 401, 401, 200]
 
 
 @also_without("turn on the append-only file")
@@ -442,3 +649,4 @@ def test_installation_on_a_server_with_only_snapshots(binary: str, tmp_path: Pat
         }
         follow("deploy/README.md", "systemd", actions, skipped)
         assert bool(count_lost(server, load.created)) == bool(skipped)
+        assert bool(count_lost_after_restart(server, load.created)) == bool(skipped)
