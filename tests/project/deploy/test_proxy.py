@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 from tests.project.deploy.helpers import DEPLOY
-from tests.server.helpers import issue_token, write_certificate
-from tests.support.http_server import RunningServer
+from tests.server.helpers import CREATE, issue_token, write_certificate
+from tests.support.http_server import RunningServer, read_response
 from tests.support.nginx import run_nginx
 from tests.support.queue import Queue
-from tests.support.servers import HOST, free_port
+from tests.support.servers import HOST, free_port, wait_until
 
 pytestmark = pytest.mark.integration
 
@@ -43,7 +43,7 @@ def run_compose_proxy(directory: Path, certificate: Path, first: RunningServer, 
         yield port
 
 
-def test_proxy_passes_large_payloads_and_survives_losing_a_server(queue: Queue, tmp_path: Path) -> None:
+def test_proxy_passes_large_payloads_and_avoids_a_stopping_server(queue: Queue, tmp_path: Path) -> None:
     certificate = write_certificate(tmp_path)
     tls = ssl.create_default_context(cafile=certificate)
     headers = {"Authorization": f"Bearer {issue_token(queue, 'c', conductor=True)}", "Content-Type": "application/json"}
@@ -61,10 +61,18 @@ def test_proxy_passes_large_payloads_and_survives_losing_a_server(queue: Queue, 
         assert create_job() == 200
         assert create_job("\x01" * 2**20) == 200  # six bytes per character in JSON
         assert create_job("x" * 9_000_000) == 413
-        first.stop()
-        first.join()  # until it has exited, it responds with a retryable 503
+        with first.connect() as upload:  # a slow upload, which keeps the stopping server open
+            request = first.encode("POST", CREATE, b'{"kind":"k"}', headers)
+            upload.sendall(request[:-1])
+            wait_until(lambda: first.service.open_requests == 1, "the upload has begun")
+            first.stop()
+            wait_until(lambda: len(first.uvicorn.server_state.connections) == 1, "its idle connections are closed", 10)
+            assert [create_job() for _ in range(8)] == [200] * 8
+            upload.sendall(request[-1:])
+            assert read_response(upload).status == 200
+        first.join()
         assert [create_job() for _ in range(8)] == [200] * 8
-    assert queue.events().count("job.created") == 10
+    assert queue.events().count("job.created") == 19
 
 
 @pytest.fixture
