@@ -16,6 +16,7 @@ from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
+from shampoo_queue import AttemptError
 from shampoo_queue.worker import Fail, Job, Release, Worker
 from tests.support.servers import wait_until
 
@@ -83,6 +84,15 @@ def _raise(error: BaseException) -> None:
     raise error
 
 
+def _reject(decision: str, detail: str) -> None:
+    """Keep a detail with the job, and name an exception as the cause."""
+    try:
+        _raise(ConnectionError("refused"))
+    except ConnectionError as error:
+        decide = Fail if decision == "fail" else Release
+        raise decide("rejected", error=AttemptError("Rejected", "status 400", detail)) from error
+
+
 def _block(path: str, job: Job | None = None) -> None:
     """Wait at a gate. Given a job, raise `Lost` when asked to stop."""
     gate = Gate(path)
@@ -125,6 +135,7 @@ def handle(job: Job) -> Any:
         "raise": lambda: _raise(ERRORS[args[0]]()),
         "fail": lambda: _raise(Fail(args[0])),
         "release": lambda: _raise(Release(*args[1:], delay_seconds=args[0])),
+        "reject": lambda: _reject(*args),
         "exit": lambda: os._exit(*args),
         "kill": lambda: signal.raise_signal(*args),
         "sleep": lambda: time.sleep(*args),

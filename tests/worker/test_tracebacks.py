@@ -138,6 +138,18 @@ def test_log_has_the_traceback_that_a_decision_stores(
         assert ("ConnectionError: refused" in text) == (form in ("while handling", "from error"))
 
 
+@each_pool
+@pytest.mark.parametrize(("decision", "repeats"), [("fail", 1), ("release", 1), ("fail", 2_000)])
+def test_log_has_the_cause_but_not_the_handlers_detail(
+    harness: Harness, caplog: pytest.LogCaptureFixture, pool: str, decision: str, repeats: int
+) -> None:
+    job_id = harness.create("reject", decision, "private body " * repeats)
+    harness.burst(make_worker(pool, attempts=1))
+    assert "private body" in harness.job(job_id).errors[-1].detail
+    assert "private body" not in caplog.text
+    assert "ConnectionError: refused" in caplog.text
+
+
 def list_functions(traceback_text: str) -> list[str]:
     return re.findall(r'^ *File ".*", line \d+, in (.*)', traceback_text, re.MULTILINE)
 
