@@ -133,6 +133,28 @@ def test_oldest_job_may_wait_for_its_group(queue: Queue, clock: Clock, cause: st
     assert queue.shampoo.ops.status().oldest_seconds == 30
 
 
+@pytest.mark.parametrize("group", [None, "g"])
+def test_oldest_job_is_found_behind_a_job_that_keeps_its_place(queue: Queue, clock: Clock, group: str | None) -> None:
+    client = queue.principal("c", "a", conductor=True)
+    client.create_many([{"kind": "k", "project": "a", "group": group}] * 2)
+    clock.advance(30)
+    delay = 5 if group else 0  # as the pump does after a 429
+    client.finish_many([JobOutcome(client.job_claim(), "deferred", group_delay_seconds=delay, keep_place=True)])
+    clock.advance(1)
+    assert queue.shampoo.ops.status().oldest_seconds == 31
+
+
+def test_wait_of_a_retried_job_starts_at_the_retry(queue: Queue, clock: Clock) -> None:
+    client = queue.principal("c", "a", conductor=True)
+    job_id = client.enqueue(kind="k", project="a").job_id
+    client.fail(client.job_claim())
+    clock.advance(600)
+    client.retry(job_id)
+    client.finish_many([JobOutcome(client.job_claim(), "deferred", keep_place=True)])
+    clock.advance(1)
+    assert queue.shampoo.ops.status().oldest_seconds == 1
+
+
 def test_count_is_partial_if_groups_remain(unaudited: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.operations.reports.stats._MAX_GROUP_PAGES", 1)
     block_groups(unaudited, 501, "delayed")
