@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import socket
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
+from redis import Redis
 
 from shampoo_queue import EngineError, Shampoo
 from shampoo_queue.contract.errors import Unavailable
@@ -95,16 +98,21 @@ def test_user_restricted_to_one_profile(start_server: StartServer, product: str)
     assert server.call("KEYS", "shampoo:{q}:*") == []
 
 
+each_target = pytest.mark.parametrize("to_target", [str, Redis.from_url], ids=["url", "client"])
+
+
+@each_target
 @pytest.mark.parametrize("scheme", ["redis", "rediss"])
-def test_silent_server_may_need_tls(scheme: str) -> None:
+def test_silent_server_may_need_tls(scheme: str, to_target: Callable[[str], Any]) -> None:
     with socket.create_server((HOST, 0)) as server, pytest.raises(Unavailable) as caught:
-        Shampoo.connect(f"{scheme}://{HOST}:{server.getsockname()[1]}?socket_timeout=0.1", retry_seconds=0)
+        Shampoo.connect(to_target(f"{scheme}://{HOST}:{server.getsockname()[1]}?socket_timeout=0.1"), retry_seconds=0)
     assert ("if the server needs TLS, use rediss://" in caught.value.__notes__[0]) == (scheme == "redis")
 
 
-def test_silent_unix_socket_gets_no_advice_on_tls(tmp_path: Path) -> None:
+@each_target
+def test_silent_unix_socket_gets_no_advice_on_tls(tmp_path: Path, to_target: Callable[[str], Any]) -> None:
     path = str(tmp_path / "s")
     with socket.create_server(path, family=socket.AF_UNIX), pytest.raises(Unavailable) as caught:
-        Shampoo.connect(f"unix://{path}?socket_timeout=0.1", retry_seconds=0)
+        Shampoo.connect(to_target(f"unix://{path}?socket_timeout=0.1"), retry_seconds=0)
     assert "Timeout reading" in caught.value.__notes__[0]
     assert "rediss" not in caught.value.__notes__[0]
