@@ -18,6 +18,7 @@ import redis.asyncio
 from shampoo_queue import AsyncShampoo, ConfigurationError, EngineError, Shampoo
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable
 from tests.support.client_modes import ClientMode
+from tests.support.programs import require
 from tests.support.servers import HOST
 from tests.transport.helpers import (
     StartServer,
@@ -114,6 +115,21 @@ def test_wrong_or_missing_password(start_server: StartServer, mode: ClientMode) 
         with pytest.raises(EngineError, match="rejected the user name or password") as raised:
             mode.connect(url)
         assert_safe_one_liner(raised.value)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("size", [1, 100_000])
+def test_password_that_is_set_after_connecting(start_server: StartServer, mode: ClientMode, size: int) -> None:
+    server = start_server(binary=require("redis-server"))
+    client = mode.connect(server.url).client()
+    client.enqueue(kind="k")
+    with server.client(single_connection_client=True) as admin:
+        admin.config_set("requirepass", "new")
+        admin.client_kill_filter(_type="normal")
+        with pytest.raises(Unavailable, match="password"):
+            client.enqueue(kind="k", payload="x" * size)
+        admin.config_set("requirepass", "")
+    assert client.enqueue(kind="k").job_id
 
 
 def test_password_stays_hidden_after_connecting(start_server: StartServer) -> None:

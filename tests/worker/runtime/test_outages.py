@@ -11,6 +11,7 @@ import pytest
 from shampoo_queue import Shampoo
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.worker import Job, Worker
+from tests.support.programs import require
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Engine
 from tests.support.servers import Server, valkey, wait_until
@@ -111,6 +112,34 @@ def test_forced_stop_during_an_outage_reports_unsent_results(
         wait_until(lambda: run.worker.stats().state == "reconnecting", "the renewal has failed")
         stats = run.stop(now=True)
     assert (stats.unsent, stats.lost) == (1, 0)
+
+
+@pytest.mark.integration
+class TestNewPassword:
+    @pytest.fixture
+    def server(self, tmp_path: Path) -> Iterator[Server]:
+        with Server(require("redis-server"), tmp_path) as server:
+            yield server
+
+    @pytest.fixture
+    def engine(self, server: Server) -> Engine:
+        return Engine("dedicated", server.url, lambda: None)
+
+    def test_worker_waits_while_redis_requires_a_password(
+        self, harness: Harness, server: Server, caplog: pytest.LogCaptureFixture
+    ) -> None:
+        with (
+            harness.queue.connect(retry_seconds=0) as harness.shampoo,
+            harness.run(make_worker()),
+            server.client(single_connection_client=True) as admin,
+        ):
+            harness.await_idle()
+            admin.config_set("requirepass", "new")
+            admin.client_kill_filter(_type="normal")
+            wait_until(lambda: "password" in caplog.text, "the worker reports the password")
+            admin.config_set("requirepass", "")
+            assert harness.wait(harness.create()).state == "completed"
+        assert "internal error" not in caplog.text
 
 
 @pytest.mark.integration
