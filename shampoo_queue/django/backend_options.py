@@ -10,6 +10,7 @@ from shampoo_queue.client.connection import check_retry_seconds
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.habits import advise_on_option
+from shampoo_queue.contract.validation import advise_on_decimal_point
 from shampoo_queue.django.policies import HANDLER_OPTIONS, JOB_OPTIONS, check_task_options, get_task_options, pick
 from shampoo_queue.operations.calls.arguments import is_integer
 from shampoo_queue.worker.handlers import PROCESS_OPTIONS, check_handler_options
@@ -81,7 +82,8 @@ class Options:
             raise ConfigurationError("setup must be the dotted path of a function, such as 'mysite.workers.set_up'")
         retries = given.get("retries", 0)
         if not is_integer(retries) or retries < 0:
-            raise ConfigurationError(f"retries must be a whole number from 0 to {MAX_RETRIES}")
+            advice = advise_on_decimal_point(retries)
+            raise ConfigurationError(f"retries must be a whole number from 0 to {MAX_RETRIES}{advice}")
         if retries > MAX_RETRIES:
             raise ConfigurationError(f"retries must be from 0 to {MAX_RETRIES}: for more, use max_attempts instead")
         task_defaults = pick(given, TASK_DEFAULTS)

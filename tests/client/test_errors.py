@@ -3,6 +3,7 @@
 import copy
 import logging
 import pickle
+from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
 
@@ -61,6 +62,21 @@ def test_integer_arguments_are_not_coerced(client: Client) -> None:
         for tool, name in (("job_claim", "lease_seconds"), ("lane_list", "limit")):
             with pytest.raises(errors.InvalidArgument, match=f"{name} must be a whole number"):
                 client.call(tool, {name: value})
+
+
+@pytest.mark.parametrize("value", [300.0, "300.0", 300.5, "many"])  # the command line passes text on
+def test_error_names_the_decimal_point_of_a_whole_number(queue: Queue, client: Client, value: Any) -> None:
+    registry = queue.shampoo.registry
+    calls: list[Callable[[], object]] = [
+        lambda: client.call("job_claim", {"lease_seconds": value}),
+        lambda: registry.issue_token("c", expires_seconds=value),
+        lambda: registry.rotate_token("id", overlap_seconds=value),
+        lambda: queue.shampoo.ops.change_setting("keep_jobs", value),
+    ]
+    for call in calls:
+        with pytest.raises(errors.InvalidArgument, match="must be a whole number") as caught:
+            call()
+        assert ("without a decimal point" in caught.value.message) == (value in (300.0, "300.0"))
 
 
 def test_malformed_client_id_is_unauthenticated(queue: Queue) -> None:

@@ -35,6 +35,7 @@ def list_problems(deploy: bool = False) -> set[str]:
         ({"enqueue_on_commit": "no"}, "True or False"),
         ({"setup": print}, "dotted path"),
         ({"retries": True}, "retries must be a whole number"),
+        ({"retries": 3.0}, "without a decimal point"),
         ({"retries": 5}, "from 0 to 4.*max_attempts"),
         ({"runs_in": "async"}, "thread or process"),
         ({"max_memory_mb": 100}, "needs runs_in='process'"),

@@ -16,7 +16,7 @@ from shampoo_queue.contract import AttemptError, Progress, limit
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.contract.text import CONTROLS
-from shampoo_queue.contract.validation import validate_job_options
+from shampoo_queue.contract.validation import advise_on_decimal_point, validate_job_options
 from shampoo_queue.util.shortening import cut_middle, shorten_traceback
 from shampoo_queue.util.type_names import advise_on_type, name_type
 
@@ -137,7 +137,8 @@ def check_integer(label: str, value: Any, minimum: int, maximum: int) -> int:
     """Validate and return a whole number in a range. `label` is the argument's name."""
     if is_integer(value) and minimum <= value <= maximum:
         return value
-    raise InvalidArgument(f"{label} must be a whole number from {minimum:,} to {maximum:,}")
+    advice = advise_on_decimal_point(value)
+    raise InvalidArgument(f"{label} must be a whole number from {minimum:,} to {maximum:,}{advice}")
 
 
 def check_fence(fence: Any) -> str:

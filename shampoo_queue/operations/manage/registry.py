@@ -13,6 +13,7 @@ from shampoo_queue.contract import limit, tokens
 from shampoo_queue.contract.errors import CallError, InvalidArgument, PrincipalExists, UnknownToken
 from shampoo_queue.contract.text import INVALID_ID, encode_id
 from shampoo_queue.contract.tokens import TokenScope
+from shampoo_queue.contract.validation import advise_on_decimal_point
 from shampoo_queue.operations.calls.arguments import check_integer, check_name, is_integer, new_id
 from shampoo_queue.operations.calls.global_keys import write_global_key
 from shampoo_queue.operations.calls.request_ids import is_final
@@ -232,7 +233,8 @@ class RegistryOperations(ProfileOperations):
             TokenNotLive: The token is revoked or expired.
         """
         if not is_integer(overlap_seconds) or overlap_seconds < 0:
-            raise InvalidArgument("overlap_seconds must be a whole number, 0 or more")
+            advice = advise_on_decimal_point(overlap_seconds)
+            raise InvalidArgument(f"overlap_seconds must be a whole number, 0 or more{advice}")
         overlap_ms = min(overlap_seconds, limit("token_ttl")) * 1000
         ttl_ms = _encode_ttl(expires_seconds)
         key = keys.build_key(self._profile, "token", _encode_token_id(token_id))

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.validation import advise_on_decimal_point
 from shampoo_queue.operations.calls.arguments import check_name, is_integer
 from shampoo_queue.operations.manage.controls import ProfileOperations
 from shampoo_queue.operations.queries.records import run_query
@@ -42,6 +43,7 @@ class Setting:
             return "none"
         if not is_integer(value) or not self.minimum <= value <= self.maximum:
             message = f"{self.name} must be a whole number of {self.unit} from {self.minimum:,} to {self.maximum:,}"
+            message += advise_on_decimal_point(value)
             if not self.bounded:
                 message += ", or none for no limit"
             raise InvalidArgument(message)
