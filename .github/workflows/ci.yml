@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  LAST_RELEASE: c4807867f2fc076251dfab86ec47a9482acc1c59 # 1.4.1
+  LAST_RELEASE: f70e5590917d4f134b81cac9413475399bb7a6b7 # 1.5.0
 
 jobs:
   # The steps are in .ci/run, so that they are the same here and on any Debian machine.
