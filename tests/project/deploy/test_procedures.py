@@ -367,6 +367,12 @@ def plan_switch(target: Deployment, url_file: Path) -> dict[str, Action]:
     }
 
 
+def read_pause(deployment: Deployment) -> object:
+    """Return the reason of the profile's pause as `shampoo status` prints it, or None if it is not paused."""
+    status = subprocess.check_output([*PROGRAM, "status", "--url", deployment.url], timeout=120)
+    return json.loads(status)["controls"]["paused"]
+
+
 def take_snapshot(server: Server, backup: Path) -> None:
     wait_until(lambda: bool(server.call("BGSAVE")), "the snapshot starts")  # an error while a replica gets its copy
     wait_until(lambda: not read_info(server)["rdb_bgsave_in_progress"], "the snapshot is written")
@@ -392,20 +398,16 @@ def plan_move_by_backup(source: Deployment, target: Deployment, url_file: Path) 
         "[Restore a backup]": restore_on_target,
     }
 
-    def read_pause() -> object:
-        status = subprocess.check_output([*PROGRAM, "status", "--url", target.url], timeout=120)
-        return json.loads(status)["controls"]["paused"]
-
     def check_pause(_: str) -> None:
-        if read_pause() != "TEXT":
+        if read_pause(target) != "TEXT":
             follow(BACKUP, "With a backup", copying)
-        assert read_pause() == "TEXT"
+        assert read_pause(target) == "TEXT"
 
     return copying | {"`PAUSED`": check_pause} | plan_switch(target, url_file)
 
 
 def move(source: Deployment, target: Deployment, url_file: Path, procedure: Callable[[Load], object]) -> int:
-    """Run a procedure under load, and restart both sides. Return how many jobs the target lacked at most."""
+    """Run a procedure under load, and restart both sides. Return the larger count of lost jobs, before or after that."""
     url_file.write_text(source.url)
     with run_load(source.url, from_file=True) as load:
         procedure(load)
@@ -497,6 +499,9 @@ def test_move_by_replication_survives_a_restart_of_the_source(
             source.call("CONFIG", "SET", "repl-diskless-sync-delay", 0)
             await_info(target)(f"{name}:{read_info(source)[name]}")
 
+        def check_pause(_: str) -> None:
+            assert read_pause(target) is not None
+
         def move_with_restart(load: Load) -> None:
             def restart_source(_: str) -> None:
                 load.wait_for_progress(50)  # raises the target's offset above any that the restarted source reaches
@@ -513,6 +518,8 @@ def test_move_by_replication_survives_a_restart_of_the_source(
                 "`master_repl_offset`": lambda _: await_offset(source, target),
                 "`REPLICAOF NO ONE`": send_to(target),
             }
+            if not skipped:  # this later check would catch the outdated copy too
+                actions["`PAUSED`"] = check_pause
             follow(BACKUP, "With replication", actions, skipped)
 
         assert bool(move(source, target, url_file, move_with_restart)) == bool(skipped)
@@ -623,8 +630,8 @@ def test_restore_keeps_withdrawn_access_out(binary: str, tmp_path: Path) -> None
 
         replacements: list[str] = []
         actions = plan_restore(server, [], backup) | {
-            "Withdraw the access of step 2 again": withdraw_again,
-            "For a rotated token, revoke the old one": lambda _: registry.revoke_token(rotated.token_id),
+            "Withdraw that access again": withdraw_again,
+            "Revoke each rotated token": lambda _: registry.revoke_token(rotated.token_id),
             "Replace the tokens issued since": lambda _: replacements.append(registry.issue_token("rotated").token),
         }
         follow(BACKUP, "Restore a backup", actions)
