@@ -84,13 +84,14 @@ def _raise(error: BaseException) -> None:
     raise error
 
 
-def _reject(decision: str, detail: str) -> None:
+def _reject(form: str, detail: str) -> None:
     """Keep a detail with the job, and name an exception as the cause."""
+    decision = Release if form == "release" else Fail
+    stored: Any = ValueError(detail) if form == "exception" else AttemptError("Rejected", "status 400", detail)
     try:
         _raise(ConnectionError("refused"))
     except ConnectionError as error:
-        decide = Fail if decision == "fail" else Release
-        raise decide("rejected", error=AttemptError("Rejected", "status 400", detail)) from error
+        raise decision("rejected", error=stored) from error
 
 
 def _block(path: str, job: Job | None = None) -> None:

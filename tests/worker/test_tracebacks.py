@@ -139,11 +139,11 @@ def test_log_has_the_traceback_that_a_decision_stores(
 
 
 @each_pool
-@pytest.mark.parametrize(("decision", "repeats"), [("fail", 1), ("release", 1), ("fail", 2_000)])
+@pytest.mark.parametrize(("form", "repeats"), [("fail", 1), ("release", 1), ("exception", 1), ("fail", 2_000)])
 def test_log_has_the_cause_but_not_the_handlers_detail(
-    harness: Harness, caplog: pytest.LogCaptureFixture, pool: str, decision: str, repeats: int
+    harness: Harness, caplog: pytest.LogCaptureFixture, pool: str, form: str, repeats: int
 ) -> None:
-    job_id = harness.create("reject", decision, "private body " * repeats)
+    job_id = harness.create("reject", form, "private body " * repeats)
     harness.burst(make_worker(pool, attempts=1))
     assert "private body" in harness.job(job_id).errors[-1].detail
     assert "private body" not in caplog.text
