@@ -407,7 +407,7 @@ def plan_move_by_backup(source: Deployment, target: Deployment, url_file: Path) 
 
 
 def move(source: Deployment, target: Deployment, url_file: Path, procedure: Callable[[Load], object]) -> int:
-    """Run a procedure under load, and restart both sides. Return the larger count of lost jobs, before or after that."""
+    """Run a procedure under load, and restart both sides. Return the larger of the losses before and after that."""
     url_file.write_text(source.url)
     with run_load(source.url, from_file=True) as load:
         procedure(load)
