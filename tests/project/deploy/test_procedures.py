@@ -504,7 +504,9 @@ def test_move_by_replication_survives_a_restart_of_the_source(
 
         def move_with_restart(load: Load) -> None:
             def restart_source(_: str) -> None:
-                load.wait_for_progress(50)  # raises the target's offset above any that the restarted source reaches
+                # Raise the target's offset above any that the restarted source will reach, as days of work would.
+                source.call("SET", "filler", "x" * 20_000_000)
+                await_offset(source, target)
                 configure(source)("repl-diskless-sync-delay 600")  # holds up the new copy, as a large queue would
                 source.restart()
                 load.wait_for_progress()
