@@ -5,6 +5,6 @@
 - What to send: `executor` checks the server and runs the retry loop under the rules in `retry`. Each attempt is a
   `pipeline`, which adds the `durability` and `rollback` checks.
 - The Lua: `scripts` links it, and `scripting` chooses between FCALL and EVALSHA.
-- The I/O itself: `sync_io` and `async_io`.
+- The I/O itself: `sync_io` and `async_io`. For both, `idle` decides which connection a call takes.
 - Without Redis access: `http` sends operations to ``shampoo serve`` instead.
 """

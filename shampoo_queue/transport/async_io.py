@@ -121,6 +121,8 @@ class _Session:
 
     async def send_pipeline(self, pipeline: Pipeline) -> None:
         """Run a pipeline on a connection of its own."""
+        while self._pools.idle[pipeline.endpoint].needs_trial() and not pipeline.is_trial:
+            await self._replace_stale(pipeline)
         if self._closed:
             pipeline.fail(ClientClosedError())
             return
@@ -161,7 +163,7 @@ class _Session:
         connection: Any = None
         try:
             async with asyncio.timeout(None) as timeout:
-                connection = await self._take_idle(pipeline.endpoint) or await self._connect(pipeline)
+                connection = await self._take_idle(pipeline) or await self._connect(pipeline)
                 check_cancelled()
                 await connection.check_health()
                 read = partial(connection.read_response, disable_decoding=True, disconnect_on_error=False)
@@ -178,8 +180,10 @@ class _Session:
             # calls in memory until the garbage collector runs.
             del check_silence
             self._transport.finish(pipeline)
+            if pipeline.connection_failed:
+                self._pools.idle[pipeline.endpoint].mark_stale()
             if pipeline.reusable and pipeline.endpoint.route.may_cache_connections and not self._closed:
-                self._pools.idle[pipeline.endpoint].append(connection)
+                self._pools.idle[pipeline.endpoint].add(connection)
             elif connection and task in self._shared_tasks:
                 # Skip the costly `asyncio.shield`, because callers cannot cancel the task of a shared pipeline.
                 await release()
@@ -187,12 +191,30 @@ class _Session:
                 await asyncio.shield(release())
         check_cancelled()
 
-    async def _take_idle(self, endpoint: Endpoint) -> Any:
+    async def _replace_stale(self, pipeline: Pipeline) -> None:
+        """Try a new connection for a pipeline. If it works, it joins the idle ones, and a stale one is closed."""
+        trial = self._transport.create_trial(pipeline)
+        try:
+            await self.send_pipeline(trial)
+        finally:
+            # End a cancelled trial too. Otherwise callers who give up sooner than a trial would never get to use the
+            # stale connections.
+            if replaced := self._pools.idle[pipeline.endpoint].end_trial(worked=trial.reusable):
+                await asyncio.shield(self._discard(replaced, pipeline.endpoint))
+        pipeline.endpoint = self._transport.find_endpoint(pipeline.calls)  # the primary may have moved during the trial
+
+    async def _discard(self, connection: Any, endpoint: Endpoint) -> None:
+        await connection.disconnect(nowait=True)
+        await self._pools[endpoint].release(connection)
+
+    async def _take_idle(self, pipeline: Pipeline) -> Any:
         """Return an idle connection, or None. One that is dead or has unread data is released to its pool instead."""
-        idle = self._pools.idle[endpoint]
-        if not idle:
+        if pipeline.is_trial:
             return None
-        connection = idle.pop()
+        endpoint = pipeline.endpoint
+        connection = self._pools.idle[endpoint].take()
+        if not connection:
+            return None
         usable = False
         try:
             # Before redis-py 8, the method is named `can_read_destructive`.

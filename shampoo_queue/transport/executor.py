@@ -43,7 +43,7 @@ from shampoo_queue.storage.steps import (
 )
 from shampoo_queue.transport.base import Transport
 from shampoo_queue.transport.durability import DurabilityCheck, DurabilityLevel
-from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, encode_command
+from shampoo_queue.transport.pipeline import MAX_CALLS, Pipeline, Trial, encode_command
 from shampoo_queue.transport.retry import Call, advise_on_schema, backoff_until, is_rejection, redis_error_code
 from shampoo_queue.transport.rollback import RollbackDetector
 from shampoo_queue.transport.scripting import Scripting
@@ -59,6 +59,7 @@ log = SafeLogger("shampoo_queue")
 CHECK_SECONDS = 0.25  # how often an attempt without a reply checks its deadline and looks for another primary
 # If `retry_seconds` is shorter than this but not 0, a call still waits this long for a silent server to reply.
 MIN_WAIT_SECONDS = 1.0
+MAX_TRIAL_SECONDS = 2.0  # the longest that a call waits for a new connection before it takes a stale one
 POLL_SECONDS = 0.005  # how often to check whether a search for the primary has ended
 URL_FILE_SECONDS = 1.0  # the least time between routine checks whether SHAMPOO_URL_FILE names another server
 
@@ -116,7 +117,19 @@ class RedisTransport(Transport):
     def create_pipeline(self, calls: list[Call]) -> Pipeline:
         """Return one attempt at these calls."""
         self._follow_move()
-        return Pipeline(calls, self._find_endpoint(calls), self._durability, self._detector)
+        return Pipeline(calls, self.find_endpoint(calls), self._durability, self._detector)
+
+    def create_trial(self, pipeline: Pipeline) -> Trial:
+        """Return a test of a new connection to a pipeline's server.
+
+        It may use half of the time that the pipeline has to spare. That leaves the other half for a stale connection.
+        """
+        expires_at = max(call.expires_at for call in pipeline.calls)
+        spare_seconds = expires_at - now() - self._sum_block_seconds(pipeline)
+        deadline = now() + min(spare_seconds / 2, MAX_TRIAL_SECONDS)
+        commands = [Command(arguments, outside=_is_outside(pipeline.calls)) for arguments in Trial.COMMANDS]
+        calls = [Call(command, None, self._encode(command), deadline) for command in commands]
+        return Trial(calls, pipeline.endpoint, None, self._detector)
 
     async def locate(self, pipeline: Pipeline) -> None:
         """Bring a pipeline's endpoint up to date before opening a connection. Raises `RedisError` if there is none."""
@@ -133,7 +146,14 @@ class RedisTransport(Transport):
         if not self.route.located:
             raise self.route.search_error()
         await self._finish_search()
-        pipeline.endpoint = self._find_endpoint(pipeline.calls)
+        pipeline.endpoint = self.find_endpoint(pipeline.calls)
+
+    def find_endpoint(self, calls: list[Call]) -> Endpoint:
+        """Return the server that these calls must go to, as far as it is known now."""
+        route = self.route
+        if _is_outside(calls):
+            return Endpoint(route, route.global_node)
+        return Endpoint(route, route.node)
 
     def check_silence(self, pipeline: Pipeline) -> float:
         """Return how much longer to wait for a pipeline's server before checking again, or 0 to give up.
@@ -141,16 +161,19 @@ class RedisTransport(Transport):
         Give up as soon as the primary has moved. Waiting for the socket to time out could use up ``retry_seconds``
         while the new primary is ready.
         """
-        blocked_until = pipeline.started_at + sum(self._block_seconds(call.request) for call in pipeline.calls)
+        blocked_until = pipeline.started_at + self._sum_block_seconds(pipeline)
         if now() < blocked_until:
             return blocked_until - now() + CHECK_SECONDS
         self._reload_url()
         self.route.search()
-        moved = pipeline.endpoint.node is not None and pipeline.endpoint != self._find_endpoint(pipeline.calls)
+        moved = pipeline.endpoint.node is not None and pipeline.endpoint != self.find_endpoint(pipeline.calls)
         return 0.0 if moved or self._is_expired(pipeline) else CHECK_SECONDS
 
     def finish(self, pipeline: Pipeline) -> None:
         """Record that the server is responsive, if the pipeline ended with all its replies."""
+        # Ignore a trial. Its commands can succeed while writes hang, and it can fail while open connections work.
+        if pipeline.is_trial:
+            return
         if pipeline.reusable:
             self._replied_at = now()
 
@@ -161,18 +184,13 @@ class RedisTransport(Transport):
             await self._sleep(POLL_SECONDS)
 
     def _is_expired(self, pipeline: Pipeline) -> bool:
+        if pipeline.is_trial:
+            return now() > pipeline.calls[0].deadline
         # Keep waiting while other pipelines get replies, because the server is then only busy. Also keep waiting during
         # a durability check, whose reply the server may hold back.
         if now() < max(self._replied_at, pipeline.confirming_until) + MIN_WAIT_SECONDS:
             return False
         return all(now() > call.expires_at for call in pipeline.calls)
-
-    def _find_endpoint(self, calls: list[Call]) -> Endpoint:
-        route = self.route
-        request = calls[0].request
-        if isinstance(request, Command) and request.outside:
-            return Endpoint(route, route.global_node)
-        return Endpoint(route, route.node)
 
     def _use(self, route: Route) -> None:
         self.scripting = Scripting(route, self.profile)
@@ -416,6 +434,15 @@ class RedisTransport(Transport):
         if isinstance(request, BlockingPop):
             return min(request.seconds, self._max_block_seconds)
         return 0.0
+
+    def _sum_block_seconds(self, pipeline: Pipeline) -> float:
+        return sum(self._block_seconds(call.request) for call in pipeline.calls)
+
+
+def _is_outside(calls: list[Call]) -> bool:
+    """Return whether these calls concern the keys outside all profiles."""
+    request = calls[0].request
+    return isinstance(request, Command) and request.outside
 
 
 def split_calls(calls: Iterable[Call]) -> Iterator[list[Call]]:

@@ -10,6 +10,7 @@ from typing import Any
 import hiredis
 from redis.exceptions import ReadOnlyError, ResponseError
 
+from shampoo_queue.storage.codec import decode_server
 from shampoo_queue.storage.steps import Effect
 from shampoo_queue.transport.durability import DurabilityCheck
 from shampoo_queue.transport.retry import (
@@ -44,6 +45,8 @@ def encode_command(arguments: Iterable[str | bytes | int]) -> bytes:
 class Pipeline:
     """Get a reply or an error for every call, without retrying."""
 
+    is_trial = False
+
     def __init__(
         self, calls: list[Call], endpoint: Endpoint, durability: DurabilityCheck | None, detector: RollbackDetector
     ) -> None:
@@ -58,12 +61,13 @@ class Pipeline:
         # Whether to check a new connection for a server rollback even if all the calls are read-only.
         self.handshake = False
         self.reusable = False  # whether every reply was read and the connection still leads to a usable primary
+        # Whether the connection broke, timed out or led to an unusable server. A cancellation does not count.
+        self.connection_failed = False
         self._durability = durability
         self._detector = detector
         self._awaiting: deque[Call] = deque(calls)
         self._unconfirmed: list[Call] = []
         self._replayed = False
-        self._must_reconnect = False
         self._producing = False
         self._read_only: ReadOnlyError | None = None  # the reply of a replica that was asked to load a library
 
@@ -102,7 +106,7 @@ class Pipeline:
                 self._awaiting.popleft()
         if self._durability and self._unconfirmed:
             await self._confirm(self._durability)
-        self.reusable = not self._must_reconnect
+        self.reusable = not self.connection_failed
         # Drop the callbacks, which may refer back to this pipeline. That reference cycle would keep the pipeline and
         # its calls in memory until the next garbage collection.
         del self._write, self._read
@@ -113,7 +117,9 @@ class Pipeline:
         # generator, so a retry would miss the remaining calls and still report success.
         if self._producing:
             raise error
-        if not self.connected:
+        if self.connected:
+            self.connection_failed = True
+        else:
             error = clarify_connect_error(error)
         for call in (*self._unconfirmed, *self._awaiting):
             call.resolve(error)
@@ -128,7 +134,7 @@ class Pipeline:
             if code in TRANSIENT_ERRORS:
                 self.more = None
             if code in ("READONLY", "MASTERDOWN") or not isinstance(error, ResponseError):
-                self._must_reconnect = True
+                self.connection_failed = True
             return error
 
     def _prepare_first_batch(self) -> dict[tuple[str, ...], list[Call]]:
@@ -186,6 +192,24 @@ class Pipeline:
     async def _round_trip(self, commands: list[tuple[str, ...]]) -> list[Any]:
         await self._write(b"".join(map(encode_command, commands)))
         return [await self._read_reply() for _ in commands]
+
+
+class Trial(Pipeline):
+    """Test a new connection before it replaces a stale one; see `idle`. It has worked if it ends as ``reusable``.
+
+    Connecting is not proof enough: the server may then demand a password, or be a replica. A trial sends commands of
+    its own, so that no caller gets such an error while a stale connection still works.
+    """
+
+    COMMANDS = (("INFO", "replication"), ("HELLO",))
+
+    is_trial = True
+
+    async def run(self, connection: Any, write: Callable[[bytes], Awaitable[None]], read: Callable[[], Any]) -> None:
+        await super().run(connection, write, read)
+        info, hello = self.calls
+        if decode_server(info.reply, hello.reply).get("role") in ("slave", "replica"):
+            self.reusable = False
 
 
 def _join_and_mark_sent(calls: Iterable[Call]) -> bytes:

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, wait
-from contextlib import suppress
 from threading import Timer
 from typing import Any
 
 from redis.exceptions import RedisError
 from redis.exceptions import TimeoutError as RedisTimeoutError
 
-from shampoo_queue.storage.steps import BlockingPop, Watch
+from shampoo_queue.storage.steps import BlockingPop, Operation, T, Watch
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.transport.executor import CHECK_SECONDS, RedisTransport
 from shampoo_queue.transport.pipeline import Pipeline
@@ -34,9 +33,17 @@ class SyncTransport(RedisTransport):
         self._pid = os.getpid()
         self._idle_since: dict[Any, float] = {}  # by connection
         self._sweeper: Timer | None = None
+        # True from `close` until the next operation starts. An operation that is still running in another thread may
+        # connect again meanwhile, and must not leave that connection open.
+        self._closed = False
+
+    def run(self, operation: Operation[T]) -> Coroutine[Any, Any, T]:
+        self._closed = False
+        return super().run(operation)
 
     async def close(self) -> None:
         self._reset_if_forked()
+        self._closed = True
         if sweeper := self._sweeper:
             sweeper.cancel()
         for pool in self._pools.owned():
@@ -64,9 +71,11 @@ class SyncTransport(RedisTransport):
             return connection.read_response(disable_decoding=True, disconnect_on_error=False)
 
         self._reset_if_forked()
+        while self._pools.idle[pipeline.endpoint].needs_trial() and not pipeline.is_trial:
+            await self._replace_stale(pipeline)
         connection: Any = None
         try:
-            connection = self._take_idle(pipeline.endpoint) or await self._connect(pipeline)
+            connection = self._take_idle(pipeline) or await self._connect(pipeline)
             connection.check_health()
             await pipeline.run(connection, write, read)
         except Exception as error:
@@ -74,14 +83,35 @@ class SyncTransport(RedisTransport):
         finally:
             self.finish(pipeline)
             if connection:
-                if not pipeline.reusable:
-                    connection.disconnect()
-                if pipeline.reusable and pipeline.endpoint.route.may_cache_connections:
-                    self._idle_since[connection] = now()
-                    self._pools.idle[pipeline.endpoint].append(connection)
-                    self._schedule_sweep(pipeline.endpoint)
-                else:
-                    self._pools[pipeline.endpoint].release(connection)
+                self._put_back(connection, pipeline)
+
+    def _put_back(self, connection: Any, pipeline: Pipeline) -> None:
+        """Keep the connection of a finished pipeline for the next call, or release it to its pool."""
+        endpoint = pipeline.endpoint
+        if pipeline.connection_failed:
+            self._pools.idle[endpoint].mark_stale()
+        if self._closed or not pipeline.reusable:
+            self._discard(connection, endpoint)
+        elif endpoint.route.may_cache_connections:
+            self._idle_since[connection] = now()
+            self._pools.idle[endpoint].add(connection)
+            self._schedule_sweep(endpoint)
+        else:
+            self._pools[endpoint].release(connection)
+
+    def _discard(self, connection: Any, endpoint: Endpoint) -> None:
+        connection.disconnect()
+        self._pools[endpoint].release(connection)
+
+    async def _replace_stale(self, pipeline: Pipeline) -> None:
+        """Try a new connection for a pipeline. If it works, it joins the idle ones, and a stale one is closed."""
+        trial = self.create_trial(pipeline)
+        try:
+            await self._send_pipeline(trial)
+        finally:
+            if replaced := self._pools.idle[pipeline.endpoint].end_trial(worked=trial.reusable):
+                self._discard(replaced, pipeline.endpoint)
+        pipeline.endpoint = self.find_endpoint(pipeline.calls)  # the primary may have moved during the trial
 
     def _reset_if_forked(self) -> None:
         """In a forked child, start again with new pools.
@@ -116,16 +146,13 @@ class SyncTransport(RedisTransport):
     def _sweep(self) -> None:
         """Close the spare connections that have been idle for `IDLE_SECONDS`.
 
-        Calls take connections from the end of the idle list, so the spare ones are at its start.
+        Calls take the most recently used connection, so the spare ones are the oldest.
         """
         self._sweeper = None
         for endpoint, idle in list(self._pools.idle.items()):
-            for connection in idle[:-KEPT_CONNECTIONS]:
-                if now() >= self._idle_since[connection] + IDLE_SECONDS:
-                    with suppress(ValueError):  # a call has just taken it
-                        idle.remove(connection)
-                        connection.disconnect()
-                        self._pools[endpoint].release(connection)
+            for connection in idle.list_oldest_first()[:-KEPT_CONNECTIONS]:
+                if now() >= self._idle_since[connection] + IDLE_SECONDS and idle.remove(connection):
+                    self._discard(connection, endpoint)
             self._schedule_sweep(endpoint)
 
     async def _connect(self, pipeline: Pipeline) -> Any:
@@ -170,15 +197,17 @@ class SyncTransport(RedisTransport):
             if seconds <= 0:
                 raise RedisTimeoutError("Timeout waiting for the server")
 
-    def _take_idle(self, endpoint: Endpoint) -> Any:
+    def _take_idle(self, pipeline: Pipeline) -> Any:
         """Return an idle connection, or None. One that is dead or has unread data is released to its pool instead."""
+        if pipeline.is_trial:
+            return None
+        endpoint = pipeline.endpoint
         connection = None
         usable = False
         try:
-            # No lock is needed, because `list.pop` and `list.append` are atomic.
-            connection = self._pools.idle[endpoint].pop()
-            usable = not connection.can_read()
-        except (IndexError, RedisError, OSError):
+            connection = self._pools.idle[endpoint].take()
+            usable = connection is not None and not connection.can_read()
+        except (RedisError, OSError):
             pass
         finally:
             if connection and not usable:
