@@ -170,12 +170,14 @@ class RedisTransport(Transport):
         return 0.0 if moved or self._is_expired(pipeline) else CHECK_SECONDS
 
     def finish(self, pipeline: Pipeline) -> None:
-        """Record that the server is responsive, if the pipeline ended with all its replies."""
+        """Record what the end of a pipeline says about its server."""
         # Ignore a trial. Its commands can succeed while writes hang, and it can fail while open connections work.
         if pipeline.is_trial:
             return
         if pipeline.reusable:
             self._replied_at = now()
+        if pipeline.server_failed:
+            pipeline.endpoint.route.record_failure(pipeline.endpoint.node)
 
     async def _finish_search(self) -> None:
         # Limit the wait, because other calls may keep starting new searches for the primary.

@@ -9,6 +9,7 @@ from typing import Any
 
 import hiredis
 from redis.exceptions import ReadOnlyError, ResponseError
+from redis.exceptions import TimeoutError as RedisTimeoutError
 
 from shampoo_queue.storage.codec import decode_server
 from shampoo_queue.storage.steps import Effect
@@ -63,6 +64,8 @@ class Pipeline:
         self.reusable = False  # whether every reply was read and the connection still leads to a usable primary
         # Whether the connection broke, timed out or led to an unusable server. A cancellation does not count.
         self.connection_failed = False
+        # Whether the server was unreachable, silent or unfit to be the primary. One broken connection does not count.
+        self.server_failed = False
         self._durability = durability
         self._detector = detector
         self._awaiting: deque[Call] = deque(calls)
@@ -121,6 +124,8 @@ class Pipeline:
             self.connection_failed = True
         else:
             error = clarify_connect_error(error)
+        if not self.connected or isinstance(error, RedisTimeoutError):
+            self.server_failed = True
         for call in (*self._unconfirmed, *self._awaiting):
             call.resolve(error)
         self._unconfirmed.clear()
@@ -135,6 +140,8 @@ class Pipeline:
                 self.more = None
             if code in ("READONLY", "MASTERDOWN") or not isinstance(error, ResponseError):
                 self.connection_failed = True
+            if code in ("READONLY", "MASTERDOWN", "NOREPLICAS"):
+                self.server_failed = True
             return error
 
     def _prepare_first_batch(self) -> dict[tuple[str, ...], list[Call]]:
