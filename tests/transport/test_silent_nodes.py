@@ -13,7 +13,7 @@ import pytest
 import redis
 import redis.asyncio
 
-from shampoo_queue import AsyncShampoo
+from shampoo_queue import AsyncShampoo, Shampoo
 from shampoo_queue.contract.errors import Unavailable
 from tests.support.client_modes import ClientMode
 from tests.support.servers import HOST, Server, wait_until
@@ -80,6 +80,14 @@ def test_redis_py_sentinel_client(start_server: StartServer, silent_ports: list[
     library = redis if mode.name == "sync" else redis.asyncio
     manager = library.Sentinel([(HOST, silent_ports[0]), (HOST, sentinel.port)], socket_timeout=3600)
     run_one_job(mode.connect(manager.master_for("service")))
+
+
+def test_error_says_whether_sentinels_or_primary_are_silent(start_server: StartServer, silent_ports: list[int]) -> None:
+    silent = silent_ports[0]
+    sentinel = start_server(*monitor(silent), server_class=Sentinel)
+    for port, target in ((silent, "sentinels"), (sentinel.port, f"primary {join(silent)}")):
+        with pytest.raises(Unavailable, match=f"\ncannot reach the {target} of"):
+            Shampoo.connect(f"redis+sentinel://{join(port)}/service", retry_seconds=1)
 
 
 def test_silent_cluster_seeds(start_server: StartServer, silent_ports: list[int], mode: ClientMode) -> None:
