@@ -171,8 +171,8 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
                 server.
             durability: When a write is acknowledged: once it is in the server's `memory`, `fsynced` to its disk, or
                 `replicated:N` to N replicas.
-            durability_seconds: How long to wait for that level. After this time the call raises `NotDurable`, but
-                the write is not undone.
+            durability_seconds: How long to wait for that level. After this time the call raises `NotDurable`. The
+                write has then been applied, but a crash or failover can undo it.
 
         Raises:
             ConfigurationError: The URL or an option is invalid.

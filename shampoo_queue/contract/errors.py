@@ -252,9 +252,10 @@ class Unavailable(ToolError, code="unavailable", message="queue unavailable", ht
 
 
 class NotDurable(Unavailable):
-    """The write was applied, but did not reach the requested durability in time.
+    """The write was applied, but did not reach the requested durability in time. A crash or failover can undo it.
 
-    Repeat the call with its request ID to wait again; the write is not applied twice.
+    Repeat the call with its request ID to wait again; the write is not applied twice. If it was undone, it is made
+    anew, so use the new result: a job then has another ID.
 
     Attributes:
         result: The value that the call would have returned.

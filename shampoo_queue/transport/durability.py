@@ -104,7 +104,7 @@ class DurabilityCheck:
         else:
             problem = f"the server rejected the check ({str(error)[:200]})"
         if problem:
-            message = f"the write was applied but is not {level.name}: {problem}"
+            message = f"the write was applied but is not {level.name}: {problem}; a crash or failover can undo it"
             not_durable = NotDurable(message, request_id=call.request.request_id)
             not_durable.result = call.reply
             return not_durable

@@ -105,6 +105,7 @@ def test_not_durable_includes_the_result_and_is_safe_to_retry(private_queue: Que
     with pytest.raises(NotDurable, match="applied but is not replicated:1: 0 of 1 replicas") as raised:
         client.job_create(kind="k")
     error = raised.value
+    assert error.message.endswith("a crash or failover can undo it")
     assert (error.code, error.written, error.outcome_unknown, error.retryable) == ("unavailable", True, False, True)
     with pytest.raises(NotDurable) as retried:
         client.job_create(kind="k", request_id=error.request_id)

@@ -93,6 +93,7 @@ def test_lease_that_an_operator_ended_is_not_logged_as_expired(
             gate.open()
         assert run.join().lost == 1
     assert "ended early" in caplog.text and "lease expired" not in caplog.text
+    assert "failover" in caplog.text  # the server's reply is the same if it has lost the claim
 
 
 @pytest.fixture

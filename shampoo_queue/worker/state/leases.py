@@ -1,4 +1,4 @@
-"""Decides when a worker renews a lease, and when it gives one up, so that a job never has two live owners.
+"""Decides when a worker renews a lease, and when it gives one up, so that it stops before another may claim the job.
 
 The worker counts a lease from when it *sent* the claim or renewal, and subtracts a margin. Its own deadline therefore
 comes before the server's. It renews after a third of the lease, which leaves time to retry. A lease of 30 s that was
@@ -25,7 +25,10 @@ CHECK_SECONDS = 2.0  # how often to ask the server whether running jobs have bee
 SUSPECT_EXPIRIES = limit("expiries")
 
 EXPIRED = "the lease expired before it could be renewed"
-ENDED_EARLY = "its lease was ended early: an operator or a conductor has released, cancelled or retried the job"
+ENDED_EARLY = (
+    "its lease was ended early: an operator or a conductor has released, cancelled or retried the job, "
+    "or Redis has lost the claim in a failover or restart"
+)
 
 
 class Lease:
@@ -117,7 +120,8 @@ class Lease:
     def explain_rejection(self, error: CallError, now: float) -> str:
         """Return why the job is lost, given the error with which the server rejected a call about it.
 
-        The server says "lease expired" for any outdated fence. If the lease still had time left, someone ended it.
+        The server says "lease expired" for any outdated fence. If the lease still had time left, someone ended it,
+        or Redis lost it.
         """
         if isinstance(error, LeaseExpired | JobNotClaimed) and now < self.expires_at:
             return ENDED_EARLY
