@@ -359,6 +359,8 @@ class Job:
     def check(self) -> None:
         """Confirm with Redis that this worker still owns the job, and renew the lease. Call it before a side effect.
 
+        A renewal that misses its durability level counts as confirmed, although a failover can undo it.
+
         Raises:
             Lost: The handler must stop.
             Unavailable: Redis did not reply, so ownership is unconfirmed.

@@ -45,16 +45,21 @@ def test_lease_is_renewed_repeatedly_while_the_event_loop_is_blocked(
 
 
 @pytest.mark.direct_only
-def test_renewal_counts_without_replica_confirmation(harness: Harness, gate: Gate, worker_clock: WorkerClock) -> None:
+def test_renewal_counts_without_replica_confirmation(
+    harness: Harness, gate: Gate, worker_clock: WorkerClock, caplog: pytest.LogCaptureFixture
+) -> None:
     harness.create("wait", gate.path)
     harness.create("check")
     harness.shampoo = harness.queue.connect(durability="replicated:1", durability_seconds=0.01)
     with harness.shampoo, harness.run(make_worker(concurrency=1), burst=True) as run:
         gate.await_arrival()
+        assert caplog.text.count("may run again") == 1
         worker_clock.advance(100)
         await_renewal(run.worker)
+        wait_until(lambda: caplog.text.count("may run again") == 2, "the renewal is warned of")
         gate.open()
         assert run.join().completed == 2
+    assert caplog.text.count("may run again") == 2
 
 
 @each_pool

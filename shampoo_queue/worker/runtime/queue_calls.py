@@ -69,6 +69,7 @@ class QueueCalls:
         self._logged_blocked = False
         self._wait_failed = False
         self._warn_at = now()
+        self._warn_of_durability_at = now()
         self._threads = {
             name: SerialThread(name, on_error=self._abort) for name in ("claim", "finish", "wait", "renew", "progress")
         }
@@ -152,8 +153,19 @@ class QueueCalls:
                 self._client.caller, command.outcomes, command.spec, command.waiter, command.cursor
             )
             return self._client.execute(operation)
-        except NotDurable as error:  # treat this as success, because the primary has applied the call
+        except NotDurable as error:
+            # Treat this as success. The primary has applied the call, and a missing replica must not stop the work.
+            self._warn_of_durability(error)
             return cast(FinishAndClaimReply, error.result)
+
+    def _warn_of_durability(self, error: NotDurable) -> None:
+        if now() >= self._warn_of_durability_at:
+            self._warn_of_durability_at = now() + WARNING_INTERVAL_SECONDS
+            log.warning(
+                "continuing although a claim, renewal or result is not durable, so a job may run again or on two "
+                "workers at once, even with max_attempts=1: %s",
+                error.message.partition(": ")[2],
+            )
 
     def _warm_up(self, claim: JobClaimResult) -> None:
         """Load the renewal script now, before handlers compete for the GIL."""
@@ -202,6 +214,9 @@ class QueueCalls:
             replies = [error] * len(command.leases)
         self._warn_if_late(command)
         self._post(self._machine.jobs.renewed, command.leases, replies, sent_at)
+        for reply in replies:
+            if isinstance(reply, NotDurable):
+                self._warn_of_durability(reply)
         last = replies[-1]
         if isinstance(last, Unavailable | Internal) and not isinstance(last, NotDurable):
             self.outage.record_failure(last, sent_at)
