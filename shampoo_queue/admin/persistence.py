@@ -1,10 +1,10 @@
-"""Check whether the server would still have its jobs after a restart."""
+"""Check whether the server would still have its jobs after a restart or a failover."""
 
 from __future__ import annotations
 
 from shampoo_queue.contract.errors import advise_on_setting
 from shampoo_queue.operations.reports.stats import read_info
-from shampoo_queue.storage.codec import decode_hash, decode_text
+from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.storage.steps import Command, Operation
 
@@ -30,3 +30,24 @@ def check_persistence(profile: str) -> Operation[list[str]]:
             "in the ACL or configuration file before the next restart"
         )
     return warnings
+
+
+def check_replication(url: str) -> Operation[list[str]]:
+    """Return a warning if a primary that Sentinel has replaced would go on accepting writes.
+
+    A cluster gets no warning, because its primaries stop by themselves when they are cut off. Nor does a primary with
+    one replica, because there the remedy would stop the queue after each failover.
+    """
+    if not url.partition("://")[0].lower().endswith("sentinel"):
+        return []
+    info = yield from read_info("replication")
+    # INFO has this field only while min-replicas-to-write is in force. We do not read the setting itself, because the
+    # shipped roles may not run CONFIG GET.
+    needs_replica = "min_slaves_good_slaves" in info
+    if needs_replica or decode_int(info.get("connected_slaves")) < 2:
+        return []
+    return [
+        "the primary accepts writes even when it is cut off from its replicas, so a partition can lose every new job "
+        "until it ends: on the primary and each replica, keep min-replicas-max-lag above 0 and "
+        + advise_on_setting("min-replicas-to-write 1")
+    ]

@@ -1,7 +1,7 @@
-"""`shampoo doctor` warns of settings that lose jobs in a restart, and following its advice keeps them."""
+"""`shampoo doctor` warns of settings that lose jobs, and following its advice keeps them."""
 
 import re
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -11,6 +11,7 @@ from tests.support.cli import Cli
 from tests.support.load import open_queue
 from tests.support.programs import require
 from tests.support.servers import Server, wait_until
+from tests.transport.helpers import Sentinel, monitor, replicate
 
 pytestmark = pytest.mark.integration
 
@@ -54,3 +55,28 @@ def test_advice_on_the_default_user_outlasts_a_restart(tmp_path: Path, rule: str
         server.restart()
         assert queue.shampoo.client().job(job_id).status == "queued"
         assert Cli(queue).run("doctor").err == ""
+
+
+def test_sentinel_primary_with_two_replicas_should_need_one(tmp_path_factory: pytest.TempPathFactory) -> None:
+    with ExitStack() as stack:
+
+        def start(*options: str, server_class: type[Server] = Server) -> Server:
+            folder = tmp_path_factory.mktemp("server")
+            return stack.enter_context(server_class(require("redis-server"), folder, *options))
+
+        def warns(url: str) -> bool:
+            result = Cli(queue).run("doctor", "--url", url)
+            assert result.status == 0
+            return "CONFIG SET min-replicas-to-write 1" in result.err
+
+        primary = start("--repl-diskless-sync-delay", "0")
+        sentinel = start(*monitor(primary.port), server_class=Sentinel)
+        url = f"redis+sentinel://{sentinel.host}:{sentinel.port}/service"
+        queue = stack.enter_context(closing(open_queue(primary.url)))
+        replicate(start(), primary.port)
+        assert not warns(url)
+        replicate(start(), primary.port)
+        assert warns(url)
+        assert not warns(primary.url)
+        primary.call("CONFIG", "SET", "min-replicas-to-write", 1)
+        assert not warns(url)

@@ -14,7 +14,7 @@ import click
 from shampoo_queue import Shampoo, admin
 from shampoo_queue.admin import libraries
 from shampoo_queue.admin.export import PARTS, parse_cursor
-from shampoo_queue.admin.persistence import check_persistence
+from shampoo_queue.admin.persistence import check_persistence, check_replication
 from shampoo_queue.admin.upgrade import UpgradeConnection, upgrade_steps
 from shampoo_queue.cli import files, render, streams
 from shampoo_queue.cli.invocation import Command, Group, current
@@ -57,7 +57,9 @@ def doctor(repair: bool, dry_run: bool, history_only: bool, resume: str | None) 
     if history_only:
         _print_history_summary(_scan(queue, admin.ScanState("verify"), resume))
         return
-    for warning in queue.execute(check_persistence(queue.profile)):
+    warnings = queue.execute(check_persistence(queue.profile))
+    warnings += queue.execute(check_replication(queue.url))
+    for warning in warnings:
         streams.log(f"warning: {warning}")
     state = _scan(queue, admin.ScanState("doctor"), resume, repair=repair, show_fixes=dry_run)
     if repair and not state.found:
