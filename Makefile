@@ -16,6 +16,7 @@ IMPORT_EXTRAS = tests/transport/test_http.py tests/worker/runtime/test_server_lo
 QUICK = not integration and not slow
 TESTS ?= tests
 STYLUA = @johnnymorganz/stylua-bin@2.5.2
+SCENARIOS ?= *
 SEEDS ?= 2000
 EXAMPLES ?= 20000
 FUZZ_SECONDS ?= 60
@@ -25,7 +26,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help demo test test-newest test-lowest test-integration test-all prerequisites interop coverage mutants soak \
   endurance simulate fuzz test-values test-upgrade test-compose check generate docs bench wheel clean \
-  test-lowest-core test-lowest-extras test-lowest-mcp lua-tools
+  test-lowest-core test-lowest-extras test-lowest-mcp lua-tools test-partitions
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-20s%s\n", $$1, $$2 }' Makefile
@@ -64,6 +65,9 @@ test-upgrade: $(VENV)/.test ## check an upgrade from the commit FROM=ref to the 
 
 test-compose: ## deploy and upgrade the Compose stack as deploy/README.md says, then remove it; needs Docker
 	$(PYTHON) -m tests.system.compose
+
+test-partitions: $(VENV)/.test ## drop packets between test hosts; needs Linux and root; SCENARIOS=pattern selects some
+	@$(BIN)/python -m tests.system.partitions '$(SCENARIOS)'
 
 prerequisites:
 	@$(PYTHON) -m tests.support.programs $(TIER)

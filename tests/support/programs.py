@@ -31,20 +31,28 @@ ALL = INTEGRATION | {
     "git-lfs": "git-lfs",
     "ssh-keygen": "openssh-client",
 }
+PARTITIONS = {
+    "redis-server": "redis-server",
+    "redis-cli": "redis-tools",
+    "ip": "iproute2",
+    "nft": "nftables",
+    "mount": "mount",
+    "nsenter": "util-linux",
+    "unshare": "util-linux",
+}
 
 
 def require(program: str) -> str:
     """Return the path of a program. Raises `FileNotFoundError`, naming the package to install."""
-    package = ALL[program]
+    package = (ALL | PARTITIONS)[program]
     path = shutil.which(program)
     if path is None:
         raise FileNotFoundError(f"{program} is not on PATH (Debian: apt-get install {package})")
     return path
 
 
-def main() -> None:
+def exit_if_missing(needed: dict[str, str]) -> None:
     """Exit with a list of everything that is missing, before any test has run."""
-    needed = ALL if sys.argv[1:] == ["all"] else INTEGRATION
     missing = {program: package for program, package in needed.items() if not shutil.which(program)}
     if missing:
         sys.exit(
@@ -55,4 +63,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    exit_if_missing(ALL if sys.argv[1:] == ["all"] else INTEGRATION)
