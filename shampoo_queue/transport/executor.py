@@ -101,7 +101,11 @@ class RedisTransport(Transport):
         """Try to locate or restart the server after a failed attempt."""
         self._reload_url()
         try:
-            await self._call_route(self.route.recover, error)
+            # Use a thread only if needed, because lookups that hang can occupy all the threads of an event loop.
+            if self.route.recovery_blocks:
+                await self._call_route(self.route.recover, error)
+            else:
+                self.route.recover(error)
         except (RedisError, OSError, EngineError, Unavailable) as failure:
             log.debug("%s is still unreachable: %s", self.url, failure)
         await self._finish_search()
@@ -124,7 +128,8 @@ class RedisTransport(Transport):
 
         It may use half of the time that the pipeline has to spare. That leaves the other half for a stale connection.
         """
-        expires_at = max(call.expires_at for call in pipeline.calls)
+        # A retry is not sent after its `deadline`, which can be earlier than `expires_at`.
+        expires_at = max(call.deadline if call.failures else call.expires_at for call in pipeline.calls)
         spare_seconds = expires_at - now() - self._sum_block_seconds(pipeline)
         deadline = now() + min(spare_seconds / 2, MAX_TRIAL_SECONDS)
         commands = [Command(arguments, outside=_is_outside(pipeline.calls)) for arguments in Trial.COMMANDS]

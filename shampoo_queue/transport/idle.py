@@ -4,8 +4,8 @@ When a server moves or a NAT forgets its connections, all idle connections die t
 one by one would use up ``retry_seconds``. So once a connection has failed, those that were idle then are *stale*, and
 a call tries a new connection before it takes a stale one.
 
-A stale connection is closed only after a new one has worked. At ``maxclients``, after a password change or without DNS,
-the stale connections are the only way to the server.
+A stale connection is replaced only after a new one has worked. At ``maxclients``, after a password change or without
+DNS, the stale connections are the only way to the server.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class IdleConnections:
             return None
 
     def mark_stale(self) -> None:
-        """Record that another connection to the server has failed."""
+        """Make all idle connections stale, because one that was in use has failed."""
         with suppress(IndexError):
             for _ in range(len(self._trusted)):
                 self._stale.append(self._trusted.pop(0))
@@ -52,7 +52,7 @@ class IdleConnections:
     def end_trial(self, worked: bool) -> Any:
         """Record whether a new connection worked. If so, remove and return a stale one for the caller to close.
 
-        Otherwise return None, and trust the stale connections again, because new ones are no better.
+        Otherwise return None, and trust the stale connections again, so that the call can go on.
         """
         with suppress(IndexError):  # other calls have taken the stale connections meanwhile
             if worked:

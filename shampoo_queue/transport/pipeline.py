@@ -208,7 +208,7 @@ class Trial(Pipeline):
     its own, so that no caller gets such an error while a stale connection still works.
     """
 
-    COMMANDS = (("INFO", "replication"), ("HELLO",))
+    COMMANDS = (("INFO", "replication"), ("HELLO",))  # HELLO reports the role where INFO is denied
 
     is_trial = True
 
