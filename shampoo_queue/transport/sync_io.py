@@ -51,7 +51,7 @@ class SyncTransport(RedisTransport):
         self.route.close()
 
     async def _watch(self, step: Watch) -> None:
-        seconds = await self.run(step.register(step.listener))
+        seconds = await super().run(step.register(step.listener))  # `self.run` would reopen a closed client
         if seconds > 0:
             await self._perform(BlockingPop("wake", step.listener, seconds))
 
