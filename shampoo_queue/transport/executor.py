@@ -181,8 +181,18 @@ class RedisTransport(Transport):
             return
         if pipeline.reusable:
             self._replied_at = now()
+        elif self._was_silent(pipeline):
+            # Count a cancelled pipeline too. Otherwise callers whose own timeout is shorter than the socket's would
+            # take each dead connection in turn, and never leave a silent primary.
+            pipeline.connection_failed = pipeline.connected
+            pipeline.server_failed = True
         if pipeline.server_failed:
             pipeline.endpoint.route.record_failure(pipeline.endpoint.node)
+
+    def _was_silent(self, pipeline: Pipeline) -> bool:
+        """Return whether a pipeline's replies are overdue, and no other pipeline has succeeded since it started."""
+        due_at = max(pipeline.started_at + self._sum_block_seconds(pipeline), pipeline.confirming_until)
+        return now() > due_at + 2 * CHECK_SECONDS and self._replied_at < pipeline.started_at
 
     async def _finish_search(self) -> None:
         # Limit the wait, because other calls may keep starting new searches for the primary.

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any
 
 import hiredis
-from redis.exceptions import ReadOnlyError, ResponseError
+from redis.exceptions import AuthenticationError, ReadOnlyError, ResponseError
 from redis.exceptions import TimeoutError as RedisTimeoutError
 
 from shampoo_queue.storage.codec import decode_server
@@ -61,10 +61,10 @@ class Pipeline:
         self.more: Iterator[list[Call]] | None = None
         # Whether to check a new connection for a server rollback even if all the calls are read-only.
         self.handshake = False
-        self.reusable = False  # whether every reply was read and the connection still leads to a usable primary
-        # Whether the connection broke, timed out or led to an unusable server. A cancellation does not count.
+        self.reusable = False  # whether every reply was read and the connection can serve another call
+        # Whether the connection broke, timed out or led to an unusable server.
         self.connection_failed = False
-        # Whether the server was unreachable, silent or unfit to be the primary. One broken connection does not count.
+        # Whether the server was unreachable, silent or unfit to be the primary. A reset connection does not count.
         self.server_failed = False
         self._durability = durability
         self._detector = detector
@@ -122,10 +122,12 @@ class Pipeline:
             raise error
         if self.connected:
             self.connection_failed = True
+            self.server_failed |= isinstance(error, RedisTimeoutError)
         else:
+            # A server that is full, or rejects the password, still works on the connections that are open.
+            is_turned_away = isinstance(error, AuthenticationError) or "max number of clients" in str(error)
+            self.server_failed = not is_turned_away
             error = clarify_connect_error(error)
-        if not self.connected or isinstance(error, RedisTimeoutError):
-            self.server_failed = True
         for call in (*self._unconfirmed, *self._awaiting):
             call.resolve(error)
         self._unconfirmed.clear()

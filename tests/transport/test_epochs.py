@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
+from shampoo_queue.storage.steps import Command, run_step
 from shampoo_queue.transport import topology
 from shampoo_queue.util.clock import now
 from tests.support.client_modes import ClientMode
 from tests.support.proxy import Kind, Proxy
-from tests.support.servers import HOST, Server
+from tests.support.servers import HOST, Server, wait_until
 from tests.transport.helpers import Sentinel, StartServer, run_one_job
 
 pytestmark = pytest.mark.integration
@@ -89,3 +92,12 @@ def test_one_sentinel_is_enough_once_the_primary_fails(group: Group, server: Ser
     else:
         server.call("CONFIG", "SET", "min-replicas-to-write", 1)
     assert group.writes_to_other()
+
+
+@pytest.mark.parametrize("mode", ["async"], indirect=True)
+def test_silent_primary_is_left_although_the_caller_gave_up(group: Group, server: Server, mode: ClientMode) -> None:
+    group.name_other(1)
+    server.pause()
+    with pytest.raises(TimeoutError):
+        mode.runner.run(asyncio.wait_for(group.shampoo.transport.run(run_step(Command(("PING",)))), 1.5))
+    wait_until(lambda: group.route.node == (HOST, group.other.port), "the route changes", 10)
