@@ -12,6 +12,7 @@ from shampoo_queue.client import Client
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import RequestRejected, Unavailable
 from shampoo_queue.worker import Job, Worker
+from shampoo_queue.worker.runtime.helper_threads import SerialThread
 from tests.support.servers import wait_until
 from tests.worker import handlers
 from tests.worker.handlers import Gate
@@ -205,3 +206,16 @@ def test_other_values_are_logged_as_text(harness: Harness) -> None:
     job_id = harness.create()
     harness.burst(worker)
     assert harness.log(job_id) == "disk full\ncafé \ufffd\nraw\n7\n"
+
+
+def test_log_is_stored_at_the_thread_limit(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(thread: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    def log_without_threads(job: Job) -> None:
+        monkeypatch.setattr(SerialThread, "start", refuse)
+        job.log("halfway")
+
+    job_id = harness.create()
+    harness.burst(make_logging_worker(log_without_threads))
+    assert (harness.job(job_id).state, harness.log(job_id)) == ("completed", "halfway\n")

@@ -112,7 +112,11 @@ class QueueCalls:
         name = f"job-log-{hash(lease.claim.job_id) % LOG_THREADS}"
         if name not in self._threads:
             thread = SerialThread(name, on_error=self._abort)
-            thread.start()
+            try:
+                thread.start()
+            except RuntimeError:
+                # The process is out of threads. Borrow a running one, because a log must not stop the worker.
+                return self._threads["progress"]
             self._threads[name] = thread
         return self._threads[name]
 
