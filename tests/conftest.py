@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import gc
+import resource
 import secrets
 import shutil
 import signal
+import tempfile
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -31,6 +33,11 @@ INTEGRATION_BACKENDS = ("redis", "redis7", "evalsha", "cluster", "sentinel")
 
 # A shell starts background jobs with SIGINT ignored, and our subprocesses would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# Allow as many open files as Linux does by default. macOS allows 256, and some tests open 200 sockets at once.
+_soft_limit, _hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+if _soft_limit < 1024 <= _hard_limit:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (1024, _hard_limit))
 
 # Hypothesis fails a test whose examples are slow, which on a busy machine says nothing about the code.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -129,6 +136,13 @@ def unaudited(engine: Engine) -> Iterator[Queue]:
 def clock(queue: Queue) -> Clock:
     """Freeze the profile's clock. It changes only when the test advances it."""
     return queue.stop_clock()
+
+
+@pytest.fixture
+def socket_path() -> Iterator[str]:
+    """A short path for a Unix socket. On macOS, a path in `tmp_path` exceeds the limit of 103 bytes."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+        yield f"{folder}/test.sock"
 
 
 @pytest.fixture(scope="session", autouse=True)

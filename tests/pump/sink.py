@@ -138,8 +138,10 @@ async def _drain(reader: asyncio.StreamReader) -> None:
 @contextmanager
 def closed_port() -> Iterator[str]:
     """Yield a URI whose port is reserved but not listening."""
-    with socket.socket() as sock:
+    with socket.create_server(("127.0.0.1", 0)) as peer, socket.socket() as sock:
         sock.bind(("127.0.0.1", 0))
+        # Connect the socket. If it were only bound, macOS would let connections to its port time out, not refuse them.
+        sock.connect(peer.getsockname())
         yield f"http://127.0.0.1:{sock.getsockname()[1]}/"
 
 

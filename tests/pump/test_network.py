@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import ipaddress
 import socket
 import threading
@@ -195,17 +196,26 @@ def test_dns_rebinding_has_no_effect(sink: Sink) -> None:
 def test_only_permitted_addresses_of_a_host_are_dialed(sink: Sink) -> None:
     both = FakeResolver(["10.0.0.1", "169.254.169.254", "127.0.0.1"])
     assert send(f"http://two.example:{sink.port}/", resolve=both).text == "http:200"
-    with socket.create_server(("127.0.0.2", sink.port)) as forbidden:
+    none = FakeResolver(["10.0.0.1", "169.254.169.254", "::1"])
+    assert send("http://none.example/", resolve=none).text == (
+        f"blocked: the address is not public (link-local, loopback, private); {ALLOW_ADVICE}"
+    )
+
+
+def test_forbidden_address_that_listens_gets_no_connection(sink: Sink) -> None:
+    try:
+        forbidden = socket.create_server(("127.0.0.2", sink.port))
+    except OSError as error:
+        if error.errno == errno.EADDRNOTAVAIL:
+            pytest.skip("needs 127.0.0.2 as a second loopback address")
+        raise
+    with forbidden:
         forbidden.setblocking(False)
         both, allowed = FakeResolver(["127.0.0.2", "127.0.0.1"]), parse_networks(["127.0.0.1/32"])
         result = send(f"http://two.example:{sink.port}/", resolve=both, allowed=allowed)
         assert result.text == "http:200"
         with pytest.raises(BlockingIOError):
             forbidden.accept()
-    none = FakeResolver(["10.0.0.1", "169.254.169.254", "::1"])
-    assert send("http://none.example/", resolve=none).text == (
-        f"blocked: the address is not public (link-local, loopback, private); {ALLOW_ADVICE}"
-    )
 
 
 def test_next_address_is_tried_after_a_failure(sink: Sink) -> None:

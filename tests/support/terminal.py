@@ -71,9 +71,11 @@ class Terminal:
     def wait_for(self, text: str) -> None:
         wait_until(lambda: text in self.read(), f"the screen shows {text!r}", TIMEOUT_SECONDS)
 
-    def wait_for_exit(self) -> int:
+    def wait_for_exit(self, repeat_signal: int | None = None) -> int:
         def has_exited() -> bool:
             self.read()  # or the command would block when the terminal's buffer is full
+            if repeat_signal:
+                self.process.send_signal(repeat_signal)
             return self.process.poll() is not None
 
         wait_until(has_exited, "the command exits", TIMEOUT_SECONDS)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -110,9 +109,8 @@ def test_silent_server_may_need_tls(scheme: str, to_target: Callable[[str], Any]
 
 
 @each_target
-def test_silent_unix_socket_gets_no_advice_on_tls(tmp_path: Path, to_target: Callable[[str], Any]) -> None:
-    path = str(tmp_path / "s")
-    with socket.create_server(path, family=socket.AF_UNIX), pytest.raises(Unavailable) as caught:
-        Shampoo.connect(to_target(f"unix://{path}?socket_timeout=0.1"), retry_seconds=0)
+def test_silent_unix_socket_gets_no_advice_on_tls(socket_path: str, to_target: Callable[[str], Any]) -> None:
+    with socket.create_server(socket_path, family=socket.AF_UNIX), pytest.raises(Unavailable) as caught:
+        Shampoo.connect(to_target(f"unix://{socket_path}?socket_timeout=0.1"), retry_seconds=0)
     assert "Timeout reading" in caught.value.__notes__[0]
     assert "rediss" not in caught.value.__notes__[0]

@@ -67,9 +67,9 @@ def test_unusable_option_is_named(url: str, name: str) -> None:
         Shampoo.connect(url)
 
 
-def test_options_reach_the_server(start_server: StartServer, mode: ClientMode) -> None:
-    server = start_server("--unixsocket", "r.sock")
-    run_one_job(mode.connect(f"redis+socket://{server.folder}/r.sock?virtual_host=3&socket_keepalive=true"))
+def test_options_reach_the_server(start_server: StartServer, mode: ClientMode, socket_path: str) -> None:
+    server = start_server("--unixsocket", socket_path)
+    run_one_job(mode.connect(f"redis+socket://{socket_path}?virtual_host=3&socket_keepalive=true"))
     assert list(server.call("INFO", "keyspace")) == ["db3"]
 
 

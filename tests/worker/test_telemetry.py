@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 import socket
+import sys
 import threading
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -155,9 +154,11 @@ def test_idle_worker_starts_no_traces(harness: Harness, exporter: InMemorySpanEx
 
 
 @pytest.fixture(params=["path", "abstract"])
-def notify_socket(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, socket.socket]]:
+def notify_socket(request: pytest.FixtureRequest, socket_path: str) -> Iterator[tuple[str, socket.socket]]:
     """A listening socket and its ``NOTIFY_SOCKET`` value."""
-    name = str(tmp_path / "notify") if request.param == "path" else f"@shampoo-{os.getpid()}-{tmp_path.name}"
+    if request.param == "abstract" and sys.platform != "linux":
+        pytest.skip("abstract sockets are specific to Linux")
+    name = socket_path if request.param == "path" else f"@shampoo-{socket_path}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
         listener.bind(name if name.startswith("/") else "\0" + name[1:])
         listener.settimeout(15)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cli import PROGRAM, Cli, signal_until_exit
+from tests.support.cli import PROGRAM, Cli
 from tests.support.terminal import Terminal, run_in_terminal
 from tests.worker.helpers import Harness
 
@@ -84,7 +84,7 @@ def test_stop_at_a_breakpoint_leaves_the_terminal_as_it_was(harness: Harness, se
     with work(harness, setup, *options) as terminal:
         terminal.wait_for("(Pdb)")
         assert terminal.has_changed_modes() == bool(find_spec("readline"))  # which a Python may lack
-        signal_until_exit(terminal.process, signal.SIGINT)
+        terminal.wait_for_exit(repeat_signal=signal.SIGINT)
         assert not terminal.has_changed_modes()
 
 
