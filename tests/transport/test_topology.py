@@ -117,8 +117,13 @@ def test_invalid_certificate_is_rejected_unless_verification_is_off(
     tls_url: Callable[..., str], certificates: Certificates, mode: ClientMode, name: str, reason: str
 ) -> None:
     url = tls_url(name)
+    verified_url = f"{url}?{certificates.trust}"
+    if redis.VERSION < (6,) and "sentinel" in url and name == "other-host":
+        # With redis-py 5, a sentinel's IP address is checked only on request; see docs/how-to/tls.md.
+        mode.connect(verified_url)
+        verified_url += "&ssl_check_hostname=true"
     with pytest.raises(Unavailable, match=reason):
-        mode.connect(f"{url}?{certificates.trust}")
+        mode.connect(verified_url)
     mode.connect(f"{url}?ssl_cert_reqs=none&ssl_check_hostname=false")
 
 
