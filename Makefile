@@ -4,7 +4,16 @@ PYTHON ?= $(shell for p in python3 python3.15 python3.14 python3.13 python3.12 p
 VENV ?= .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip -q --disable-pip-version-check
-PYTEST = $(BIN)/python $(if $(COVERAGE),-m coverage run) -m pytest -n auto --dist worksteal
+# The tested releases have no wheels for a Python after 3.15. It gets the newest ones, and deprecations only warn.
+IS_LATER_PYTHON = $(shell $(BIN)/python -c 'import sys; sys.exit(sys.version_info < (3, 16))' 2>/dev/null && echo yes)
+CONSTRAINTS = $(if $(IS_LATER_PYTHON),,tests/constraints.txt)
+WARNINGS = $(if $(IS_LATER_PYTHON),-W default::DeprecationWarning -W default::PendingDeprecationWarning)
+INSTALL_OPTIONS = --prefer-binary $(addprefix -c ,$(CONSTRAINTS))
+# -c does not limit the build backend. This variable does, from pip 25.3 on, and an older pip ignores it.
+BUILD_ENV = $(addprefix PIP_BUILD_CONSTRAINT=,$(CONSTRAINTS))
+# Upgrade eagerly, so that an existing environment follows a ceiling that was raised.
+INSTALL = $(BUILD_ENV) $(PIP) install $(INSTALL_OPTIONS) --upgrade --upgrade-strategy eager
+PYTEST = $(BIN)/python $(if $(COVERAGE),-m coverage run) -m pytest -n auto --dist worksteal $(WARNINGS)
 NEWEST_PYTHON ?= python3.15
 NEWEST_VENV ?= build/venv-newest
 LOWEST_PYTHON ?= python3.11
@@ -26,7 +35,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help demo test test-newest test-lowest test-integration test-all prerequisites interop coverage mutants soak \
   endurance simulate fuzz test-values test-upgrade test-compose check generate docs bench wheel clean \
-  test-lowest-core test-lowest-extras test-lowest-mcp lua-tools test-partitions
+  test-lowest-core test-lowest-extras test-lowest-mcp lua-tools test-partitions constraints
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-20s%s\n", $$1, $$2 }' Makefile
@@ -37,8 +46,8 @@ demo: $(VENV)/.runtime ## run a small fleet on the embedded server
 test: $(VENV)/.test ## run the tests that need only Python; TESTS=path selects some, COVERAGE=1 records coverage
 	$(PYTEST) -m "$(QUICK)" $(TESTS)
 
-test-newest: ## run `make test` on Python 3.15; NEWEST_PYTHON=path selects the interpreter
-	$(MAKE) PYTHON=$(NEWEST_PYTHON) VENV=$(NEWEST_VENV) test
+test-newest: ## run `make test` on Python 3.15 with the newest releases; NEWEST_PYTHON=path selects the interpreter
+	$(MAKE) PYTHON=$(NEWEST_PYTHON) VENV=$(NEWEST_VENV) CONSTRAINTS= WARNINGS= test
 
 test-lowest: test-lowest-core test-lowest-extras test-lowest-mcp ## test the lowest declared versions on Python 3.11
 
@@ -97,7 +106,7 @@ simulate: $(VENV)/.test ## run SEEDS simulated fleets and check that work gets d
 	$(BIN)/python -m tests.system.simulation --seeds $(SEEDS)
 
 fuzz: $(VENV)/.test ## fuzz each parser for FUZZ_SECONDS
-	$(PIP) install atheris==3.0.0
+	$(INSTALL) atheris==3.0.0
 	$(BIN)/python -m tests.system.security.fuzz --seconds $(FUZZ_SECONDS)
 
 lua-tools:
@@ -117,6 +126,9 @@ check: lua-tools $(VENV)/.dev ## check formatting, lint, types, import layers an
 generate: $(VENV)/.dev ## regenerate the ACL files, the reference tables and the snapshot of the stable API
 	$(BIN)/python -m scripts.generate
 
+constraints: ## raise the ceilings in tests/constraints.txt to the newest releases; needs Python 3.11 and 3.15
+	$(PYTHON) -m scripts.constraints $(LOWEST_PYTHON) $(NEWEST_PYTHON)
+
 docs: $(VENV)/.docs ## build the documentation site into build/site
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
@@ -124,7 +136,7 @@ bench: $(VENV)/.test ## run the benchmarks; BENCH=name selects one (see benchmar
 	$(BIN)/python -m benchmarks $(BENCH)
 
 wheel: | $(BIN)/python ## build a wheel into dist
-	$(PIP) wheel --no-deps -w dist .
+	$(BUILD_ENV) $(PIP) wheel --no-deps -w dist .
 
 clean: ## remove the virtual environment, build output and caches
 	rm -rf $(VENV) build dist .coverage* .hypothesis .mypy_cache .pytest_cache .ruff_cache .import_linter_cache
@@ -134,17 +146,19 @@ $(BIN)/python:
 	$(PYTHON) -m venv $(VENV)
 
 # A stamp file records each installed extra. The shell writes it, because `touch` may not be on PATH.
-$(VENV)/.runtime: pyproject.toml | $(BIN)/python
-	$(PIP) install -e .
+$(VENV)/.runtime: pyproject.toml tests/constraints.txt | $(BIN)/python
+	$(INSTALL) -e .
 	@echo > $@
 
-$(VENV)/.test $(VENV)/.dev $(VENV)/.docs: $(VENV)/.%: pyproject.toml | $(BIN)/python
-	$(PIP) install -e '.[$*]'
+$(VENV)/.test $(VENV)/.dev $(VENV)/.docs: $(VENV)/.%: pyproject.toml tests/constraints.txt | $(BIN)/python
+	$(INSTALL) -e '.[$*]'
 	@echo > $@
 
 # Built from nothing, so that no package is left over from other pins.
-$(LOWEST_VENV)/%/.installed: pyproject.toml scripts/lowest_versions.py
+$(LOWEST_VENV)/%/.installed: CONSTRAINTS = tests/constraints.txt
+$(LOWEST_VENV)/%/.installed: pyproject.toml tests/constraints.txt scripts/lowest_versions.py
 	$(LOWEST_PYTHON) -m venv --clear $(@D)
 	$(@D)/bin/python -m scripts.lowest_versions $* > $(@D)/requirements.txt
-	$(@D)/bin/python -m pip -q --disable-pip-version-check install -r $(@D)/requirements.txt -e .
+	$(BUILD_ENV) $(@D)/bin/python -m pip -q --disable-pip-version-check install $(INSTALL_OPTIONS) \
+	  -r $(@D)/requirements.txt -e .
 	@echo > $@
