@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -122,6 +123,7 @@ def test_trial_leaves_a_short_call_time_for_a_stale_connection(
     mode: ClientMode, proxy: Proxy, admin: redis.Redis, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(executor, "MAX_TRIAL_SECONDS", 3600)
+    monkeypatch.setattr(executor, "MIN_WAIT_SECONDS", 10)  # longer than `retry_seconds`, which must still apply
     shampoo = mode.connect(f"{proxy.url}?socket_timeout=3600", retry_seconds=4)
     run_one_job(shampoo)
     use_connections(shampoo, mode, admin, IDLE)
@@ -168,3 +170,20 @@ def test_idle_connections_are_used_after_a_cancellation(
     opened = admin.info()["total_connections_received"]
     use_connections(shampoo, mode, admin, IDLE - 1)
     assert admin.info()["total_connections_received"] == opened
+
+
+def test_retry_needs_no_thread_of_the_event_loop(proxy: Proxy) -> None:
+    """Abandoned trials can occupy them all with lookups that hang."""
+    released = threading.Event()
+
+    async def run() -> None:
+        loop = asyncio.get_running_loop()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        async with AsyncShampoo.connect(proxy.url) as shampoo:
+            hanging = loop.run_in_executor(None, released.wait, 20)
+            proxy.plan(Kind.LOSE_REQUEST)
+            await shampoo.client().enqueue(kind="k")
+            released.set()
+            assert await hanging
+
+    asyncio.run(run())
