@@ -54,7 +54,7 @@ class IdleConnections:
 
         Otherwise return None, and trust the stale connections again, so that the call can go on.
         """
-        with suppress(IndexError):  # other calls have taken the stale connections meanwhile
+        with suppress(IndexError):  # another trial or a cleanup may have emptied `_stale` meanwhile
             if worked:
                 return self._stale.pop(0)
             for _ in range(len(self._stale)):

@@ -64,7 +64,7 @@ class Pipeline:
         self.reusable = False  # whether every reply was read and the connection can serve another call
         # Whether the connection broke, timed out or led to an unusable server.
         self.connection_failed = False
-        # Whether the server was unreachable, silent or unfit to be the primary. A reset connection does not count.
+        # Whether the server was unreachable, silent or unfit to be the primary. A prompt reset does not count.
         self.server_failed = False
         self._durability = durability
         self._detector = detector
