@@ -193,13 +193,14 @@ class _Session:
 
     async def _replace_stale(self, pipeline: Pipeline) -> None:
         """Try a new connection for a pipeline. If it works, it joins the idle ones, and a stale one is closed."""
-        trial = self._transport.create_trial(pipeline)
+        idle = self._pools.idle[pipeline.endpoint]
+        trial = self._transport.create_trial(pipeline, is_retrial=idle.trial_failed)
         try:
             await self.send_pipeline(trial)
         finally:
             # End a cancelled trial too. Otherwise callers who give up sooner than a trial would never get to use the
             # stale connections.
-            if replaced := self._pools.idle[pipeline.endpoint].end_trial(worked=trial.reusable):
+            if replaced := idle.end_trial(worked=trial.reusable):
                 await asyncio.shield(self._discard(replaced, pipeline.endpoint))
         pipeline.endpoint = self._transport.find_endpoint(pipeline.calls)  # the primary may have moved during the trial
 

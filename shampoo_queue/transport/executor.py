@@ -60,6 +60,8 @@ CHECK_SECONDS = 0.25  # how often an attempt without a reply checks its deadline
 # If `retry_seconds` is shorter than this but not 0, a call still waits this long for a silent server to reply.
 MIN_WAIT_SECONDS = 1.0
 MAX_TRIAL_SECONDS = 2.0  # the longest that a call waits for a new connection before it takes a stale one
+# The limit after both a trial and a stale connection have failed. It is longer, because connecting may only be slow.
+MAX_RETRIAL_SECONDS = 10.0
 POLL_SECONDS = 0.005  # how often to check whether a search for the primary has ended
 URL_FILE_SECONDS = 1.0  # the least time between routine checks whether SHAMPOO_URL_FILE names another server
 
@@ -123,7 +125,7 @@ class RedisTransport(Transport):
         self._follow_move()
         return Pipeline(calls, self.find_endpoint(calls), self._durability, self._detector)
 
-    def create_trial(self, pipeline: Pipeline) -> Trial:
+    def create_trial(self, pipeline: Pipeline, *, is_retrial: bool) -> Trial:
         """Return a test of a new connection to a pipeline's server.
 
         It may use half of the time that the pipeline has to spare. That leaves the other half for a stale connection.
@@ -131,7 +133,8 @@ class RedisTransport(Transport):
         # A retry is not sent after its `deadline`, which can be earlier than `expires_at`.
         expires_at = max(call.deadline if call.failures else call.expires_at for call in pipeline.calls)
         spare_seconds = expires_at - now() - self._sum_block_seconds(pipeline)
-        deadline = now() + min(spare_seconds / 2, MAX_TRIAL_SECONDS)
+        max_seconds = MAX_RETRIAL_SECONDS if is_retrial else MAX_TRIAL_SECONDS
+        deadline = now() + min(spare_seconds / 2, max_seconds)
         commands = [Command(arguments, outside=_is_outside(pipeline.calls)) for arguments in Trial.COMMANDS]
         calls = [Call(command, None, self._encode(command), deadline) for command in commands]
         return Trial(calls, pipeline.endpoint, None, self._detector)

@@ -24,12 +24,14 @@ class IdleConnections:
         # Both have the most recently used connection last.
         self._stale: list[Any] = []
         self._trusted: list[Any] = []
+        self.trial_failed = False  # whether a trial has failed, and no connection has worked since
 
     def __len__(self) -> int:
         return len(self._stale) + len(self._trusted)
 
     def add(self, connection: Any) -> None:
         """Keep a connection that has just worked."""
+        self.trial_failed = False
         self._trusted.append(connection)
 
     def take(self) -> Any:
@@ -54,6 +56,7 @@ class IdleConnections:
 
         Otherwise return None, and trust the stale connections again, so that the call can go on.
         """
+        self.trial_failed = not worked
         with suppress(IndexError):  # another trial or a cleanup may have emptied `_stale` meanwhile
             if worked:
                 return self._stale.pop(0)

@@ -105,11 +105,12 @@ class SyncTransport(RedisTransport):
 
     async def _replace_stale(self, pipeline: Pipeline) -> None:
         """Try a new connection for a pipeline. If it works, it joins the idle ones, and a stale one is closed."""
-        trial = self.create_trial(pipeline)
+        idle = self._pools.idle[pipeline.endpoint]
+        trial = self.create_trial(pipeline, is_retrial=idle.trial_failed)
         try:
             await self._send_pipeline(trial)
         finally:
-            if replaced := self._pools.idle[pipeline.endpoint].end_trial(worked=trial.reusable):
+            if replaced := idle.end_trial(worked=trial.reusable):
                 self._discard(replaced, pipeline.endpoint)
         pipeline.endpoint = self.find_endpoint(pipeline.calls)  # the primary may have moved during the trial
 

@@ -47,6 +47,17 @@ def test_stale_ones_are_used_again_if_a_new_one_fails(idle: IdleConnections) -> 
     assert take_all(idle) == "xcba"
 
 
+def test_failed_trial_is_remembered_until_a_connection_works(idle: IdleConnections) -> None:
+    idle.mark_stale()
+    remembered = [idle.trial_failed]
+    idle.end_trial(worked=False)
+    idle.mark_stale()
+    remembered.append(idle.trial_failed)
+    idle.add("x")
+    remembered.append(idle.trial_failed)
+    assert remembered == [False, True, False]
+
+
 def test_stale_ones_are_counted_and_can_be_removed(idle: IdleConnections) -> None:
     idle.mark_stale()
     idle.add("x")

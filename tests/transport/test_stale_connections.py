@@ -133,6 +133,35 @@ def test_trial_leaves_a_short_call_time_for_a_stale_connection(
     assert trial.triggered.is_set()
 
 
+def test_slow_connection_is_awaited_once_a_stale_one_has_failed_too(
+    shampoo: Any, proxy: Proxy, admin: redis.Redis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(executor, "MAX_TRIAL_SECONDS", 0)
+    monkeypatch.setattr(executor, "MAX_RETRIAL_SECONDS", 3600)
+    old = list_connections(admin)
+    break_one_connection(shampoo, proxy)
+    proxy.delay = executor.CHECK_SECONDS  # too slow for a first trial
+    break_one_connection(shampoo, proxy)
+    shampoo.client("c").lane_list()
+    wait_until(lambda: len(old & list_connections(admin)) == IDLE - 3, "a third one is replaced", 10)
+
+
+@pytest.mark.parametrize("mode", ["sync"], indirect=True)
+def test_close_during_a_wait_leaves_nothing_open(mode: ClientMode, proxy: Proxy, admin: redis.Redis) -> None:
+    shampoo = mode.connect(f"{proxy.url}?socket_timeout=2")  # short, so that the wait polls again after the close
+    run_one_job(shampoo)
+    client = shampoo.client("c")
+    job_id = client.job_create(kind="k").job_id
+    held = proxy.plan(Kind.SWALLOW, command="BLPOP")
+    with ThreadPoolExecutor(1) as thread:
+        waiting = thread.submit(client.wait, job_id, timeout=3)
+        held.wait_triggered()
+        shampoo.close()
+        held.release()
+    assert isinstance(waiting.exception(), TimeoutError)
+    wait_until(lambda: not list_connections(admin), "all connections are closed", 10)
+
+
 @pytest.mark.parametrize("mode", ["sync"], indirect=True)
 @pytest.mark.parametrize("command", ["CLIENT", "INFO"], ids=["connecting", "connected"])
 def test_close_during_a_trial_leaves_nothing_open(shampoo: Any, proxy: Proxy, admin: redis.Redis, command: str) -> None:
