@@ -184,7 +184,7 @@ class RedisTransport(Transport):
             return
         if pipeline.reusable:
             self._replied_at = now()
-        elif self._was_silent(pipeline):
+        elif not pipeline.ended_by_error and self._was_silent(pipeline):
             # Count a cancelled pipeline too. Otherwise callers whose own timeout is shorter than the socket's would
             # take each dead connection in turn, and never leave a silent primary.
             pipeline.connection_failed = pipeline.connected

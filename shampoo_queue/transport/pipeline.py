@@ -64,8 +64,9 @@ class Pipeline:
         self.reusable = False  # whether every reply was read and the connection can serve another call
         # Whether the connection broke, timed out or led to an unusable server.
         self.connection_failed = False
-        # Whether the server was unreachable, silent or unfit to be the primary. A prompt reset does not count.
+        # Whether the server was unreachable, silent or unfit to be the primary. One reset connection does not count.
         self.server_failed = False
+        self.ended_by_error = False  # whether `fail` was called, which it is not for a cancellation
         self._durability = durability
         self._detector = detector
         self._awaiting: deque[Call] = deque(calls)
@@ -120,6 +121,7 @@ class Pipeline:
         # generator, so a retry would miss the remaining calls and still report success.
         if self._producing:
             raise error
+        self.ended_by_error = True
         if self.connected:
             self.connection_failed = True
             self.server_failed |= isinstance(error, RedisTimeoutError)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from threading import Timer
 
 import pytest
 
+from shampoo_queue import Unavailable
 from shampoo_queue.storage.steps import Command, run_step
 from shampoo_queue.transport import topology
 from shampoo_queue.util.clock import now
@@ -65,11 +67,27 @@ def test_working_primary_is_left_only_for_a_majority(group: Group, votes: int, i
     assert group.writes_to_other() == is_followed
 
 
-def test_one_broken_connection_is_no_reason_to_leave(group: Group, proxy: Proxy) -> None:
+@pytest.mark.parametrize("seconds", [0, 1], ids=["prompt", "late"])
+def test_one_broken_connection_is_no_reason_to_leave(group: Group, proxy: Proxy, seconds: float) -> None:
     group.name_other(1)
     group.search()
-    proxy.plan(Kind.LOSE_REQUEST)
+    cut = Timer(seconds, proxy.plan(Kind.SWALLOW).release)
+    cut.start()
     assert not group.writes_to_other()
+    cut.join()
+
+
+@pytest.mark.parametrize("setting", ["maxclients", "requirepass"])
+def test_primary_that_turns_new_connections_away_is_kept(
+    group: Group, server: Server, proxy: Proxy, setting: str
+) -> None:
+    group.name_other(1)
+    with server.client() as admin:
+        admin.config_set(setting, 1)
+        proxy.cut()
+        with pytest.raises(Unavailable):
+            group.shampoo.client("c").lane_list()
+    assert group.route.node == (HOST, proxy.port)
 
 
 def test_earlier_outage_is_no_reason_to_leave(group: Group, proxy: Proxy) -> None:
