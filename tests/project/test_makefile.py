@@ -17,3 +17,43 @@ def test_check_looks_for_its_programs_first(tmp_path: Path, installed: str, miss
     result = subprocess.run(command, cwd=ROOT, env={"PATH": str(tmp_path)}, capture_output=True, text=True, check=False)
     assert (result.returncode, result.stdout) == (2, "")
     assert result.stderr.startswith(f"{missing} is missing")
+
+
+def list_commands(venv: Path, *arguments: str) -> str:
+    """Return the commands that make would run in an environment."""
+    command = [shutil.which("make") or "make", "--dry-run", f"VENV={venv}", f"NEWEST_VENV={venv}", *arguments]
+    return subprocess.check_output(command, cwd=ROOT, env={"PATH": str(venv), "PYTHONPATH": str(venv)}, text=True)
+
+
+def create_venv(folder: Path, minor_version: int) -> Path:
+    """Create an empty environment whose Python claims to be of that version."""
+    (folder / "bin").mkdir()
+    (folder / "bin" / "python").symlink_to(sys.executable)
+    (folder / "sitecustomize.py").write_text(f"import sys; sys.version_info = (3, {minor_version})")
+    return folder
+
+
+@pytest.mark.parametrize(
+    "target, minor_version, has_ceilings, is_strict",
+    [
+        ("test", 15, True, True),
+        ("docs", 15, True, True),
+        ("test", 16, False, False),
+        ("test-newest", 15, False, True),
+        ("test-newest", 16, False, True),
+    ],
+)
+def test_ceilings_and_warnings(
+    tmp_path: Path, target: str, minor_version: int, has_ceilings: bool, is_strict: bool
+) -> None:
+    commands = list_commands(create_venv(tmp_path, minor_version), target)
+    assert "install --prefer-binary" in commands
+    assert ("-c tests/constraints.txt" in commands) == has_ceilings
+    assert ("-W default::DeprecationWarning" not in commands) == is_strict
+
+
+def test_changed_ceilings_reinstall(tmp_path: Path) -> None:
+    venv = create_venv(tmp_path, 15)
+    (venv / ".test").touch()
+    assert "-m pip" not in list_commands(venv, "test")
+    assert "-m pip" in list_commands(venv, "test", "--what-if=tests/constraints.txt")
