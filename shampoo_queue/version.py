@@ -1,3 +1,3 @@
 """The package version."""
 
-__version__ = "1.5.1"
+__version__ = "1.5.2"

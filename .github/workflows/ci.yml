@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  LAST_RELEASE: f70e5590917d4f134b81cac9413475399bb7a6b7 # 1.5.0
+  LAST_RELEASE: 0c2bf442605554aaffd555ad9ad45f4cc80f7d08 # 1.5.1
 
 jobs:
   # The steps are in .ci/run, so that they are the same here and on any Debian machine.
