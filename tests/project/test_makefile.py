@@ -55,5 +55,6 @@ def test_ceilings_and_warnings(
 def test_changed_ceilings_reinstall(tmp_path: Path) -> None:
     venv = create_venv(tmp_path, 15)
     (venv / ".test").touch()
-    assert "-m pip" not in list_commands(venv, "test")
-    assert "-m pip" in list_commands(venv, "test", "--what-if=tests/constraints.txt")
+    arguments = ("test", "--old-file=pyproject.toml")
+    assert "-m pip" not in list_commands(venv, *arguments, "--old-file=tests/constraints.txt")
+    assert "-m pip" in list_commands(venv, *arguments, "--what-if=tests/constraints.txt")
