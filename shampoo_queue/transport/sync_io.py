@@ -179,7 +179,8 @@ class SyncTransport(RedisTransport):
 
         try:
             # Connect in another thread, so that we can stop waiting. redis-py cannot be interrupted while it connects.
-            start_thread(connect)
+            # If no thread can start, a trial fails at once, and its caller takes a stale connection.
+            start_thread(connect, may_block=not pipeline.is_trial)
             self._wait(pipeline, lambda seconds: bool(wait([result], seconds).done), math.inf)
         except BaseException:
             result.add_done_callback(discard)

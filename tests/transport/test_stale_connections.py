@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import redis
@@ -144,6 +145,20 @@ def test_slow_connection_is_awaited_once_a_stale_one_has_failed_too(
     break_one_connection(shampoo, proxy)
     shampoo.client("c").lane_list()
     wait_until(lambda: len(old & list_connections(admin)) == IDLE - 3, "a third one is replaced", 10)
+
+
+@pytest.mark.parametrize("mode", ["sync"], indirect=True)
+def test_stale_connection_is_used_at_the_thread_limit(
+    shampoo: Any, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without a thread, a trial could not be abandoned if its DNS lookup hung."""
+    break_one_connection(shampoo, proxy)
+    lookup = Mock(side_effect=socket.gaierror)
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
+        patch.setattr(socket, "getaddrinfo", lookup)
+        run_one_job(shampoo)
+    lookup.assert_not_called()
 
 
 @pytest.mark.parametrize("mode", ["sync"], indirect=True)
