@@ -202,7 +202,7 @@ class _Session:
             # stale connections.
             if replaced := idle.end_trial(worked=trial.reusable):
                 await asyncio.shield(self._discard(replaced, pipeline.endpoint))
-        pipeline.endpoint = self._transport.find_endpoint(pipeline.calls)  # the primary may have moved during the trial
+        self._transport.resume_after_trial(pipeline, trial)
 
     async def _discard(self, connection: Any, endpoint: Endpoint) -> None:
         await connection.disconnect(nowait=True)

@@ -123,7 +123,7 @@ class RedisTransport(Transport):
     def create_pipeline(self, calls: list[Call]) -> Pipeline:
         """Return one attempt at these calls."""
         self._follow_move()
-        return Pipeline(calls, self.find_endpoint(calls), self._durability, self._detector)
+        return Pipeline(calls, self._find_endpoint(calls), self._durability, self._detector)
 
     def create_trial(self, pipeline: Pipeline, *, is_retrial: bool) -> Trial:
         """Return a test of a new connection to a pipeline's server.
@@ -138,6 +138,11 @@ class RedisTransport(Transport):
         commands = [Command(arguments, outside=_is_outside(pipeline.calls)) for arguments in Trial.COMMANDS]
         calls = [Call(command, None, self._encode(command), deadline) for command in commands]
         return Trial(calls, pipeline.endpoint, None, self._detector)
+
+    def resume_after_trial(self, pipeline: Pipeline, trial: Trial) -> None:
+        """Bring a pipeline up to date after it has waited for a trial."""
+        pipeline.unreachable = trial.endpoint if trial.server_failed else None
+        pipeline.endpoint = self._find_endpoint(pipeline.calls)  # the primary may have moved meanwhile
 
     async def locate(self, pipeline: Pipeline) -> None:
         """Bring a pipeline's endpoint up to date before opening a connection. Raises `RedisError` if there is none."""
@@ -154,14 +159,7 @@ class RedisTransport(Transport):
         if not self.route.located:
             raise self.route.search_error()
         await self._finish_search()
-        pipeline.endpoint = self.find_endpoint(pipeline.calls)
-
-    def find_endpoint(self, calls: list[Call]) -> Endpoint:
-        """Return the server that these calls must go to, as far as it is known now."""
-        route = self.route
-        if _is_outside(calls):
-            return Endpoint(route, route.global_node)
-        return Endpoint(route, route.node)
+        pipeline.endpoint = self._find_endpoint(pipeline.calls)
 
     def check_silence(self, pipeline: Pipeline) -> float:
         """Return how much longer to wait for a pipeline's server before checking again, or 0 to give up.
@@ -174,7 +172,7 @@ class RedisTransport(Transport):
             return blocked_until - now() + CHECK_SECONDS
         self._reload_url()
         self.route.search()
-        moved = pipeline.endpoint.node is not None and pipeline.endpoint != self.find_endpoint(pipeline.calls)
+        moved = pipeline.endpoint.node is not None and pipeline.endpoint != self._find_endpoint(pipeline.calls)
         return 0.0 if moved or self._is_expired(pipeline) else CHECK_SECONDS
 
     def finish(self, pipeline: Pipeline) -> None:
@@ -211,6 +209,13 @@ class RedisTransport(Transport):
         if now() < max(self._replied_at, pipeline.confirming_until) + MIN_WAIT_SECONDS:
             return False
         return all(now() > call.expires_at for call in pipeline.calls)
+
+    def _find_endpoint(self, calls: list[Call]) -> Endpoint:
+        """Return the server that these calls must go to, as far as it is known now."""
+        route = self.route
+        if _is_outside(calls):
+            return Endpoint(route, route.global_node)
+        return Endpoint(route, route.node)
 
     def _use(self, route: Route) -> None:
         self.scripting = Scripting(route, self.profile)

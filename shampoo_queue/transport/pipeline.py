@@ -64,8 +64,9 @@ class Pipeline:
         self.reusable = False  # whether every reply was read and the connection can serve another call
         # Whether the connection broke, timed out or led to an unusable server.
         self.connection_failed = False
-        # Whether the server was unreachable, silent or unfit to be the primary. One reset connection does not count.
+        # Whether the server was unreachable, silent or unfit to be the primary.
         self.server_failed = False
+        self.unreachable: Endpoint | None = None  # a server that the trial before this pipeline could not use
         self.ended_by_error = False  # whether `fail` was called, which it is not for a cancellation
         self._durability = durability
         self._detector = detector
@@ -124,7 +125,9 @@ class Pipeline:
         self.ended_by_error = True
         if self.connected:
             self.connection_failed = True
-            self.server_failed |= isinstance(error, RedisTimeoutError)
+            # A reset says little about the server, unless a new connection to it has just failed too.
+            if isinstance(error, RedisTimeoutError) or self.endpoint == self.unreachable:
+                self.server_failed = True
         else:
             # A server that is full, or rejects the password, still works on the connections that are open.
             is_turned_away = isinstance(error, AuthenticationError) or "max number of clients" in str(error)

@@ -112,7 +112,7 @@ class SyncTransport(RedisTransport):
         finally:
             if replaced := idle.end_trial(worked=trial.reusable):
                 self._discard(replaced, pipeline.endpoint)
-        pipeline.endpoint = self.find_endpoint(pipeline.calls)  # the primary may have moved during the trial
+        self.resume_after_trial(pipeline, trial)
 
     def _reset_if_forked(self) -> None:
         """In a forked child, start again with new pools.

@@ -9,8 +9,13 @@ from typing import Any
 
 import redis
 
+from shampoo_queue.storage.keys import build_key
+from shampoo_queue.storage.steps import BlockingPop, run_step
 from shampoo_queue.transport.embedded import EmbeddedServer
+from tests.support.client_modes import ClientMode
 from tests.support.servers import HOST, Server, wait_until
+
+POP = BlockingPop("wake", "test", 60)
 
 StartServer = Callable[..., Server]
 
@@ -67,3 +72,20 @@ async def spin(iterations: int = 20) -> None:
     """Let the event loop run other tasks and notice closed sockets."""
     for _ in range(iterations):
         await asyncio.sleep(0)
+
+
+def use_connections(shampoo: Any, mode: ClientMode, admin: redis.Redis, count: int) -> None:
+    """Make calls that each need a connection at the same time."""
+
+    async def run() -> None:
+        calls = []
+        for _ in range(count):
+            if mode.name == "sync":
+                calls.append(asyncio.create_task(asyncio.to_thread(shampoo.execute, run_step(POP))))
+            else:
+                calls.append(asyncio.create_task(shampoo.transport.run(run_step(POP))))
+            await asyncio.to_thread(wait_until, lambda: admin.info()["blocked_clients"] == len(calls), "it waits")
+        admin.rpush(build_key("default", "wake", "test"), *range(count))
+        await asyncio.gather(*calls)
+
+    mode.runner.run(run())

@@ -14,7 +14,7 @@ from shampoo_queue.util.clock import now
 from tests.support.client_modes import ClientMode
 from tests.support.proxy import Kind, Proxy
 from tests.support.servers import HOST, Server, wait_until
-from tests.transport.helpers import Sentinel, StartServer, run_one_job
+from tests.transport.helpers import Sentinel, StartServer, run_one_job, use_connections
 
 pytestmark = pytest.mark.integration
 
@@ -109,6 +109,19 @@ def test_one_sentinel_is_enough_once_the_primary_fails(group: Group, server: Ser
         server.call("REPLICAOF", HOST, 1)
     else:
         server.call("CONFIG", "SET", "min-replicas-to-write", 1)
+    assert group.writes_to_other()
+
+
+def test_primary_is_left_if_new_and_old_connections_break(
+    group: Group, server: Server, proxy: Proxy, mode: ClientMode
+) -> None:
+    with server.client() as admin:
+        use_connections(group.shampoo, mode, admin, 4)
+    group.name_other(1)
+    group.search()
+    proxy.target = (HOST, 1)  # only for new connections
+    proxy.plan(Kind.LOSE_REQUEST)
+    proxy.plan(Kind.LOSE_REQUEST)
     assert group.writes_to_other()
 
 

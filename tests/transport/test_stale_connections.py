@@ -14,19 +14,17 @@ import pytest
 import redis
 
 from shampoo_queue import AsyncShampoo, Unavailable
-from shampoo_queue.storage.keys import build_key
-from shampoo_queue.storage.steps import BlockingPop, run_step
+from shampoo_queue.storage.steps import run_step
 from shampoo_queue.transport import executor
 from tests.support.client_modes import ClientMode
 from tests.support.programs import require
 from tests.support.proxy import Kind, Proxy
 from tests.support.servers import HOST, Server, wait_until
-from tests.transport.helpers import StartServer, run_one_job
+from tests.transport.helpers import POP, StartServer, run_one_job, use_connections
 
 pytestmark = pytest.mark.integration
 
 IDLE = 4
-POP = BlockingPop("wake", "test", 60)
 
 
 @pytest.fixture
@@ -48,23 +46,6 @@ def shampoo(mode: ClientMode, proxy: Proxy, admin: redis.Redis) -> Any:
     run_one_job(shampoo)
     use_connections(shampoo, mode, admin, IDLE)
     return shampoo
-
-
-def use_connections(shampoo: Any, mode: ClientMode, admin: redis.Redis, count: int) -> None:
-    """Make calls that each need a connection at the same time."""
-
-    async def run() -> None:
-        calls = []
-        for _ in range(count):
-            if mode.name == "sync":
-                calls.append(asyncio.create_task(asyncio.to_thread(shampoo.execute, run_step(POP))))
-            else:
-                calls.append(asyncio.create_task(shampoo.transport.run(run_step(POP))))
-            await asyncio.to_thread(wait_until, lambda: admin.info()["blocked_clients"] == len(calls), "it waits")
-        admin.rpush(build_key("default", "wake", "test"), *range(count))
-        await asyncio.gather(*calls)
-
-    mode.runner.run(run())
 
 
 def break_one_connection(shampoo: Any, proxy: Proxy) -> None:
