@@ -7,7 +7,8 @@ PIP := $(BIN)/python -m pip -q --disable-pip-version-check
 # The tested releases have no wheels for a Python after 3.15. It gets the newest ones, and deprecations only warn.
 IS_LATER_PYTHON = $(shell $(BIN)/python -c 'import sys; sys.exit(sys.version_info < (3, 16))' 2>/dev/null && echo yes)
 CONSTRAINTS = $(if $(IS_LATER_PYTHON),,tests/constraints.txt)
-WARNINGS = $(if $(IS_LATER_PYTHON),-W default::DeprecationWarning -W default::PendingDeprecationWarning)
+# Allow every warning, because several dependencies derive their deprecations from UserWarning.
+WARNINGS = $(if $(IS_LATER_PYTHON),-W default)
 INSTALL_OPTIONS = --prefer-binary $(addprefix -c ,$(CONSTRAINTS))
 # -c does not limit the build backend. This variable does, from pip 25.3 on, and an older pip ignores it.
 BUILD_ENV = $(addprefix PIP_BUILD_CONSTRAINT=,$(CONSTRAINTS))

@@ -51,7 +51,7 @@ def test_each_event_loop_closes_its_connections(recwarn: pytest.WarningsRecorder
     app.run(burst=True)
     assert asyncio.run(kept.aresult()) == 3
     gc.collect()
-    assert not recwarn.list
+    assert not [warning for warning in recwarn if issubclass(warning.category, ResourceWarning | RuntimeWarning)]
 
 
 @pytest.mark.integration

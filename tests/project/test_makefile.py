@@ -49,7 +49,7 @@ def test_ceilings_and_warnings(
     commands = list_commands(create_venv(tmp_path, minor_version), target)
     assert "install --prefer-binary" in commands
     assert ("-c tests/constraints.txt" in commands) == has_ceilings
-    assert ("-W default::DeprecationWarning" not in commands) == is_strict
+    assert ("-W default" not in commands) == is_strict
 
 
 def test_changed_ceilings_reinstall(tmp_path: Path) -> None:

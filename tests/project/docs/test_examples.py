@@ -254,7 +254,8 @@ def test_readme_example_enqueues_before_the_worker_starts(monkeypatch: pytest.Mo
     monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
     _core, module, program = find_blocks("README.md", "python")
     Path("tasks.py").write_text(module)
-    command = [sys.executable, "-W", "error", "-c", program.replace("timeout=10", "timeout=90")]
+    on_warning = "error" if sys.version_info < (3, 16) else "ignore"  # the Makefile says why
+    command = [sys.executable, "-W", on_warning, "-c", program.replace("timeout=10", "timeout=90")]
     with (
         Shampoo.connect() as queue,
         subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as caller,
