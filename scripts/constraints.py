@@ -45,7 +45,7 @@ def format_ceilings(on_lowest: dict[str, str], on_newest: dict[str, str]) -> str
         if on_lowest.get(name, version) == version:
             lines.append(f"{name}<={version}\n")
         else:
-            # Give the lowest Python its own ceiling. One for Django 6 would admit every future release of Django 5.2.
+            # Give the lowest Python its own ceiling. A shared one, at Django 6, would admit every future Django 5.2.
             lines.append(f'{name}<={on_lowest[name]}; python_version == "{LOWEST_PYTHON}"\n')
             lines.append(f'{name}<={version}; python_version > "{LOWEST_PYTHON}"\n')
     return "".join(lines)

@@ -254,8 +254,8 @@ class Unavailable(ToolError, code="unavailable", message="queue unavailable", ht
 class NotDurable(Unavailable):
     """The write was applied, but did not reach the requested durability in time. A crash or failover can undo it.
 
-    Repeat the call with its request ID to wait again; the write is not applied twice. If it was undone, it is made
-    anew, so use the new result: a job then has another ID.
+    Repeat the call with its request ID to wait again; the write is not applied twice. If it was undone, the retry
+    applies it again, and a created job gets a new ID. So always use the retry's result.
 
     Attributes:
         result: The value that the call would have returned.

@@ -103,7 +103,7 @@ class RedisTransport(Transport):
         """Try to locate or restart the server after a failed attempt."""
         self._reload_url()
         try:
-            # Use a thread only if needed, because lookups that hang can occupy all the threads of an event loop.
+            # Use a thread only if needed, because DNS lookups that hang can occupy all the threads of an event loop.
             if self.route.recovery_blocks:
                 await self._call_route(self.route.recover, error)
             else:

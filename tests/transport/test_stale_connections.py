@@ -29,7 +29,7 @@ IDLE = 4
 
 @pytest.fixture
 def server(start_server: StartServer) -> Server:
-    """Redis 7.0 lets redis-py connect without the password, and refuses only the commands that follow."""
+    """Use Redis 7.0, because it lets redis-py connect without the password, and refuses only later commands."""
     return start_server(binary=require("redis-server"))
 
 
@@ -198,7 +198,7 @@ def test_idle_connections_are_used_after_a_cancellation(
 
 
 def test_retry_needs_no_thread_of_the_event_loop(proxy: Proxy) -> None:
-    """Abandoned trials can occupy them all with lookups that hang."""
+    """Abandoned trials can occupy every thread of the default executor with DNS lookups that hang."""
     released = threading.Event()
 
     async def run() -> None:

@@ -1,4 +1,4 @@
-"""Decides when a worker renews a lease, and when it gives one up, so that it stops before another may claim the job.
+"""Decides when a worker renews a lease, and when it gives one up, so that no other worker claims a job that it runs.
 
 The worker counts a lease from when it *sent* the claim or renewal, and subtracts a margin. Its own deadline therefore
 comes before the server's. It renews after a third of the lease, which leaves time to retry. A lease of 30 s that was
