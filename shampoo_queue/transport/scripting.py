@@ -17,7 +17,7 @@ from shampoo_queue.storage.steps import ScriptCall
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.pipeline import pack_command
 from shampoo_queue.transport.retry import Call, error_code
-from shampoo_queue.transport.topology import Route
+from shampoo_queue.transport.route import Route
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.safe_logger import SafeLogger
 

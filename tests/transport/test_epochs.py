@@ -9,7 +9,7 @@ import pytest
 
 from shampoo_queue import Unavailable
 from shampoo_queue.storage.steps import Command, run_step
-from shampoo_queue.transport import topology
+from shampoo_queue.transport import discovery
 from shampoo_queue.util.clock import now
 from tests.support.client_modes import ClientMode
 from tests.support.proxy import Kind, Proxy
@@ -56,7 +56,7 @@ class Group:
 @pytest.fixture
 def group(start_server: StartServer, proxy: Proxy, mode: ClientMode, monkeypatch: pytest.MonkeyPatch) -> Group:
     group = Group(start_server, proxy, mode)
-    monkeypatch.setattr(topology, "now", lambda: now() + group.skipped_seconds)
+    monkeypatch.setattr(discovery, "now", lambda: now() + group.skipped_seconds)
     return group
 
 

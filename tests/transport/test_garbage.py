@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from shampoo_queue import AsyncShampoo
-from shampoo_queue.transport import topology
+from shampoo_queue.transport import discovery, topology
 from shampoo_queue.transport.retry import Call
 from tests.support.queue import Queue
 from tests.support.servers import HOST, free_port
@@ -42,8 +42,8 @@ def test_a_call_frees_its_payload_without_the_collector(queue: Queue, mode: str)
 def test_searches_for_the_primary_leave_no_read_buffers_behind(template: str, monkeypatch: pytest.MonkeyPatch) -> None:
     searches = 50
     read_buffer_bytes = 32_768  # in redis-py 8; twice that in earlier versions
-    monkeypatch.setattr(topology, "SEARCH_SECONDS", 0)
-    monkeypatch.setattr(topology, "start_thread", run_to_end)
+    monkeypatch.setattr(discovery, "SEARCH_SECONDS", 0)
+    monkeypatch.setattr(discovery, "start_thread", run_to_end)
     route = topology.resolve_route(template.format(f"{HOST}:{free_port()}"), "default")
     route.search()
     gc.disable()
