@@ -2,7 +2,7 @@
 
 - `base` runs an operation on any transport, with blocking I/O or asyncio.
 - Where to connect: `topology` turns one of the `urls` into a `route`. `discovery` finds the primary under Sentinel or
-  in a cluster, and `embedded` runs a local server with its `embedded_guard`.
+  in a cluster, by asking the `seeds`. `embedded` runs a local server with its `embedded_guard`.
 - What to send: `executor` checks the server and runs the retry loop under the rules in `retry`. Each attempt is a
   `pipeline`, which adds the `durability` and `rollback` checks.
 - The Lua: `scripts` links it, and `scripting` chooses between FCALL and EVALSHA.

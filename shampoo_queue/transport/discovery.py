@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 import threading
 from collections import Counter
 from dataclasses import dataclass
@@ -17,7 +16,8 @@ from redis.exceptions import AuthenticationError, ClusterDownError, MovedError, 
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash
 from shampoo_queue.transport.retry import is_host_mismatch
-from shampoo_queue.transport.route import Node, Route, WrongDeploymentError, create_pool, start_thread
+from shampoo_queue.transport.route import Node, Route, WrongDeploymentError, start_thread
+from shampoo_queue.transport.seeds import SeedClient
 from shampoo_queue.transport.urls import Address
 from shampoo_queue.util.clock import now
 
@@ -53,7 +53,10 @@ class _SearchingRoute(Route):
     located = False
     _seeds_name = "nodes"  # for error messages
 
-    def __init__(self, library: Any, url: str, seeds: list[Address], options: dict[str, Any]) -> None:
+    def __init__(
+        self, library: Any, url: str, seeds: list[Address], options: dict[str, Any], client: SeedClient
+    ) -> None:
+        self._client = client
         self._asked_at = dict.fromkeys(seeds, -math.inf)
         self._queries: dict[Address, threading.Thread] = {}
         self._reports: dict[Address, _Report] = {}
@@ -92,6 +95,12 @@ class _SearchingRoute(Route):
 
     def search_error(self) -> Exception:
         return min(self._causes(), key=_rank_error)
+
+    def end_search(self) -> None:
+        self._client.disconnect()
+
+    def close(self) -> None:
+        self.end_search()
 
     def record_failure(self, node: Node) -> None:
         self._failed_at[node] = now()
@@ -165,34 +174,6 @@ def _rank_error(error: Exception) -> int:
     return 3 if isinstance(error, WrongDeploymentError) else 2
 
 
-class _SeedClient:
-    """Sends commands to seeds, and disconnects after each round trip. Safe to share between threads."""
-
-    def __init__(self, options: dict[str, Any]) -> None:
-        self._options = options | {"protocol": 2}
-        # Keep each seed's connection object for reuse. Only the cyclic garbage collector frees a redis-py connection's
-        # read buffer, so the hundreds of queries during an outage would pile up memory.
-        self._disconnected: dict[Address, Any] = {}
-
-    def send(self, seed: Address, *commands: tuple[str, ...]) -> list[Any]:
-        """Return the undecoded replies to some commands."""
-        connection = self._disconnected.pop(seed, None)
-        if connection is None:
-            connection = create_pool(redis, seed, self._options).make_connection()
-        try:
-            connection.connect()
-            connection.send_packed_command(connection.pack_commands(commands))
-            return [connection.read_response(disable_decoding=True) for _ in commands]
-        except ResponseError as error:
-            if re.search("unknown command|cluster support disabled|No such master", str(error)):
-                hint = "check the scheme, the ports and the service name"
-                raise WrongDeploymentError(f"{' '.join(commands[0])} failed ({error}): {hint}") from None
-            raise
-        finally:
-            connection.disconnect()
-            self._disconnected[seed] = connection
-
-
 class SentinelRoute(_SearchingRoute):
     """The primary of a Sentinel service."""
 
@@ -208,9 +189,8 @@ class SentinelRoute(_SearchingRoute):
         sentinel_options: dict[str, Any],
     ) -> None:
         self._service = service
-        self._client = _SeedClient(sentinel_options)
-        self._anonymous_client = _SeedClient(sentinel_options | {"username": None, "password": None})
-        super().__init__(library, url, seeds, options)
+        # Also try without credentials, because often only the primary has a password.
+        super().__init__(library, url, seeds, options, SeedClient(sentinel_options, tries_anonymous=True))
 
     def before_connecting(self) -> None:
         # Ask the sentinels even if the primary is known. After a failover, the old primary accepts writes until it is
@@ -221,10 +201,7 @@ class SentinelRoute(_SearchingRoute):
         # MASTER provides the epoch. The address comes from GET-MASTER-ADDR-BY-NAME, because during a failover only that
         # command names the new primary.
         commands = [("SENTINEL", name, self._service) for name in ("MASTER", "GET-MASTER-ADDR-BY-NAME")]
-        try:
-            state, (host, port) = self._client.send(seed, *commands)
-        except AuthenticationError:  # retry without credentials, because often only the primary has a password
-            state, (host, port) = self._anonymous_client.send(seed, *commands)
+        state, (host, port) = self._client.send(seed, *commands)
         node = (host.decode(), int(port))
         return _Report(node, node, int(decode_hash(state)["config-epoch"]), now())
 
@@ -239,8 +216,7 @@ class ClusterRoute(_SearchingRoute):
 
     def __init__(self, library: Any, url: str, seeds: list[Address], options: dict[str, Any], profile: str) -> None:
         self._slot = key_slot(keys.prefix(profile).encode())
-        self._client = _SeedClient(options)
-        super().__init__(library, url, seeds, options)
+        super().__init__(library, url, seeds, options, SeedClient(options))
 
     def recover(self, error: Exception) -> None:
         if isinstance(error, MovedError) and self.node:

@@ -138,11 +138,14 @@ class Route:
         """Return why the route is not `located`."""
         raise NotImplementedError
 
+    def end_search(self) -> None:
+        """Close the connections that were kept for the next search."""
+
     def start(self) -> None:
         """Start the server, if it belongs to this route."""
 
     def close(self) -> None:
-        """Release whatever `start` acquired."""
+        """Release whatever `start` or a search acquired."""
 
     def record_failure(self, node: Node) -> None:
         """Record that a node was unreachable, silent or unfit to be the primary."""

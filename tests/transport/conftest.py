@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.client_modes import ClientMode
+from tests.support.programs import require
 from tests.support.proxy import Proxy
 from tests.support.queue import Engine, Queue
-from tests.support.servers import HOST, Server, valkey
-from tests.transport.helpers import StartServer
+from tests.support.servers import HOST, Server, free_port, valkey
+from tests.transport.helpers import Certificates, StartServer, StartTls
 
 
 @pytest.fixture(params=["sync", "async"])
@@ -55,3 +56,20 @@ def private_queue(server: Server) -> Iterator[Queue]:
         queue.principal("c", "", conductor=True)
         yield queue
         assert queue.problems() == []
+
+
+@pytest.fixture(scope="module")
+def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
+    return Certificates(tmp_path_factory.mktemp("certificates"))
+
+
+@pytest.fixture
+def start_tls(start_server: StartServer, certificates: Certificates) -> StartTls:
+    """A function that starts Redis and returns it with its TLS port. The embedded Valkey has no TLS."""
+
+    def start(*options: str, certificate: str = "valid", server_class: type[Server] = Server) -> tuple[Server, int]:
+        port = free_port()
+        tls = certificates.server_options(port, certificate)
+        return start_server(*tls, *options, binary=require("redis-server"), server_class=server_class), port
+
+    return start

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -13,11 +14,47 @@ from shampoo_queue.storage.keys import build_key
 from shampoo_queue.storage.steps import BlockingPop, run_step
 from shampoo_queue.transport.embedded import EmbeddedServer
 from tests.support.client_modes import ClientMode
+from tests.support.programs import require
 from tests.support.servers import HOST, Server, wait_until
 
 POP = BlockingPop("wake", "test", 60)
 
 StartServer = Callable[..., Server]
+StartTls = Callable[..., tuple[Server, int]]
+
+
+class Certificates:
+    """A certificate authority and the certificates "valid", "expired", "other-host" and "name-only"."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.trust = f"ssl_ca_certs={folder}/ca.pem"
+        new_key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
+        self._openssl(f"req -x509 {new_key} -keyout ca.key -out ca.pem -subj /CN=ca -addext keyUsage=keyCertSign")
+        self._openssl(f"req {new_key} -keyout leaf.key -out csr -subj /CN=leaf")
+        for name, subject, days in (
+            ("valid", f"IP:{HOST}", 2),
+            ("expired", f"IP:{HOST}", -1),
+            ("other-host", "IP:192.0.2.1", 2),
+            ("name-only", "DNS:localhost", 2),
+        ):
+            (folder / "ext").write_text(f"subjectAltName={subject}")
+            self._openssl(f"x509 -req -in csr -out {name}.pem -CA ca.pem -CAkey ca.key -days {days} -extfile ext")
+
+    def server_options(self, port: int, name: str = "valid") -> list[str]:
+        """Return the options that make a server accept TLS on a port."""
+        settings = {
+            "port": port,
+            "cert-file": self.folder / f"{name}.pem",
+            "key-file": self.folder / "leaf.key",
+            "ca-cert-file": self.folder / "ca.pem",
+            "auth-clients": "no",
+            "replication": "yes",
+        }
+        return [word for setting, value in settings.items() for word in (f"--tls-{setting}", str(value))]
+
+    def _openssl(self, arguments: str) -> None:
+        subprocess.run([require("openssl"), *arguments.split()], cwd=self.folder, check=True, capture_output=True)
 
 
 class Sentinel(Server):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
 from collections.abc import Callable
 from functools import partialmethod
 from pathlib import Path
@@ -18,11 +17,12 @@ from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.transport.route import warn_of_unchecked_addresses
 from tests.support.client_modes import ClientMode
 from tests.support.deployment import CONFIGS
-from tests.support.programs import require
-from tests.support.servers import HOST, Cluster, Server, free_port, valkey, wait_until
+from tests.support.servers import HOST, Cluster, free_port, valkey, wait_until
 from tests.transport.helpers import (
+    Certificates,
     Sentinel,
     StartServer,
+    StartTls,
     drop_connections,
     monitor,
     replicate,
@@ -30,60 +30,6 @@ from tests.transport.helpers import (
 )
 
 pytestmark = pytest.mark.integration
-
-
-class Certificates:
-    """A certificate authority and the certificates "valid", "expired", "other-host" and "name-only"."""
-
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.trust = f"ssl_ca_certs={folder}/ca.pem"
-        new_key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
-        self._openssl(f"req -x509 {new_key} -keyout ca.key -out ca.pem -subj /CN=ca -addext keyUsage=keyCertSign")
-        self._openssl(f"req {new_key} -keyout leaf.key -out csr -subj /CN=leaf")
-        for name, subject, days in (
-            ("valid", f"IP:{HOST}", 2),
-            ("expired", f"IP:{HOST}", -1),
-            ("other-host", "IP:192.0.2.1", 2),
-            ("name-only", "DNS:localhost", 2),
-        ):
-            (folder / "ext").write_text(f"subjectAltName={subject}")
-            self._openssl(f"x509 -req -in csr -out {name}.pem -CA ca.pem -CAkey ca.key -days {days} -extfile ext")
-
-    def server_options(self, port: int, name: str = "valid") -> list[str]:
-        """Return the options that make a server accept TLS on a port."""
-        settings = {
-            "port": port,
-            "cert-file": self.folder / f"{name}.pem",
-            "key-file": self.folder / "leaf.key",
-            "ca-cert-file": self.folder / "ca.pem",
-            "auth-clients": "no",
-            "replication": "yes",
-        }
-        return [word for setting, value in settings.items() for word in (f"--tls-{setting}", str(value))]
-
-    def _openssl(self, arguments: str) -> None:
-        subprocess.run([require("openssl"), *arguments.split()], cwd=self.folder, check=True, capture_output=True)
-
-
-@pytest.fixture(scope="module")
-def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
-    return Certificates(tmp_path_factory.mktemp("certificates"))
-
-
-StartTls = Callable[..., tuple[Server, int]]
-
-
-@pytest.fixture
-def start_tls(start_server: StartServer, certificates: Certificates) -> StartTls:
-    """A function that starts Redis and returns it with its TLS port. The embedded Valkey has no TLS."""
-
-    def start(*options: str, certificate: str = "valid", server_class: type[Server] = Server) -> tuple[Server, int]:
-        port = free_port()
-        tls = certificates.server_options(port, certificate)
-        return start_server(*tls, *options, binary=require("redis-server"), server_class=server_class), port
-
-    return start
 
 
 @pytest.fixture(params=["direct", "through sentinel"])
