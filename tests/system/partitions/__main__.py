@@ -19,7 +19,7 @@ from tests.support.programs import PARTITIONS, exit_if_missing
 from tests.system.partitions.network import Network
 from tests.system.partitions.scenario import Run, Scenario
 
-MAX_MINUTES = 15
+MAX_MINUTES = 20
 SCENARIOS = [
     "single/moved/memory",
     "sentinel/silent/memory",
@@ -28,6 +28,8 @@ SCENARIOS = [
     "sentinel/isolated/replicated:1",
     "sentinel/mute/replicated:1",
     "sentinel/deaf-client/memory",
+    "sentinel-apart/split/replicated:1",
+    "sentinel-apart/split/replicated:2",
     "cluster/silent/memory",
     "cluster/silent/replicated:1",
     "cluster/isolated/memory",

@@ -23,7 +23,7 @@ CLI = "shampoo_queue.cli"
 PRODUCERS = ("sync", "async")
 SLOW_JOBS = 150  # a backlog from which both sides of a partition can claim
 ISOLATION_SECONDS = 20
-MAX_LOSS_SECONDS = 15  # the shipped files promise about ten; the server checks its replicas once a second
+MAX_LOSS_SECONDS = 15  # a primary without replicas stops after about ten; it checks them once a second
 DEAF_SECONDS = 6  # longer than `socket_timeout`, and shorter than `retry_seconds`
 
 
@@ -41,7 +41,7 @@ class Run:
     def __init__(self, network: Network, scenario: Scenario) -> None:
         self._network = network
         self._scenario = scenario
-        url, self._nodes = TOPOLOGIES[scenario.topology](network)
+        url, self._nodes, self._sentinels = TOPOLOGIES[scenario.topology](network)
         self._primary = _await_primary(self._nodes)
         self._near = network.add_host("near")
         self._far = network.add_host("far")
@@ -90,6 +90,12 @@ class Run:
                 network.cut_off([old, self._near])
                 time.sleep(ISOLATION_SECONDS)
                 self._await_failover(self._far)
+            case "split":  # the same, but a replica stays with the primary and confirms its writes
+                network.cut_off([old, self._nodes[1].host, self._sentinels[0].host, self._near])
+                time.sleep(ISOLATION_SECONDS)
+                # Do not wait for clients. The new primary has no replica, so it takes no writes until the cut ends.
+                self._primary = self._nodes[2]
+                wait_until(lambda: self._primary.call("ROLE")[0] == "master", "a failover", RECOVERY_SECONDS)
             case "deaf-client":  # creates are applied, but their replies are lost, so they are sent again
                 network.cut_off([self._near], ["in"])
                 time.sleep(DEAF_SECONDS)
@@ -151,18 +157,23 @@ def judge(scenario: Scenario, ledger: list[Entry], stored: Counter[str], cut_at:
     errors = Counter(entry.error for entry in creates if entry.error)
     lost = [entry for entry in creates if not entry.error and entry.payload not in stored]
     repeated = [entries for entries in runs.values() if len(entries) > 1]
+    loss_seconds = max((entry.started_at - cut_at for entry in lost), default=0.0)
+    # In a split, one replica confirms the old primary's writes throughout. That loss is reported, but is no problem.
+    expects_loss = (scenario.fault, scenario.durability) == ("split", "replicated:1")
+    is_near_cut_off = scenario.fault in ("isolated", "split")
     checks = {
         "a create was duplicated": max(stored.values()) > 1,
-        "a replicated create was lost": lost and scenario.durability != "memory",
-        "a cut-off primary took writes for too long": any(each.started_at > cut_at + MAX_LOSS_SECONDS for each in lost),
+        "a replicated create was lost": lost and scenario.durability != "memory" and not expects_loss,
+        "a cut-off primary took writes for too long": loss_seconds > MAX_LOSS_SECONDS and not expects_loss,
         "a job was completed without a run": stored.keys() - runs.keys(),
         "a create failed although the name led to a healthy server": scenario.fault == "moved" and errors,
-        "the isolated primary took no write": scenario.fault == "isolated" and not (lost or errors["NotDurable"]),
+        "the isolated primary took no write": is_near_cut_off and not (lost or errors["NotDurable"]),
     }
     return {
         "problems": [problem for problem, has_failed in checks.items() if has_failed],
         "acknowledged": len(creates) - errors.total(),
         "lost": len(lost),
+        "loss_seconds": round(loss_seconds, 1),
         "errors": errors,
         "ran_again": len(repeated),
         "ran_twice_at_once": sum(map(_overlap, repeated)),

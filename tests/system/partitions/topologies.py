@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 import redis
 
-from tests.support.deployment import CONFIGS
+from tests.support.deployment import CONFIGS, RECOVERY_SECONDS
 from tests.support.servers import wait_until
 from tests.system.partitions.network import Host, Network
 
@@ -47,14 +49,20 @@ class Node:
 
     def await_replicas(self, count: int) -> None:
         """Wait until that many replicas have this node's data."""
-        wait_until(lambda: str(self.call("INFO", "replication")).count("'online'") == count, "the replicas are online")
+
+        def are_online() -> bool:
+            return str(self.call("INFO", "replication")).count("'online'") == count
+
+        # Sentinels correct a replica of a deposed primary only after `failover-timeout`, which is one minute.
+        wait_until(are_online, "the replicas are online", RECOVERY_SECONDS)
 
 
 class Deployment(NamedTuple):
-    """The clients' URL, and the servers."""
+    """The clients' URL, the servers and any sentinels."""
 
     url: str
     nodes: list[Node]
+    sentinels: Sequence[Node] = ()
 
 
 def start_single(network: Network) -> Deployment:
@@ -69,18 +77,21 @@ def move_name(host: Host) -> None:
     host.network.names.write_text(f"{host.address} {SERVER_NAME}\n")
 
 
-def start_sentinel(network: Network) -> Deployment:
-    """Start three hosts, each with a server and a sentinel."""
+def start_sentinel(network: Network, *, apart: bool = False) -> Deployment:
+    """Start three servers and three sentinels. Each sentinel shares a server's host or, if ``apart``, has its own."""
     nodes = _start_replicated(network, "sentinel/server.conf", replicas=2)
-    sentinels = [Node(node.host, "sentinel/sentinel.conf", monitored=nodes[0].host) for node in nodes]
+    hosts = [node.host for node in nodes]
+    if apart:
+        hosts = [network.add_host(f"sentinel{number}") for number in range(3)]
+    sentinels = [Node(host, "sentinel/sentinel.conf", monitored=nodes[0].host) for host in hosts]
 
     def knows_all(sentinel: Node) -> bool:
         view = sentinel.call("INFO", "sentinel")["master0"]
         return (view["slaves"], view["sentinels"]) == (2, 3)
 
     wait_until(lambda: all(map(knows_all, sentinels)), "the sentinels know each other")
-    addresses = ",".join(f"{node.host.address}:26379" for node in nodes)
-    return Deployment(f"redis+sentinel://{addresses}/shampoo/0", nodes)
+    addresses = ",".join(f"{host.address}:26379" for host in hosts)
+    return Deployment(f"redis+sentinel://{addresses}/shampoo/0", nodes, sentinels)
 
 
 def start_cluster(network: Network) -> Deployment:
@@ -101,4 +112,9 @@ def _start_replicated(network: Network, config: str, replicas: int) -> list[Node
     return nodes
 
 
-TOPOLOGIES = {"single": start_single, "sentinel": start_sentinel, "cluster": start_cluster}
+TOPOLOGIES: dict[str, Callable[[Network], Deployment]] = {
+    "single": start_single,
+    "sentinel": start_sentinel,
+    "sentinel-apart": partial(start_sentinel, apart=True),
+    "cluster": start_cluster,
+}
