@@ -136,6 +136,29 @@ def test_pages(client: Client) -> None:
     assert (last.entries, last.cursor, last.dropped) == ([], second.cursor, False)
 
 
+@both_engines
+@pytest.mark.parametrize(
+    ("texts", "tail"),
+    [
+        (["ab" + "c" * 16_382, "d"], "b" + "c" * 16_382 + "d"),
+        (["a", "b" * 16_384], "b" * 16_384),
+        (["a" * 16_384, *"b" * 300], "a" * 16_084 + "b" * 300),
+        (["🧴" * 4096, "a"], "🧴" * 4095 + "a"),
+        (["🧴" * 4096, "abcd"], "🧴" * 4095 + "abcd"),
+        (["a", "🧴", "b" * 16_381], "b" * 16_381),
+    ],
+    ids=["large entry", "exact fit", "small entries", "inside a character", "between characters", "no whole character"],
+)
+def test_tail_is_the_last_16_kib_and_its_cursor_continues_it(client: Client, texts: list[str], tail: str) -> None:
+    claim = start(client, *texts)
+    page = read(client, claim, None)
+    assert page.text == tail
+    assert all(entry.text for entry in page.entries)
+    client.append_log(claim, len(texts), "next")
+    following = read(client, claim, page.cursor)
+    assert (following.text, following.dropped) == ("next", False)
+
+
 def test_cursor_of_an_empty_log_leads_to_its_first_entry(client: Client) -> None:
     claim = start(client)
     cursor = read(client, claim, None).cursor
