@@ -17,7 +17,7 @@ LOWEST_PYTHON = "3.11"
 HEADER = """\
 # The newest release of each package that make installs. Installations of shampoo_queue itself ignore this file.
 # These are ceilings, so that an older platform or a lagging mirror can take an older release.
-# `make constraints` rewrites the file. Run the tests before you commit it: see CONTRIBUTING.md.
+# `make constraints` rewrites the file. Run `make clean` and the tests before you commit it: see CONTRIBUTING.md.
 """
 
 

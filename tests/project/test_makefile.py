@@ -58,3 +58,21 @@ def test_changed_ceilings_reinstall(tmp_path: Path) -> None:
     arguments = ("test", "--old-file=pyproject.toml")
     assert "-m pip" not in list_commands(venv, *arguments, "--old-file=tests/constraints.txt")
     assert "-m pip" in list_commands(venv, *arguments, "--what-if=tests/constraints.txt")
+
+
+@pytest.mark.parametrize("target", ["demo", "test", "docs", "generate", "fuzz", "wheel"])
+def test_missing_pip_is_installed_first_and_nothing_is_upgraded(tmp_path: Path, target: str) -> None:
+    venv = create_venv(tmp_path, 15)
+    commands = list_commands(venv, target)
+    assert commands.index("-m ensurepip") < commands.index("-m pip")
+    assert "--upgrade" not in commands
+    (venv / "bin" / "pip3").touch()
+    assert "ensurepip" not in list_commands(venv, target)
+
+
+def test_demo_applies_the_ceilings_only_to_a_new_installation(tmp_path: Path) -> None:
+    venv = create_venv(tmp_path, 15)
+    assert "-c tests/constraints.txt" in list_commands(venv, "demo")
+    (venv / "bin" / "shampoo").touch()
+    assert "-c tests/constraints.txt" not in list_commands(venv, "demo")
+    assert "-c tests/constraints.txt" in list_commands(venv, "test")
