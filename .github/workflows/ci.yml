@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  LAST_RELEASE: 0c2bf442605554aaffd555ad9ad45f4cc80f7d08 # 1.5.1
+  LAST_RELEASE: 4719b8ef9c95bd9cd266807a743e8d95a2ac4f93 # 1.5.2
 
 jobs:
   # The steps are in .ci/run, so that they are the same here and on any Debian machine.
