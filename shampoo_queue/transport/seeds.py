@@ -61,7 +61,7 @@ class SeedClient:
         # Closed links are reused, by seed and `is_anonymous`. Only the cyclic garbage collector frees a redis-py
         # connection's read buffer, so the hundreds of queries during an outage would pile up memory.
         self._closed: dict[tuple[Address, bool], _Link] = {}
-        self._disconnects = 0  # how often `disconnect` was called
+        self._disconnects = 0  # counts the calls of `disconnect`, so that a query can tell if it overlapped one
         self._sweeper: Timer | None = None
         self._pid = os.getpid()
 

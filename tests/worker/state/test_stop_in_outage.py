@@ -45,7 +45,7 @@ def test_result_is_sent_if_the_queue_returns_in_the_grace_period(outage_seconds:
     assert [outcome.outcome for outcome in driver.reply().outcomes] == ["completed"]
     assert (driver.machine.shutdown.phase, driver.machine.unsent) == (Phase.STOPPED, 0)
     (line,) = driver.take(Log)
-    assert "waiting up to 100 s for the queue, to send the results of 1 jobs" in line.message
+    assert "waiting about 100 s for the queue, to send the results of 1 jobs" in line.message
 
 
 @either_failure
@@ -56,7 +56,7 @@ def test_wait_ends_with_the_grace_period_or_the_lease(kind: str, seconds: int, o
     assert (driver.now, driver.machine.unsent) == (seconds, 1)
 
 
-def test_job_that_never_started_is_waited_for_until_its_lease_ends() -> None:
+def test_deferral_of_an_unstarted_job_is_retried_until_its_lease_ends() -> None:
     driver = create_driver()
     driver.machine.shutdown.request(False, driver.now)
     driver.reply(claim("short"))
