@@ -218,6 +218,12 @@ class ClusterRoute(_SearchingRoute):
         self._slot = key_slot(keys.prefix(profile).encode())
         super().__init__(library, url, seeds, options, SeedClient(options))
 
+    def before_connecting(self) -> None:
+        # Close a connection that a search has kept to the primary. At `maxclients`, it would lock out the new one.
+        if self.node:
+            self._client.disconnect_from(self.node)
+        super().before_connecting()
+
     def recover(self, error: Exception) -> None:
         if isinstance(error, MovedError) and self.node:
             self._reports.clear()

@@ -85,6 +85,11 @@ class SeedClient:
         self._sweeper = None
         self._close_kept()
 
+    def disconnect_from(self, seed: Address) -> None:
+        """Close the connection that is kept to one seed, if there is one."""
+        if link := self._kept.pop(seed, None):
+            self._close(link)
+
     def _query(self, seed: Address, commands: Commands) -> tuple[_Link, list[Any]]:
         """Return the first link that works, which is still open, and its replies."""
         if link := self._kept.pop(seed, None):
@@ -138,10 +143,8 @@ class SeedClient:
 
     def _close_kept(self, used_before: float = math.inf) -> None:
         for seed, link in self._kept.copy().items():
-            if link.used_at >= used_before:
-                continue
-            if taken := self._kept.pop(seed, None):
-                self._close(taken)
+            if link.used_at < used_before:
+                self.disconnect_from(seed)
 
     def _schedule_sweep(self) -> None:
         """Start a timer that closes unused connections, because no further query may come."""

@@ -80,6 +80,24 @@ def test_outage_costs_a_cluster_node_one_handshake(
     assert count_handshakes_in_outage(mode, url, primary, other) == 1
 
 
+def test_kept_connection_does_not_take_the_last_place_on_a_clusters_primary(
+    start_tls: StartTls, certificates: Certificates, mode: ClientMode
+) -> None:
+    node, port = start_tls("--cluster-enabled", "yes", "--tls-cluster", "yes")
+    node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    shampoo = mode.connect(f"rediss+cluster://{HOST}:{port}?{certificates.trust}", retry_seconds=20)
+    with node.client(single_connection_client=True) as admin:
+        admin.client_kill_filter(_type="normal")
+        admin.config_set("maxclients", 2)
+
+        def is_full() -> bool:
+            shampoo.transport.route.search()
+            return bool(admin.info()["connected_clients"] == 2)
+
+        wait_until(is_full, "a search has taken the last place")
+        run_one_job(shampoo)
+
+
 def test_close_disconnects_from_the_seeds(start_tls: StartTls, certificates: Certificates, mode: ClientMode) -> None:
     primary, primary_port = start_tls()
     sentinel, port = start_tls(*monitor(primary_port), server_class=Sentinel)
