@@ -40,7 +40,12 @@ PUSH_DELAYS_SECONDS = (0.5, 2.0)
 PUBLISHED_REF = "refs/shampoo/published"
 # The unpublished changes that a job left in the clone. The reflog keeps older ones until `git gc` expires them.
 LEFTOVERS_REF = "refs/shampoo/leftovers"
-KEPT_IN_GIT_DIRECTORY = ("HEAD", "index", "objects", "refs", "packed-refs", "logs", "shallow", "lfs", "modules")
+KEPT_IN_GIT_DIRECTORY = (
+    *("HEAD", "index", "objects", "refs", "packed-refs", "logs", "shallow", "lfs", "modules"),
+    # Without its entry here, a worktree inside the checkout is no nested repository, and `git add` takes all its files.
+    # So the entries stay until `prepare` has saved the job's leftovers.
+    "worktrees",
+)
 BRANCHES_REFSPEC = "+refs/heads/*:refs/remotes/origin/*"
 SHA256_ID_CHARS = 64
 MAX_LISTED_FILES = 10
@@ -139,6 +144,8 @@ class Clone:
         if not self._try_locally(self._initialize, self._save_leftovers):
             self._replace()
         drafts.unmark(self.directory)
+        if not self._try_locally(self._remove_worktrees):
+            self._replace()
         try:
             self._fetch(source)
         except GitError:
@@ -275,6 +282,22 @@ class Clone:
         if commit != git.find_commit(PUBLISHED_REF):
             git.run("update-ref", "--no-deref", "--create-reflog", LEFTOVERS_REF, commit)
             self._job.log(f"saved an earlier job's leftovers as commit {commit} in {self.directory}\n")
+
+    def _remove_worktrees(self) -> None:
+        """Delete the last job's worktrees inside the checkout, and make Git forget those outside it.
+
+        `git clean` would keep some ignored files in such a folder, so the next job could not add a worktree there.
+        """
+        entries = self.directory / ".git/worktrees"
+        if not entries.exists():
+            return
+        listing = self._git.run("worktree", "list", "--porcelain")
+        for path in re.findall(r"^worktree (.+)$", listing, re.MULTILINE):
+            if self.directory in Path(os.path.realpath(path)).parents:
+                # If Git cannot remove a worktree, `_check_out` cleans its folder like any other.
+                with suppress(GitError):
+                    self._git.run("worktree", "remove", "--force", "--force", path)
+        _remove(entries)
 
     def _fetch(self, source: str) -> None:
         refspecs = (f"+{source}:{PUBLISHED_REF}", BRANCHES_REFSPEC, "+refs/tags/*:refs/tags/*")

@@ -185,6 +185,59 @@ def test_retried_code_job_starts_from_its_own_changes(
 
 
 @pytest.mark.direct_only
+def test_retried_code_job_does_not_get_the_files_of_its_worktree(harness: Harness) -> None:
+    crash = "touch draft; git worktree add -q tree; exit 1"
+    script = f"if [ $SHAMPOO_JOB_ATTEMPT = 1 ]; then {crash}; fi; find * -type f; git worktree add -q tree"
+    harness.queue.stop_clock()
+    job_id = enqueue(harness, script, label="code")
+    enqueue(harness, base_ref="unknown")  # takes the clone, but fails before it has saved the leftovers
+    burst(harness)
+    harness.queue.shampoo.ops.run_now(job_id)
+    burst(harness)
+    assert harness.job(job_id).state == "completed"
+    assert outputs(harness, job_id) == ["draft\nfile"]
+
+
+@pytest.mark.direct_only
+@pytest.mark.parametrize("label", ["code", "review"])
+@pytest.mark.parametrize("status", [0, 1])
+def test_next_job_gets_no_worktrees_and_keeps_its_dependencies(
+    harness: Harness, tmp_path: Path, label: str, status: int
+) -> None:
+    Path(".gitignore").write_text("ignored\nnode_modules\n")
+    git("commit", "-qam", "ignore")
+    script = f"""
+        git config extensions.worktreeConfig true
+        git checkout -q --detach
+        git worktree add -q {tmp_path}/outside topic
+        for tree in inside ignored deleted; do git worktree add -q --lock $tree; done
+        for tree in . inside ignored; do
+            git -C $tree config --worktree job.setting old
+            mkdir $tree/node_modules; touch $tree/node_modules/package
+        done
+        rm -rf deleted
+        exit {status}
+    """
+    enqueue(harness, script, label=label)
+    show = "ls; git worktree list | grep -c .; git config --default unset job.setting"
+    second = enqueue(harness, show, label=label)
+    burst(harness, "--attempts", "1")
+    assert outputs(harness, second)[0].split() == ["file", "node_modules", "1", "unset"]
+    assert (tmp_path / "outside/file").exists()
+
+
+@pytest.mark.direct_only
+def test_damaged_worktree_does_not_stop_the_next_job(harness: Harness) -> None:
+    damages = ("echo x > tree/.git", "rm .git/worktrees/tree/gitdir", "printf '%040d' 0 > .git/worktrees/tree/HEAD")
+    jobs = []
+    for damage in damages:
+        enqueue(harness, f"git worktree add -q tree; {damage}; exit 1")
+        jobs.append(enqueue(harness, "ls"))
+    burst(harness, "--attempts", "1")
+    assert outputs(harness, *jobs) == ["file"] * len(damages)
+
+
+@pytest.mark.direct_only
 def test_damaged_clone_is_replaced_and_the_worker_s_repository_is_untouched(harness: Harness, repo: Path) -> None:
     Path("file").write_text("uncommitted")
     damages = ("rm -rf .git/objects/*", "echo x > .git/HEAD", f"rm -rf .git; ln -s '{repo}/.git' .git", 'rm -rf "$PWD"')

@@ -17,6 +17,7 @@ LOSSES = {
     "fresh/": "git init -q fresh; touch fresh/code",
     "nested/": "git init -q nested; touch nested/code; git -C nested add code; git -C nested commit -qm Code",
     "cloned/": 'git clone -q "$LIBRARY" cloned; git add cloned; git commit -qm Clone',
+    "worktree/": "git worktree add -q worktree; touch worktree/code",
     "unfetched": "touch unfetched/code",
     "edited": "git submodule update --init edited; touch edited/code",
     "moved": "git submodule update --init moved; git -C moved commit -q --allow-empty -m Local",
