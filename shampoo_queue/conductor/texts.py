@@ -24,7 +24,12 @@ BOOKKEEPING_NOTES = ("task", "submit", "diff", "ticket", "status")  # notes left
 DIFF_CUT = "\n\n[The rest is left out. To see it, run the command in the first line.]"
 
 DO_TASK = "Do the task, and fix every problem and conflict in the notes that follow the last answer."
+STAY_ON_BRANCH = (
+    "Stay on the task's branch, even if the repository's instructions say to start a new one. "
+    "It has the work of the earlier tasks, which the base branch lacks, so starting from there would undo that work."
+)
 DRAFT = "If there are uncommitted changes, they are from an interrupted attempt at this task, so continue from them."
+DO_NOT_COMMIT = "Do not commit: all the files that Git does not ignore are committed for you."
 CLEAN_UP = "Delete the ignored files that you create, except for dependencies, caches and the check's own output."
 UNCOMMITTED = (
     "The paths below were ignored, uncommitted or in a nested repository, so they are gone. If the task needs one, "
@@ -35,6 +40,7 @@ RESTORE = "The last answer ends with paths that are gone. If the task needs one,
 SUMMARIZE = "End with a short summary of what you did."
 REVIEW = (
     "Review commit {tip}, without changing anything. Its changes are: git diff {base} {tip}\n"
+    "Reject them if they undo existing work that the task does not concern.\n"
     f"If they do the task and can be merged, end your output with a line that says only {APPROVED}. "
     "Otherwise say what must change."
 )
@@ -43,7 +49,7 @@ REVIEW = (
 # directly by an agent.
 INSTRUCTIONS = {
     "code": (
-        f"{DO_TASK} Work in a checkout of the branch. {DRAFT} "
+        f"{DO_TASK} Work in a checkout of the branch. {STAY_ON_BRANCH} {DRAFT} "
         f"Commit your work, and do not move any branch of the repository. {CLEAN_UP} {SUMMARIZE}\n"
         "If no worker made the checkout for you, push your commit to refs/shampoo/{lane_id}/<commit>, and complete "
         "the job with the commit's full ID as its result_ref."
@@ -86,7 +92,7 @@ def _instruct_own_worker(commands: Commands, task: Task, step: str, branch: Bran
         return REVIEW.format(tip=branch.tip, base=branch.base)
     if step == "check":
         return "Run the project's checks."
-    lines = [DO_TASK, DRAFT, "Do not commit: all the files that Git does not ignore are committed for you."]
+    lines = [DO_TASK, STAY_ON_BRANCH, DRAFT, DO_NOT_COMMIT]
     if task.check:
         lines.append(f"This command must pass afterwards: {commands.check}")
     return "\n".join([*lines, CLEAN_UP, SUMMARIZE])

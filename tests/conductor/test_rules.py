@@ -9,6 +9,7 @@ from unittest.mock import ANY
 
 import pytest
 
+from shampoo_queue.conductor.agents import Commands
 from shampoo_queue.conductor.decisions import (
     AddNote,
     CancelJob,
@@ -171,6 +172,17 @@ def test_a_code_job_gets_the_task_the_latest_notes_and_last_the_instruction() ->
     expected = ["/repo", "lanes/plan/a", "Do a.", "Use tabs.", "It is slow.", "# Instruction"]
     assert sorted(expected, key=job.payload.index) == expected
     assert job.payload.count("x" * 16_384) == 3 and "forgotten" not in job.payload
+
+
+@pytest.mark.parametrize("commands", [None, Commands("agent", "reviewer", "true")], ids=["separate", "own"])
+def test_agent_and_reviewer_are_asked_to_keep_earlier_work(commands: Commands | None) -> None:
+    plan = Plan("plan", "/repo", "main", "plan", 5, (A, B), commands=commands)
+    submitted = lane(*SUBMITTED, jobs=(PASSED,), review_state="pending")
+    states = {"a": TaskState((lane("task", lane_id="K"),), BRANCH), "b": TaskState((submitted,), BRANCH)}
+    decided = decide(plan, Snapshot("TARGET", states, 2))
+
+    assert "Stay on the task's branch" in enqueued(decided["a"]).payload
+    assert "Reject them if they undo existing work" in enqueued(decided["b"]).payload
 
 
 @pytest.mark.parametrize("setback", ["problem:1=The check failed.", "conflict:1"])
