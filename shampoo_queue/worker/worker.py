@@ -341,8 +341,9 @@ class Worker:
         """Request a shutdown, from any thread, without waiting for it.
 
         The worker stops claiming, and defers the jobs still running after the grace period. While Redis is
-        unreachable, it keeps trying to send results for the rest of that period, and stopping can take up to the
-        client's ``retry_seconds`` longer. If the worker is not running, the request applies to its next run.
+        unreachable, it keeps trying to send results until that period ends or their leases expire, and stopping can
+        take up to the client's ``retry_seconds`` longer. If the worker is not running, the request applies to its next
+        run.
 
         Args:
             now: Skip the grace period.
