@@ -42,8 +42,8 @@ PUBLISHED_REF = "refs/shampoo/published"
 LEFTOVERS_REF = "refs/shampoo/leftovers"
 KEPT_IN_GIT_DIRECTORY = (
     *("HEAD", "index", "objects", "refs", "packed-refs", "logs", "shallow", "lfs", "modules"),
-    # Without its entry here, a worktree inside the checkout is no nested repository, and `git add` takes all its files.
-    # So the entries stay until `prepare` has saved the job's leftovers.
+    # Git needs `.git/worktrees` to recognize a worktree as a nested repository. Without it, `git add` would take all
+    # the worktree's files. `prepare` removes it once the job's leftovers are saved.
     "worktrees",
 )
 BRANCHES_REFSPEC = "+refs/heads/*:refs/remotes/origin/*"
@@ -144,8 +144,7 @@ class Clone:
         if not self._try_locally(self._initialize, self._save_leftovers):
             self._replace()
         drafts.unmark(self.directory)
-        if not self._try_locally(self._remove_worktrees):
-            self._replace()
+        self._remove_worktrees()
         try:
             self._fetch(source)
         except GitError:
@@ -284,20 +283,23 @@ class Clone:
             self._job.log(f"saved an earlier job's leftovers as commit {commit} in {self.directory}\n")
 
     def _remove_worktrees(self) -> None:
-        """Delete the last job's worktrees inside the checkout, and make Git forget those outside it.
+        """Make Git forget the last job's worktrees, and delete those inside the checkout.
 
-        `git clean` would keep some ignored files in such a folder, so the next job could not add a worktree there.
+        `git clean` would leave their ignored files, and the next job could then not add a worktree at the same path.
         """
-        entries = self.directory / ".git/worktrees"
-        if not entries.exists():
+        # The clone and each submodule record their worktrees in a folder beside their objects.
+        candidates = (self.directory / ".git").rglob("worktrees")
+        record_folders = [path for path in candidates if path.with_name("objects").is_dir()]
+        if not record_folders:
             return
-        listing = self._git.run("worktree", "list", "--porcelain")
-        for path in re.findall(r"^worktree (.+)$", listing, re.MULTILINE):
-            if self.directory in Path(os.path.realpath(path)).parents:
-                # If Git cannot remove a worktree, `_check_out` cleans its folder like any other.
-                with suppress(GitError):
-                    self._git.run("worktree", "remove", "--force", "--force", path)
-        _remove(entries)
+        # Find the worktrees by their `.git` files, because Git's records miss one that was moved or copied.
+        for link in list(self.directory.rglob(".git")):
+            # Leave a worktree that cannot be read or removed to `_check_out`, which cleans it like any other folder.
+            with suppress(OSError, ValueError):
+                if link.is_file() and _read_git_link(link).parent in record_folders:
+                    _remove(link.parent)
+        for folder in record_folders:
+            _remove(folder)
 
     def _fetch(self, source: str) -> None:
         refspecs = (f"+{source}:{PUBLISHED_REF}", BRANCHES_REFSPEC, "+refs/tags/*:refs/tags/*")
@@ -445,6 +447,12 @@ def _hold_slot(folder: Path, job: Job) -> Iterator[Path]:
             finally:
                 lock.truncate(0)
             return
+
+
+def _read_git_link(link: Path) -> Path:
+    """Return the directory that a `.git` file points to."""
+    target = link.read_text().removeprefix("gitdir: ").rstrip("\n")
+    return Path(os.path.realpath(link.parent / target))
 
 
 def _remove(path: Path) -> None:

@@ -216,6 +216,7 @@ def test_next_job_gets_no_worktrees_and_keeps_its_dependencies(
             mkdir $tree/node_modules; touch $tree/node_modules/package
         done
         rm -rf deleted
+        cp -R inside copied
         exit {status}
     """
     enqueue(harness, script, label=label)
@@ -224,6 +225,18 @@ def test_next_job_gets_no_worktrees_and_keeps_its_dependencies(
     burst(harness, "--attempts", "1")
     assert outputs(harness, second)[0].split() == ["file", "node_modules", "1", "unset"]
     assert (tmp_path / "outside/file").exists()
+
+
+@pytest.mark.direct_only
+def test_next_job_can_add_the_same_worktree_of_a_submodule(harness: Harness, tmp_path: Path) -> None:
+    other = create_repo(tmp_path / "other")
+    git("-c", "protocol.file.allow=always", "submodule", "add", "-q", other, "sub")
+    git("commit", "-qm", "submodule")
+    update = "git -c protocol.file.allow=always submodule update -q --init"
+    script = f"{update}; git -C sub worktree add -q --detach ../cache; cat cache/file"
+    jobs = [enqueue(harness, script) for _ in range(2)]
+    burst(harness, "--attempts", "1")
+    assert outputs(harness, *jobs) == ["other"] * 2
 
 
 @pytest.mark.direct_only
