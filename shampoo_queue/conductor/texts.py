@@ -26,7 +26,7 @@ DIFF_CUT = "\n\n[The rest is left out. To see it, run the command in the first l
 DO_TASK = "Do the task, and fix every problem and conflict in the notes that follow the last answer."
 STAY_ON_BRANCH = (
     "Stay on the task's branch, even if the repository's instructions say to start a new one. "
-    "It has the work of the earlier tasks, which the base branch lacks, so starting from there would undo that work."
+    "The task's branch has the earlier tasks, which the base branch lacks, so starting from the base would undo them."
 )
 DRAFT = "If there are uncommitted changes, they are from an interrupted attempt at this task, so continue from them."
 DO_NOT_COMMIT = "Do not commit: all the files that Git does not ignore are committed for you."
