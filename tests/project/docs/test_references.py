@@ -12,7 +12,7 @@ import pytest
 from scripts.generate import ROOT
 from shampoo_queue import contract
 from shampoo_queue.cli.root import shampoo
-from tests.project.docs.pages import PAGES, find_commands
+from tests.project.docs.pages import PAGES, find_blocks, find_commands
 
 
 def check_syntax(arguments: list[str], command: click.Command = shampoo, parent: click.Context | None = None) -> None:
@@ -41,6 +41,17 @@ def test_commands_exist(page: str) -> None:
         check_syntax(list(takewhile(lambda word: word not in ("|", ">"), arguments)))
     targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE)
     assert set(re.findall(r"(?:`|^)make ([a-z-]+)", PAGES[page], re.MULTILINE)) <= set(targets)
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/tutorial.md", "docs/tutorial-tools.md", "docs/how-to/agents.md"])
+def test_first_commands_have_no_comments(page: str) -> None:
+    """In macOS's default shell, zsh, a pasted `#` is an ordinary argument."""
+    blocks = [*find_blocks(page, "sh"), *find_blocks(page, "console")]
+    if page.endswith("agents.md"):
+        first_section = PAGES[page].split("\n## ")[1]
+        blocks = [block for block in blocks if block in first_section]
+    assert blocks
+    assert re.findall(r"(?:^|\s)#.*", "".join(blocks)) == []
 
 
 @pytest.mark.parametrize("page", PAGES)
