@@ -7,6 +7,7 @@ import json
 import os
 import re
 import select
+import stat
 import sys
 import time
 from collections.abc import Callable
@@ -177,8 +178,12 @@ def wait_for_hangup(seconds: float) -> bool:
     """Wait up to `seconds` for the reader to close stdout, and return whether it did."""
     try:
         poller = select.poll()
-        poller.register(sys.stdout.fileno(), 0)  # errors and hang-ups are always reported
+        descriptor = sys.stdout.fileno()
     except (AttributeError, io.UnsupportedOperation):  # no poll() on this platform, or stdout is not a file
         time.sleep(seconds)
         return False
+    # Ask for the hang-up, because macOS reports only the events that were asked for. Linux always reports it. Ask only
+    # on a pipe: macOS cannot poll some devices, and would report that as an event.
+    is_pipe = stat.S_ISFIFO(os.fstat(descriptor).st_mode)
+    poller.register(descriptor, select.POLLHUP if is_pipe else 0)
     return bool(poller.poll(seconds * 1000))

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import errno
+import os
+import select
 import signal
+import stat
 import subprocess
 import sys
+from contextlib import redirect_stdout
 from pathlib import Path
 from subprocess import PIPE
-from unittest.mock import patch
+from unittest.mock import DEFAULT, Mock, patch
 
 import pytest
 
-from shampoo_queue.cli import main
+from shampoo_queue.cli import main, streams
 from shampoo_queue.client import Ops
 from shampoo_queue.operations.manage.controls import BulkResult
 from tests.cli.helpers import CREATE, UNKNOWN_ID
@@ -114,6 +118,40 @@ def test_polling_stops_when_the_pipe_closes(cli: Cli, line: str) -> None:
         assert process.stdout.readline()
         process.stdout.close()
         assert (process.wait(60), process.stderr.read()) == (0, b"")
+
+
+@pytest.fixture
+def _poll_like_macos(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make `poll` ignore a descriptor whose mask is empty, and report any other that is a device as invalid."""
+    real_poll = select.poll
+
+    def create_poller() -> Mock:
+        poller = Mock(wraps=real_poll())
+
+        def register(descriptor: int, mask: int) -> object:
+            if mask and stat.S_ISCHR(os.fstat(descriptor).st_mode):
+                poller.poll.return_value = [(descriptor, select.POLLNVAL)]
+            return DEFAULT if mask else None  # DEFAULT makes the mock call the real method
+
+        poller.register.side_effect = register
+        return poller
+
+    monkeypatch.setattr(select, "poll", create_poller)
+
+
+@pytest.mark.usefixtures("_poll_like_macos")
+def test_macos_notices_a_closed_pipe() -> None:
+    reader, writer = os.pipe()
+    with open(writer, "w") as pipe, redirect_stdout(pipe):
+        assert not streams.wait_for_hangup(0)
+        os.close(reader)
+        assert streams.wait_for_hangup(0)
+
+
+@pytest.mark.usefixtures("_poll_like_macos")
+def test_macos_sees_no_hangup_on_a_device() -> None:
+    with open(os.devnull, "w") as device, redirect_stdout(device):
+        assert not streams.wait_for_hangup(0)
 
 
 @pytest.mark.integration
