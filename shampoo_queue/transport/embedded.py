@@ -49,8 +49,12 @@ def default_path() -> Path:
     configured = os.environ.get("XDG_DATA_HOME", "")
     if os.path.isabs(configured):
         return Path(configured, "shampoo_queue")
-    fallback = "~/Library/Application Support" if sys.platform == "darwin" else "~/.local/share"
-    return Path(os.path.expanduser(fallback), "shampoo_queue")
+    # Keep using the folder that versions up to 1.5.3 created on macOS, because it may hold a queue. Do not create it:
+    # plans are checked out in the data folder, and the space in this path breaks many checks.
+    old_folder = os.path.expanduser("~/Library/Application Support/shampoo_queue")
+    if sys.platform == "darwin" and os.path.isdir(old_folder):
+        return Path(old_folder)
+    return Path(os.path.expanduser("~/.local/share"), "shampoo_queue")
 
 
 class EmbeddedServer:

@@ -562,7 +562,7 @@ def test_oversized_log_is_truncated(folder: Path, server: EmbeddedServer) -> Non
     assert (folder / "valkey.log").stat().st_size < 10_000
 
 
-def test_default_path_follows_platform_conventions(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_default_path_is_the_same_on_linux_and_macos(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", "/home/alice")
     monkeypatch.setenv("XDG_DATA_HOME", "/data")
     assert default_path() == Path("/data/shampoo_queue")
@@ -570,4 +570,19 @@ def test_default_path_follows_platform_conventions(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(sys, "platform", "linux")
     assert default_path() == Path("/home/alice/.local/share/shampoo_queue")
     monkeypatch.setattr(sys, "platform", "darwin")
-    assert default_path() == Path("/home/alice/Library/Application Support/shampoo_queue")
+    assert default_path() == Path("/home/alice/.local/share/shampoo_queue")
+
+
+def test_macos_keeps_using_its_old_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    old = tmp_path / "Library/Application Support/shampoo_queue"
+    new = tmp_path / ".local/share/shampoo_queue"
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("XDG_DATA_HOME", raising=False)
+    monkeypatch.setattr(sys, "platform", "darwin")
+    old.parent.mkdir(parents=True)
+    assert default_path() == new
+    old.mkdir()
+    new.mkdir(parents=True)
+    assert default_path() == old
+    monkeypatch.setattr(sys, "platform", "linux")
+    assert default_path() == new
