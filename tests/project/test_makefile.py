@@ -76,3 +76,17 @@ def test_demo_applies_the_ceilings_only_to_a_new_installation(tmp_path: Path) ->
     (venv / "bin" / "shampoo").touch()
     assert "-c tests/constraints.txt" not in list_commands(venv, "demo")
     assert "-c tests/constraints.txt" in list_commands(venv, "test")
+
+
+@pytest.mark.parametrize("target", ["demo", "test", "wheel"])
+def test_environment_with_an_old_python_is_explained_and_kept(tmp_path: Path, target: str) -> None:
+    venv = create_venv(tmp_path, 9)
+    (venv / "bin" / "pip3").touch()
+    (venv / "pip.py").write_text("raise SystemExit('pip has run')")
+    command = [shutil.which("make") or "make", target, f"VENV={venv}"]
+    env = {"PATH": str(venv), "PYTHONPATH": str(venv)}
+    result = subprocess.run(command, cwd=ROOT, env=env, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stdout) == (2, "")
+    assert result.stderr.startswith(f"The Python in {venv} is too old: 3.11 or later is required")
+    assert f"delete {venv}" in result.stderr
+    assert (venv / "bin" / "python").exists()
