@@ -182,6 +182,27 @@ def test_each_check_detects_its_own_violation(cli: Cli, clock: Clock) -> None:
     assert "still claimed" in failures(stored={job_id: record | {"state": "claimed"}})
 
 
+def test_stalled_demo_reports_only_the_unfinished_jobs(cli: Cli, clock: Clock) -> None:
+    job_ids = add_jobs(cli, 3)
+    cli.queue.principal("victim", "p").job_claim(lease_seconds=2)
+    clock.advance(2)
+    worker = cli.queue.shampoo.client("w")
+    for claim in [worker.job_claim() for _ in job_ids]:
+        worker.release(claim)
+    job_ids += add_jobs(cli)
+    stored = {job_id: dict(cli.queue.shampoo.ops.job(job_id)) for job_id in job_ids}
+    expected = {job_id: {"state": "completed", "result_ref": "digest"} for job_id in job_ids}
+
+    def failures() -> list[str]:
+        orphaned: list[basic.Record] = [{"job_id": job_ids[0], "owner": "victim"}]
+        checks = basic.check_results(expected, stored, cli.queue.shampoo.history(), orphaned)
+        return [check for check, violations in checks.items() if violations]
+
+    assert failures() == ["all 4 jobs finished exactly once"]
+    stored[job_ids[2]]["owner"] = "other"
+    assert failures()[1].startswith("replaying")
+
+
 def test_demo_without_a_temporary_folder_says_that_it_needs_one(cli: Cli, tmp_path: Path) -> None:
     with patch("tempfile.tempdir", str(tmp_path / "missing")):
         result = cli.run("demo")

@@ -240,11 +240,17 @@ def check_results(
         stranded = ["the history (no worker was killed)"]
 
     def differs(entity_id: str, reference: Mapping[str, Record]) -> bool:
-        return entity_id not in reference or not reference[entity_id].items() <= stored.get(entity_id, {}).items()
+        if entity_id not in reference:
+            return True
+        record = stored.get(entity_id, {})
+        # Count all empty values as equal. A waiting job's owner and fence are read as None, but replayed as "" and 0.
+        return any((record.get(name) or None) != (value or None) for name, value in reference[entity_id].items())
 
+    # Compare the digests of finished jobs only. The first check reports the others.
+    finished = [job for job in expected if completions[job]]
     return {
         f"all {len(expected):,} jobs finished exactly once": [job for job in expected if completions[job] != 1],
-        "the stored digests match a sequential run": [job for job in expected if differs(job, expected)],
+        "the stored digests match a sequential run": [job for job in finished if differs(job, expected)],
         f"replaying {len(events):,} events reproduces the stored state": [
             entity_id for entity_id in {**stored, **replayed} if differs(entity_id, replayed)
         ],
