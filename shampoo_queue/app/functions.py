@@ -23,14 +23,14 @@ from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions
 from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, ToolError
 from shampoo_queue.contract.habits import explain_missing
 from shampoo_queue.contract.option_types import Duration, to_seconds
-from shampoo_queue.operations.calls.arguments import encode_job_options
+from shampoo_queue.operations.calls.arguments import encode_job_options, is_number
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
 from shampoo_queue.transport.embedded import EmbeddedServer, default_path
 from shampoo_queue.transport.topology import memory_servers
 from shampoo_queue.worker import Job, Worker
 from shampoo_queue.worker.handlers import ExecutionOptions
 from shampoo_queue.worker.inline import InlineWorker
-from shampoo_queue.worker.invoke import ensure_current_job
+from shampoo_queue.worker.invoke import ensure_current_job, find_running_job
 
 log = logging.getLogger("shampoo_queue")
 
@@ -56,6 +56,8 @@ _HANDLE_HINTS = {
     "ready": "use .info().ended",
     "revoke": "use .cancel()",
 }
+
+_warned_kinds: dict[str, object] = {}  # the kinds of which `_warn_of_waiting` has warned in this process
 
 
 class LazyConnection:
@@ -194,24 +196,43 @@ class JobHandle(Generic[R]):
     def result(self, timeout: Duration | None = None) -> R:
         """Wait for the job to end, and return its result.
 
+        A job that waits here keeps its slot. Enough such jobs fill the worker, and then nothing runs, not even the jobs
+        that they wait for. Use `after=` instead. The first such wait of each kind in a process logs a warning.
+
         Raises:
             JobFailed: The job failed, ran out of attempts or was cancelled.
             ResultNotStored: It completed, but JSON cannot hold what its unannotated function returned.
             TimeoutError: It did not end within `timeout` seconds. The job itself is unaffected.
         """
+        if kind := _find_kind_to_warn_of(timeout):
+            try:
+                return self._read_result(0)
+            except TimeoutError:
+                _warn_of_waiting(kind)
         if self._connection.inline:
             self._connection.inline.drain(until=self.job_id)
             timeout = 0
-        return self._decode(json.dumps(self._connection.client.result(self.job_id, timeout=to_seconds(timeout))))
+        return self._read_result(timeout)
 
     async def aresult(self, timeout: Duration | None = None) -> R:
-        """Like `result`, for asyncio."""
+        """Like `result`, for asyncio. A job that awaits this keeps its slot too, so such jobs can fill the worker."""
+        if kind := _find_kind_to_warn_of(timeout):
+            try:
+                return await self._aread_result(0)
+            except TimeoutError:
+                _warn_of_waiting(kind)
         if self._connection.inline:
             await self._connection.inline.adrain(until=self.job_id)
             timeout = 0
-        return self._decode(
-            json.dumps(await self._connection.async_client.result(self.job_id, timeout=to_seconds(timeout)))
-        )
+        return await self._aread_result(timeout)
+
+    def _read_result(self, timeout: Duration | None) -> R:
+        value = self._connection.client.result(self.job_id, timeout=to_seconds(timeout))
+        return self._decode(json.dumps(value))
+
+    async def _aread_result(self, timeout: Duration | None) -> R:
+        value = await self._connection.async_client.result(self.job_id, timeout=to_seconds(timeout))
+        return self._decode(json.dumps(value))
 
     def info(self) -> JobInfo:
         """Return the job's current `status`, `progress`, `attempts` and `errors`."""
@@ -235,6 +256,28 @@ class JobHandle(Generic[R]):
 
     if not TYPE_CHECKING:  # a type checker that saw `__getattr__` would accept any misspelled attribute
         __getattr__ = explain_missing(_HANDLE_HINTS)
+
+
+def _find_kind_to_warn_of(timeout: Duration | None) -> str | None:
+    """Return the kind of the calling job, if `timeout` lets it wait and that kind has had no warning yet."""
+    job = find_running_job()
+    if job is None or job.kind in _warned_kinds:
+        return None
+    seconds = to_seconds(timeout)
+    if seconds is None or (is_number(seconds) and seconds > 0):
+        return job.kind
+    return None
+
+
+def _warn_of_waiting(kind: str) -> None:
+    # Several threads can get here at once. `setdefault` is atomic, so only one of them gets its own marker back.
+    marker = object()
+    if _warned_kinds.setdefault(kind, marker) is marker:
+        log.warning(
+            "a job of kind %r waits for another job, and keeps its slot meanwhile. Waiting jobs can fill the worker, "
+            "and then nothing runs: enqueue the rest of the work as a job of its own, with after=[...]",
+            kind,
+        )
 
 
 class JobFunction(Generic[P, T, R]):

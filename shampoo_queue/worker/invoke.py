@@ -22,6 +22,12 @@ def current_job() -> Job:
     return job
 
 
+def find_running_job() -> Job | None:
+    """Return the job that a worker runs here, or None. The placeholder of `ensure_current_job` does not count."""
+    job = _current_job.get(None)
+    return job if job and job.job_id else None
+
+
 @contextmanager
 def ensure_current_job(kind: str) -> Iterator[None]:
     """Outside a handler, make `current_job` return a job that belongs to no queue."""
