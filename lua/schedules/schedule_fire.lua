@@ -2,7 +2,8 @@
 -- unique key, no job is created. If that other job is waiting for a retry, the retry becomes due now.
 -- A schedule that workers have stopped declaring in code does not fire. It is deleted once its tick is 30 days late.
 -- Flags:     none
--- Arguments: schedule ID, the version and tick that the caller read, the first tick after now, job ID
+-- Arguments: schedule ID, the version and tick that the caller read, the first tick after now, job ID,
+--            the last tick up to now (needed only if the schedule has `ttl_seconds`)
 -- Reply:     effect (such as 'written'), the job's ID if one was created
 -- Errors:    INVALID_ARGUMENT
 -- Cost:      O(log N)
@@ -19,8 +20,20 @@ local Unique = require('engine.store.unique')
 local Views = require('engine.views.views')
 local int = require('lib.codec').int
 
+-- Makes a job's delay and deadline count from its tick, and not from now. If the tick fires too late, `ttl_ms` becomes
+-- zero or negative. The job is then created with a deadline that has passed, and fails like any other overdue job.
+local function count_from_tick(ctx, options, tick)
+  local due_at = tick + (options.delay_ms or 0)
+  if due_at > ctx.now then
+    options.due_at = due_at
+  else
+    options.due_at = nil
+    options.ttl_ms = options.ttl_ms - (ctx.now - due_at)
+  end
+end
+
 return Script.scoped(
-  Index.buffered(function(ctx, id, version, tick, next_tick, job_id)
+  Index.buffered(function(ctx, id, version, tick, next_tick, job_id, newest_tick)
     if not Schedules.is_tick(ctx, next_tick) then
       return nil, 'INVALID_ARGUMENT tick'
     end
@@ -43,6 +56,12 @@ return Script.scoped(
     ctx.actor = schedule.owner
     ctx.holder = 'schedule/' .. schedule.name
     local options = schedule.options ~= '' and Options.decode(ctx, schedule.options) or nil
+    if options and options.ttl_ms then
+      if not Schedules.is_tick(ctx, newest_tick) then
+        return nil, 'INVALID_ARGUMENT tick'
+      end
+      count_from_tick(ctx, options, tonumber(newest_tick))
+    end
     local duplicate = options
       and options.unique_key
       and Unique.holder(ctx, schedule.project, schedule.kind, options.unique_key)

@@ -9,6 +9,7 @@ import json
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, Unpack, cast
 from zoneinfo import ZoneInfo
 
@@ -311,9 +312,29 @@ def _fire_if_due(scope: Scope, record: Record, now_ms: int, result: FireResult) 
     if tick <= now_ms:
         expected = record["id"], record["version"], str(tick)
         tick = next_tick(record["cron"], record["timezone"], now_ms)
-        _, *job_ids = yield from run_query(scope, "schedule_fire", *expected, str(tick), new_id())
+        newest_tick = str(_find_newest_tick(record, now_ms)) if '"ttl_ms"' in record["options"] else ""
+        _, *job_ids = yield from run_query(scope, "schedule_fire", *expected, str(tick), new_id(), newest_tick)
         result["job_ids"] += map(decode_text, job_ids)
     result["wait_seconds"] = min(result["wait_seconds"], (tick - now_ms) / 1000)
+
+
+def _find_newest_tick(record: Record, now_ms: int) -> int:
+    """Return a due schedule's last tick up to now, in Unix milliseconds, without visiting each missed one."""
+    tick_after = partial(next_tick, record["cron"], record["timezone"])
+    # The answer is always between `newest` and `end`. Search backward from `end`, by one interval at first, which is
+    # enough if the ticks are evenly spaced. Double that step after each miss, but never go beyond the middle.
+    newest: int = record["next_at"]
+    end = now_ms
+    step = tick_after(newest) - newest
+    while tick_after(newest) <= now_ms:
+        start = max(end - step, (newest + end) // 2)
+        tick = tick_after(start)
+        if tick <= now_ms:
+            newest = tick
+        else:
+            end = start
+            step *= 2
+    return newest
 
 
 def _run_each(operations: Mapping[tuple[str, str], Operation[Any]], result: FireResult) -> Operation[None]:

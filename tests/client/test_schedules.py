@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 import uuid
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from shampoo_queue import Client, Shampoo
 from shampoo_queue.contract.errors import Denied, InvalidArgument, QuotaExceeded
+from shampoo_queue.operations import schedules
 from shampoo_queue.operations.schedules import fire_schedules, list_schedules
 from shampoo_queue.storage.steps import Operation
 from tests.support.cli import Cli, on_terminal
@@ -37,6 +39,10 @@ def fire(client: Client, *declared: dict[str, Any], replace: bool = False) -> in
     return len(client.execute(fire_schedules(client.caller, declared, replace=replace))["job_ids"])
 
 
+def to_ms(time: str) -> int:
+    return int(datetime.fromisoformat(time).timestamp() * 1000)
+
+
 def fire_raw(client: Client, version: str, tick: int, next_tick: int) -> Any:
     arguments = "", "p:s", version, str(tick), str(next_tick), str(uuid.uuid4())
     return client.execute(client.caller.run_script("schedule_fire", *arguments))[0]
@@ -60,6 +66,73 @@ def test_missed_ticks_collapse_and_survive_adding_again(clock: Clock, owner: Cli
     clock.advance(3600)
     assert not owner.add_schedule("s", **OLD)
     assert [fire(worker), fire(worker)] == [1, 0]
+
+
+@pytest.mark.parametrize("engine", ["memory", "valkey"], indirect=True)
+def test_job_of_a_late_tick_fails_and_can_be_retried(clock: Clock, owner: Client) -> None:
+    owner.add_schedule("s", "30 3 * * *", kind="k", project="p", ttl_seconds=600)
+    clock.set(to_ms("2027-01-18T12:00Z"))
+    (job_id,) = owner.execute(fire_schedules(owner.caller))["job_ids"]
+    assert not owner.job_claim()
+    job = owner.job(job_id)
+    assert (job.status, job.reason) == ("failed", "not started within its ttl_seconds")
+    owner.retry(job_id)
+    assert owner.job_claim().job_id == job_id
+
+
+@pytest.mark.parametrize(
+    ("options", "late_seconds", "due_at", "start_by", "runs"),
+    [
+        ({"ttl_seconds": 600}, 599, None, "09:10", True),
+        ({"ttl_seconds": 600}, 600, None, "09:10", False),
+        ({"ttl_seconds": 600, "delay_seconds": 300}, 60, "09:05", "09:15", False),
+        ({"ttl_seconds": 600, "delay_seconds": 300}, 899, None, "09:15", True),
+        ({"ttl_seconds": 600, "delay_seconds": 300}, 900, None, "09:15", False),
+        ({"delay_seconds": 300}, 1800, "09:35", None, False),
+        ({}, 1800, None, None, True),
+    ],
+)
+def test_deadline_and_its_delay_count_from_the_tick(
+    clock: Clock, owner: Client, options: Any, late_seconds: int, due_at: str | None, start_by: str | None, runs: bool
+) -> None:
+    owner.add_schedule("s", "0 * * * *", kind="k", project="p", **options)
+    clock.advance(3600 + late_seconds)
+    (job_id,) = owner.execute(fire_schedules(owner.caller))["job_ids"]
+    job = owner.job(job_id)
+    assert [time and f"{time:%H:%M}" for time in (job.due_at, job.start_by)] == [due_at, start_by]
+    assert owner.job_claim().claimed == runs
+
+
+@pytest.mark.parametrize(
+    ("cron", "now", "newest_tick", "max_searches"),
+    [
+        ("* * * * * *", "2028-01-15T08:00:00.500Z", "2028-01-15T08:00:00Z", 10),
+        ("30 3 * * *", "2028-01-15T11:00Z", "2028-01-15T02:30Z", 10),
+        ("* * 3 * * *", "2028-01-15T11:00Z", "2028-01-15T02:59:59Z", 100),
+        ("0 9 * * 1-5", "2027-02-07T11:00Z", "2027-02-05T08:00Z", 20),
+        ("30 2 * * *", "2027-03-28T11:00Z", "2027-03-28T01:00Z", 10),  # the clock skips 02:30
+        ("30 2 * * *", "2027-10-31T11:00Z", "2027-10-31T00:30Z", 10),  # the clock repeats 02:30
+        ("*/20 2 * * *", "2027-10-31T01:10Z", "2027-10-31T01:00Z", 20),
+    ],
+)
+def test_deadline_counts_from_the_newest_missed_tick(
+    clock: Clock, owner: Client, cron: str, now: str, newest_tick: str, max_searches: int
+) -> None:
+    owner.add_schedule("s", cron, timezone="Europe/Berlin", kind="k", project="p", ttl_seconds=1)
+    clock.set(to_ms(now))
+    with patch.object(schedules, "next_tick", wraps=schedules.next_tick) as search:
+        (job_id,) = owner.execute(fire_schedules(owner.caller))["job_ids"]
+    assert owner.job(job_id).start_by == datetime.fromisoformat(newest_tick) + timedelta(seconds=1)
+    assert search.call_count <= max_searches
+
+
+def test_newest_tick_is_validated_before_any_write(queue: Queue, clock: Clock, owner: Client) -> None:
+    owner.add_schedule("s", **OLD, ttl_seconds=60)
+    version, tick = queue.command("HGET", queue.key("schedule", "p", "s"), "version").decode(), clock.now + 60_000
+    clock.advance(60)
+    with pytest.raises(InvalidArgument):
+        fire_raw(owner, version, tick, tick + 60_000)
+    assert fire(owner) == 1
 
 
 def test_removing_a_schedule_repairs_it_after_the_clock_was_set_back(clock: Clock, owner: Client) -> None:
@@ -95,7 +168,7 @@ def test_stale_early_or_foreign_call_changes_nothing(queue: Queue, clock: Clock,
 @pytest.mark.parametrize("cron", ["30 2 * * *", "15 30 2 * * *"])
 @pytest.mark.parametrize("day", ["2027-03-28", "2027-10-31"])
 def test_daily_job_runs_once_when_the_clocks_change(clock: Clock, owner: Client, cron: str, day: str) -> None:
-    clock.set(int(datetime.fromisoformat(f"{day}T00:00Z").timestamp() * 1000))
+    clock.set(to_ms(f"{day}T00:00Z"))
     fired = 0
     for _ in range(18):
         fired += fire(owner, OLD | {"cron": cron, "timezone": "Europe/Berlin"}, replace=True)

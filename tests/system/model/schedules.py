@@ -55,7 +55,10 @@ class Schedules(Jobs):
             self.client_id, self.principal = schedule.owner, self.principals[schedule.owner]
             self.new_id, self.options = fired.get((project, name), f"missing {project} {name}"), {}
             if schedule.next_at > schedule.last_at:  # a tick never fires again after the clock has stepped back
-                result = self.job_create(schedule.fields | {"payload": name})
+                arguments: Fields = schedule.fields | {"payload": name}
+                if "ttl" in arguments:  # it counts from the newest tick
+                    arguments["ttl"] -= self.now % (schedule.fields["period"] * 1000)
+                result = self.job_create(arguments)
                 duplicate = "duplicate" in result
                 self._end_backoff(self.jobs[result["job_id"]])
                 job_ids += [] if duplicate else [self.new_id]

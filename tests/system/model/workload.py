@@ -87,8 +87,11 @@ class SchedulingWorkload(Workload):
             case 0:
                 harness.operate("rate_limit_kind", rng.choice(KINDS), rng.choice((1, 3, 6, None, None)))
             case 1:
-                schedule_fields = {**schedule, "kind": rng.choice(KINDS), "period": rng.choice((1, 1, 2))}
-                options = self._pick_some({"unique_key": "u"}, {"priority": 1}, {"ttl": 1000}, GROUPS[0])
+                schedule_fields: Fields = {**schedule, "kind": rng.choice(KINDS), "period": rng.choice((1, 1, 2))}
+                # With a shorter TTL, a job could be overdue when it is created. The model fails such a job at once,
+                # but the queue only in a later call. tests/client/test_schedules.py covers that case.
+                ttl = {"ttl": schedule_fields["period"] * 1000}
+                options = self._pick_some({"unique_key": "u"}, {"priority": 1}, ttl, GROUPS[0])
                 harness.call_method(client_id, "add_schedule", schedule_fields | options)
             case 2 if rng.random() < 0.3:
                 harness.call_method(client_id, "remove_schedule", schedule)
