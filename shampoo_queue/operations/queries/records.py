@@ -52,12 +52,14 @@ MAX_QUEUE_PAGES = 20
 """Queries read 250 combinations of project and kind per call, and stop after this many calls unless thorough."""
 
 MASK_SECONDS = 0.01
-"""Masking payloads pauses after this long, so that a server's event loop can serve other callers."""
+"""Masking or searching payloads pauses after this long, so that a server's event loop can serve other callers."""
 
 _PAUSE_SECONDS = 0.002
 _MAX_PAGE_SIZE = 100
 _SEARCH_STEP = 200
 _MAX_SEARCH_LENGTH = 1_000
+_JSON_LEVELS = 2  # a payload is often JSON, and a delivery's body is JSON inside that
+_STRAY_BACKSLASH = re.compile(r'\\(?!["/bfnrt]|u[0-9a-fA-F]{4})')  # one that starts none of JSON's escapes
 _SNIPPET_LENGTH = 120
 _SNIPPET_BYTES = 2_048  # read far more than is shown, because masking and collapsing whitespace shorten the text
 _ASCENDING = 1
@@ -235,8 +237,8 @@ def list_jobs(
             `damaged`.
         project: Only jobs of this project; `""` selects untagged jobs.
         owner: Only jobs that this principal owns or finished.
-        search: Only jobs whose payload contains this text, ignoring case, or whose ID starts with it. Credentials are
-            masked first, so they never match. Each page searches for about a second.
+        search: Only jobs whose payload contains this text, ignoring case, or whose ID starts with it. JSON's escapes
+            are decoded. Credentials are masked first, so they never match. Each page searches for about a second.
         limit: The page size, clamped to 1..100.
         cursor: The previous page's cursor. In those orders, a job that changes between pages can be skipped.
         brief: Do not read results, errors, attempt logs, progress or lanes, which makes a long scan faster.
@@ -265,6 +267,18 @@ def list_jobs(
     return replace(page, entries=jobs)
 
 
+class _Pauses:
+    """Interrupts long work on payloads every `MASK_SECONDS`."""
+
+    def __init__(self) -> None:
+        self._due_at = clock.now() + MASK_SECONDS
+
+    def take_if_due(self) -> Operation[None]:
+        if clock.now() >= self._due_at:
+            yield Sleep(_PAUSE_SECONDS)
+            self._due_at = clock.now() + MASK_SECONDS
+
+
 class _PayloadSearch:
     """Wraps a listing's ``read`` function, and keeps only the jobs that match a search text.
 
@@ -278,8 +292,8 @@ class _PayloadSearch:
         self._scope = scope
         self._read = read
         self._id_prefix = parse_id_prefix(text)
-        # Also search for the text as it would appear in a JSON string, with escapes.
-        self._spellings = {text.lower(), json.dumps(text)[1:-1].lower()}
+        self._text = text.lower()
+        self._pauses = _Pauses()
         self.searched = 0
 
     def read(self, cursor: str, _count: int) -> Operation[_Batch[JobInfo]]:
@@ -289,14 +303,36 @@ class _PayloadSearch:
         self.searched += len(payloads)
         if len(payloads) < len(jobs):
             cursor = list(jobs)[len(payloads) - 1]
-        pairs = zip(jobs.items(), payloads, strict=False)
-        return now, cursor, {position: job for (position, job), each in pairs if self._matches(job, each.payload)}
+        matches = {}
+        for (position, job), each in zip(jobs.items(), payloads, strict=False):
+            if (yield from self._matches(job, each.payload)):
+                matches[position] = job
+        return now, cursor, matches
 
-    def _matches(self, job: JobInfo, payload: str) -> bool:
+    def _matches(self, job: JobInfo, payload: str) -> Operation[bool]:
         if self._id_prefix and job.job_id.startswith(self._id_prefix):
             return True
-        lowered = payload.lower()
-        return any(text in lowered for text in self._spellings)
+        for _ in range(_JSON_LEVELS):
+            if self._text in payload.lower():
+                return True
+            if "\\" not in payload:
+                return False
+            yield from self._pauses.take_if_due()
+            payload = _unescape(payload)
+        return self._text in payload.lower()
+
+
+def _unescape(text: str) -> str:
+    """Decode JSON's escapes in a text that need not be valid JSON, and leave the rest of it unchanged.
+
+    We turn the whole text into one JSON string and parse that. A call for each escape would block a server for long.
+    """
+    # Respell the escaped backslashes first, so that the later steps cannot mistake one for the start of an escape.
+    text = text.replace(r"\\", r"\u005c")
+    text = _STRAY_BACKSLASH.sub(r"\\u005c", text)
+    text = text.replace(r"\"", '"').replace('"', r"\"")
+    decoded: str = json.loads(f'"{text}"', strict=False)
+    return decoded
 
 
 def read_snippets(scope: Scope, jobs: Sequence[JobInfo]) -> Operation[dict[str, Snippet]]:
@@ -320,11 +356,9 @@ def _read_masked(scope: Scope, jobs: Sequence[JobInfo], payload_bytes: int) -> O
         return []
     rows = yield from run_query(scope, "job_previews", str(payload_bytes), *(job.job_id for job in jobs))
     snippets = []
-    pause_at = clock.now() + MASK_SECONDS
+    pauses = _Pauses()
     for progress, start, size in rows:
-        if clock.now() >= pause_at:
-            yield Sleep(_PAUSE_SECONDS)
-            pause_at = clock.now() + MASK_SECONDS
+        yield from pauses.take_if_due()
         truncated = len(start) < size
         payload = mask_credentials(start.decode("utf-8", "ignore"), truncated=truncated)
         if truncated:

@@ -42,6 +42,31 @@ def test_search_reads_whole_payloads_within_the_grants(queue: Queue, boss: Clien
         search(boss, "")
 
 
+@pytest.mark.parametrize(
+    "text", ["Müller", "MÜLLER", "ölund", "😀", "a/b", 'say "hi"', "C:\\new\\u00fc", "1\n2", "R&D"]
+)
+def test_search_finds_text_that_json_has_escaped(boss: Client, text: str) -> None:
+    value = 'Müller Ölund 😀 a/b say "hi" C:\\new\\u00fc 1\n2 R&D'
+    body = json.dumps({"name": value})
+    other_encoder = body.replace("/", "\\/").replace("&", "\\u0026").replace("00d6", "00D6")
+    payloads = [value, body, other_encoder, json.dumps({"body": body}), json.dumps({"body": other_encoder})]
+    job_ids = [create(boss, payload) for payload in payloads]
+    create(boss, json.dumps({"body": json.dumps("Muller Möller Olund 😁")}))
+    assert search(boss, text) == job_ids[::-1]
+
+
+@pytest.mark.parametrize("rest", ["\\", "\\x", "\\u12", "\\ud83d", '"', '\\\\"', "\\\\\\", "\x00\n"])
+def test_search_decodes_the_valid_escapes_of_a_payload_that_is_not_json(boss: Client, rest: str) -> None:
+    job_id = create(boss, f"{rest} M\\u00fcller {rest}")
+    assert search(boss, "müller") == search(boss, "m\\u00fcller") == [job_id]
+
+
+def test_an_escaped_credential_is_not_found(boss: Client) -> None:
+    body = json.dumps({"password": "geheimnüss", "name": "Müller"})
+    job_ids = [create(boss, body), create(boss, json.dumps({"body": body}))]
+    assert (search(boss, "nüss"), search(boss, "müller")) == ([], job_ids[::-1])
+
+
 @pytest.mark.parametrize("secret", ["hunter2", "ada:h", "sig=s", "s3c", "Bearer x", "xyz"])
 def test_a_credential_is_searched_like_absent_text(queue: Queue, boss: Client, secret: str) -> None:
     job_id = create(boss, REQUEST)
@@ -78,9 +103,12 @@ def test_steps_are_bounded_in_jobs_and_bytes(
     assert [job.job_id for page in pages for job in page.entries] == [oldest]
 
 
-def test_search_pauses_between_payloads(queue: Queue, boss: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("payload", "pauses_each"), [("text", 1), (r"\u0074ext", 2), (r"\\u0074ext", 3)])
+def test_search_pauses_before_it_masks_or_decodes_a_payload(
+    queue: Queue, boss: Client, monkeypatch: pytest.MonkeyPatch, payload: str, pauses_each: int
+) -> None:
     for _ in range(3):
-        create(boss, "text")
+        create(boss, payload)
     pauses = []
 
     async def sleep(seconds: float) -> None:
@@ -89,7 +117,7 @@ def test_search_pauses_between_payloads(queue: Queue, boss: Client, monkeypatch:
     monkeypatch.setattr(records, "MASK_SECONDS", 0)
     monkeypatch.setattr(queue.shampoo.transport, "_sleep", sleep)
     assert len(search(boss, "text")) == 3
-    assert len(pauses) == 3
+    assert len(pauses) == 3 * pauses_each
 
 
 def test_shortened_ids_are_found_within_the_grants(unaudited: Queue) -> None:
