@@ -117,8 +117,9 @@ class _Policies:
 
     def choose(self, handler: Handler, payload: str) -> Handler:
         path = read_task_path(payload)
-        if path is None or find_task(path) is None:
+        if path is None or (task := find_task(path)) is None:
             return handler  # `run_task` will fail the job
+        path = task.module_path  # the payload may name an alias, but options are recorded under the task's own path
         if path not in self._by_path:
             options = self._config.for_task(path)
             # The `no_retry_on` that we set here only controls whether a task is retried after exceeding its time limit.

@@ -69,6 +69,17 @@ def test_time_limit_of_one_task(site: Site, options: Any, attempts: int) -> None
     assert "time limit of 0.05 s" in result.errors[-1].traceback
 
 
+def test_alias_has_the_options_of_its_task(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    task = task_options(time_limit=0.05, max_attempts=2, backoff=[0])(site.tasks.outlast_the_lease)
+    monkeypatch.setattr(site.tasks, "old_name", task, raising=False)
+    payload = {"task": "tests.django.shop.tasks.old_name"}
+    job_id = site.client.enqueue(kind="django:default", project="shop", payload=payload).job_id
+    site.work()
+    result = task.get_result(job_id)
+    assert (result.status, result.attempts) == ("FAILED", 2)
+    assert "time limit of 0.05 s" in result.errors[-1].traceback
+
+
 def test_ttl_and_backoff(site: Site, clock: Clock) -> None:
     task_options(ttl_seconds=10)(site.tasks.echo)
     task_options(max_attempts=2)(task_options(backoff=[100])(site.tasks.succeed_on))
