@@ -94,6 +94,7 @@ nav:
       - The nine tools by hand: tutorial-tools.md
       - how-to/connect.md
       - how-to/workers.md
+      - how-to/safe-jobs.md
       - how-to/inside-a-job.md
       - how-to/job-options.md
       - how-to/dependencies.md

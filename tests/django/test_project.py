@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import subprocess
 import sys
 from contextlib import closing
@@ -15,7 +16,7 @@ import pytest
 from scripts.generate import ROOT
 from shampoo_queue import Shampoo
 from tests.django.helpers import API_NAME
-from tests.project.docs.pages import find_blocks, find_commands
+from tests.project.docs.pages import PAGES, find_blocks, find_commands
 from tests.server.ui.helpers import Browser
 from tests.support.http_server import RunningServer
 from tests.support.sentry import run_sentry
@@ -24,11 +25,14 @@ from tests.support.servers import wait_until
 pytestmark = [pytest.mark.extras, pytest.mark.integration]
 
 PAGE = "docs/how-to/django.md"
-SETTINGS, TASKS, ENQUEUE, ON_COMMIT, SHORT_WAIT, SQLITE, TASK_OPTIONS, OPTIONS, _WAGTAIL = (
+SETTINGS, TASKS, ENQUEUE, ON_COMMIT, SHORT_WAIT, TESTING, SQLITE, TASK_OPTIONS, OPTIONS, _WAGTAIL = (
     block.replace("django.tasks", API_NAME) for block in find_blocks(PAGE, "python")
 )
 EAGER_BACKEND, EAGER_SETTINGS, ALWAYS_EAGER, CONTEXT_TASK, CONTEXT_CALLS, PROGRESS_TASK, PROGRESS_VIEW = (
     block.replace("django.tasks", API_NAME) for block in find_blocks("docs/how-to/celery-in-django.md", "python")
+)
+SET_PRICE, _AFTER, DECORATED_JOB, ALIAS = (
+    block.replace("django.tasks", API_NAME) for block in find_blocks("docs/how-to/safe-jobs.md", "python")
 )
 
 DATABASE_TASKS = """
@@ -95,6 +99,80 @@ def test_guide() -> None:
         assert "mysite.tasks.add" in page
         assert re.search(r">Result</h2>.*\n.*>5</pre>", page)
         run("-m", "shampoo_queue.cli", *schedule)
+
+
+TEST_CASE = """
+from django.test import TestCase
+from mysite.tasks import add
+
+class Adding(TestCase):
+    def test_add(self):
+        with self.captureOnCommitCallbacks(execute=True):
+            result = add.using(queue_name="mail").enqueue(2, 3)
+        assert result.return_value == 5
+"""
+
+
+def test_settings_for_tests_keep_tasks_from_the_real_queue() -> None:
+    append("mysite/testing.py", TESTING)
+    append("mysite/tests.py", TEST_CASE)
+    (command,) = re.findall(r"`python (manage.py test .*?)`", PAGES[PAGE])
+    with Shampoo.connect() as queue:
+        run(*command.split())
+        assert not queue.ops.profile_exists()
+
+
+JOBS = """
+import django
+from shampoo_queue import App
+
+django.setup()
+app = App()
+
+@app.job
+def publish_price(product_id: int) -> None: ...
+"""
+
+SET_TWO_PRICES = """
+from types import SimpleNamespace
+from jobs import app
+
+with app.testing() as worker:
+    for is_rolled_back in (True, False):
+        with transaction.atomic():
+            set_price(SimpleNamespace(pk=7, save=lambda: None), 20)
+            assert worker.drain() == []
+            transaction.set_rollback(is_rolled_back)
+    assert [job.status for job in worker.drain()] == ["completed"]
+"""
+
+RUN_CRON_JOB = """
+with app.testing() as worker:
+    assert {job.result for job in worker.drain(86_400)} == {"true"}
+"""
+
+
+def test_safe_jobs_wait_for_the_commit_and_keep_their_decorator(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "mysite.settings")
+    append("jobs.py", JOBS)
+    run("-c", SET_PRICE + SET_TWO_PRICES)
+    run(
+        "-c",
+        DECORATED_JOB.replace("None: ...", "bool: return transaction.get_connection().in_atomic_block") + RUN_CRON_JOB,
+    )
+
+
+def test_alias_rescues_the_tasks_that_a_rename_has_failed() -> None:
+    (retry,) = re.findall(r"`shampoo (job retry .*?)`", PAGES["docs/how-to/safe-jobs.md"])
+    with Shampoo.connect() as queue:
+        payload = {"task": "mysite.tasks.remind", "args": [7]}
+        job_id = queue.client().enqueue(kind="django:default", payload=payload).job_id
+        run("manage.py", "shampoo_work", "--burst")
+        assert queue.ops.job(job_id).status == "failed"
+        append("mysite/tasks.py", ALIAS)
+        run("-m", "shampoo_queue.cli", *shlex.split(retry), "--yes")
+        run("manage.py", "shampoo_work", "--burst")
+        assert queue.ops.job(job_id).status == "completed"
 
 
 DELAYED_EXPORT = """

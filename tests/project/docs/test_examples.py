@@ -190,6 +190,18 @@ def test_defaults_and_request_id_examples(monkeypatch: pytest.MonkeyPatch) -> No
     exec(usage, {})
 
 
+def test_safe_jobs_example_waits_outside_the_worker(
+    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    (source,) = (block for block in find_blocks("docs/how-to/safe-jobs.md", "python") if "after=" in block)
+    example = import_example("billing", source, monkeypatch)
+    with example.app.testing() as worker:
+        example.bill.enqueue(17)
+        assert [job.status for job in worker.drain()] == ["completed"] * 3
+    assert capfd.readouterr().out == "order 17 costs 42\n"
+    assert "after=" not in caplog.text
+
+
 def test_flask_jobs_run_in_the_newest_application(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("REDIS_URL", "redis://unused.invalid")
     jobs, website, _worker = find_blocks("docs/how-to/flask.md", "python")

@@ -21,7 +21,7 @@ from tests.system.interop.clients import program
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 EDITOR = Path(__file__).with_name("wagtail_editor.py")
-SETTINGS, _, _, _, _, SQLITE, _, _, WAGTAIL = find_blocks("docs/how-to/django.md", "python")
+SETTINGS, _, _, _, _, _, SQLITE, _, _, WAGTAIL = find_blocks("docs/how-to/django.md", "python")
 POSTGRES = """
 DATABASES["default"] = {{
     "ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "site", "HOST": "{host}", "PORT": {port}
