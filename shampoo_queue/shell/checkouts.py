@@ -14,6 +14,7 @@ import itertools
 import os
 import re
 import shutil
+import stat
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -269,8 +270,11 @@ class Clone:
         # Rebuild the index, because flags in the old one, such as assume-unchanged, could hide changed files.
         _remove(self.directory / ".git/index")
         git.run("read-tree", head or "--empty")
+        mount_points = self._list_mount_points() if drafts.is_marked(self.directory) else []
         # Skip what Git cannot add, such as a nested repository without commits.
         git.call("add", "--all", "--ignore-errors")
+        if mount_points:
+            git.run("update-index", "--force-remove", "-z", "--stdin", stdin="\0".join(mount_points))
         if not head:
             return
         commit = head
@@ -281,6 +285,15 @@ class Clone:
         if commit != git.find_commit(PUBLISHED_REF):
             git.run("update-ref", "--no-deref", "--create-reflog", LEFTOVERS_REF, commit)
             self._job.log(f"saved an earlier job's leftovers as commit {commit} in {self.directory}\n")
+
+    def _list_mount_points(self) -> list[str]:
+        """Return the untracked files that are both empty and read-only.
+
+        An agent's sandbox creates such files, for example `.bashrc`, to mount over them. It deletes them when its
+        command ends, but not if it is killed. They would then land with the interrupted job's work.
+        """
+        names = self._git.run("ls-files", "--others", "--exclude-standard", "-z").split("\0")
+        return [name for name in names if _is_empty_and_read_only(self.directory / name)]
 
     def _remove_worktrees(self) -> None:
         """Make Git forget the last job's worktrees, and delete those inside the checkout.
@@ -447,6 +460,15 @@ def _hold_slot(folder: Path, job: Job) -> Iterator[Path]:
             finally:
                 lock.truncate(0)
             return
+
+
+def _is_empty_and_read_only(path: Path) -> bool:
+    try:
+        status = path.lstat()
+    except (OSError, UnicodeEncodeError):  # the locale's encoding may lack a character of the name
+        return False
+    is_writable = status.st_mode & (stat.S_IWUSR | stat.S_IWGRP | stat.S_IWOTH)
+    return stat.S_ISREG(status.st_mode) and status.st_size == 0 and not is_writable
 
 
 def _read_git_link(link: Path) -> Path:

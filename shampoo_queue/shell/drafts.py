@@ -26,6 +26,11 @@ def unmark(clone: Path) -> None:
     _marker(clone).unlink(missing_ok=True)
 
 
+def is_marked(clone: Path) -> bool:
+    """Return whether the clone has a draft, which means that its last code job did not finish."""
+    return _marker(clone).exists()
+
+
 def list_clones(folder: Path, job_id: str) -> list[str]:
     """Return the names of the clones that are marked for a job."""
     return [marker.stem for marker in folder.glob("*.draft") if _read(marker)[0] == _hash(job_id)]

@@ -185,6 +185,39 @@ def test_retried_code_job_starts_from_its_own_changes(
 
 
 @pytest.mark.direct_only
+def test_retried_code_job_does_not_get_the_mount_points_of_its_sandbox(harness: Harness) -> None:
+    crash = """
+        mkdir .tool; touch .bashrc .tool/hooks __init__.py committed; echo x > locked; ln -s .bashrc link
+        git add committed; git commit -qm Empty
+        : > file; chmod a-w .bashrc .tool/hooks committed file locked; exit 1
+    """
+    show = "git ls-files --cached --others; cat file"
+    harness.queue.stop_clock()
+    job_id = enqueue(harness, f"if [ $SHAMPOO_JOB_ATTEMPT = 1 ]; then {crash} fi; {show}", label="code")
+    burst(harness)
+    harness.queue.shampoo.ops.run_now(job_id)
+    burst(harness)
+    assert outputs(harness, job_id)[0].split() == [".gitignore", "__init__.py", "committed", "file", "link", "locked"]
+
+
+@pytest.mark.direct_only
+def test_draft_with_a_name_that_the_locale_cannot_encode_does_not_stop_the_next_job(harness: Harness) -> None:
+    enqueue(harness, "echo x > Müller; exit 1", label="code")
+    second = enqueue(harness, "ls", label="code")
+    env = harness.env | {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    assert Cli(harness.queue).process(*WORK, "--burst", "--attempts", "1", env=env).status == 0
+    assert outputs(harness, second) == ["file"]
+
+
+@pytest.mark.direct_only
+def test_empty_read_only_file_of_a_finished_job_is_saved(harness: Harness) -> None:
+    enqueue(harness, "touch marker; chmod a-w marker", label="code")
+    second = enqueue(harness, "git ls-tree --name-only refs/shampoo/leftovers", label="code")
+    burst(harness)
+    assert "marker" in outputs(harness, second)[0].split()
+
+
+@pytest.mark.direct_only
 def test_retried_code_job_does_not_get_the_files_of_its_worktree(harness: Harness) -> None:
     crash = "touch draft; git worktree add -q tree; exit 1"
     script = f"if [ $SHAMPOO_JOB_ATTEMPT = 1 ]; then {crash}; fi; find * -type f; git worktree add -q tree"
