@@ -301,14 +301,14 @@ class Clone:
         `git clean` would leave their ignored files, and the next job could then not add a worktree at the same path.
         """
         # The clone and each submodule record their worktrees in a folder beside their objects.
-        candidates = (self.directory / ".git").rglob("worktrees")
-        record_folders = [path for path in candidates if path.with_name("objects").is_dir()]
+        candidates = _find_named(self.directory / ".git", "worktrees")
+        record_folders = [path for path in candidates if os.path.isdir(path.with_name("objects"))]
         if not record_folders:
             return
         # Find the worktrees by their `.git` files, because Git's records miss one that was moved or copied.
-        for link in list(self.directory.rglob(".git")):
+        for link in _find_named(self.directory, ".git"):
             # Leave a worktree that cannot be read or removed to `_check_out`, which cleans it like any other folder.
-            with suppress(OSError, ValueError):
+            with suppress(OSError, ValueError, RecursionError):
                 if link.is_file() and _read_git_link(link).parent in record_folders:
                     _remove(link.parent)
         for folder in record_folders:
@@ -469,6 +469,23 @@ def _is_empty_and_read_only(path: Path) -> bool:
         return False
     is_writable = status.st_mode & (stat.S_IWUSR | stat.S_IWGRP | stat.S_IWOTH)
     return stat.S_ISREG(status.st_mode) and status.st_size == 0 and not is_writable
+
+
+def _find_named(root: Path, name: str) -> list[Path]:
+    """Return the paths below ``root`` that have this name. Skip the folders that cannot be read, and follow no links.
+
+    On Python 3.11, `Path.rglob` fails on a very long path, and both it and `os.walk` fail on a very deep one.
+    """
+    found = []
+    folders = [str(root)]
+    while folders:
+        with suppress(OSError), os.scandir(folders.pop()) as entries:
+            for entry in entries:
+                if entry.name == name:
+                    found.append(Path(entry))
+                if entry.is_dir(follow_symlinks=False):
+                    folders.append(entry.path)
+    return found
 
 
 def _read_git_link(link: Path) -> Path:

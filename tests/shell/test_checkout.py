@@ -273,6 +273,23 @@ def test_next_job_can_add_the_same_worktree_of_a_submodule(harness: Harness, tmp
 
 
 @pytest.mark.direct_only
+@pytest.mark.parametrize("path", [("a" * 50 + "/") * 90, "a/" * 1100], ids=["long", "deep"])
+@pytest.mark.parametrize("parent", [".", "tree"])
+def test_huge_path_beside_a_worktree_does_not_stop_the_next_job(
+    harness: Harness, tmp_path: Path, parent: str, path: str
+) -> None:
+    Path(".gitignore").write_text("node_modules\nignored\n")
+    git("commit", "-qam", "ignore")
+    enqueue(harness, f"git worktree add -q tree; git worktree add -q ignored; mkdir -p {parent}/node_modules/{path}")
+    second = enqueue(harness, "git worktree add -q ignored; echo started")
+    try:
+        burst(harness, "--attempts", "1")
+    finally:
+        subprocess.run(["rm", "-rf", tmp_path / "data"], check=True)  # pytest cannot remove so deep a path
+    assert outputs(harness, second) == ["started"]
+
+
+@pytest.mark.direct_only
 def test_damaged_worktree_does_not_stop_the_next_job(harness: Harness) -> None:
     damages = ("echo x > tree/.git", "rm .git/worktrees/tree/gitdir", "printf '%040d' 0 > .git/worktrees/tree/HEAD")
     jobs = []
