@@ -81,6 +81,7 @@ def test_output_of_each_package_and_state_of_tools_are_not_lost_work(shell: Shel
     generated = [
         *("web/dist/a.js", "web/coverage/a", "web/.next/a", "web/next-env.d.ts", "core/target/a", "api/htmlcov/a"),
         *(".turbo/a", ".husky/_/a", "coverage.xml", ".coverage.host.17", ".aider.chat.history.md"),
+        ".claude/.cc-writes/a",
     ]
     work = ["web/.env.example", "web/src/target/a.js"]
     for name in [*generated, *work, "web/package.json", "core/Cargo.toml", "api/pyproject.toml"]:
