@@ -31,6 +31,9 @@ PRESETS = {
     "codex": Commands(
         code="codex exec --sandbox workspace-write -",
         review="codex exec --sandbox read-only -",
-        usage_limit=r"^(\S*ERROR: )?(You.ve hit your usage limit|Quota exceeded|exceeded retry limit.*429)",
+        usage_limit=(
+            r"^(\S*ERROR: )?(You.ve hit your usage limit|Quota exceeded|exceeded retry limit.*429)"
+            r"|^\S*ERROR: (Your workspace is out of credits|You hit your spend cap|rate limit exceeded)"
+        ),
     ),
 }

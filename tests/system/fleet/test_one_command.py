@@ -32,6 +32,9 @@ LIMIT_MESSAGES = [
     ("claude", "API Error: Rate limit reached", 0),
     ("codex", "ERROR: You\u2019ve hit your usage limit. Try again at 4:05 PM.", 1),
     ("codex", "ERROR: Quota exceeded. Check your plan and billing details.", 1),
+    ("codex", "ERROR: Your workspace is out of credits. Add credits to continue.", 1),
+    ("codex", "ERROR: You hit your spend cap set in your workspace. Increase your spend cap to continue.", 1),
+    ("codex", "ERROR: rate limit exceeded: Rate limit reached on tokens per min (TPM).", 1),
 ]
 
 
@@ -115,6 +118,11 @@ def test_terminal_has_a_row_with_the_last_line_of_output(shell: Shell) -> None:
 def test_summary_that_quotes_a_usage_limit_is_a_result(shell: Shell) -> None:
     script = f"touch a; echo 'Added this message:'; echo {shlex.quote(LIMIT_MESSAGES[0][1])}"
     assert shell.start(f"{COMMAND} --code {shlex.quote(script)}").process.wait() == 0
+
+
+def test_one_line_summary_that_starts_like_a_usage_limit_is_a_result(shell: Shell) -> None:
+    write_program(shell.bin / "codex", "#!/bin/sh\ntouch a; echo 'rate limit exceeded: this is now retried.'\n")
+    assert shell.start("shampoo conduct search.toml --agent codex --review 'echo APPROVED'").process.wait() == 0
 
 
 @pytest.mark.parametrize(
