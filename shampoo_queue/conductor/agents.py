@@ -21,11 +21,15 @@ class Commands:
     usage_limit: str = ""
 
 
+# Makes Claude Code start its isolated worktrees from HEAD. Its default, `origin/main`, lacks the tasks that are already
+# merged, so copying a worktree's files back would undo them. The program merges this with the user's own settings.
+_CLAUDE_SETTINGS = """--settings '{"worktree": {"baseRef": "head"}}'"""
+
 # The `code` commands may edit files and run commands. No preset turns off its agent's permission system or sandbox.
 PRESETS = {
     "claude": Commands(
-        code="claude -p --permission-mode acceptEdits --allowedTools Bash",
-        review="claude -p --permission-mode dontAsk --disallowedTools Edit,Write",
+        code=f"claude -p --permission-mode acceptEdits --allowedTools Bash {_CLAUDE_SETTINGS}",
+        review=f"claude -p --permission-mode dontAsk --disallowedTools Edit,Write {_CLAUDE_SETTINGS}",
         usage_limit=r"^(You.ve (hit|reached) your|You.re out of|API Error: .*(429|[Rr]ate limit))",
     ),
     "codex": Commands(

@@ -12,6 +12,7 @@ import pytest
 from scripts.generate import ROOT
 from shampoo_queue import contract
 from shampoo_queue.cli.root import shampoo
+from shampoo_queue.conductor.agents import PRESETS
 from tests.project.docs.pages import PAGES, find_blocks, find_commands
 
 
@@ -86,3 +87,8 @@ def test_readme_lists_each_tool_with_its_arguments() -> None:
         tool.name: ", ".join([f"**`{name}`**" for name in tool.required] + [f"`{name}`" for name in tool.optional])
         for tool in contract.TOOLS
     }
+
+
+def test_guide_shows_the_commands_of_each_agent() -> None:
+    for name, preset in PRESETS.items():
+        assert f"| `{name}` | `{preset.code}` | `{preset.review}` |" in PAGES["docs/how-to/agents.md"]

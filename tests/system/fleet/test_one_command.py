@@ -125,6 +125,14 @@ def test_one_line_summary_that_starts_like_a_usage_limit_is_a_result(shell: Shel
     assert shell.start("shampoo conduct search.toml --agent codex --review 'echo APPROVED'").process.wait() == 0
 
 
+def test_claude_starts_its_worktrees_from_the_tasks_commit(shell: Shell) -> None:
+    record = f'for last; do :; done; echo "$last" >> {shell.folder}/settings\ncase'
+    write_program(shell.bin / "claude", CLAUDE.replace("case", record))
+    assert shell.start(COMMAND).process.wait() == 0
+    code, review = map(json.loads, (shell.folder / "settings").read_text().splitlines())
+    assert code == review == {"worktree": {"baseRef": "head"}}
+
+
 @pytest.mark.parametrize(
     ("options", "message"),
     [
