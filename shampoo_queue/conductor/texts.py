@@ -31,12 +31,17 @@ STAY_ON_BRANCH = (
 DRAFT = "If there are uncommitted changes, they are from an interrupted attempt at this task, so continue from them."
 DO_NOT_COMMIT = "Do not commit: all the files that Git does not ignore are committed for you."
 CLEAN_UP = "Delete the ignored files that you create, except for dependencies, caches and the check's own output."
+STOP_PROCESSES = "Before you finish, stop every server and other background process that you have started."
 UNCOMMITTED = (
-    "The paths below were ignored, uncommitted or in a nested repository, so they are gone. If the task needs one, "
-    "write it again where Git tracks it: change .gitignore, or leave out the nested .git. Do not leave the others."
+    "The paths below were ignored, uncommitted or in a nested repository or worktree, so they are gone. "
+    "If the task needs one, write it again where Git tracks it: change .gitignore, leave out the nested .git, "
+    "or make a worktree's changes in the checkout itself. Do not leave the others."
 )
 LEFT_OUT = "Git ignores these paths of the agent's, so the commit lacks them. That is fine unless the task needs one."
-RESTORE = "The last answer ends with paths that are gone. If the task needs one, write it again where Git tracks it."
+RESTORE = (
+    "The last answer ends with paths that are gone, as is any work in a worktree among them. "
+    "If the task needs one, write it again where Git tracks it."
+)
 SUMMARIZE = "End with a short summary of what you did."
 REVIEW = (
     "Review commit {tip}, without changing anything. Its changes are: git diff {base} {tip}\n"
@@ -50,7 +55,7 @@ REVIEW = (
 INSTRUCTIONS = {
     "code": (
         f"{DO_TASK} Work in a checkout of the branch. {STAY_ON_BRANCH} {DRAFT} "
-        f"Commit your work, and do not move any branch of the repository. {CLEAN_UP} {SUMMARIZE}\n"
+        f"Commit your work, and do not move any branch of the repository. {CLEAN_UP} {STOP_PROCESSES} {SUMMARIZE}\n"
         "If no worker made the checkout for you, push your commit to refs/shampoo/{lane_id}/<commit>, and complete "
         "the job with the commit's full ID as its result_ref."
     ),
@@ -95,7 +100,7 @@ def _instruct_own_worker(commands: Commands, task: Task, step: str, branch: Bran
     lines = [DO_TASK, STAY_ON_BRANCH, DRAFT, DO_NOT_COMMIT]
     if task.check:
         lines.append(f"This command must pass afterwards: {commands.check}")
-    return "\n".join([*lines, CLEAN_UP, SUMMARIZE])
+    return "\n".join([*lines, CLEAN_UP, STOP_PROCESSES, SUMMARIZE])
 
 
 def _format_latest_notes(lane: Lane) -> list[str]:

@@ -175,13 +175,14 @@ def test_a_code_job_gets_the_task_the_latest_notes_and_last_the_instruction() ->
 
 
 @pytest.mark.parametrize("commands", [None, Commands("agent", "reviewer", "true")], ids=["separate", "own"])
-def test_agent_and_reviewer_are_asked_to_keep_earlier_work(commands: Commands | None) -> None:
+def test_prompts_ask_to_keep_earlier_work_and_to_stop_servers(commands: Commands | None) -> None:
     plan = Plan("plan", "/repo", "main", "plan", 5, (A, B), commands=commands)
     submitted = lane(*SUBMITTED, jobs=(PASSED,), review_state="pending")
     states = {"a": TaskState((lane("task", lane_id="K"),), BRANCH), "b": TaskState((submitted,), BRANCH)}
     decided = decide(plan, Snapshot("TARGET", states, 2))
 
     assert "Stay on the task's branch" in enqueued(decided["a"]).payload
+    assert "stop every server" in enqueued(decided["a"]).payload
     assert "Reject them if they undo existing work" in enqueued(decided["b"]).payload
 
 

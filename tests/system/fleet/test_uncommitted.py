@@ -46,6 +46,7 @@ def test_agent_is_told_what_git_has_left_out(shell: Shell, options: str) -> None
 
     problem = shell.run("git show search:prompt").partition("## problem:1")[2]
     assert set(LOSSES) <= set(problem.splitlines())
+    assert "nested repository or worktree" in problem
     assert shell.run("git diff --name-only main search").split() == ["nested/code", "prompt"]
 
 
