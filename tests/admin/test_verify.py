@@ -105,6 +105,22 @@ def test_lost_newest_event(sample: SampleProfile) -> None:
     assert codes(admin.doctor(sample.shampoo, history_only=True)) == {"events_missing"}
 
 
+@pytest.mark.parametrize(
+    ("change", "advice"),
+    [
+        ({"event": "job.vanished"}, "a newer version may have written it, so check with that version first"),
+        ({"event": ""}, "restore it from a backup"),
+        ({"caller": ""}, "restore it from a backup"),
+    ],
+)
+def test_only_an_unknown_event_suggests_a_newer_version(
+    sample: SampleProfile, change: dict[str, str], advice: str
+) -> None:
+    edit_event(sample, 13, change)
+    (finding,) = admin.doctor(sample.shampoo, history_only=True)
+    assert finding.advice.startswith(advice)
+
+
 def test_malformed_entries_do_not_stop_the_scan(sample: SampleProfile, small_pages: None) -> None:
     edit_event(sample, 11, {"caller": ""})
     edit_event(sample, 13, {"event": "job.vanished"})

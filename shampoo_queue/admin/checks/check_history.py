@@ -26,9 +26,10 @@ from shampoo_queue.admin.checks.reads import (
 )
 from shampoo_queue.admin.checks.replay import Fields, StoredEvent, fold, parse_event
 from shampoo_queue.admin.checks.scan import Scanner
-from shampoo_queue.admin.checks.scan_state import ScanState, quote
+from shampoo_queue.admin.checks.scan_state import RESTORE, ScanState, quote
+from shampoo_queue.contract import FIELDS_BY_EVENT
 from shampoo_queue.contract.options import JOB_OPTIONS
-from shampoo_queue.operations.queries.history import event_id
+from shampoo_queue.operations.queries.history import decode_event, event_id
 from shampoo_queue.storage.codec import decode_hash, decode_int
 from shampoo_queue.storage.keys import FINISHED_INDEXES
 
@@ -38,6 +39,7 @@ _MAX_GAPS = 1_000
 _PRUNED_FIELDS = tuple(f"{index}_pruned" for index in FINISHED_INDEXES)
 
 _LOST = "the record is missing and was not pruned"
+_TRY_NEWER_VERSION = f"a newer version may have written it, so check with that version first; otherwise {RESTORE}"
 # The stored job options, except those that are only valid with another option, as `group_limit` is with `group`.
 _STANDALONE_OPTIONS = [option.script_name for option in JOB_OPTIONS.values() if option.stored and not option.requires]
 _EXTENDED_FIELDS = (*_STANDALONE_OPTIONS, "has_dependents", "start_by", "watchers")
@@ -169,7 +171,12 @@ def _check_entry(scanner: Scanner, entry: Any) -> StoredEvent | None:
         scanner.report_damage("events_missing", "history", f"events {expected} to {last_missing} are missing")
     event = parse_event(entry)
     if event is None:
-        scanner.report_damage("event_malformed", "history", f"event {number} has an unknown name or no actor")
+        name = decode_event(entry)["event"]
+        if name and name not in FIELDS_BY_EVENT:
+            message = f"event {number} has the unknown name {quote(name)}"
+            scanner.report_damage("event_malformed", "history", message, _TRY_NEWER_VERSION)
+        else:
+            scanner.report_damage("event_malformed", "history", f"event {number} has no name or no actor")
         last_missing = number
     if last_missing >= expected and len(history.gaps) < _MAX_GAPS:
         history.gaps.append((expected, last_missing))
