@@ -1,7 +1,8 @@
 """Run two source trees against one Redis, and check that every job ran once and ended once.
 
 Each version has a server and three members: one connected to Redis, and one to each server. Every member creates jobs
-for every other, and for a kind that they all compete for.
+for every other, and for a kind that they all compete for. Before that, each version acts on the other's schedule, lane
+and paused kind; see `handover.py`.
 """
 
 from __future__ import annotations
@@ -14,9 +15,11 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from contextlib import closing
+from itertools import product
 from pathlib import Path
 
 from tests.support.servers import HOST, Server, free_port, valkey
+from tests.system.upgrade import handover
 
 MEMBER = str(Path(__file__).with_name("member.py"))
 CLI = ("-m", "shampoo_queue.cli")
@@ -104,6 +107,7 @@ def run_together(old: Path, new: Path, folder: Path, jobs: int) -> str:
     journal = folder / "journal"
     journal.touch()
     with Server(valkey(), folder, "--appendonly", "yes") as redis, closing(Fleet(trees, folder)) as fleet:
+        hand_over(fleet, redis.url)
         fleet.start("setup", "old", redis.url, MEMBER, "setup")
         token = fleet.finish("setup").split()[-1]
 
@@ -123,8 +127,8 @@ def run_together(old: Path, new: Path, folder: Path, jobs: int) -> str:
         fleet.stop([f"{version}-server" for version in trees])
 
         # Each version must accept what the other has stored.
-        for version in trees:
-            fleet.start(f"{version}-doctor", version, redis.url, *CLI, "doctor")
+        for version, profile in product(trees, ("default", handover.PROFILE)):
+            fleet.start(f"{version}-doctor", version, redis.url, *CLI, "doctor", f"--profile={profile}")
             fleet.finish(f"{version}-doctor")
         history = redis.call("XRANGE", "shampoo:{default}:history", "-", "+")
 
@@ -134,7 +138,18 @@ def run_together(old: Path, new: Path, folder: Path, jobs: int) -> str:
         raise UpgradeFailed("\n".join([f"{len(problems)} problems, such as:", *problems[:LOG_LINES]]))
     runs = Counter(line.split()[2] for line in lines if line.startswith("ran "))
     shares = ", ".join(f"{name} {count}" for name, count in sorted(runs.items()))
-    return f"{runs.total()} jobs ran once and ended once: {shares}"
+    handed_over = f"each version used the other's {', '.join(handover.SUBJECTS)}"
+    return f"{handed_over}\n{runs.total()} jobs ran once and ended once: {shares}"
+
+
+def hand_over(fleet: Fleet, url: str) -> None:
+    """Have each version write each sort of record, and the other one use it."""
+    for writer, reader in (("old", "new"), ("new", "old")):
+        for subject in handover.SUBJECTS:
+            for version, action in ((writer, "write"), (reader, "use")):
+                name = f"{version}-{action}s-{subject}"
+                fleet.start(name, version, url, handover.__file__, action, subject, f"{subject}-of-{writer}")
+                fleet.finish(name)
 
 
 def find_problems(journal: Iterable[str], events: Iterable[tuple[str, str]]) -> list[str]:

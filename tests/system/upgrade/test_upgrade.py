@@ -77,6 +77,37 @@ def test_fails_if_an_operation_was_renamed(copy: Path) -> None:
     assert "unknown operation 'job.create.v" in result.output
 
 
+# For each sort of record, the edits to the scripts that store one of its fields under another name.
+RENAMED_FIELDS = {
+    "schedule": [
+        ("schedules/schedule_set.lua", "'cron', cron", "'expression', cron"),
+        ("engine/lifecycle/schedules.lua", "key, unpack(FIELDS))", "key, 'expression', unpack(FIELDS, 2))"),
+    ],
+    "lane": [
+        ("lanes/lane_create.lua", "review_state", "review"),
+        ("lanes/lane_merge.lua", "review_state", "review"),
+        ("lanes/lane_review.lua", "review_state", "review"),
+        ("lib/lanes.lua", "review_state", "review"),
+    ],
+    "paused-kind": [
+        ("manage/kind_set.lua", "'rate', 'paused', 'last_event'", "'rate', 'stopped', 'last_event'"),
+        ("manage/kind_set.lua", "key, field", "key, field == 'paused' and 'stopped' or field"),
+    ],
+}
+
+
+@pytest.mark.integration
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("subject", RENAMED_FIELDS)
+def test_fails_if_a_stored_field_was_renamed(copy: Path, subject: str) -> None:
+    for script, old, new in RENAMED_FIELDS[subject]:
+        replace(copy / "lua" / script, old, new)
+    result = commit_and_run(copy)
+    assert result.exit_code == 1
+    assert f"new-uses-{subject} exited with status 1" in result.output
+    assert "AssertionError" in result.output
+
+
 @pytest.mark.parametrize(
     "journal, events, expected",
     [
