@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  LAST_RELEASE: 4719b8ef9c95bd9cd266807a743e8d95a2ac4f93 # 1.5.2
+  LAST_RELEASE: 4cf96f7be9bcbefac831a9ce94ca959972a8f31e # 1.5.3
 
 jobs:
   # The steps are in .ci/run, so that they are the same here and on any Debian machine.
