@@ -292,7 +292,7 @@ class _PayloadSearch:
         self._scope = scope
         self._read = read
         self._id_prefix = parse_id_prefix(text)
-        self._text = text.lower()
+        self._text = text.casefold()
         self._pauses = _Pauses()
         self.searched = 0
 
@@ -313,13 +313,13 @@ class _PayloadSearch:
         if self._id_prefix and job.job_id.startswith(self._id_prefix):
             return True
         for _ in range(_JSON_LEVELS):
-            if self._text in payload.lower():
+            if self._text in payload.casefold():
                 return True
             if "\\" not in payload:
                 return False
             yield from self._pauses.take_if_due()
             payload = _unescape(payload)
-        return self._text in payload.lower()
+        return self._text in payload.casefold()
 
 
 def _unescape(text: str) -> str:

@@ -55,6 +55,12 @@ def test_search_finds_text_that_json_has_escaped(boss: Client, text: str) -> Non
     assert search(boss, text) == job_ids[::-1]
 
 
+@pytest.mark.parametrize(("name", "text"), [("ΚΩΣΤΑΣ", "ΚΩΣ"), ("Straße", "STRASSE")])
+def test_search_folds_letters_whose_cases_do_not_pair_up(boss: Client, name: str, text: str) -> None:
+    job_id = create(boss, json.dumps(name))
+    assert search(boss, text) == [job_id]
+
+
 @pytest.mark.parametrize("rest", ["\\", "\\x", "\\u12", "\\ud83d", '"', '\\\\"', "\\\\\\", "\x00\n"])
 def test_search_decodes_the_valid_escapes_of_a_payload_that_is_not_json(boss: Client, rest: str) -> None:
     job_id = create(boss, f"{rest} M\\u00fcller {rest}")
