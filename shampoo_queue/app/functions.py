@@ -57,7 +57,7 @@ _HANDLE_HINTS = {
     "revoke": "use .cancel()",
 }
 
-_warned_kinds: dict[str, object] = {}  # the kinds of which `_warn_of_waiting` has warned in this process
+_warned_kinds: dict[str, object] = {}  # maps each kind that has had its warning to a marker; see `_warn_of_waiting`
 
 
 class LazyConnection:

@@ -321,8 +321,8 @@ def _fire_if_due(scope: Scope, record: Record, now_ms: int, result: FireResult) 
 def _find_newest_tick(record: Record, now_ms: int) -> int:
     """Return a due schedule's last tick up to now, in Unix milliseconds, without visiting each missed one."""
     tick_after = partial(next_tick, record["cron"], record["timezone"])
-    # The answer is always between `newest` and `end`. Search backward from `end`, by one interval at first, which is
-    # enough if the ticks are evenly spaced. Double that step after each miss, but never go beyond the middle.
+    # The answer is always between `newest` and `end`. Look for a tick shortly before `end`. A step of one interval is
+    # enough if the ticks are evenly spaced. Whenever a step finds no tick, double it, up to half of that range.
     newest: int = record["next_at"]
     end = now_ms
     step = tick_after(newest) - newest
