@@ -8,7 +8,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from shampoo_queue.client import Shampoo
@@ -113,4 +113,5 @@ class OwnWorkers:
 
     def delete_checkouts(self) -> None:
         """Free their disk space. Call it only after the workers have stopped."""
-        shutil.rmtree(self._checkouts.folder, ignore_errors=True)
+        with suppress(RecursionError):  # raised on Python 3.11 for a very deep path, despite `ignore_errors`
+            shutil.rmtree(self._checkouts.folder, ignore_errors=True)

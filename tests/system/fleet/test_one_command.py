@@ -125,6 +125,13 @@ def test_one_line_summary_that_starts_like_a_usage_limit_is_a_result(shell: Shel
     assert shell.start("shampoo conduct search.toml --agent codex --review 'echo APPROVED'").process.wait() == 0
 
 
+def test_plan_succeeds_although_a_checkout_is_too_deep_to_delete(shell: Shell) -> None:
+    script = f"touch a; mkdir -p node_modules/{'a/' * 1100}"
+    status = shell.start(f"{COMMAND} --code {shlex.quote(script)}").process.wait()
+    shell.run(f"rm -rf {shell.folder}/data/shampoo_queue/plans")  # pytest cannot remove so deep a path
+    assert status == 0
+
+
 def test_claude_starts_its_worktrees_from_the_tasks_commit(shell: Shell) -> None:
     record = f'for last; do :; done; echo "$last" >> {shell.folder}/settings\ncase'
     write_program(shell.bin / "claude", CLAUDE.replace("case", record))
