@@ -3,7 +3,7 @@
 -- A schedule that workers have stopped declaring in code does not fire. It is deleted once its tick is 30 days late.
 -- Flags:     none
 -- Arguments: schedule ID, the version and tick that the caller read, the first tick after now, job ID,
---            the last tick up to now (needed only if the schedule has `ttl_seconds`)
+--            the newest tick that is due (needed only if the schedule has `ttl_seconds`)
 -- Reply:     effect (such as 'written'), the job's ID if one was created
 -- Errors:    INVALID_ARGUMENT
 -- Cost:      O(log N)
@@ -22,8 +22,8 @@ local int = require('lib.codec').int
 
 -- Makes a job's delay and deadline count from its tick, and not from now. If the tick fires too late, `ttl_ms` becomes
 -- zero or negative. The job is then created with a deadline that has passed, and fails like any other overdue job.
-local function count_from_tick(ctx, options, tick)
-  local due_at = tick + (options.delay_ms or 0)
+local function count_from_tick(ctx, options, newest_tick)
+  local due_at = newest_tick + (options.delay_ms or 0)
   if due_at > ctx.now then
     options.due_at = due_at
   else

@@ -196,8 +196,8 @@ class JobHandle(Generic[R]):
     def result(self, timeout: Duration | None = None) -> R:
         """Wait for the job to end, and return its result.
 
-        A job that waits here keeps its slot. Enough such jobs fill the worker, and then nothing runs, not even the jobs
-        that they wait for. Use `after=` instead. The first such wait of each kind in a process logs a warning.
+        A job that calls this keeps its slot while it waits. Such jobs can fill the worker, and then not even the jobs
+        that they wait for can run. Use `after=` instead. The first such wait of each kind in a process logs a warning.
 
         Raises:
             JobFailed: The job failed, ran out of attempts or was cancelled.

@@ -322,7 +322,7 @@ def _find_newest_tick(record: Record, now_ms: int) -> int:
     """Return a due schedule's last tick up to now, in Unix milliseconds, without visiting each missed one."""
     tick_after = partial(next_tick, record["cron"], record["timezone"])
     # The answer is always between `newest` and `end`. Look for a tick shortly before `end`. A step of one interval is
-    # enough if the ticks are evenly spaced. Whenever a step finds no tick, double it, up to half of that range.
+    # enough if the ticks are evenly spaced. Whenever a step finds no tick, double it, but stop halfway to `newest`.
     newest: int = record["next_at"]
     end = now_ms
     step = tick_after(newest) - newest

@@ -44,8 +44,8 @@ Exit status:
   3      queue unavailable at start-up (with several profiles: all of them)
   128+N  shutdown forced by a second signal N: 130 for Ctrl-C, 143 for SIGTERM
 
-A result that was not recorded still gives 0 if its job's lease expired while another handler ran, and Redis came back
-before the worker exited.
+The status is 0 despite an unrecorded result if that job's lease expired while another handler still ran, and Redis came
+back before the worker exited.
 
 See 'shampoo --help' for global options."""
 

@@ -185,8 +185,8 @@ def _describe(job: JobInfo) -> str:
 def result(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operation[Any]:
     """Wait like `wait`, and return the job's parsed JSON result. Without one, return its `result_ref` or None.
 
-    A job that waits here keeps its slot. Enough such jobs fill the worker, and then nothing runs, not even the jobs
-    that they wait for. Use `after=` instead.
+    A job that calls this or `wait` keeps its slot meanwhile. Such jobs can fill the worker, and then not even the jobs
+    that they wait for can run. Use `after=` instead.
 
     Raises:
         JobFailed: The job failed, was cancelled, ran out of attempts or was quarantined.
