@@ -121,6 +121,19 @@ def test_only_an_unknown_event_suggests_a_newer_version(
     assert finding.advice.startswith(advice)
 
 
+def test_unknown_event_in_the_journal_suggests_a_newer_version_first(sample: SampleProfile) -> None:
+    script = "return redis.call('XADD', KEYS[1], ARGV[1], 'event', 'profile.marked', 'caller', 'operator')"
+    number = len(read_events(sample)) + 1
+    for stream in ("history", "journal"):
+        sample.command("EVAL", script, 1, sample.key(stream), f"0-{number}")
+    sample.command("HSET", sample.key("profile"), "last_event", number)
+    create_batch(sample)
+    trim_history(sample.queue, keep=1)
+    (finding,) = admin.doctor(sample.shampoo, history_only=True)
+    assert (finding.key, finding.message) == ("journal", f"event {number} has the unknown name 'profile.marked'")
+    assert finding.advice.startswith("a newer version")
+
+
 def test_malformed_entries_do_not_stop_the_scan(sample: SampleProfile, small_pages: None) -> None:
     edit_event(sample, 11, {"caller": ""})
     edit_event(sample, 13, {"event": "job.vanished"})

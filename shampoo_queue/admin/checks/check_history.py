@@ -97,7 +97,8 @@ def scan_journal(scanner: Scanner) -> bool:
     # of earlier replays would lack those events, so drop them.
     if first_number(oldest) > history.journal_position:
         scanner.replayed.clear()
-    _check_page(scanner, filter(None, map(parse_event, entries)))
+    events = [_parse_or_report(scanner, "journal", entry) for entry in entries]
+    _check_page(scanner, filter(None, events))
     if entries:
         history.journal_position = event_id(entries[-1])
     return bool(entries)
@@ -169,19 +170,27 @@ def _check_entry(scanner: Scanner, entry: Any) -> StoredEvent | None:
         scanner.report_damage("events_missing", "history", f"event {expected} is missing")
     elif last_missing > expected:
         scanner.report_damage("events_missing", "history", f"events {expected} to {last_missing} are missing")
-    event = parse_event(entry)
-    if event is None:
-        name = decode_event(entry)["event"]
-        if name and name not in FIELDS_BY_EVENT:
-            message = f"event {number} has the unknown name {quote(name)}"
-            scanner.report_damage("event_malformed", "history", message, _TRY_NEWER_VERSION)
-        else:
-            scanner.report_damage("event_malformed", "history", f"event {number} has no name or no actor")
-        last_missing = number
     if last_missing >= expected and len(history.gaps) < _MAX_GAPS:
         history.gaps.append((expected, last_missing))
     history.position = number
-    return event
+    return _parse_or_report(scanner, "history", entry)
+
+
+def _parse_or_report(scanner: Scanner, stream: str, entry: Any) -> StoredEvent | None:
+    """Return an entry's event. If it is malformed, report that, and treat it as a gap in the history."""
+    event = parse_event(entry)
+    if event:
+        return event
+    number = event_id(entry)
+    if len(scanner.state.history.gaps) < _MAX_GAPS:
+        scanner.state.history.gaps.append((number, number))
+    name = decode_event(entry)["event"]
+    if name and name not in FIELDS_BY_EVENT:
+        message = f"event {number} has the unknown name {quote(name)}"
+        scanner.report_damage("event_malformed", stream, message, _TRY_NEWER_VERSION)
+    else:
+        scanner.report_damage("event_malformed", stream, f"event {number} has no name or no actor")
+    return None
 
 
 def scan_absent_records(scanner: Scanner) -> bool:
