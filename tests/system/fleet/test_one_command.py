@@ -34,6 +34,7 @@ LIMIT_MESSAGES = [
     ("codex", "ERROR: Quota exceeded. Check your plan and billing details.", 1),
     ("codex", "ERROR: Your workspace is out of credits. Add credits to continue.", 1),
     ("codex", "ERROR: You hit your spend cap set in your workspace. Increase your spend cap to continue.", 1),
+    ("codex", "ERROR: Your API project has reached its spend limit.", 1),
     ("codex", "ERROR: rate limit exceeded: Rate limit reached on tokens per min (TPM).", 1),
 ]
 
