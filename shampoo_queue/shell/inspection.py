@@ -1,4 +1,4 @@
-"""Inspect the shell command of `--exec` without running it."""
+"""Inspect the shell command of an option such as `--exec` without running it."""
 
 from __future__ import annotations
 
@@ -23,6 +23,16 @@ _PROGRAM = re.compile(
 )
 _PLAIN_WORD = re.compile(r"[\w./~+-]+")
 
+# Each of these patterns finds one character that may be an operator. `_find_operator` asks the shell whether it is.
+_END = r"(?:[\s;]|#.*+)*+\Z"  # nothing follows but comments
+_FINAL_AMPERSAND = re.compile(rf"&(?={_END})")
+_BASH_REDIRECTION = re.compile(r"(?<!&)&(?=>)")
+_FINAL_FILTER = re.compile(
+    r"(?<![|>])\|(?=(?:\s|\\\n)*(?:/[\w/]*/)?(?P<program>tee|tail|head|cat)(?![^\s;<>])"
+    r"(?:>&|\$\([^()]*\)|[^;&|()`#\n])*"  # its arguments and redirections
+    rf"{_END})"
+)
+
 
 def check_command(command: str, option: str = "--exec") -> None:
     """Raise `ConfigurationError` for a command that would fail every job. The message names ``option``."""
@@ -39,6 +49,47 @@ def check_command(command: str, option: str = "--exec") -> None:
         probe = f"command -v {program}"
     if subprocess.call([SHELL, "-c", probe], stdout=subprocess.DEVNULL):
         raise ConfigurationError(f"{option}: {program} was not found or is not executable")
+
+
+def check_foreground(command: str, option: str) -> None:
+    """Raise `ConfigurationError` if the shell would start the command in the background, and succeed at once."""
+    if _find_operator(_FINAL_AMPERSAND, command):
+        raise ConfigurationError(
+            f"{option} must not end with '&', because the command would succeed before its work is done: remove it"
+        )
+    # A shell that does not know `&>`, such as dash, runs `false` in the background and exits with 0.
+    if _find_operator(_BASH_REDIRECTION, command) and subprocess.call([SHELL, "-c", "false &> /dev/null"]) == 0:
+        raise ConfigurationError(
+            f"{option} must not use '&>', because {SHELL} reads it as '&' and would not wait for the program: "
+            "write '> FILE 2>&1', or '>> FILE 2>&1' to append"
+        )
+
+
+def describe_final_filter(command: str, option: str) -> str | None:
+    """Return a warning if the command ends with a pipe into a filter, whose exit status replaces the program's."""
+    match = _find_operator(_FINAL_FILTER, command)
+    if not match or "pipefail" in command:
+        return None
+    return (
+        f"{option} ends with a pipe into {match['program']}, so it succeeds even if the program before the pipe fails. "
+        "Remove the pipe, or use: bash -o pipefail -c 'COMMAND'"
+    )
+
+
+def _find_operator(pattern: re.Pattern[str], command: str) -> re.Match[str] | None:
+    """Return the first match that the shell reads as an operator, and not as quoted text or part of a comment.
+
+    We repeat the matched character after a space, as in ``a | | tail``. That is a syntax error only for an operator.
+    """
+    for match in pattern.finditer(command):
+        repeated = f"{command[: match.end()]} {command[match.start() :]}"
+        if _is_valid(command) and not _is_valid(repeated):
+            return match
+    return None
+
+
+def _is_valid(command: str) -> bool:
+    return subprocess.call([SHELL, "-nc", command], stderr=subprocess.DEVNULL) == 0
 
 
 def resolve_program(command: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import signal
@@ -118,6 +119,7 @@ def test_background_process_that_holds_the_pipes_is_killed_before_the_next_job(h
         ("--kind k --exec 'exec ./plain|cat'", "./plain was not found or is not executable"),
         ("--kind k --exec 'if true'", "valid shell command"),
         ("--kind k --exec ''", "it is empty"),
+        ("--kind k --exec 'true &'", "--exec must not end with '&'"),
         ("--kind k --exec true --attempts 0", "attempts must be"),
         ("--kind k --exec true --idle-limit 0", "--idle-limit must be a positive"),
         ("--kind k --exec true --time-limit nan", "--time-limit must be a positive"),
@@ -133,6 +135,17 @@ def test_invalid_command_line_claims_nothing(harness: Harness, arguments: str, m
     result = Cli(harness.queue).run("work", "--as", "w", "--burst", *shlex.split(arguments))
     assert (result.status, harness.events(job_id)) == (2, ["created"])
     assert message in result.err
+
+
+@pytest.mark.integration
+@pytest.mark.direct_only
+def test_final_filter_gets_one_warning_and_still_runs(harness: Harness) -> None:
+    job_id = enqueue(harness, "print('done')")
+    options = ("--exec", f"{PYTHON} | cat", "--burst", "--processes", "2", "--log-format", "json")
+    log = Cli(harness.queue).process(*WORK, *options).err
+    (warning,) = (json.loads(line) for line in log.splitlines() if "pipefail" in line)
+    assert warning["message"].startswith("--exec ends with a pipe into cat")
+    assert harness.conductor.result(job_id, timeout=0) == "done"
 
 
 def test_program_that_disappears_costs_no_attempt(harness: Harness) -> None:

@@ -20,7 +20,7 @@ from shampoo_queue.cli.shared_options import duration, export_connection, raise_
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.shell.checkouts import Checkouts
 from shampoo_queue.shell.handler import Settings, build_worker
-from shampoo_queue.shell.inspection import check_command
+from shampoo_queue.shell.inspection import check_command, check_foreground, describe_final_filter
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.telemetry import enable_loggers, log
 
@@ -91,6 +91,10 @@ def work(
     if options["reload"] and (command or options["burst"] or options["processes"]):
         raise click.UsageError("--reload cannot be combined with --exec, --burst or --processes")
     checkouts = _configure_checkouts(command, *map(options.pop, ("checkout", "checkout_dir", "allowed_repos")))
+    warning = None
+    if command:
+        check_foreground(command, "--exec")
+        warning = describe_final_filter(command, "--exec")
 
     def load() -> tuple[Worker, Callable[..., Stats]]:
         if command is None:
@@ -100,7 +104,7 @@ def work(
         return worker, partial(worker.run, concurrency=concurrency, on_stuck=_exit_stuck)
 
     export_connection()
-    return Runner(**options).run(load)
+    return Runner(warning=warning, **options).run(load)
 
 
 def _configure_checkouts(

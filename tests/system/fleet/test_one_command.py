@@ -146,12 +146,21 @@ def test_claude_starts_its_worktrees_from_the_tasks_commit(shell: Shell) -> None
     [
         ("--check pytest", "--check needs --agent or --code"),
         ("--code no-such-agent", "--code: no-such-agent was not found"),
+        ("--code 'true &'", "--code must not end with '&'"),
+        ("--code true --review 'true &'", "--review must not end with '&'"),
+        ("--code true --check 'true &'", "--check must not end with '&'"),
     ],
 )
 def test_invalid_options_start_nothing(shell: Shell, options: str, message: str) -> None:
     terminal = shell.start(f"shampoo conduct search.toml {options}")
     assert terminal.process.wait() == 2 and message in terminal.output
     assert not (shell.folder / "data").exists()
+
+
+def test_each_command_that_ends_with_a_filter_gets_one_warning(shell: Shell) -> None:
+    terminal = shell.start(f"{COMMAND} --code 'touch a | cat' --review 'echo APPROVED | cat' --check 'pytest | cat'")
+    assert terminal.process.wait() == 0
+    assert re.findall(r"warning: (\S+) ends with a pipe", terminal.output) == ["--code", "--review", "--check"]
 
 
 def test_check_that_passes_only_by_editing_files_has_failed(shell: Shell) -> None:
