@@ -37,7 +37,7 @@ PRESETS = {
         review="codex exec --sandbox read-only -",
         usage_limit=(
             r"^(\S*ERROR: )?(You.ve hit your usage limit|Quota exceeded|exceeded retry limit.*429)"
-            r"|^\S*ERROR: (Your workspace is out of credits|You hit your spend cap|rate limit exceeded)"
+            r"|^\S*ERROR: (Your workspace is out of credits|You hit your spend cap|rate limit exceeded:)"
             r"|^\S*ERROR: .* has reached its spend limit"
         ),
     ),

@@ -126,6 +126,12 @@ def test_one_line_summary_that_starts_like_a_usage_limit_is_a_result(shell: Shel
     assert shell.start("shampoo conduct search.toml --agent codex --review 'echo APPROVED'").process.wait() == 0
 
 
+def test_hung_job_that_printed_a_programs_rate_limit_uses_an_attempt(shell: Shell) -> None:
+    write_program(shell.bin / "codex", "#!/bin/sh\necho 'ERROR: rate limit exceeded' >&2; sleep 600\n")
+    terminal = shell.start("shampoo conduct search.toml --agent codex --time-limit 1")
+    assert "deferred" not in wait_for_step(terminal, "code", "limit")
+
+
 def test_plan_succeeds_although_a_checkout_is_too_deep_to_delete(shell: Shell) -> None:
     script = f"touch a; mkdir -p node_modules/{'a/' * 1100}"
     status = shell.start(f"{COMMAND} --code {shlex.quote(script)}").process.wait()
