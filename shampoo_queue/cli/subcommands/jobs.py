@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -34,6 +35,7 @@ PAGE_SIZE = 100
 DEFAULT_LIMIT = 50
 ERROR_PREVIEW_LENGTH = 200
 FULL_ID_LENGTH = 36
+MAX_NAMED_PROJECTS = 5
 # How long each read of `job log --follow` waits for output. A closed stdout is only noticed between reads.
 LOG_WAIT_SECONDS = 5
 
@@ -297,12 +299,31 @@ def _confirm(queue: Shampoo, action: str, where: triage.JobFilter, yes: bool) ->
         current().note_nothing_found()
     if where.cause and not selection.events and is_interactive():
         streams.log("'job run-now' takes the retrying jobs of a cause, and 'job retry' the failed and exhausted ones")
+    change = triage.describe_action(action, render.pluralize(len(selection.events), "job"))
+    own_project = current().environment.project
+    has_other_projects = own_project is not None and bool(selection.projects - {own_project})
+    if has_other_projects or len(selection.projects) > 1:
+        change += f" in {_describe_projects(selection.projects)}"
+    # SHAMPOO_PROJECT looks like a filter, but it is not one. With --yes, nobody reads the question that shows this.
+    if has_other_projects and yes and where.project is None:
+        name = shlex.quote(str(own_project))
+        raise click.UsageError(
+            f"This would {change}, but SHAMPOO_PROJECT is {name}. To change only that project's jobs, add "
+            f"--project {name}. To change all of them, unset SHAMPOO_PROJECT."
+        )
     if selection.events and not yes:
-        change = triage.describe_action(action, render.pluralize(len(selection.events), "job"))
         if not (sys.stdin and sys.stdin.isatty()):
             raise click.UsageError(f"This would {change}. Add --yes to confirm.")
-        click.confirm(f"{change.capitalize()}?", abort=True, err=True)
+        click.confirm(f"{change[0].upper()}{change[1:]}?", abort=True, err=True)
     return selection
+
+
+def _describe_projects(projects: set[str]) -> str:
+    """Return a phrase such as "2 projects (shop, staging)"."""
+    names = [format_project(project) for project in sorted(projects)]
+    if len(names) > MAX_NAMED_PROJECTS:
+        names = [*names[:MAX_NAMED_PROJECTS], "..."]
+    return f"{render.pluralize(len(projects), 'project')} ({', '.join(names)})"
 
 
 def _apply_in_bulk(label: str, action: Callable[[dict[str, int]], BulkResult], selection: triage.Selection) -> None:

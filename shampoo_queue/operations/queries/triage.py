@@ -85,6 +85,7 @@ class Selection:
     # For each job ID, the event that must still be the job's latest, or 0 if any change is acceptable.
     events: dict[str, int] = field(default_factory=dict)
     sample: list[JobInfo] = field(default_factory=list)  # the first 20 jobs
+    projects: set[str] = field(default_factory=set)  # those of all the jobs
     partial: bool = False  # the search stopped at a limit, so more jobs may match
 
     def batches(self) -> Iterator[dict[str, int]]:
@@ -256,6 +257,7 @@ def select_jobs(
             jobs = [job for job in page.entries if job.status in eligible and where.matches_error(job)]
             jobs = [job for job in jobs if job.job_id not in selection.events and job.created_at <= started_at]
             selection.events |= {job.job_id: job.last_event if guarded else 0 for job in jobs}
+            selection.projects |= {job.project for job in jobs}
             selection.sample = [*selection.sample, *jobs][:_SAMPLE_SIZE]
             report("jobs found", len(selection.events), 0)
     return selection

@@ -431,3 +431,52 @@ def test_group_delay_is_displayed(cli: Cli) -> None:
     until = cli.done("job", "show", job_id)["group_delayed_until"]
     assert until in plain(on_terminal(cli, "explain", job_id))
     assert "group_delay_ms" in plain(on_terminal(cli, "history", job_id))
+
+
+def add_retrying_jobs(cli: Cli, *projects: str) -> None:
+    """Leave one job in each project waiting for a retry."""
+    client = cli.queue.principal("everywhere", *projects, conductor=True)
+    for project in projects:
+        client.job_create(kind="k", project=project)
+        client.release(client.job_claim(), delay_seconds=600, error=AttemptError("Error", "declined"))
+
+
+@pytest.mark.parametrize(
+    ("projects", "own_project", "question"),
+    [
+        (["shop"], None, "Cancel 1 job?"),
+        (["shop"], "shop", "Cancel 1 job?"),
+        (["Shop"], "staging", "Cancel 1 job in 1 project (Shop)?"),
+        (["shop", ""], None, "Cancel 2 jobs in 2 projects ((untagged), shop)?"),
+        ([f"p{n:02}" for n in range(100)], None, "Cancel 100 jobs in 100 projects (p00, p01, p02, p03, p04, ...)?"),
+    ],
+)
+def test_prompt_names_unexpected_projects(
+    cli: Cli, projects: list[str], own_project: str | None, question: str
+) -> None:
+    add_retrying_jobs(cli, *projects)
+    with patch("shampoo_queue.cli.subcommands.jobs.sys"):  # makes stdin look like a terminal
+        result = cli.run("job", "cancel", "--kind", "k", input=b"y\n", env={"SHAMPOO_PROJECT": own_project})
+    assert question in result.err
+    assert cli.done("job", "list", "--status", "retrying")["count"] == 0
+
+
+@pytest.mark.parametrize(("action", "label"), [("retry", "retried"), ("cancel", "cancelled"), ("run-now", "expedited")])
+def test_yes_does_not_reach_beyond_the_environments_project(cli: Cli, action: str, label: str) -> None:
+    add_retrying_jobs(cli, "staging", "shop", "blog")
+    if action == "retry":
+        client = cli.queue.shampoo.client("everywhere")
+        cli.done("job", "run-now", "--kind", "k", "--yes")
+        while claim := client.job_claim():
+            client.fail(claim)
+    command = ("job", action, "--kind", "k", "--yes")
+    staging = {"SHAMPOO_PROJECT": "staging"}
+    history = cli.queue.shampoo.history()
+
+    refused = cli.run(*command, env=staging)
+    assert (refused.status, cli.queue.shampoo.history()) == (2, history)
+    assert "--project staging" in refused.err and "unset SHAMPOO_PROJECT" in refused.err
+
+    assert cli.done(*command, "--project", "staging", env=staging)[label] == 1
+    assert cli.done(*command, "--project", "shop", env=staging)[label] == 1
+    assert cli.done(*command, env={"SHAMPOO_PROJECT": "blog"})[label] == 1
