@@ -58,7 +58,8 @@ _PAUSE_SECONDS = 0.002
 _MAX_PAGE_SIZE = 100
 _SEARCH_STEP = 200
 _MAX_SEARCH_LENGTH = 1_000
-_JSON_LEVELS = 2  # a payload is often JSON, and a delivery's body is JSON inside that
+# A payload is often JSON, a delivery's body is JSON inside that, and the body may have JSON in one of its strings.
+_JSON_LEVELS = 3
 _STRAY_BACKSLASH = re.compile(r'\\(?!["/bfnrt]|u[0-9a-fA-F]{4})')  # one that starts none of JSON's escapes
 _SNIPPET_LENGTH = 120
 _SNIPPET_BYTES = 2_048  # read far more than is shown, because masking and collapsing whitespace shorten the text

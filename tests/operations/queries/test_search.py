@@ -50,6 +50,7 @@ def test_search_finds_text_that_json_has_escaped(boss: Client, text: str) -> Non
     body = json.dumps({"name": value})
     other_encoder = body.replace("/", "\\/").replace("&", "\\u0026").replace("00d6", "00D6")
     payloads = [value, body, other_encoder, json.dumps({"body": body}), json.dumps({"body": other_encoder})]
+    payloads.append(json.dumps({"body": json.dumps({"Message": body})}))
     job_ids = [create(boss, payload) for payload in payloads]
     create(boss, json.dumps({"body": json.dumps("Muller Möller Olund 😁")}))
     assert search(boss, text) == job_ids[::-1]
@@ -69,7 +70,8 @@ def test_search_decodes_the_valid_escapes_of_a_payload_that_is_not_json(boss: Cl
 
 def test_an_escaped_credential_is_not_found(boss: Client) -> None:
     body = json.dumps({"password": "geheimnüss", "name": "Müller"})
-    job_ids = [create(boss, body), create(boss, json.dumps({"body": body}))]
+    payloads = [body, json.dumps({"body": body}), json.dumps({"body": json.dumps({"Message": body})})]
+    job_ids = [create(boss, payload) for payload in payloads]
     assert (search(boss, "nüss"), search(boss, "müller")) == ([], job_ids[::-1])
 
 
