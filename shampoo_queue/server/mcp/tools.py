@@ -30,8 +30,9 @@ from shampoo_queue.version import __version__
 
 _INTRODUCTION = f"""\
 This is a work queue shared by many workers. Call job_claim to get a job, and do the work described by its kind and \
-payload. claimed:false means that no job is available to you; try again later. payload is an opaque string, returned \
-byte for byte. Jobs and lanes that you cannot access are reported as not found.
+payload. Always pass a kind that you can do: without one, you also get jobs that are meant for other workers. \
+claimed:false means that no job is available to you; try again later. payload is an opaque string, returned byte for \
+byte. Jobs and lanes that you cannot access are reported as not found.
 
 A claim is a lease. After lease_until (UTC), other workers can claim the job and completing it fails with \
 lease_expired. Leases are not renewed automatically, so set lease_seconds high enough for the work, up to \
@@ -56,6 +57,9 @@ Call job_renew before lease_until to keep the job and report progress. End with 
 failed with an error, or released for another attempt. job_defer postpones the job without using an attempt. \
 lane_get returns a lane's notes, such as review comments, and lane_note adds one. Its assignee submits it with \
 lane_review.
+
+If you have forgotten the ID of a job that you claimed, find it with job_list and status claimed. That list also shows \
+the jobs of other workers, who may share your principal: never take over a job that you did not claim yourself.
 
 A conductor calls quorum_open with the executors as participants, then lane_create and job_enqueue, and waits for \
 results with job_get and wait_seconds."""

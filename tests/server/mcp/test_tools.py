@@ -155,6 +155,14 @@ def test_instructions_match_the_listed_tools(tools: tuple[contract.Tool, ...]) -
     assert ("job_renew" in mentioned) == (tools == contract.ALL_TOOLS)
 
 
+@pytest.mark.parametrize("tools", [contract.TOOLS, contract.ALL_TOOLS], ids=["nine", "all"])
+def test_instructions_keep_an_agent_to_its_own_jobs(tools: tuple[contract.Tool, ...]) -> None:
+    instructions = str(create_server(tools).instructions)
+    assert "Always pass a kind" in instructions
+    if tools == contract.ALL_TOOLS:
+        assert "job_list" in instructions and "never take over" in instructions
+
+
 async def test_extension_tools_work_when_enabled(queue: Queue, conductor: str) -> None:
     (job_id,) = queue.create(queue.shampoo.client("boss"))
     with RunningServer(queue.engine.url, extensions=True) as server:
