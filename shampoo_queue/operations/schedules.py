@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, Unpack, cast
@@ -80,7 +81,7 @@ class FireResult(TypedDict):
     Attributes:
         job_ids: The jobs that it created.
         wait_seconds: The time until the next pass.
-        problems: A message for each schedule that failed.
+        problems: A message for each schedule that failed, or that fired too late for its job to run.
         denied: The project and name of each declared schedule that the caller may not store.
     """
 
@@ -277,7 +278,12 @@ def fire_schedules(
         is_ours = not record["declared_at"] or _matches(record, own.get(key, {}))
         abandoned = record["status"] == "undeclared" and now_ms > record["next_at"] + limit("schedule_abandoned")
         if abandoned or (is_ours and record["status"] == "active"):
-            ticks[key] = _fire_if_due(scope, record, now_ms, result)
+            newest_tick = None
+            if record["next_at"] <= now_ms and '"ttl_ms"' in record["options"]:
+                yield Sleep(0)  # a search can take milliseconds, so let a server handle other requests in between
+                with suppress(InvalidArgument):  # the schedule is damaged, which `_fire_if_due` reports
+                    newest_tick = _find_newest_tick(record, now_ms)
+            ticks[key] = _fire_if_due(scope, record, now_ms, newest_tick, result)
         elif is_ours:
             result["problems"].append(f"schedule {record['name']!r} is stopped. {STOP_REASONS[record['status']]}")
     yield from _run_each(ticks, result)
@@ -307,15 +313,30 @@ def _store(caller: Caller, name: str, definition: Record, after_ms: int) -> Oper
     return caller.run_script("schedule_set", definition["project"], name, str(tick), declared, *fields)
 
 
-def _fire_if_due(scope: Scope, record: Record, now_ms: int, result: FireResult) -> Operation[None]:
+def _fire_if_due(
+    scope: Scope, record: Record, now_ms: int, newest_tick: int | None, result: FireResult
+) -> Operation[None]:
     tick = record["next_at"]
     if tick <= now_ms:
         expected = record["id"], record["version"], str(tick)
         tick = next_tick(record["cron"], record["timezone"], now_ms)
-        newest_tick = str(_find_newest_tick(record, now_ms)) if '"ttl_ms"' in record["options"] else ""
-        _, *job_ids = yield from run_query(scope, "schedule_fire", *expected, str(tick), new_id(), newest_tick)
-        result["job_ids"] += map(decode_text, job_ids)
+        arguments = *expected, str(tick), new_id(), str(newest_tick or "")
+        _, *job_ids = yield from run_query(scope, "schedule_fire", *arguments)
+        for job_id in map(decode_text, job_ids):
+            result["job_ids"].append(job_id)
+            if newest_tick and _is_too_late(record, newest_tick, now_ms):
+                result["problems"].append(
+                    f"schedule {record['name']!r} in project {record['project']!r} fired later than its ttl_seconds "
+                    "allows, so its job will fail without running. "
+                    f"Once it has failed, you can run it anyway: shampoo job retry {job_id}"
+                )
     result["wait_seconds"] = min(result["wait_seconds"], (tick - now_ms) / 1000)
+
+
+def _is_too_late(record: Record, tick: int, now_ms: int) -> bool:
+    """Return whether the deadline of a tick's job has passed. `count_from_tick` in schedule_fire.lua sets it."""
+    options = json.loads(record["options"])
+    return tick + int(options.get("delay_ms", 0)) + int(options["ttl_ms"]) <= now_ms
 
 
 def _find_newest_tick(record: Record, now_ms: int) -> int:

@@ -36,7 +36,7 @@ from shampoo_queue.worker.lease_handle import find_running_loop, require_no_loop
 from shampoo_queue.worker.log_buffer import LogBuffer
 from shampoo_queue.worker.pools.tasks import event_loop
 from shampoo_queue.worker.runtime.reporter import call_hook
-from shampoo_queue.worker.telemetry import log_failure, warn_of_past_delay
+from shampoo_queue.worker.telemetry import log, log_failure, warn_of_past_delay
 
 MAX_SKIPS = 1000
 MAX_SKIP_WHILE_RUNNING_MS = limit("lease_max") * 1000 // 2
@@ -66,6 +66,7 @@ class InlineWorker:
         self._hooks = hooks
         self._projects = projects
         self._schedules = schedules
+        self._problems: set[str] = set()  # those of the schedules in the latest pass, which are already logged
         self._loops = _Loops(hooks)
         self._skipped_ms = 0
         # Several threads may drain at once. This wakes them when a running job ends or starts to wait for another job.
@@ -145,7 +146,11 @@ class InlineWorker:
     def _fire_schedules(self) -> float:
         """Create the jobs that are due, and return how far the clock must be ahead for the next tick."""
         declared = [{"project": self._queue.project} | schedule for schedule in self._schedules]
-        self._client.execute(fire_schedules(self._client.caller, declared), [each["project"] for each in declared])
+        projects = [each["project"] for each in declared]
+        problems = self._client.execute(fire_schedules(self._client.caller, declared), projects)["problems"]
+        for problem in sorted(set(problems) - self._problems):
+            log.warning("%s", problem)
+        self._problems = set(problems)
         active = [schedule for schedule in self._client.schedules() if schedule["status"] == "active"]
         next_at = min((datetime.fromisoformat(schedule["next_at"]).timestamp() for schedule in active), default=inf)
         return (next_at - time.time()) * 1000

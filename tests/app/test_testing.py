@@ -218,6 +218,17 @@ def test_schedules_fire_when_the_time_is_given(app: App, inline: InlineWorker) -
     assert [job.status for job in inline.drain(3 * 3600)] == ["completed"] * 3
 
 
+def test_late_tick_is_logged(app: App, inline: InlineWorker, caplog: pytest.LogCaptureFixture) -> None:
+    app.job(kind="k", cron="0 * * * *", ttl_seconds=0.001)(lambda: None)
+    other = app.job(kind="other")(lambda: None)
+    inline.drain(0)
+    other.options(delay_seconds=7200).enqueue()
+    inline.drain()  # skips to that job, and fires no schedule on the way
+    inline.drain(0)
+    (warning,) = caplog.messages
+    assert "schedule 'code:k'" in warning and "ttl_seconds" in warning
+
+
 @pytest.mark.integration
 def test_weeks_of_retries_neither_stop_a_drain_nor_delete_its_jobs(
     app: App, inline: InlineWorker, monkeypatch: pytest.MonkeyPatch

@@ -11,10 +11,11 @@ from unittest.mock import patch
 import pytest
 
 from shampoo_queue import Client, Shampoo
+from shampoo_queue.client.periodic import Scheduler
 from shampoo_queue.contract.errors import Denied, InvalidArgument, QuotaExceeded
 from shampoo_queue.operations import schedules
 from shampoo_queue.operations.schedules import fire_schedules, list_schedules
-from shampoo_queue.storage.steps import Operation
+from shampoo_queue.storage.steps import Operation, Sleep
 from tests.support.cli import Cli, on_terminal
 from tests.support.queue import Clock, Queue
 
@@ -124,6 +125,78 @@ def test_deadline_counts_from_the_newest_missed_tick(
         (job_id,) = owner.execute(fire_schedules(owner.caller))["job_ids"]
     assert owner.job(job_id).start_by == datetime.fromisoformat(newest_tick) + timedelta(seconds=1)
     assert search.call_count <= max_searches
+
+
+@pytest.mark.parametrize(
+    ("options", "late_seconds", "is_late"),
+    [
+        ({"ttl_seconds": 600}, 599, False),
+        ({"ttl_seconds": 600}, 600, True),
+        ({"ttl_seconds": 600}, 3600, False),  # a newer tick is on time
+        ({"ttl_seconds": 600, "delay_seconds": 300}, 899, False),
+        ({"ttl_seconds": 600, "delay_seconds": 300}, 900, True),
+        ({}, 1800, False),
+    ],
+)
+def test_late_tick_logs_one_warning_whose_command_runs_the_job(
+    queue: Queue,
+    clock: Clock,
+    owner: Client,
+    caplog: pytest.LogCaptureFixture,
+    options: Any,
+    late_seconds: int,
+    is_late: bool,
+) -> None:
+    owner.add_schedule("hourly", "0 * * * *", kind="k", project="p", **options)
+    clock.advance(3600 + late_seconds)
+    scheduler = Scheduler(owner.caller, queue.profile)
+    for _ in range(2):
+        scheduler.poll(owner.execute)
+    assert len(caplog.messages) == is_late
+    for warning in caplog.messages:
+        assert "schedule 'hourly'" in warning and "ttl_seconds" in warning
+        assert not owner.job_claim().claimed
+        Cli(queue).done(*warning.partition(": shampoo ")[2].split())
+    assert owner.job_claim().claimed
+
+
+def test_searches_for_newest_ticks_are_separated_by_pauses(clock: Clock, owner: Client) -> None:
+    for name in "abc":
+        owner.add_schedule(name, **OLD, ttl_seconds=600)
+    owner.add_schedule("without-limit", **OLD)
+    owner.add_schedule("not-due", "0 0 * * *", kind="k", project="p", ttl_seconds=600)
+    clock.advance(3600)
+    order = []
+
+    def record_pauses() -> Operation[Any]:
+        firing, reply = fire_schedules(owner.caller), None
+        try:
+            while True:
+                step = firing.send(reply)
+                if isinstance(step, Sleep):
+                    order.append("pause")
+                reply = yield step
+        except StopIteration as stop:
+            return stop.value
+
+    def record_search(_record: Any, now_ms: int) -> int:
+        order.append("search")
+        return now_ms
+
+    with patch.object(schedules, "_find_newest_tick", record_search):
+        assert len(owner.execute(record_pauses())["job_ids"]) == 4
+    assert order == ["pause", "search"] * 3
+
+
+def test_unknown_time_zone_does_not_block_the_other_searches(queue: Queue, clock: Clock, owner: Client) -> None:
+    for name in "ab":
+        owner.add_schedule(name, **OLD, ttl_seconds=600)
+    queue.command("HSET", queue.key("schedule", "p", "a"), "timezone", "Mars/Olympus")
+    clock.advance(60)
+    result = owner.execute(fire_schedules(owner.caller))
+    (problem,) = result["problems"]
+    assert len(result["job_ids"]) == 1 and problem.startswith("schedule 'a'")
+    owner.remove_schedule("a", project="p")
 
 
 def test_newest_tick_is_validated_before_any_write(queue: Queue, clock: Clock, owner: Client) -> None:
