@@ -150,7 +150,13 @@ def global_options(*, hidden: bool) -> list[click.Parameter]:
     """Build the options that every command accepts."""
     setting = partial(setting_option, hidden=hidden)
     return [
-        setting("--url", "SHAMPOO_URL", "URL", "Server URL. Default: the embedded server."),
+        setting(
+            "--url",
+            "SHAMPOO_URL",
+            "URL",
+            "A Redis, such as redis://HOST:6379/0, or the https:// address of 'shampoo serve', which needs a token "
+            "in SHAMPOO_TOKEN. Default: the embedded server.",
+        ),
         setting("--url-file", "SHAMPOO_URL_FILE", "FILE", "Read the URL from this file."),
         ProfileOption(hidden),
         setting("--operator", "SHAMPOO_OPERATOR", "NAME", "Your name in the history. Default: your user name."),

@@ -43,7 +43,7 @@ SECTIONS = {
         Entry("demo", "demo.basic", "Run a self-checking demo."),
         Entry("init", "registry", "Set up a principal that can create and run a project's jobs."),
         Entry("tools", "tools", "Describe the tools, with their arguments, results and errors."),
-        Entry("call", "tools", "Call a tool as a principal."),
+        Entry("call", "tools", "Create, claim and finish jobs, or change lanes, by calling a tool."),
         Entry("schedule", "schedules", "Create jobs on cron schedules."),
     ],
     "Run a service": [
@@ -79,7 +79,7 @@ SECTIONS = {
         Entry("doctor", "maintenance", "Check records, indexes and counters."),
         Entry("export", "maintenance", "Export jobs, events and schedules as JSON lines."),
         Entry("prune", "maintenance", "Delete finished jobs and events beyond the retention limits now."),
-        Entry("upgrade", "maintenance", "Convert a profile that the previous version wrote."),
+        Entry("upgrade", "maintenance", "Convert a profile that version 1.0.0 wrote."),
         Entry("scripts", "maintenance", "Manage the Lua libraries on the server."),
     ],
 }
@@ -158,7 +158,16 @@ def _load_module(name: str) -> ModuleType:
 def shampoo() -> None:
     """A distributed work queue on Redis.
 
+    Create a job with 'shampoo call job_enqueue', and a lane with 'shampoo call lane_create'. Until you give a URL,
+    all commands share an embedded server on this machine, which needs no set-up.
+
     Results go to stdout, as tables on a terminal and as JSON otherwise. Errors, warnings and progress go to stderr.
+
+    \b
+    Examples, which create a job, run it and list it:
+      shampoo call job_enqueue --kind shout --payload hello
+      shampoo work --kind shout --exec 'tr a-z A-Z' --burst
+      shampoo job list
     """
 
 

@@ -72,11 +72,13 @@ def warn_if_unused(queue: Shampoo, invocation: Invocation) -> None:
         invocation.note_nothing_found()
 
 
-def caller_options(default_holder: str = "HOST/PID") -> list[click.Parameter]:
+def caller_options(
+    default_holder: str = "HOST/PID", default_principal: str = "SHAMPOO_PRINCIPAL, or 'default'"
+) -> list[click.Parameter]:
     """Build the options of commands that act as a principal."""
     return [
         SharedOption(
-            "--as", "principal", metavar="PRINCIPAL", help="Principal. Default: SHAMPOO_PRINCIPAL, or 'default'."
+            "--as", "principal", metavar="PRINCIPAL", help=f"Act as this principal. Default: {default_principal}."
         ),
         setting_option(
             "--holder", "SHAMPOO_HOLDER", "NAME", f"This process in claims and history. Default: {default_holder}."

@@ -158,7 +158,8 @@ class Time(OptionType):
                 value = datetime.fromisoformat(value)
         if isinstance(value, datetime) and value.utcoffset() is not None:
             return value
-        raise ValueError("must be a time with a time zone, such as 2030-01-31T09:00:00Z or datetime.now(UTC)")
+        # The example is in the past, because a time more than a year ahead is rejected.
+        raise ValueError("must be a time with a time zone, such as 2027-01-01T09:00:00Z or datetime.now(UTC)")
 
 
 @dataclass(frozen=True)

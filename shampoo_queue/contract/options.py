@@ -54,7 +54,7 @@ _TABLE = (
     JobOption(
         "run_at",
         Time(),
-        "when the job becomes claimable, instead of a delay",
+        "when the job becomes claimable, instead of a delay; a time with a zone, such as 2027-01-01T09:00:00Z",
         stored=False,
         in_schedules=False,
         excludes="delay_seconds",
@@ -87,11 +87,17 @@ _TABLE = (
     JobOption(
         "label", Name(limit("group")), "what the job does, if its kind has many uses; failures are grouped by it"
     ),
-    JobOption("after", JobIds(limit("after")), "jobs that must complete first", in_schedules=False, default=[]),
+    JobOption(
+        "after",
+        JobIds(limit("after")),
+        'jobs that must complete first, as an array such as ["JOB_ID"]',
+        in_schedules=False,
+        default=[],
+    ),
     JobOption(
         "after_any",
         JobIds(limit("after")),
-        "jobs that must all end first, whether they complete or fail",
+        'jobs that must all end first, whether they complete or fail, as an array such as ["JOB_ID"]',
         in_schedules=False,
         default=[],
     ),

@@ -127,7 +127,8 @@ TOOLS: tuple[Tool, ...] = (
         arguments=arguments.JobClaimArguments,
         result=results.JobClaimResult,
         boundaries="Only jobs in projects covered by the caller's grants are considered. If there is none, the result "
-        "is claimed:false, whether or not other projects have jobs. A job that has used its 5 attempts is skipped.",
+        "is claimed:false, whether or not other projects have jobs. A job that has used all its attempts, 5 by "
+        "default, is skipped.",
         lifecycle="A job that is queued, or whose lease has expired, becomes claimed by the caller. Its attempt count "
         "goes up by one and it gets a higher fence (fencing token). Call job_complete or job_release before "
         "lease_until. Taking over an expired lease also records job.reclaimed, naming the previous owner.",
@@ -259,7 +260,8 @@ EXTENSIONS: tuple[Tool, ...] = (
         summary="Create a job with a priority, delay, concurrency group, unique key or dependencies.",
         arguments=arguments.JobEnqueueArguments,
         result=results.JobEnqueueResult,
-        boundaries="The same as for job_create. The jobs in after must belong to the same project.",
+        boundaries="For conductors with an explicit grant for the job's project; a * grant is not enough. A job in a "
+        "lane inherits the lane's project. The jobs in after and after_any must belong to the new job's project.",
         lifecycle="The job starts as queued. If an unfinished job of the same project and kind holds the unique_key, "
         "that job is returned with duplicate:true instead.",
         errors=("lane_not_found", "project_mismatch", "job_not_found", "quota_exceeded"),
@@ -286,7 +288,8 @@ EXTENSIONS: tuple[Tool, ...] = (
         summary="Complete a claimed job with a JSON result, or fail or release it with an error.",
         arguments=arguments.JobFinishArguments,
         result=results.JobStateResult,
-        boundaries="The same as for job_complete or, if the outcome is released, job_release.",
+        boundaries="The owner needs an unexpired lease to complete or fail the job. It may release the job until the "
+        "job is claimed again. A conductor may finish any claimed job within its grants. " + _WITHIN_GRANTS,
         lifecycle="completed and failed are final; repeating one returns idempotent:true and keeps the first result. "
         "A released job is claimable after delay_seconds, if it has attempts left. If an error is given and no "
         "retry could start, the job fails, and the state says so.",

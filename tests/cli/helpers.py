@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import json
 import uuid
+from collections.abc import Iterator
 from typing import Any
+
+import click
 
 from tests.support.cli import Cli
 
@@ -28,3 +31,14 @@ def add_exhausted_job(cli: Cli, kind: str) -> None:
 def json_lines(output: bytes) -> list[Any]:
     """Parse JSON Lines."""
     return [json.loads(line) for line in output.splitlines()]
+
+
+def walk(command: click.Command, *path: str) -> Iterator[tuple[tuple[str, ...], click.Command]]:
+    """Yield a command and all of its subcommands, each with the words that name it."""
+    yield path, command
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            child = command.get_command(context, name)
+            assert child
+            yield from walk(child, *path, name)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -15,18 +14,9 @@ import pytest
 from shampoo_queue.cli.root import COMMANDS, shampoo
 from shampoo_queue.client import Ops
 from shampoo_queue.client.environment import DURABILITY_SECONDS
-from tests.cli.helpers import UNKNOWN_ID, add_jobs
+from shampoo_queue.operations.queries.records import STATUSES
+from tests.cli.helpers import UNKNOWN_ID, add_jobs, walk
 from tests.support.cli import Cli
-
-
-def walk(command: click.Command, *path: str) -> Iterator[tuple[tuple[str, ...], click.Command]]:
-    yield path, command
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for name in command.list_commands(context):
-            child = command.get_command(context, name)
-            assert child
-            yield from walk(child, *path, name)
 
 
 @pytest.mark.parametrize("columns", ["50", "80"])
@@ -59,6 +49,28 @@ def test_root_help_repeats_each_summary_exactly() -> None:
 def test_root_help_shows_the_default_wait_for_durability(cli: Cli) -> None:
     words = cli.run("--help").out.decode().split()
     assert f"that level. Default: {DURABILITY_SECONDS:g}. " in " ".join(words)
+
+
+@pytest.mark.parametrize("action", ["retry", "run-now", "cancel"])
+def test_help_lists_exactly_the_statuses_that_an_action_accepts(cli: Cli, action: str) -> None:
+    page = " ".join(cli.run("job", action, "--help").out.decode().split())
+    listed = page.partition("Filter by status: ")[2].partition(".")[0].split(", ")
+    assert set(listed) == {name for name in STATUSES if cli.run("job", action, "--status", name, "-y").status == 0}
+
+
+@pytest.mark.parametrize(("tool", "is_shown"), [("job_complete", True), ("job_renew", True), ("job_list", False)])
+def test_help_shows_the_fence_only_where_it_counts(cli: Cli, tool: str, is_shown: bool) -> None:
+    assert (b"--fence" in cli.run("call", tool, "--help").out) == is_shown
+
+
+def test_hidden_fence_is_still_accepted(cli: Cli) -> None:
+    assert cli.done("call", "job_list", "--as", "w", "--fence", "1")["jobs"] == []
+
+
+def test_time_that_the_error_for_run_at_suggests_is_accepted(cli: Cli) -> None:
+    enqueue = ("call", "job_enqueue", "--as", "c", "--kind", "k", "--project", "p", "--run-at")
+    suggestion = cli.run(*enqueue, "tomorrow").err.partition("such as ")[2].split()[0]
+    assert cli.done(*enqueue, suggestion)["state"] == "queued"
 
 
 def imported_modules(stderr: str) -> set[str]:

@@ -17,7 +17,7 @@ from shampoo_queue.cli import streams
 _STANDARD_FIELDS = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
 
-def log_options() -> list[click.Parameter]:
+def log_options(default_level: str = "info") -> list[click.Parameter]:
     """Build the options for `log_to_stderr`."""
     levels = click.Choice(("debug", "info", "warning", "error"))
     formats = click.Choice(("text", "json"))
@@ -26,9 +26,11 @@ def log_options() -> list[click.Parameter]:
             ["--log-level"],
             type=levels,
             help="Minimum level to log; info logs every job or request. If your application configures logging, "
-            "its levels stay, and this sets only that of the shampoo_queue logger.",
+            f"this sets only the level of the shampoo_queue logger. Default: {default_level}.",
         ),
-        click.Option(["--log-format"], type=formats, default="text", help="Format of the log on stderr."),
+        click.Option(
+            ["--log-format"], type=formats, default="text", show_default=True, help="Format of the log on stderr."
+        ),
     ]
 
 

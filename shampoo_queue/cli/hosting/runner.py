@@ -44,38 +44,37 @@ Exit status:
   3      queue unavailable at start-up (with several profiles: all of them)
   128+N  shutdown forced by a second signal N: 130 for Ctrl-C, 143 for SIGTERM
 
-The status is 0 despite an unrecorded result if that job's lease expired while another handler still ran, and Redis came
-back before the worker exited.
-
 See 'shampoo --help' for global options."""
 
 # Returns a worker, and a function like `Worker.run` that runs it.
 Loader = Callable[[], tuple[Worker, Callable[..., Stats]]]
 
 
-def worker_options() -> list[click.Parameter]:
-    """Build the options for a `Runner`."""
+def worker_options(*, is_pump: bool = False) -> list[click.Parameter]:
+    """Build the options for a `Runner`. A pump has no hooks and no follow-up jobs, so its help omits them."""
+    project_help = "Run only this project's jobs. Can be repeated. Default: all of the principal's projects."
+    burst_help = "Exit when every due job has been tried."
+    if not is_pump:
+        project_help += " This does not choose the project of jobs that your code creates."
+        burst_help += (
+            " The worker also waits for its hooks, even if they keep failing, so limit the time of a cron run."
+        )
     return [
         *caller_options(),
+        click.Option(["--project", "projects"], multiple=True, help=project_help),
+        click.Option(["--burst"], is_flag=True, help=burst_help),
         click.Option(
-            ["--project", "projects"],
-            multiple=True,
-            help="Run only this project's jobs. Can be repeated. It does not choose where follow-up jobs are created.",
-        ),
-        click.Option(
-            ["--burst"],
-            is_flag=True,
-            help="Exit when every due job has been tried. It also waits for the calls of job hooks, even if they keep "
-            "failing, so give a run that a timer starts a time limit.",
-        ),
-        click.Option(
-            ["--grace-seconds"], type=click.FloatRange(min=0), metavar="SECONDS", help="Shutdown grace period."
+            ["--grace-seconds"],
+            type=click.FloatRange(min=0),
+            metavar="SECONDS",
+            help="How long running jobs may continue after a stop signal. Default: "
+            + ("30." if is_pump else "30, unless set in your code."),
         ),
         click.Option(["--no-claim-ahead"], is_flag=True, help="Claim only for free slots, even if jobs are short."),
         click.Option(["--processes"], type=click.IntRange(min=1), help="Run and supervise this many processes."),
         click.Option(["--health-port"], type=click.IntRange(0, 65535), help="Serve /livez, /readyz and /metrics."),
         click.Option(["--health-host"], default="127.0.0.1", show_default=True, help="Address for --health-port."),
-        *log_options(),
+        *log_options("info on a terminal, and otherwise warning" if is_pump else "info"),
     ]
 
 

@@ -57,6 +57,17 @@ def conduct(path: Path, quorum_id: str | None, restart: bool, **options: Any) ->
 
     Stop the command at any time, and repeat it to continue. It exits with 0 when every task is merged, and with 1 and
     a remedy for each stuck task when nothing can move. A terminal shows each step as text; otherwise it is a JSON line.
+
+    \b
+    Example. In a Git repository with a branch main, save this as search.toml:
+      repo = "."
+      [tasks]
+      schema = { prompt = "Add a table for saved searches." }
+      api = { prompt = "Add /searches.", after = ["schema"] }
+
+    \b
+    Then let an agent do the tasks, which land on the branch search:
+      shampoo conduct search.toml --agent claude --check pytest
     """
     commands = _choose_commands(*(options[name] for name in ("agent", "code", "review", "check")))
     plan = load_plan(path)

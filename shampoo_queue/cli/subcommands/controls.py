@@ -29,7 +29,7 @@ UNLIMITED = "none"
 def _target_options() -> list[click.Parameter]:
     """Build the options that say what to pause or resume."""
     return [
-        FilterOption(["--kind"], metavar="KIND", help="Claims of this kind."),
+        FilterOption(["--kind"], metavar="KIND", help="Claims of this kind, in every project."),
         FilterOption(["--project"], metavar="PROJECT", help="Claims in this project ('' for untagged work)."),
         FilterOption(["--principal"], metavar="PRINCIPAL", help="Claims by this principal."),
         FilterOption(["--holder"], metavar="HOLDER", help="Claims by one process, as named by 'shampoo who'."),
@@ -163,6 +163,11 @@ def kind_limit(kind: str, limit: int | None, rate: str | None) -> None:
     """Allow at most LIMIT running jobs of KIND, or limit their rate.
 
     Both limits apply to the whole profile, and setting one keeps the other. Running jobs are not affected.
+
+    \b
+    Examples, for 2 running jobs at most, and for 100 claims a minute:
+      shampoo kind limit render 2
+      shampoo kind limit email --rate 100/m
     """
     given = {name: value for name, value in (("limit", limit), ("rate", rate)) if value is not None}
     if not given:

@@ -69,11 +69,20 @@ def history(
 ) -> None:
     """Show, follow or archive the event history.
 
-    Lists the events of the profile, or of the job, lane, principal, quorum or task ID, oldest first. JSON output is a
-    single document, or a stream of one event per line with --follow, --resume or --cursor-file. The last two start at
-    the oldest retained event by default, and a position that they saved overrides --after and --since.
+    Lists the profile's events, oldest first. With the ID of a job, lane, principal, quorum or task, it lists only the
+    events of that entry. JSON output is a single document, but with --follow, --resume or --cursor-file it has one
+    event per line.
+
+    By default, --resume and --cursor-file start at the oldest retained event. Once they have saved a position, it
+    overrides --after and --since.
 
     If retention has deleted events of the profile, a warning says so, and the next event has their number in 'missed'.
+
+    \b
+    Examples:
+      shampoo history JOB_ID
+      shampoo history --since 15m
+      shampoo history --follow --resume history.jsonl
     """
     if sum([after is not None, since is not None, from_start]) > 1:
         raise click.UsageError("Specify at most one of --after, --since, --all.")

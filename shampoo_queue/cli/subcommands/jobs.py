@@ -60,10 +60,13 @@ def _reject_short_id(_context: click.Context, parameter: click.Parameter, text: 
     raise InvalidArgument(f"JOB_ID must be a full ID; find it with 'shampoo job list --search {prefix}'")
 
 
+def _status_option(statuses: Sequence[str]) -> FilterOption:
+    return FilterOption(["--status"], help=f"Filter by status: {', '.join(statuses)}.")
+
+
 _KIND = FilterOption(["--kind"], help="Filter by kind.")
 _PROJECT = FilterOption(["--project"], help="Filter by project ('' for untagged work).")
 _FILTERS = (
-    FilterOption(["--status"], help=f"Filter by status: {', '.join(STATUSES)}."),
     _KIND,
     _PROJECT,
     FilterOption(["--lane-id"], metavar="LANE_ID", help="Filter by lane."),
@@ -79,16 +82,23 @@ _BULK = (
     click.Argument(["job_id"], required=False, callback=_reject_short_id),
     FilterOption(["--cause"], help="Filter by a cause that 'shampoo failures' lists."),
     FilterOption(["--error"], help="Filter by text in the last error, ignoring case."),
-    click.Option(["--yes", "-y"], is_flag=True, help="Do not ask to confirm the number of matching jobs."),
+    click.Option(
+        ["--yes", "-y"],
+        is_flag=True,
+        help="Do not ask for confirmation. If SHAMPOO_PROJECT is set, jobs of another project then need --project.",
+    ),
 )
 
 
 @click.group(cls=Group)
 def job() -> None:
-    """List, show, retry and cancel jobs, run them now, or read their logs."""
+    """List, show, retry and cancel jobs, run them now, or read their logs.
+
+    To create a job, run 'shampoo call job_enqueue --kind KIND --payload TEXT'.
+    """
 
 
-@job.command("list", params=[*_FILTERS, *_PAGING])
+@job.command("list", params=[_status_option(STATUSES), *_FILTERS, *_PAGING])
 def job_list(**options: Any) -> None:
     """List jobs, most recently created first.
 
@@ -112,7 +122,7 @@ def _fetch_jobs(queue: Shampoo, **arguments: Any) -> Page[dict[str, Any]]:
 @click.argument("job_id", callback=_reject_short_id)
 @click.option("--payload", is_flag=True, help="Include the payload.")
 def job_show(job_id: str, payload: bool) -> None:
-    """Show a job, its result, its attempts and the tracebacks of those that failed.
+    """Show a job, its result, its attempts, its last five errors and its newest traceback.
 
     'state' is the stored value. 'status' also reflects time and attempts, for example 'expired' or 'exhausted'.
     An exhausted job has no attempts left, but nobody reported an outcome, so unlike a failed job it is unfinished.
@@ -224,12 +234,12 @@ def _failures_view(causes: Sequence[Mapping[str, Any]]) -> Iterator[RenderableTy
     yield render.pluralize(len(rows), "cause")
 
 
-@job.command("run-now", params=[*_FILTERS, *_BULK])
+@job.command("run-now", params=[_status_option(triage.ACTION_STATUSES["run-now"]), *_FILTERS, *_BULK])
 def job_run_now(job_id: str | None, yes: bool, **filters: str | None) -> None:
     """End the delays of waiting jobs and of their groups.
 
-    Takes JOB_ID or filters. Filters select retrying jobs, and delayed ones only with --status delayed. Pauses and
-    limits still apply.
+    Give a JOB_ID, or filters. Filters search every project unless you add --project. They select retrying jobs, and
+    delayed ones only with --status delayed. Pauses and limits still apply.
     """
     where = _parse_filter(job_id, filters)
     queue = connect()
@@ -240,12 +250,20 @@ def job_run_now(job_id: str | None, yes: bool, **filters: str | None) -> None:
         emit({"job_id": job_id, "state": "queued"}, committed=True)
 
 
-@job.command("retry", params=[*_FILTERS, *_BULK])
+@job.command("retry", params=[_status_option(triage.ACTION_STATUSES["retry"]), *_FILTERS, *_BULK])
 def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
     """Queue failed or exhausted jobs again, with all their attempts.
 
-    Takes JOB_ID or filters. Cancelled jobs are retried only by JOB_ID or --cause. A job that never ran keeps its
-    delay, which run-now ends. Use run-now for retrying jobs too. With JOB_ID, a conductor's token also works.
+    Give a JOB_ID, or filters. Filters search every project unless you add --project, and only --cause selects
+    cancelled jobs. With a JOB_ID, a conductor's token also works.
+
+    A job that never ran keeps its delay. To end that delay, or to start a job that is waiting for a retry, use
+    'shampoo job run-now'.
+
+    \b
+    Examples:
+      shampoo job retry JOB_ID
+      shampoo job retry --project shop --kind email --error timeout
     """
     where = _parse_filter(job_id, filters)
     queue = connect()
@@ -264,12 +282,14 @@ def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
         emit(result, committed=True)
 
 
-@job.command("cancel", params=[*_FILTERS, *_BULK])
-@click.option("--reason", default=triage.CANCEL_REASON, help="Reason to record (1 to 512 characters).")
+@job.command("cancel", params=[_status_option(triage.ACTION_STATUSES["cancel"]), *_FILTERS, *_BULK])
+@click.option(
+    "--reason", default=triage.CANCEL_REASON, show_default=True, help="Reason to record (1 to 512 characters)."
+)
 def job_cancel(job_id: str | None, reason: str, yes: bool, **filters: str | None) -> None:
     """Mark unfinished jobs as failed, even if they are claimed.
 
-    Takes JOB_ID or filters.
+    Give a JOB_ID, or filters. Filters search every project unless you add --project.
     """
     where = _parse_filter(job_id, filters)
     queue = connect()
@@ -345,7 +365,11 @@ def _apply_in_bulk(label: str, action: Callable[[dict[str, int]], BulkResult], s
 
 @click.group(cls=Group)
 def lane() -> None:
-    """List and show lanes."""
+    """List and show lanes.
+
+    To create a lane, open a quorum with 'shampoo quorum open PROJECT', and then run 'shampoo call lane_create
+    --quorum-id QUORUM_ID'. The other lane tools of 'shampoo call' review and merge it.
+    """
 
 
 @lane.command("list", params=[_PROJECT, *_PAGING])

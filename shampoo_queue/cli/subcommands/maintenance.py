@@ -148,7 +148,7 @@ def _print_finding(finding: admin.Finding, show_fix: bool) -> None:
 def export(part: str, out: str | None, resume: str | None, after: str | None) -> None:
     """Export jobs, events and schedules as JSON lines.
 
-    Jobs include their payloads and are ordered by creation. Trimmed events are not included.
+    The default is 'all'. Jobs include their payloads and are ordered by creation. Trimmed events are not included.
 
     To archive every completed and failed job once, run 'shampoo export finished --resume FILE' regularly. If jobs were
     deleted before they were exported, it writes a line with a 'gap' field, exports the rest and exits with 1.
@@ -217,9 +217,12 @@ def prune() -> None:
 
 @click.command(cls=Command)
 def upgrade() -> None:
-    """Convert a profile that the previous version wrote.
+    """Convert a profile that version 1.0.0 wrote.
 
-    Stop that version's processes first: from now on they cannot write to the profile. Only a backup can undo this.
+    Profiles of later versions need no conversion.
+
+    Stop all processes of 1.0.0 first, because they cannot write to the profile afterwards. Only a backup can undo the
+    conversion.
 
     It is safe to interrupt and to repeat, and changes nothing in a profile that is empty or up to date.
     """

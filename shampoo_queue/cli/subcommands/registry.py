@@ -167,12 +167,31 @@ def token() -> None:
 
 @token.command("issue")
 @click.argument("principal", metavar="PRINCIPAL")
-@click.option("--scope", type=click.Choice(list(SCOPES)), default="tools", show_default=True, help="Access to allow.")
+@click.option(
+    "--scope",
+    type=click.Choice(list(SCOPES)),
+    default="tools",
+    show_default=True,
+    help="What the token allows; see above.",
+)
 @_duration_option("--expires", help="Token lifetime, such as 90d. Default: no expiry.")
 def token_issue(principal: str, scope: TokenScope, expires: int | None) -> None:
     """Issue a token for a principal.
 
     Prints the token to stdout and its details to stderr, or both as one object with --json.
+
+    \b
+    A token has one of these scopes:
+      tools       call every tool that the principal may call
+      tools:read  call only the tools that read, also payloads and results
+      ops:read    view the dashboard
+      ops:write   view the dashboard and use its actions
+      metrics     scrape /metrics
+
+    \b
+    Examples, for principals that 'shampoo principal add' has registered:
+      shampoo token issue worker-1 --expires 90d
+      shampoo token issue ada --scope ops:write
     """
     queue = connect()
     issue = partial(queue.registry.issue_token, principal, scope=scope, expires_seconds=expires)

@@ -20,6 +20,7 @@ from shampoo_queue.operations.queries.records import Scope
 
 _COLUMNS = ("name", "project", "cron", "timezone", "kind", "next_at", "status")
 _PROJECT = SharedOption("--project", metavar="PROJECT", help="Default: SHAMPOO_PROJECT, or 'default'.")
+_AS_OPERATOR = "act as an operator, even if SHAMPOO_PRINCIPAL is set"
 _ENQUEUE = BY_NAME["job_enqueue"]
 
 
@@ -37,8 +38,15 @@ def schedule() -> None:
 def schedule_add(name: str, **options: Any) -> None:
     """Add or replace a schedule.
 
-    Running workers, pumps and servers create its jobs, for as long as the principal may call job_create. With
-    --unique-key, a tick creates no job while an unfinished one has that key, but ends its wait for a retry.
+    Any running worker, pump or server creates the schedule's jobs, for as long as the principal may call job_create.
+
+    With --unique-key, no job is created while an unfinished job has that key. If that job is waiting for a retry, it
+    becomes due at once instead.
+
+    \b
+    Examples:
+      shampoo schedule add cleanup --cron '*/15 * * * *'
+      shampoo schedule add report --cron '0 9 * * 1-5' --timezone Europe/Berlin
     """
     for option in SCHEDULE_OPTIONS:
         if options[option] is not None:
@@ -51,7 +59,7 @@ def schedule_add(name: str, **options: Any) -> None:
 schedule_add.params += [build_option(_ENQUEUE, name) for name in SCHEDULE_OPTIONS]
 
 
-@schedule.command("list", params=caller_options())
+@schedule.command("list", params=caller_options(default_principal=_AS_OPERATOR))
 def schedule_list() -> None:
     """List all schedules, or with --as those that a principal can see."""
     queue = inspect()
@@ -64,7 +72,7 @@ def schedule_list() -> None:
         streams.log(f"{status}: {schedules.STOP_REASONS[status]}")
 
 
-@schedule.command("remove", params=[*caller_options(), _PROJECT])
+@schedule.command("remove", params=[*caller_options(default_principal=_AS_OPERATOR), _PROJECT])
 @click.argument("name")
 def schedule_remove(name: str) -> None:
     """Remove a schedule, keeping its jobs.

@@ -22,6 +22,8 @@ from shampoo_queue.operations.tools import call_tool
 # The potentially large arguments, for which "-" means stdin, and the names of their limits.
 STDIN_LIMITS = {"payload": "payload", "result": "result", "result_ref": "result_ref", "text": "note"}
 JOB_CREATORS = ("job_create", "job_enqueue")
+# The tools that act on a claim. The others accept --fence and ignore it.
+FENCED_TOOLS = ("job_complete", "job_release", "job_renew", "job_finish", "job_defer")
 METAVARS = {"string": "TEXT", "integer": "NUMBER", "number": "NUMBER", "boolean": "true|false"}
 # The most bytes that --args reads from stdin. It allows for JSON escaping, which can turn one payload byte into six.
 MAX_ARGS_BYTES = 8 * contract.limit("payload")
@@ -99,7 +101,10 @@ class ToolGroup(Group):
         return Command(
             tool.name,
             callback=partial(_call_tool, tool),
-            params=[*(build_option(tool, name) for name in names), *_call_options()],
+            params=[
+                *(build_option(tool, name) for name in names),
+                *_call_options(hide_fence=tool.name not in FENCED_TOOLS),
+            ],
             help=f"{tool.summary}\n\n{tool.boundaries}\n\n{tool.lifecycle}",
         )
 
@@ -126,21 +131,27 @@ def _reads_stdin(tool: contract.Tool, name: str) -> bool:
     return name in STDIN_LIMITS and non_null_schema(tool, name).get("type") != "boolean"  # job_get's payload is a flag
 
 
-def _call_options() -> list[click.Parameter]:
+def _call_options(*, hide_fence: bool = False) -> list[click.Parameter]:
     return [
         *caller_options(default_holder="HOST/cli"),
         SharedOption("--args", "arguments", metavar="JSON", help="All arguments as one JSON object ('-' reads stdin)."),
         SharedOption("--request-id", metavar="ID", help="Idempotency key. Retry with the same id and holder."),
-        SharedOption("--fence", metavar="NUMBER", help="Fencing token of the claim to act on."),
+        SharedOption("--fence", metavar="NUMBER", hidden=hide_fence, help="Fencing token of the claim to act on."),
         SharedOption("--meta", is_flag=True, help="Print {result, meta}, with the fence and request id in meta."),
     ]
 
 
 @click.group(cls=ToolGroup, params=_call_options(), subcommand_metavar="TOOL [ARGS]...")
 def call() -> None:
-    """Call a tool as a principal.
+    """Create, claim and finish jobs, or change lanes, by calling a tool.
 
     The result goes to stdout. A claim's fence, and a note if the result was replayed, go to stderr.
+
+    \b
+    Examples, in which JOB_ID and FENCE come from the claim:
+      shampoo call job_enqueue --kind resize --payload '{"width": 640}'
+      shampoo call job_claim --kind resize
+      shampoo call job_complete --job-id JOB_ID --fence FENCE --outcome completed
     """
 
 

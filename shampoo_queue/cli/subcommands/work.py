@@ -36,7 +36,8 @@ GC_THRESHOLD = 10_000
     "--concurrency",
     type=click.IntRange(min=1),
     help="Maximum running jobs per process, across all kinds. Each kind also has its own limit, 8 by default. "
-    "If the worker has only one kind, this replaces that default, unless the kind runs in processes.",
+    "If the worker has only one kind, this replaces that default, unless the kind runs in processes. "
+    "Default: 1 with --exec, and otherwise no overall limit.",
 )
 @click.option("--reload", is_flag=True, help="For development: restart when a Python file in this directory changes.")
 @click.option("--exec", "command", metavar="COMMAND", help="Run this shell command for each job. Needs --kind.")
@@ -60,22 +61,43 @@ def work(
 ) -> int:
     """Run a worker.
 
-    MODULE is imported from the current directory or the Python path. APP names an App or a Worker in it and defaults
-    to 'worker', then 'app'. Each job is logged to stderr. For a live view, run 'shampoo top' in another terminal.
+    A worker runs the functions of a Python module, or a shell command. It logs each job to stderr. For a live view, run
+    'shampoo top' in another terminal.
 
-    With --exec, COMMAND gets the payload on stdin and the variables SHAMPOO_PROFILE, SHAMPOO_JOB_* and SHAMPOO_LANE_*,
-    but not the worker's credentials. Exit status 0 completes the job with stdout as its result, 65 fails it, 75
-    defers it for five minutes, and any other retries it. Both output streams go to the job's log. After a limit, the
-    command gets SIGTERM, and SIGKILL 10 seconds later. One job runs at a time unless --concurrency is given.
+    MODULE is imported from the current directory or the Python path. APP names an App or a Worker in it, and defaults
+    to 'worker', then 'app'.
+
+    \b
+    Example with an App. Save this as tasks.py:
+      from shampoo_queue import App
+      app = App()
+      @app.job
+      def greet(name): print("hello", name)
+
+    \b
+    Then create a job, and start the worker:
+      shampoo call job_enqueue --kind greet --payload '{"name": "Ada"}'
+      shampoo work tasks:app
+
+    With --exec, /bin/sh runs COMMAND for each job, with the payload on stdin. Exit status 0 completes the job with
+    stdout as its result, 65 fails it, 75 defers it for five minutes, and any other retries it.
+
+    \b
+    Example with a shell command:
+      shampoo work --kind shout --exec 'tr a-z A-Z'
+
+    The command gets the variables SHAMPOO_PROFILE, SHAMPOO_JOB_* and SHAMPOO_LANE_*, but not the worker's credentials.
+    Its stdout and stderr go to the job's log. If it passes --time-limit or --idle-limit, it gets SIGTERM, and SIGKILL
+    10 seconds later.
 
     With --checkout, the job's result_ref is the clone's HEAD. New commits are pushed to refs/shampoo/LANE/COMMIT, and
     no branch moves.
 
     Repeat --profile to serve several profiles, which share the concurrency limits.
 
-    On SIGTERM or Ctrl-C the worker stops claiming and lets running jobs finish. After the grace period or a second
-    signal, it cancels or kills the handlers and defers their jobs. Threads cannot be killed, so the process exits
-    without waiting for them.
+    On SIGTERM or Ctrl-C, the worker stops claiming and lets running jobs finish. After the grace period or a second
+    signal, it stops them, and they go back to the queue without using an attempt. A job that is limited to one attempt
+    fails instead. Threads cannot be killed, so the process exits without waiting for them.
     """
     limits = {}
     for name in ("lease_seconds", "time_limit", "idle_limit", "attempts"):
@@ -160,7 +182,11 @@ def _exit_stuck() -> None:
 
 
 @click.command(
-    cls=Command, params=worker_options(), epilog=EPILOG, several_profiles=True, context_settings={"show_default": True}
+    cls=Command,
+    params=worker_options(is_pump=True),
+    epilog=EPILOG,
+    several_profiles=True,
+    context_settings={"show_default": True},
 )
 @click.option("--kind", cls=FilterOption, default=["delivery"], help="Kind of job to deliver.")
 @click.option(
@@ -205,16 +231,25 @@ def _exit_stuck() -> None:
 def pump(networks: tuple[str, ...], secrets: str | None, secrets_from: str | None, **options: Any) -> int:
     """Deliver jobs as HTTP requests.
 
-    A payload is a JSON object with "uri" and optional "method", "headers" and "body". Without "body", the payload
-    itself is sent. Only public addresses are allowed by default, and redirects are not followed.
+    A payload is a JSON object with "uri" and optional "method", "headers" and "body". The body is a string, so encode
+    any JSON in it as text. Without "body", the payload itself is sent. Only public addresses are allowed by default,
+    and redirects are not followed.
+
+    \b
+    Example, for a receiver on this machine:
+      shampoo call job_enqueue --kind delivery \\
+        --payload '{"uri": "http://127.0.0.1:9000/", "body": "{\\"order\\": 17}"}'
+      shampoo pump --allow-network 127.0.0.0/8 --burst
 
     A 2xx response completes the job. 408, 425, 429, 5xx and network errors are retried, until the job has used its
-    max_attempts (by default 5) or the retry schedule ends. Any other response fails the job.
+    max_attempts (by default 5) or the retry schedule ends. Any other response fails the job. During a job's first 24
+    hours, a 429 with Retry-After delays it without using an attempt.
 
     Failures are logged to stderr, and on a terminal so are successes. For a live view, run 'shampoo top'.
 
-    The secrets file is a JSON object that maps each project to a base64 secret (the whsec_ prefix is optional), a list
-    of two secrets during rotation, or null for unsigned requests. "*" is the fallback. It is reloaded when it changes.
+    To sign requests, give --secrets a file with a JSON object. It maps each project to a base64 secret (the whsec_
+    prefix is optional), a list of two secrets during rotation, or null for unsigned requests. The key "*" covers all
+    other projects. The file is reloaded when it changes.
 
     Receivers that share a secret can forge requests to each other. To give each its own, use --secrets-from. That
     function takes the job, and returns a secret, a list of two, or None to fail the job unsent. It may also return a

@@ -36,9 +36,9 @@ byte. Jobs and lanes that you cannot access are reported as not found.
 
 A claim is a lease. After lease_until (UTC), other workers can claim the job and completing it fails with \
 lease_expired. Leases are not renewed automatically, so set lease_seconds high enough for the work, up to \
-{limit("lease_max"):,}. Each claim uses one of the job's {limit("attempts")} attempts, so only claim jobs you will \
-work on. To retry a call safely, send a unique string as _meta["shampoo/request_id"]; a retry with the same ID \
-returns the original result."""
+{limit("lease_max"):,}. Each claim uses one of the job's attempts ({limit("attempts")} by default), so only claim \
+jobs you will work on. To retry a call safely, send a unique string as _meta["shampoo/request_id"]; a retry with the \
+same ID returns the original result."""
 
 INSTRUCTIONS = f"""{_INTRODUCTION}
 

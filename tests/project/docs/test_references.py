@@ -13,6 +13,7 @@ from scripts.generate import ROOT
 from shampoo_queue import contract
 from shampoo_queue.cli.root import shampoo
 from shampoo_queue.conductor.agents import PRESETS
+from tests.cli.helpers import walk
 from tests.project.docs.pages import PAGES, find_blocks, find_commands
 
 
@@ -42,6 +43,30 @@ def test_commands_exist(page: str) -> None:
         check_syntax(list(takewhile(lambda word: word not in ("|", ">"), arguments)))
     targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE)
     assert set(re.findall(r"(?:`|^)make ([a-z-]+)", PAGES[page], re.MULTILINE)) <= set(targets)
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "",
+        "call",
+        "work",
+        "pump",
+        "conduct",
+        "serve",
+        "schedule add",
+        "job retry",
+        "token issue",
+        "kind limit",
+        "history",
+    ],
+)
+def test_help_has_valid_examples(path: str) -> None:
+    command = dict(walk(shampoo))[tuple(path.split())]
+    examples = re.findall(r"^ +shampoo (.*)", str(command.help).replace("\\\n", " "), re.MULTILINE)
+    assert any(example.startswith(path) for example in examples)
+    for example in examples:
+        check_syntax(shlex.split(example))
 
 
 @pytest.mark.parametrize("page", ["README.md", "docs/tutorial.md", "docs/tutorial-tools.md", "docs/how-to/agents.md"])
