@@ -29,9 +29,10 @@ _FINAL_AMPERSAND = re.compile(rf"&(?={_END})")
 _BASH_REDIRECTION = re.compile(r"(?<!&)&(?=>)")
 _FINAL_FILTER = re.compile(
     r"(?<![|>])\|(?=(?:\s|\\\n)*(?:/[\w/]*/)?(?P<program>tee|tail|head|cat)(?![^\s;<>])"
-    r"(?:>&|\$\([^()]*\)|[^;&|()`#\n])*"  # its arguments and redirections
+    r"""(?:>&|\\\n|\$\([^()]*\)|`[^`]*`|'[^']*'|"[^"]*"|[^;&|()`#\n])*+"""  # its arguments and redirections
     rf"{_END})"
 )
+_SETS_PIPEFAIL = re.compile(r"\bset .*pipefail")
 
 
 def check_command(command: str, option: str = "--exec") -> None:
@@ -68,7 +69,7 @@ def check_foreground(command: str, option: str) -> None:
 def describe_final_filter(command: str, option: str) -> str | None:
     """Return a warning if the command ends with a pipe into a filter, whose exit status replaces the program's."""
     match = _find_operator(_FINAL_FILTER, command)
-    if not match or "pipefail" in command:
+    if not match or _SETS_PIPEFAIL.search(command):
         return None
     return (
         f"{option} ends with a pipe into {match['program']}, so it succeeds even if the program before the pipe fails. "

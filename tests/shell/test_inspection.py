@@ -36,6 +36,7 @@ HARMLESS = [
     "a | tail; b",
     "a | tail && b",
     "set -o pipefail; a | tail",
+    "set -euo pipefail\na | tail",
     "bash -o pipefail -c 'a &> log | tail'",
 ]
 
@@ -75,6 +76,8 @@ def test_redirection_is_refused_exactly_if_the_shell_loses_the_status(redirectio
         ("a | tail -50", "tail"),
         ("a 2>&1|tee -a log", "tee"),
         ('a | tee "log-$(date +%s)" >&2', "tee"),
+        ("a | tee log-`date +%F`.txt \\\n  'log (1)'", "tee"),
+        ("bash -o pipefail -c 'a' | tee log", "tee"),
         ("a | tee log | head;\n", "head"),
         ("a && b |\n  /bin/cat", "cat"),
         ("a | \\\n  cat # for a log; not for a terminal", "cat"),
