@@ -109,6 +109,7 @@ class Scheduler(PeriodicTask):
     def __init__(self, scope: Scope, profile: str, declared: Sequence[Mapping[str, Any]] = ()) -> None:
         super().__init__("fire schedules", schedules.POLL_SECONDS, start_now=True)
         self._scope = scope
+        self._profile = profile
         self._index = build_key(profile, "schedules")
         self._declared = declared
         # The project and name of each declared schedule that the caller was not allowed to store in the latest pass.
@@ -122,7 +123,9 @@ class Scheduler(PeriodicTask):
         result = yield from schedules.fire_schedules(self._scope, self._declared, replace=not self.caught_up)
         self.wait_seconds = result["wait_seconds"]
         self.denied = result["denied"]
-        return result["problems"]
+        # Add the profile to a suggested command. One process can serve several, and an operation does not know its own.
+        command = f"{schedules.RETRY_COMMAND} --profile {self._profile}"
+        return [problem.replace(schedules.RETRY_COMMAND, command) for problem in result["problems"]]
 
 
 async def run_schedules(list_profiles: ListProfiles) -> None:

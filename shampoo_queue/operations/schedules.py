@@ -31,6 +31,7 @@ from shampoo_queue.storage.steps import Operation, Sleep
 
 POLL_SECONDS = 5.0
 CODE_PREFIX = "code:"
+RETRY_COMMAND = "shampoo job retry"
 # The longest name of a schedule that is declared in code. It leaves room for CODE_PREFIX, because the prefixed name
 # must pass the length check of `remove_schedule`.
 MAX_CODE_NAME = limit("project") - len(CODE_PREFIX)
@@ -328,7 +329,7 @@ def _fire_if_due(
                 result["problems"].append(
                     f"schedule {record['name']!r} in project {record['project']!r} fired later than its ttl_seconds "
                     "allows, so its job will fail without running. "
-                    f"Once it has failed, you can run it anyway: shampoo job retry {job_id}"
+                    f"Once it has failed, you can run it anyway: {RETRY_COMMAND} {job_id}"
                 )
     result["wait_seconds"] = min(result["wait_seconds"], (tick - now_ms) / 1000)
 

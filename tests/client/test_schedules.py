@@ -156,7 +156,7 @@ def test_late_tick_logs_one_warning_whose_command_runs_the_job(
     for warning in caplog.messages:
         assert "schedule 'hourly'" in warning and "ttl_seconds" in warning
         assert not owner.job_claim().claimed
-        Cli(queue).done(*warning.partition(": shampoo ")[2].split())
+        Cli(queue).done(*warning.partition(": shampoo ")[2].split(), env={"SHAMPOO_PROFILE": None})
     assert owner.job_claim().claimed
 
 
