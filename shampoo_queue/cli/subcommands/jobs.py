@@ -367,8 +367,13 @@ def _apply_in_bulk(label: str, action: Callable[[dict[str, int]], BulkResult], s
 def lane() -> None:
     """List and show lanes.
 
-    To create a lane, open a quorum with 'shampoo quorum open PROJECT', and then run 'shampoo call lane_create
-    --quorum-id QUORUM_ID'. The other lane tools of 'shampoo call' review and merge it.
+    To review, merge or change a lane, use the lane tools of 'shampoo call'.
+
+    \b
+    To create a lane, first open a quorum for its project:
+      shampoo init --project shop
+      shampoo quorum open shop
+      shampoo call lane_create --quorum-id QUORUM_ID
     """
 
 

@@ -37,7 +37,7 @@ GC_THRESHOLD = 10_000
     type=click.IntRange(min=1),
     help="Maximum running jobs per process, across all kinds. Each kind also has its own limit, 8 by default. "
     "If the worker has only one kind, this replaces that default, unless the kind runs in processes. "
-    "Default: 1 with --exec, and otherwise no overall limit.",
+    "Default: 1 with --exec, and otherwise no overall limit, unless your code sets one.",
 )
 @click.option("--reload", is_flag=True, help="For development: restart when a Python file in this directory changes.")
 @click.option("--exec", "command", metavar="COMMAND", help="Run this shell command for each job. Needs --kind.")
@@ -231,14 +231,14 @@ def _exit_stuck() -> None:
 def pump(networks: tuple[str, ...], secrets: str | None, secrets_from: str | None, **options: Any) -> int:
     """Deliver jobs as HTTP requests.
 
-    A payload is a JSON object with "uri" and optional "method", "headers" and "body". The body is a string, so encode
-    any JSON in it as text. Without "body", the payload itself is sent. Only public addresses are allowed by default,
-    and redirects are not followed.
+    A payload is a JSON object with "uri" and optional "method", "headers" and "body". The body is a string. To send
+    JSON, encode it as that string, and add a Content-Type header. Without "body", the payload itself is sent. Only
+    public addresses are allowed by default, and redirects are not followed.
 
     \b
     Example, for a receiver on this machine:
       shampoo call job_enqueue --kind delivery \\
-        --payload '{"uri": "http://127.0.0.1:9000/", "body": "{\\"order\\": 17}"}'
+        --payload '{"uri": "http://127.0.0.1:9000/", "body": "order 17 shipped"}'
       shampoo pump --allow-network 127.0.0.0/8 --burst
 
     A 2xx response completes the job. 408, 425, 429, 5xx and network errors are retried, until the job has used its
