@@ -79,49 +79,60 @@ validation:
 nav:
   - Overview: index.md
   - Get started:
-      - Tutorial: tutorial.md
-      - Applications: how-to/app.md
-      - Django: how-to/django.md
-      - Agent fleets: how-to/agents.md
-      - Webhooks: how-to/webhooks.md
-      - Sign webhooks: how-to/sign-webhooks.md
-      - Change a webhook's address: how-to/webhook-destinations.md
-      - On call: how-to/on-call.md
-      - From Celery or RQ: how-to/celery-and-rq.md
-      - From Celery in Django: how-to/celery-in-django.md
-      - What you may miss: how-to/missing-features.md
-  - Build:
-      - The nine tools by hand: tutorial-tools.md
+      - tutorial.md
+      - tutorial-tools.md
       - how-to/connect.md
+  - Executors and agents:
+      - how-to/agents.md
+      - how-to/agent-workers.md
+      - how-to/http-and-mcp.md
+      - how-to/other-languages.md
+      - how-to/remote-workers.md
+  - Jobs in Python:
+      - how-to/app.md
+      - how-to/django.md
+      - how-to/flask.md
       - how-to/workers.md
       - how-to/safe-jobs.md
       - how-to/inside-a-job.md
       - how-to/job-options.md
       - how-to/dependencies.md
       - how-to/schedules.md
-      - how-to/flask.md
       - how-to/testing.md
-      - how-to/http-and-mcp.md
-      - how-to/other-languages.md
-  - Operate:
+  - Webhooks:
+      - how-to/webhooks.md
+      - how-to/sign-webhooks.md
+      - how-to/webhook-destinations.md
+  - Set up production:
       - how-to/deploy.md
-      - how-to/proxy.md
-      - how-to/tls.md
-      - how-to/acls.md
-      - how-to/backup.md
-      - how-to/upgrade.md
       - how-to/run-workers.md
       - how-to/limit-processes.md
-      - how-to/remote-workers.md
-      - how-to/agent-workers.md
-      - how-to/monitoring.md
-      - how-to/sentry.md
-      - how-to/pause-and-drain.md
-      - how-to/retention-and-quotas.md
-      - how-to/free-memory.md
       - how-to/durability.md
+      - how-to/retention-and-quotas.md
+      - how-to/acls.md
+      - how-to/tls.md
+      - how-to/proxy.md
+      - how-to/sentry.md
+      - security.md
+      - scale.md
+  - Operate:
+      - how-to/dashboard.md
+      - how-to/monitoring.md
+      - how-to/on-call.md
+      - how-to/pause-and-drain.md
+      - how-to/free-memory.md
+      - how-to/archive.md
+      - how-to/rotate-secrets.md
+      - how-to/upgrade.md
+      - how-to/backup.md
+      - how-to/move-data.md
       - how-to/repair.md
       - redis-cli.md
+      - how-to/upgrade-from-1.0.md
+  - Coming from another queue:
+      - how-to/celery-and-rq.md
+      - how-to/celery-in-django.md
+      - how-to/missing-features.md
   - Reference:
       - reference/tools.md
       - reference/python-api.md
@@ -148,7 +159,5 @@ nav:
       - explanation/leases.md
       - explanation/engine.md
       - explanation/failures.md
-      - security.md
       - verification.md
       - performance.md
-      - scale.md

@@ -16,7 +16,7 @@ import pytest
 from scripts.generate import ROOT
 from shampoo_queue import Shampoo
 from tests.django.helpers import API_NAME
-from tests.project.docs.pages import PAGES, find_blocks, find_commands
+from tests.project.docs.pages import find_block, find_blocks, find_commands, find_section
 from tests.server.ui.helpers import Browser
 from tests.support.http_server import RunningServer
 from tests.support.sentry import run_sentry
@@ -25,15 +25,32 @@ from tests.support.servers import wait_until
 pytestmark = [pytest.mark.extras, pytest.mark.integration]
 
 PAGE = "docs/how-to/django.md"
-SETTINGS, TASKS, ENQUEUE, ON_COMMIT, SHORT_WAIT, TESTING, SQLITE, TASK_OPTIONS, OPTIONS, _WAGTAIL = (
-    block.replace("django.tasks", API_NAME) for block in find_blocks(PAGE, "python")
-)
-EAGER_BACKEND, EAGER_SETTINGS, ALWAYS_EAGER, CONTEXT_TASK, CONTEXT_CALLS, PROGRESS_TASK, PROGRESS_VIEW = (
-    block.replace("django.tasks", API_NAME) for block in find_blocks("docs/how-to/celery-in-django.md", "python")
-)
-SET_PRICE, _AFTER, DECORATED_JOB, ALIAS = (
-    block.replace("django.tasks", API_NAME) for block in find_blocks("docs/how-to/safe-jobs.md", "python")
-)
+CELERY_PAGE = "docs/how-to/celery-in-django.md"
+SAFE_JOBS_PAGE = "docs/how-to/safe-jobs.md"
+
+
+def find_examples(page: str, heading: str) -> list[str]:
+    """Return a section's Python blocks, adapted to the installed task API."""
+    return [block.replace("django.tasks", API_NAME) for block in find_blocks(page, "python", heading=heading)]
+
+
+(SETTINGS,) = find_examples(PAGE, "Set up the project")
+(TASKS,) = find_examples(PAGE, "Declare a task")
+(ENQUEUE,) = find_examples(PAGE, "Enqueue a task")
+(ON_COMMIT,) = find_examples(PAGE, "Enqueue inside a transaction")
+(TESTING,) = find_examples(PAGE, "Test your tasks")
+(SQLITE,) = find_examples(PAGE, "Use SQLite")
+(TASK_OPTIONS,) = find_examples(PAGE, "Retries, limits and schedules")
+(OPTIONS,) = find_examples(PAGE, "Configure the backend")
+(SHORT_WAIT,) = find_examples(PAGE, "Prepare for an outage of Redis")
+EAGER_BACKEND, EAGER_SETTINGS, ALWAYS_EAGER = find_examples("docs/how-to/testing.md", "Run Django tasks eagerly")
+CONTEXT_TASK, CONTEXT_CALLS = find_examples(CELERY_PAGE, "Call a task that takes a context")
+PROGRESS_TASK, PROGRESS_VIEW = find_examples(CELERY_PAGE, "Show progress in a view")
+(SET_PRICE,) = find_examples(SAFE_JOBS_PAGE, "Enqueue after the commit")
+(LOCKED_TASK,) = find_examples(SAFE_JOBS_PAGE, "Give locks a timeout")
+(DECORATED_JOB,) = find_examples(SAFE_JOBS_PAGE, "Put other decorators below the job's")
+(ALIAS,) = find_examples(SAFE_JOBS_PAGE, "Rename or move a Django task")
+(RENAMED_CRON_TASK,) = find_examples(SAFE_JOBS_PAGE, "Rename a scheduled Django task")
 
 DATABASE_TASKS = """
 import pathlib, time
@@ -87,9 +104,9 @@ def test_guide() -> None:
     append("mysite/settings.py", SHORT_WAIT)
     # Each process starts the embedded server, and stops it when it exits.
     job_id = run("manage.py", "shell", "--command", ENQUEUE + ON_COMMIT).split()[-1]
-    (command,) = find_commands(PAGE, "python")
+    (command,) = find_commands(PAGE, "python", heading="Start a worker")
     run(*command, "--burst")
-    (schedule,) = find_commands(PAGE, "shampoo")
+    (schedule,) = find_commands(PAGE, "shampoo", heading="Manage a queue from the command line")
     with Shampoo.connect() as queue, RunningServer(queue.url) as server:
         assert sorted(str(queue.ops.job(job.job_id).result) for job in queue.ops.jobs().entries) == ["5", "9"]
         token = queue.registry.issue_token("default", scope="ops:read").token
@@ -116,7 +133,7 @@ class Adding(TestCase):
 def test_settings_for_tests_keep_tasks_from_the_real_queue() -> None:
     append("mysite/testing.py", TESTING)
     append("mysite/tests.py", TEST_CASE)
-    (command,) = re.findall(r"`python (manage.py test .*?)`", PAGES[PAGE])
+    (command,) = re.findall(r"`python (manage.py test .*?)`", find_section(PAGE, "Test your tasks"))
     with Shampoo.connect() as queue:
         run(*command.split())
         assert not queue.ops.profile_exists()
@@ -163,7 +180,7 @@ def test_safe_jobs_wait_for_the_commit_and_keep_their_decorator(monkeypatch: pyt
 
 
 def test_alias_rescues_the_tasks_that_a_rename_has_failed() -> None:
-    (retry,) = re.findall(r"`shampoo (job retry .*?)`", PAGES["docs/how-to/safe-jobs.md"])
+    (retry,) = re.findall(r"`shampoo (job retry .*?)`", find_section(SAFE_JOBS_PAGE, "Rename or move a Django task"))
     with Shampoo.connect() as queue:
         payload = {"task": "mysite.tasks.remind", "args": [7]}
         job_id = queue.client().enqueue(kind="django:default", payload=payload).job_id
@@ -173,6 +190,28 @@ def test_alias_rescues_the_tasks_that_a_rename_has_failed() -> None:
         run("-m", "shampoo_queue.cli", *shlex.split(retry), "--yes")
         run("manage.py", "shampoo_work", "--burst")
         assert queue.ops.job(job_id).status == "completed"
+
+
+def test_renamed_cron_task_keeps_its_schedule() -> None:
+    append("mysite/tasks.py", RENAMED_CRON_TASK.replace("send_digest(): ...", 'send_digest(): print("sent")'))
+    with Shampoo.connect() as queue:
+        queue.client().enqueue(kind="django:default", payload={"task": "mysite.tasks.digest"})
+        assert "sent" in run("manage.py", "shampoo_work", "--burst").splitlines()
+        assert "code:mysite.tasks.digest" in run("-m", "shampoo_queue.cli", "schedule", "list")
+
+
+def test_task_is_deferred_while_its_lock_is_taken() -> None:
+    append("mysite/tasks.py", LOCKED_TASK + 'cache.add("sync-account-1", True)')
+    with Shampoo.connect() as queue:
+        client = queue.client()
+        jobs = [
+            client.enqueue(kind="django:default", payload={"task": "mysite.tasks.sync_account", "args": [account_id]})
+            for account_id in (1, 2)
+        ]
+        run("manage.py", "shampoo_work", "--burst")
+        locked, free = (client.job(job.job_id) for job in jobs)
+    assert (locked.status, locked.attempts) == ("delayed", 0)
+    assert free.status == "completed"
 
 
 DELAYED_EXPORT = """
@@ -265,7 +304,8 @@ logging.getLogger().addHandler(EventHandler(logging.ERROR))  # the default in ve
 
 @pytest.mark.parametrize("runs_in", ["thread", "process"])
 def test_sentry_gets_one_event_with_the_tasks_own_exception(monkeypatch: pytest.MonkeyPatch, runs_in: str) -> None:
-    module, settings = find_blocks("docs/how-to/sentry.md", "python")
+    module = find_block("docs/how-to/sentry.md", "python", title="reporting.py")
+    settings = find_block("docs/how-to/sentry.md", "python", heading="Django")
     append("mysite/reporting.py", module)
     append("mysite/settings.py", f'{settings}TASKS["default"]["OPTIONS"]["runs_in"] = "{runs_in}"')
     append("mysite/tasks.py", FAILING_TASK)

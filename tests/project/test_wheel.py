@@ -19,7 +19,7 @@ import pytest
 
 from scripts.generate import ROOT
 from shampoo_queue.transport.embedded import EmbeddedServer, default_path
-from tests.project.docs.pages import PAGES, find_blocks, find_commands, find_printed
+from tests.project.docs.pages import PAGES, find_block, find_blocks, find_commands, find_printed, find_section
 from tests.server.ui.driver import TIMEOUT_SECONDS, start_driver
 from tests.support.programs import require
 from tests.support.servers import Server, wait_until
@@ -56,11 +56,12 @@ def await_starts(log: Path, count: int, environment: dict[str, str]) -> None:
 
 def test_readme_example_runs_without_extras() -> None:
     environment = install()
-    core, module, program = find_blocks("README.md", "python")
+    core = find_block("README.md", "python", heading="Create, claim and complete a job")
+    module, program = find_blocks("README.md", "python", heading="Run a worker")
     assert subprocess.check_output(["python", "-c", core], env=environment, text=True) == find_printed(core)
     for example in find_blocks("docs/tutorial-tools.md", "python"):
         subprocess.run(["python", "-c", example], env=environment, check=True)
-    command, *_ = re.findall(r"`(shampoo work .*?)`", PAGES["README.md"])
+    (command,) = re.findall(r"`(shampoo work .*?)`", find_section("README.md", "Run a worker"))
     Path("tasks.py").write_text(module)
     Path("main.py").write_text(program.replace("timeout=10", "timeout=90"))  # for a busy machine
     log = Path("worker.log")
@@ -104,9 +105,16 @@ def test_tutorial(tmp_path: Path) -> None:
     environment = install("[all]", "pytest")
     Path("shop").mkdir()
     os.chdir("shop")
-    tasks, order, fix, test = find_blocks(TUTORIAL, "python")
-    order_tea, order_coffee, run_test, order_cake = find_blocks(TUTORIAL, "console")
-    work, serve = find_commands(TUTORIAL, "shampoo")
+    tasks = find_block(TUTORIAL, "python", heading="Write a job")
+    order = find_block(TUTORIAL, "python", title="order.py")
+    fix = find_block(TUTORIAL, "python", heading="Fix it and retry")
+    test = find_block(TUTORIAL, "python", title="test_tasks.py")
+    order_tea = find_block(TUTORIAL, "console", heading="Run it")
+    order_coffee = find_block(TUTORIAL, "console", heading="Break it")
+    run_test = find_block(TUTORIAL, "console", heading="Test it")
+    order_cake = find_block(TUTORIAL, "console", heading="Move to a real Redis")
+    (work,) = find_commands(TUTORIAL, "shampoo", heading="Run it")
+    (serve,) = find_commands(TUTORIAL, "shampoo", heading="Find the failed job")
     clicks = re.findall(r"\*\*(.+?)\*\*", PAGES[TUTORIAL])
     for name, source in {"tasks.py": tasks, "order.py": order, "test_tasks.py": test}.items():
         Path(name).write_text(source)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,6 +12,7 @@ import httpx2
 import pytest
 
 from shampoo_queue import Shampoo, Worker
+from tests.project.docs.pages import find_block
 from tests.server.helpers import issue_token, write_certificate
 from tests.server.ui.driver import TIMEOUT_SECONDS, start_driver
 from tests.support.http_server import RunningServer
@@ -22,7 +22,7 @@ from tests.support.queue import Queue
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
 UPSTREAM = "http://127.0.0.1:8080"
-GUIDE = (Path(__file__).parents[2] / "docs" / "how-to" / "proxy.md").read_text("utf-8")
+GUIDE_LOCATION = find_block("docs/how-to/proxy.md", "nginx", heading="Configure nginx")
 
 
 class Setup(NamedTuple):
@@ -39,7 +39,7 @@ SETUPS = {
     "host-without-port": Setup(f"location / {{ proxy_pass {UPSTREAM}; proxy_set_header Host $host; }}"),
     "tls": Setup(f"location / {{ proxy_pass {UPSTREAM}; }}", tls=True, cookie="__Host-shampoo"),
     "stripped-prefix": Setup(f"location /queue/ {{ proxy_pass {UPSTREAM}/; }}", "/queue"),
-    "guide": Setup(re.findall(r"```nginx\n(.*?)```", GUIDE, re.DOTALL)[0], "/queue", True, "__Secure-shampoo"),
+    "guide": Setup(GUIDE_LOCATION, "/queue", True, "__Secure-shampoo"),
 }
 
 

@@ -46,9 +46,9 @@ class Stack:
         self._edit("compose.yaml", "127.0.0.1:8443:", f"127.0.0.1:{self._port}:")
         self._edit("compose.yaml", "127.0.0.1:3000:", "127.0.0.1::")
         self._edit("README.md", "localhost:8443", f"localhost:{self._port}")
-        section = (self._deploy / "README.md").read_text("utf-8").partition("\n## Compose\n")[2]
-        blocks = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
-        self._install, self._first_job, _own_image, self._upgrade, *_ = blocks
+        self._install = self._read_block("Start the stack")
+        self._first_job = self._read_block("Run a first job")
+        self._upgrade = self._read_block("Upgrade the stack")
 
     def install(self) -> None:
         self.run(f"cd ..\n{self._install}")
@@ -103,6 +103,13 @@ class Stack:
     def _list_addresses(self, containers: str) -> set[str]:
         template = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}"
         return set(self.run(f"docker inspect --format '{template}' {containers}").split())
+
+    def _read_block(self, heading: str) -> str:
+        """Return the only shell block under a heading of the guide."""
+        guide = (self._deploy / "README.md").read_text("utf-8")
+        section = guide.partition(f"\n### {heading}\n")[2].partition("\n##")[0]
+        (block,) = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+        return str(block)
 
     def _edit(self, name: str, old: str, new: str) -> None:
         path = self._deploy / name

@@ -116,7 +116,7 @@ def test_every_alert_has_passing_firing_and_silent_cases() -> None:
     ids=["weekend", "stopped", "missing"],
 )
 def test_guide_alerts_on_a_stopped_schedule(tmp_path: Path, hourly_totals: str, fires: bool) -> None:
-    (rules,) = find_blocks("docs/how-to/schedules.md", "yaml")
+    (rules,) = find_blocks("docs/how-to/schedules.md", "yaml", heading="Get an alert when a scheduled job stops")
     (tmp_path / "rules.yml").write_text(json.dumps({"groups": [{"name": "guide", "rules": yaml.safe_load(rules)}]}))
     series = 'shampoo_job_outcomes_total{profile="default", kind="report", outcome="completed"}'
     test = {

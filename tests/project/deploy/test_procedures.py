@@ -22,7 +22,7 @@ import pytest
 from shampoo_queue import Client, JobNotFound, Shampoo, Unavailable
 from tests.conftest import program
 from tests.project.deploy.helpers import SERVERS, run
-from tests.project.docs.pages import PAGES
+from tests.project.docs.pages import find_section
 from tests.support.cli import PROGRAM
 from tests.support.cluster import owns_slot
 from tests.support.deployment import CONFIGS, RECOVERY_SECONDS, SentinelGroup, configure_server
@@ -36,6 +36,8 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 PROFILE = "default"
 BACKUP = "docs/how-to/backup.md"
 CHECKLIST = "docs/how-to/deploy.md"
+MOVE = "docs/how-to/move-data.md"
+UPGRADE = "docs/how-to/upgrade.md"
 # Test servers skip the wait for their replicas when they stop. These tests need Redis's default.
 GRACEFUL_STOP = ("--shutdown-timeout", "10")
 # Longer than the sentinels or the cluster take to act, with the shipped timeouts of five seconds.
@@ -58,8 +60,7 @@ def also_without(precaution: str) -> pytest.MarkDecorator:
 
 def follow(page: str, heading: str, actions: dict[str, Action], skipped: str = "") -> None:
     """Find each phrase in a section's numbered steps, and pass it to its action, in the order of the page."""
-    section = PAGES[page].partition(f"# {heading}\n")[2].partition("\n##")[0]
-    steps = " ".join(section.partition("\n1. ")[2].split())
+    steps = " ".join(find_section(page, heading).partition("\n1. ")[2].split())
     assert [phrase for phrase in actions if phrase not in steps] == []
     for phrase in sorted(actions, key=steps.index):
         if phrase != skipped:
@@ -234,7 +235,7 @@ def turn_on_append_only_file(server: Server) -> None:
         "`aof_last_bgrewrite_status:ok`": await_info(server),
         "`appendonly yes`": configure(server),
     }
-    follow(CHECKLIST, "Change a Redis setting", actions)
+    follow(CHECKLIST, "Turn on the append-only file", actions)
 
 
 def is_rewritten(server: Server) -> bool:
@@ -243,7 +244,7 @@ def is_rewritten(server: Server) -> bool:
 
 
 def restart_with_failover(primary: Server, replicas: list[Server], handover: dict[str, Action]) -> Server:
-    """Restart a primary and its replicas by the checklist, and return the new primary."""
+    """Restart a primary and its replicas by the upgrade guide, and return the new primary."""
 
     def restart_replicas(_: str) -> None:
         for replica in replicas:
@@ -259,7 +260,7 @@ def restart_with_failover(primary: Server, replicas: list[Server], handover: dic
         "`role:master`": lambda _: wait_until(lambda: bool(find_promoted()), "a replica takes over", RECOVERY_SECONDS),
         "restart the old primary": lambda _: primary.restart(),
     }
-    follow(CHECKLIST, "Upgrade or restart Redis", actions | handover)
+    follow(UPGRADE, "Upgrade or restart Redis", actions | handover)
     await_info(primary)("master_link_status:up")
     return find_promoted()[0]
 
@@ -400,7 +401,7 @@ def plan_move_by_backup(source: Deployment, target: Deployment, url_file: Path) 
 
     def check_pause(_: str) -> None:
         if read_pause(target) != "TEXT":
-            follow(BACKUP, "With a backup", copying)
+            follow(MOVE, "Move with a backup", copying)
         assert read_pause(target) == "TEXT"
 
     return copying | {"`PAUSED`": check_pause} | plan_switch(target, url_file)
@@ -430,7 +431,7 @@ def test_move_to_sentinel_with_a_snapshot_from_before_the_pause(
             actions.pop("`BGSAVE`")("BGSAVE")
             run_at(source.url)("shampoo resume --whole-profile")
             load.wait_for_progress()
-            follow(BACKUP, "With a backup", actions, skipped)
+            follow(MOVE, "Move with a backup", actions, skipped)
 
         assert bool(move(source, target, url_file, move_old_snapshot)) == bool(skipped)
 
@@ -447,7 +448,7 @@ def test_move_from_sentinel_survives_a_failover(binary: str, tmp_path: Path, url
 
         actions = plan_move_by_backup(source, target, url_file)
         actions["the source's current primary"] = fail_over
-        assert move(source, target, url_file, lambda _: follow(BACKUP, "With a backup", actions)) == 0
+        assert move(source, target, url_file, lambda _: follow(MOVE, "Move with a backup", actions)) == 0
 
 
 @pytest.mark.slow
@@ -468,7 +469,7 @@ def test_move_after_a_target_has_replicated_from_sentinel(
         actions = plan_move_by_backup(source.primary, target, url_file)
         url_file.write_text(source.primary.url)
         with run_load(source.primary.url, from_file=True) as load:
-            follow(BACKUP, "With a backup", actions)
+            follow(MOVE, "Move with a backup", actions)
             load.wait_for_progress()
         assert count_lost(target, load.created) == 0
         restart_everything(source, used, new)
@@ -522,7 +523,7 @@ def test_move_by_replication_survives_a_restart_of_the_source(
             }
             if not skipped:  # this later check would catch the outdated copy too
                 actions["`PAUSED`"] = check_pause
-            follow(BACKUP, "With replication", actions, skipped)
+            follow(MOVE, "Move with replication", actions, skipped)
 
         assert bool(move(source, target, url_file, move_with_restart)) == bool(skipped)
 
@@ -548,7 +549,7 @@ def test_repair_after_a_move_by_replication_from_sentinel(binary: str, tmp_path:
             "delete the line": lambda _: file.write_text(re.sub(r"(?m)^replicaof .*", "", file.read_text())),
         }
         with run_load(target.url) as load:
-            follow(BACKUP, "After a move by replication from Sentinel", actions, skipped)
+            follow(MOVE, "Repair a move from Sentinel that followed 1.5.0's advice", actions, skipped)
         restart_everything(source, target)
         assert bool(count_lost(target, load.created)) == bool(skipped)
 
@@ -656,6 +657,6 @@ def test_installation_on_a_server_with_only_snapshots(binary: str, tmp_path: Pat
             "turn on the append-only file": lambda _: turn_on_append_only_file(server),
             "systemctl restart redis-server": restart_with_shipped_file,
         }
-        follow("deploy/README.md", "systemd", actions, skipped)
+        follow("deploy/README.md", "Install Redis", actions, skipped)
         assert bool(count_lost(server, load.created)) == bool(skipped)
         assert bool(count_lost_after_restart(server, load.created)) == bool(skipped)

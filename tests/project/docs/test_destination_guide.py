@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.project.docs.pages import find_blocks
+from tests.project.docs.pages import find_block, find_blocks
 from tests.support.cli import PROGRAM, Cli
 from tests.support.queue import Queue
 from tests.support.servers import free_port, is_listening, wait_until
@@ -24,9 +24,8 @@ PROGRAMS = {"python": [sys.executable], "shampoo": PROGRAM}
 
 def test_new_address_and_key_reach_a_waiting_retry(queue: Queue, tmp_path: Path) -> None:
     port = free_port()
-    endpoints, receiver, *_ = find_blocks(PAGE, "python")
-    for name, source in {"endpoints.py": endpoints, "customer.py": receiver}.items():
-        (tmp_path / name).write_text(source.replace("9000", str(port)))
+    for name in ("endpoints.py", "customer.py"):
+        (tmp_path / name).write_text(find_block(PAGE, "python", title=name).replace("9000", str(port)))
 
     def run(script: str) -> None:
         for line in script.replace("9000", str(port)).splitlines():
@@ -41,7 +40,8 @@ def test_new_address_and_key_reach_a_waiting_retry(queue: Queue, tmp_path: Path)
         payload = {"endpoint": name, "body": "order 23 shipped"}
         return queue.shampoo.client().enqueue(kind="delivery", group=name, payload=payload).job_id
 
-    before, after, resend = find_blocks(PAGE, "sh")
+    before, after = find_blocks(PAGE, "sh", heading="Watch a retry follow the change")
+    resend = find_block(PAGE, "sh", heading="Disable an endpoint, and resend later")
     with subprocess.Popen([sys.executable, "customer.py"], cwd=tmp_path, stdout=subprocess.PIPE) as customer:
         try:
             wait_until(lambda: is_listening(port), "the receiver listens")

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from standardwebhooks import Webhook
 
-from tests.project.docs.pages import find_blocks
+from tests.project.docs.pages import find_block, find_blocks
 from tests.pump.helpers import Producer, enqueue
 from tests.pump.sink import Request, Sink, status
 from tests.support.cli import Cli
@@ -58,7 +58,8 @@ def postgres() -> Iterator[int]:
 
 
 def write_site(folder: Path, port: int, has_pool: bool) -> None:
-    *_, hooks, pump_settings = find_blocks(PAGE, "python")
+    hooks = find_block(PAGE, "python", heading="Look up secrets with Django")
+    pump_settings = find_block(PAGE, "python", title="mysite/pump_settings.py")
     if has_pool:
         pump_settings = pump_settings.replace("CONN_MAX_AGE=60, ", "")  # as the guide says
     address = {"HOST": HOST, "PORT": port, "NAME": "postgres", "USER": "pump"}
@@ -105,7 +106,7 @@ class OAuthSite:
         self.issued: dict[str, int] = {}
         write_site(folder, port, has_pool=False)
         with open(folder / "hooks.py", "a") as hooks:
-            hooks.write(find_blocks(OAUTH_PAGE, "python")[-1])
+            hooks.write(find_block(OAUTH_PAGE, "python", heading="Use OAuth"))
         self.query("CREATE TABLE shop_endpoint (id serial, project text, name text, secret text)")
         with open(folder / "shop/models.py", "a") as models:
             for name in ("uri", "token_url", "client_id", "client_secret", "token"):

@@ -26,8 +26,8 @@ from scripts.generate import ROOT
 from shampoo_queue import Client, Job, Lost, Shampoo
 from shampoo_queue.contract import TOOLS
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
-from tests.project.docs.pages import find_blocks, find_commands, find_printed
-from tests.support.cli import Cli, plain
+from tests.project.docs.pages import find_block, find_blocks, find_commands, find_printed
+from tests.support.cli import Cli, plain, restore_process_state
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 from tests.support.servers import wait_until
@@ -58,7 +58,7 @@ def test_program_prints_the_documented_output(
 
 def test_tutorial(queue: Queue) -> None:
     page, cli = "docs/tutorial-tools.md", Cli(queue)
-    Path("hello.py").write_text(find_blocks(page, "python")[0])
+    Path("hello.py").write_text(find_block(page, "python", title="hello.py"))
     placeholders: dict[str, str] = {}
     for step in "".join(find_blocks(page, "console")).split("$ shampoo ")[1:]:
         command, _, expected = step.partition("\n")
@@ -79,8 +79,10 @@ def test_tutorial(queue: Queue) -> None:
 def test_tutorial_programs_run_twice(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
     page = "docs/tutorial-tools.md"
-    _worker, *programs = find_blocks(page, "python")
-    examples = list(zip(programs, find_blocks(page, "text"), strict=True))
+    examples = [
+        (find_block(page, "python", heading=heading), find_block(page, "text", heading=heading))
+        for heading in ("A lane in Python", "Results as JSON")
+    ]
     for program, output in examples * 2:
         import_example("example", program, monkeypatch)
         assert re.fullmatch(re.escape(output).replace("…", '[^"]+'), capfd.readouterr().out)
@@ -93,7 +95,7 @@ def test_tutorial_calls_all_nine_tools(language: str, call: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "guide", ["monitoring", "on-call", "pause-and-drain", "repair", "retention-and-quotas", "schedules"]
+    "guide", ["archive", "monitoring", "on-call", "pause-and-drain", "repair", "retention-and-quotas", "schedules"]
 )
 def test_operator_guide(guide: str, queue: Queue, conductor: Client) -> None:
     job_id = conductor.job_create(kind="render", project="shop").job_id
@@ -108,12 +110,12 @@ def test_operator_guide(guide: str, queue: Queue, conductor: Client) -> None:
 @pytest.mark.integration
 def test_worker_guide(queue: Queue, conductor: Client) -> None:
     page = "docs/how-to/workers.md"
-    Path("images.py").write_text(find_blocks(page, "python")[0])
+    Path("images.py").write_text(find_block(page, "python", title="images.py"))
     jobs = [("resize", '{"width":640}'), ("render", "scene"), ("resize", '{"width":10001}')]
     resized, rendered, too_large = (
         conductor.job_create(kind=kind, payload=payload, project="shop").job_id for kind, payload in jobs
     )
-    (arguments,) = find_commands(page, "shampoo")
+    (arguments,) = find_commands(page, "shampoo", heading="Run a worker")
     result = Cli(queue).process(*arguments, "--burst")
     assert result.status == 0, result.err
     assert conductor.job(resized).result_ref == "resized:640"
@@ -127,10 +129,21 @@ def test_http_guide(queue: Queue) -> None:
     for arguments in find_commands(page, "shampoo"):
         if ">" in arguments:
             *command, _, filename = arguments
-            Path(filename).write_bytes(Cli(queue).run(*command).out)
+            result = Cli(queue).run(*command)
+            assert result.status == 0, (arguments, result.err)
+            Path(filename).write_bytes(result.out)
+    requests = find_commands(page, "curl", heading="Call the HTTP API")
     with RunningServer(queue.engine.url) as server:
-        created, claimed = (emulate_curl(arguments, server.url) for arguments in find_commands(page, "curl"))
+        created, claimed = (emulate_curl(arguments, server.url) for arguments in requests)
     assert created == {"job_id": claimed["job_id"], "state": "queued"}
+
+
+def test_dashboard_guide_issues_a_token(queue: Queue) -> None:
+    queue.principal("default", "default", conductor=True)
+    (arguments,) = find_commands("docs/how-to/dashboard.md", "shampoo", heading="Sign in with a token")
+    result = Cli(queue).run(*arguments)
+    assert result.status == 0, result.err
+    assert result.out.startswith(b"shp_")
 
 
 def emulate_curl(arguments: list[str], base_url: str) -> Any:
@@ -153,9 +166,9 @@ def import_example(name: str, source: str, monkeypatch: pytest.MonkeyPatch) -> M
 
 
 def test_testing_guide(monkeypatch: pytest.MonkeyPatch) -> None:
-    import_example("shop", find_blocks("docs/how-to/app.md", "python")[0], monkeypatch)
-    first, _accounts, _test_accounts, *others = find_blocks("docs/how-to/testing.md", "python")
-    for source in [first, *others]:
+    import_example("shop", find_block("docs/how-to/app.md", "python", title="shop.py"), monkeypatch)
+    for title in ("test_shop.py", "test_handler.py", "test_orders.py"):
+        source = find_block("docs/how-to/testing.md", "python", title=title)
         (name,) = re.findall(r"def (test_\w+)", source)
         getattr(import_example(name, source, monkeypatch), name)()
 
@@ -163,7 +176,7 @@ def test_testing_guide(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_sqlalchemy_recipe_keeps_each_connection_on_one_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DATABASE_URL", "sqlite+aiosqlite:///missing/production.db")
     monkeypatch.setenv("TEST_DATABASE_URL", "sqlite+aiosqlite:///test.db")
-    _, accounts, test_accounts, *_ = find_blocks("docs/how-to/testing.md", "python")
+    accounts, test_accounts = find_blocks("docs/how-to/testing.md", "python", heading="Test with async SQLAlchemy")
     import_example("accounts", accounts, monkeypatch)
     example = import_example("test_accounts", test_accounts, monkeypatch)
 
@@ -176,16 +189,22 @@ def test_sqlalchemy_recipe_keeps_each_connection_on_one_event_loop(monkeypatch: 
     example.test_users_are_counted()
 
 
-@pytest.mark.parametrize(("guide", "name"), [("app", "shop"), ("celery-and-rq", "billing")])
-def test_application_guide(guide: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    source, usage, *_ = find_blocks(f"docs/how-to/{guide}.md", "python")
-    with import_example(name, source, monkeypatch).app.testing():
+def test_enqueue_example(monkeypatch: pytest.MonkeyPatch) -> None:
+    page = "docs/how-to/app.md"
+    with import_example("shop", find_block(page, "python", title="shop.py"), monkeypatch).app.testing():
+        exec(find_block(page, "python", heading="Enqueue a job"), {})
+
+
+def test_chord_in_the_guide_for_celery_users(monkeypatch: pytest.MonkeyPatch) -> None:
+    source, usage = find_blocks("docs/how-to/celery-and-rq.md", "python", heading="A first example")
+    with import_example("billing", source, monkeypatch).app.testing():
         exec(usage, {})
 
 
 def test_defaults_and_request_id_examples(monkeypatch: pytest.MonkeyPatch) -> None:
-    _, _, defaults, orders, usage, *_ = find_blocks("docs/how-to/app.md", "python")
-    import_example("billing", defaults, monkeypatch)
+    page = "docs/how-to/app.md"
+    orders, usage = find_blocks(page, "python", heading="Pass a request ID to jobs")
+    import_example("billing", find_block(page, "python", title="billing.py"), monkeypatch)
     import_example("orders", orders, monkeypatch)
     exec(usage, {})
 
@@ -193,7 +212,8 @@ def test_defaults_and_request_id_examples(monkeypatch: pytest.MonkeyPatch) -> No
 def test_safe_jobs_example_waits_outside_the_worker(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
 ) -> None:
-    (source,) = (block for block in find_blocks("docs/how-to/safe-jobs.md", "python") if "after=" in block)
+    source = find_block("docs/how-to/safe-jobs.md", "python", heading="Do not wait for a job inside a job")
+    import_example("orders", "prices = {}\nload_price, save_price = prices.get, prices.__setitem__", monkeypatch)
     example = import_example("billing", source, monkeypatch)
     with example.app.testing() as worker:
         example.bill.enqueue(17)
@@ -204,7 +224,7 @@ def test_safe_jobs_example_waits_outside_the_worker(
 
 def test_flask_jobs_run_in_the_newest_application(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("REDIS_URL", "redis://unused.invalid")
-    jobs, website, _worker = find_blocks("docs/how-to/flask.md", "python")
+    jobs, website = (find_block("docs/how-to/flask.md", "python", title=name) for name in ("jobs.py", "website.py"))
     app = import_example("jobs", jobs, monkeypatch).app
     Path("website.py").write_text(website)
     create_app = runpy.run_path("website.py")["create_app"]
@@ -219,24 +239,23 @@ def test_flask_jobs_run_in_the_newest_application(monkeypatch: pytest.MonkeyPatc
 def test_flask_worker_calls_the_factory(decorator: str, monkeypatch: pytest.MonkeyPatch) -> None:
     url = "embedded://./flask-data"
     monkeypatch.setenv("REDIS_URL", url)
-    jobs, website, worker = find_blocks("docs/how-to/flask.md", "python")
-    Path("jobs.py").write_text(jobs.replace("@app.job", decorator))
-    Path("website.py").write_text(website)
-    Path("worker.py").write_text(worker)
+    for name in ("jobs.py", "website.py", "worker.py"):
+        Path(name).write_text(find_block("docs/how-to/flask.md", "python", title=name).replace("@app.job", decorator))
     with Shampoo.connect(url) as queue:
         job_id = queue.client().enqueue(kind="greet", payload={"name": "Ada"}).job_id
         subprocess.run([sys.executable, "-m", "shampoo_queue.cli", "work", "worker:app", "--burst"], check=True)
         assert queue.ops.job(job_id).result == '"Hello, Ada"'
 
 
-@pytest.mark.parametrize("guide", ["inside-a-job", "schedules", "workers"])
+@pytest.mark.parametrize("guide", ["inside-a-job", "limit-processes", "run-workers", "schedules", "workers"])
 def test_definitions_are_accepted(guide: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    for source in find_blocks(f"docs/how-to/{guide}.md", "python"):
-        import_example("example", source, monkeypatch)
+    with restore_process_state():  # one example sets the level of our logger
+        for source in find_blocks(f"docs/how-to/{guide}.md", "python"):
+            import_example("example", source, monkeypatch)
 
 
 def test_long_job_cleans_up_and_resumes(monkeypatch: pytest.MonkeyPatch) -> None:
-    (source,) = (block for block in find_blocks("docs/how-to/workers.md", "python") if "def import_files" in block)
+    source = find_block("docs/how-to/workers.md", "python", title="imports.py")
     import_files = import_example("imports", source, monkeypatch).import_files
     library = Path("library")
     library.mkdir()
@@ -250,13 +269,13 @@ def test_long_job_cleans_up_and_resumes(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_sentry_guide_quotes_the_tested_example() -> None:
-    source, _django_settings = find_blocks("docs/how-to/sentry.md", "python")
+    source = find_block("docs/how-to/sentry.md", "python", title="reporting.py")
     assert source in (ROOT / "examples" / "sentry_app.py").read_text("utf-8")
 
 
 def test_readme_core_example_runs_twice(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
-    program = find_blocks("README.md", "python")[0]
+    program = find_block("README.md", "python", heading="Create, claim and complete a job")
     for _ in range(2):
         import_example("example", program, monkeypatch)
         assert capfd.readouterr() == (find_printed(program), "")
@@ -264,7 +283,7 @@ def test_readme_core_example_runs_twice(monkeypatch: pytest.MonkeyPatch, capfd: 
 
 def test_readme_example_enqueues_before_the_worker_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHAMPOO_URL", "embedded://./data")
-    _core, module, program = find_blocks("README.md", "python")
+    module, program = find_blocks("README.md", "python", heading="Run a worker")
     Path("tasks.py").write_text(module)
     on_warning = "error" if sys.version_info < (3, 16) else "ignore"  # the Makefile says why
     command = [sys.executable, "-W", on_warning, "-c", program.replace("timeout=10", "timeout=90")]

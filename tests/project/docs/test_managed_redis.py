@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import JobOutcome
-from tests.project.docs.pages import PAGES, find_commands
+from tests.project.docs.pages import find_commands, find_section
 from tests.support.cli import Cli
 from tests.support.load import open_queue
 from tests.support.programs import require
@@ -21,12 +21,12 @@ PAGE = "docs/how-to/deploy.md"
 
 @pytest.mark.parametrize("denies_info", [False, True])
 def test_finished_jobs_do_not_fill_a_small_redis(tmp_path: Path, denies_info: bool) -> None:
-    (rule,) = re.findall(r"`(\+@all -@admin [^`]*)`", PAGES[PAGE])
+    (rule,) = re.findall(r"`(\+@all -@admin [^`]*)`", find_section(PAGE, "Use a managed Redis"))
     options = f"--maxmemory 30mb --appendonly no --user app on >secret {rule}".split()
     settings = []
     if denies_info:
         options.append("-info")
-        settings = [command for command in find_commands(PAGE, "shampoo") if command[0] == "settings"]
+        settings = find_commands(PAGE, "shampoo", heading="If your provider disables INFO")
     with Server(require("redis-server"), tmp_path, *options) as server:
         queue = open_queue(f"redis://app:secret@{HOST}:{server.port}")
         with queue.shampoo:

@@ -15,26 +15,33 @@ import pytest
 
 from shampoo_queue import AttemptError
 from shampoo_queue.worker import Job, Worker
+from tests.project.docs.pages import find_section
 from tests.support.load import open_queue
 from tests.support.programs import require
 from tests.support.queue import Queue
 from tests.support.servers import Cluster, Server, wait_until
 
-PAGE = Path(__file__).parents[3] / "docs" / "redis-cli.md"
+PAGE = "docs/redis-cli.md"
+
+
+def find_examples(heading: str | None = None) -> list[tuple[str, str]]:
+    """Return the commands and the expected output of each example in a section, or on the whole page."""
+    return re.findall(r"```sh\n(.*?)```\n\n```text\n(.*?)```", find_section(PAGE, heading), re.DOTALL)
 
 
 class Reader:
     """Follows the page, and knows only the IDs and fences that its commands have printed."""
 
     def __init__(self, port: int) -> None:
-        self.examples = re.findall(r"```sh\n(.*?)```\n\n```text\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
+        self.not_run = find_examples()
         self.ids: dict[str, str] = {}
         self._setup = f'redis-cli() {{ {require("redis-cli")} -c -p {port} "$@"; }}\n'
 
-    def run_examples(self, count: int) -> None:
-        """Run the next examples. The expected lines of each must appear in order."""
-        for _ in range(count):
-            commands, expected = self.examples.pop(0)
+    def run(self, *examples: tuple[str, str]) -> None:
+        """Run the examples. The expected lines of each must appear in order."""
+        assert examples
+        for commands, expected in examples:
+            self.not_run.remove((commands, expected))
             shell = ["bash", "-euc", self._setup + commands]
             output = subprocess.check_output(shell, env=os.environ | self.ids, text=True, timeout=60)
             lines = iter(output.splitlines())
@@ -80,16 +87,19 @@ def follow_incidents(queue: Queue, reader: Reader) -> None:
 
     queue.shampoo.ops.limit_kind("delivery", 1)
     first, second = order(15), order(16)
-    reader.run_examples(3)
+    reader.run(*find_examples("Run a command"))
+    *diagnosis, check = find_examples("Incident: no worker")
+    reader.run(*diagnosis)
     with run_worker(queue):
         wait_for(second, "completed")
-        reader.run_examples(1)
+        reader.run(check)
 
         hung, behind = order(17), order(18)
         wait_for(hung, "claimed")
-        reader.run_examples(3)
+        *cancellation, retry = find_examples("Incident: a hung handler")
+        reader.run(*cancellation)
         wait_for(behind, "completed")
-        reader.run_examples(1)
+        reader.run(retry)
         wait_for(hung, "completed")
     assert reader.ids == {"WAITING": first, "NEXT": behind, "HUNG": hung}
 
@@ -98,7 +108,7 @@ def follow_dead_executor_incident(queue: Queue, reader: Reader) -> None:
     client = queue.shampoo.client("app", holder="host-2/815")
     job_id = client.job_create(kind="build", project="shop").job_id
     client.job_claim(kind="build", lease_seconds=3600)
-    reader.run_examples(3)
+    reader.run(*find_examples("Incident: a dead executor holds a job"))
     assert client.complete(client.job_claim(kind="build")).job_id == job_id
 
 
@@ -111,7 +121,7 @@ def follow_lane_incident(queue: Queue, reader: Reader) -> None:
     client.lane_review(lane_id=lane_id, decision="submit")
     job_id = client.job_create(kind="review", lane_id=lane_id).job_id
     client.fail(client.job_claim(), reason="the model is overloaded")
-    reader.run_examples(2)
+    reader.run(*find_examples("Incident: a lane does not merge"))
     assert (reader.ids["LANE"], reader.ids["REVIEW"]) == (lane_id, job_id)
 
 
@@ -130,15 +140,16 @@ def test_examples_print_the_documented_output(tmp_path: Path, topology: type[Ser
         client.job_create(kind="invoice", project="shop")
         error = AttemptError("TimeoutError", "no response", "Traceback (most recent call last):\n  ...")
         client.fail(client.job_claim(), error=error)
-        reader.run_examples(4)
+        for heading in ("Read errors", "Read the newest history", "Make changes"):
+            reader.run(*find_examples(heading))
 
         for node in nodes:
             node.call("ACL", "SETUSER", "default", "-fcall", "-function")
         client.job_claim()
         for node in nodes:
             node.call("SCRIPT", "FLUSH")
-        reader.run_examples(1)
-        assert reader.examples == []
+        reader.run(*find_examples("Without Functions"))
+        assert reader.not_run == []
         events = [event.event for event in queue.shampoo.history(limit=1_000) if event["actor"] == "ada"]
         assert events == ["job.failed", "job.requeued", "job.released", "kind.paused"]
         assert queue.problems() == []

@@ -73,9 +73,6 @@ def test_help_has_valid_examples(path: str) -> None:
 def test_first_commands_have_no_comments(page: str) -> None:
     """In macOS's default shell, zsh, a pasted `#` is an ordinary argument."""
     blocks = [*find_blocks(page, "sh"), *find_blocks(page, "console")]
-    if page.endswith("agents.md"):
-        first_section = PAGES[page].split("\n## ")[1]
-        blocks = [block for block in blocks if block in first_section]
     assert blocks
     assert re.findall(r"(?:^|\s)#.*", "".join(blocks)) == []
 
@@ -117,3 +114,8 @@ def test_readme_lists_each_tool_with_its_arguments() -> None:
 def test_guide_shows_the_commands_of_each_agent() -> None:
     for name, preset in PRESETS.items():
         assert f"| `{name}` | `{preset.code}` | `{preset.review}` |" in PAGES["docs/how-to/agents.md"]
+
+
+def test_index_lists_every_page_in_the_order_of_the_navigation() -> None:
+    navigation = re.findall(r"^ +- (\S+\.md)$", (ROOT / "mkdocs.yml").read_text("utf-8"), re.MULTILINE)
+    assert re.findall(r"^[|-] \[.*?\]\((.*?)\)", PAGES["docs/index.md"], re.MULTILINE) == navigation

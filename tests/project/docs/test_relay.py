@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.project.docs.pages import find_blocks
+from tests.project.docs.pages import find_block
 from tests.pump.helpers import send
 from tests.pump.sink import Sink
 from tests.support.nginx import reverse_proxy
@@ -29,7 +29,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def read_directives(folder: Path, port: int) -> str:
-    (block,) = find_blocks("docs/reference/pump.md", "nginx")
+    block = find_block("docs/reference/pump.md", "nginx", heading="Client certificates")
     _server, _listen, *lines, _end = block.splitlines()
     directives = "\n".join(lines).replace("hooks.bank.example", f"localhost:{port}")
     return directives.replace("/etc/relay", str(folder)).replace("/etc/ssl/certs", str(folder))

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import Shampoo, ToolError
-from tests.project.docs.pages import find_blocks, find_commands
+from tests.project.docs.pages import find_block, find_commands
 from tests.support.cli import PROGRAM
 from tests.support.http_server import RunningServer
 from tests.support.servers import Cluster, valkey
@@ -31,12 +31,12 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster
 
 @pytest.mark.slow
 def test_projects_are_spread_over_all_nodes(cluster: Cluster) -> None:
-    module, producer = find_blocks(PAGE, "python")
-    Path("fleet.py").write_text(module)
-    commands = [[*PROGRAM, *arguments] for arguments in find_commands(PAGE, "shampoo")]
-    for command in (*commands[:3], [sys.executable, "-c", producer]):
-        subprocess.run(command, check=True)
-    work, status = commands[3:]
+    Path("fleet.py").write_text(find_block(PAGE, "python", title="fleet.py"))
+    for arguments in find_commands(PAGE, "shampoo", heading="3. Register principals in each profile"):
+        subprocess.run([*PROGRAM, *arguments], check=True)
+    heading = "4. Create jobs and run workers"
+    subprocess.run([sys.executable, "-c", find_block(PAGE, "python", heading=heading)], check=True)
+    work, status = ([*PROGRAM, *arguments] for arguments in find_commands(PAGE, "shampoo", heading=heading))
     assert subprocess.check_output([*work, "--burst"]).count(b"reporting on") == 4
     assert [each["jobs"]["completed"] for each in json.loads(subprocess.check_output(status))["profiles"]] == [2, 1, 1]
     assert [len(node.call("KEYS", "shampoo:{shard-?}:profile")) for node in cluster.nodes[:3]] == [1, 1, 1]

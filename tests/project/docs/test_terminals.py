@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from scripts.generate import ROOT
-from tests.project.docs.pages import PAGES, find_blocks, find_commands, find_printed
+from tests.project.docs.pages import find_block, find_blocks, find_commands, find_printed, find_section
 from tests.support.programs import require
 from tests.support.servers import Server, free_port, is_listening, wait_until
 
@@ -45,11 +45,19 @@ def serve(script: str, port: int) -> Iterator[None]:
             server.terminate()
 
 
+def prepare_first_delivery(port: int) -> tuple[str, str]:
+    """Save the webhook guide's receiver, and return the scripts that start it and send to it."""
+    page = "docs/how-to/webhooks.md"
+    Path("receiver.py").write_text(find_block(page, "python", title="receiver.py").replace("9000", str(port)))
+    start_receiver, sender = find_blocks(page, "sh", heading="Send your first delivery")
+    return start_receiver, sender.replace("9000", str(port))
+
+
 def test_webhook_guide() -> None:
     page, port = "docs/how-to/webhooks.md", free_port()
-    blocks = find_blocks(page, "sh") + find_blocks(page, "python")
-    start_receiver, sender, receiver, *programs = (block.replace("9000", str(port)) for block in blocks)
-    Path("receiver.py").write_text(receiver)
+    start_receiver, sender = prepare_first_delivery(port)
+    receiver = find_block(page, "python", title="receiver.py")
+    programs = [block.replace("9000", str(port)) for block in find_blocks(page, "python") if block != receiver]
     with serve(start_receiver, port):
         subprocess.run([sys.executable, "-c", "\n".join(programs)], check=True)
         run(sender)
@@ -57,10 +65,9 @@ def test_webhook_guide() -> None:
 
 
 def test_first_webhook_follows_the_tutorial_on_one_redis(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    page, port = "docs/how-to/webhooks.md", free_port()
-    start_receiver, sender = (block.replace("9000", str(port)) for block in find_blocks(page, "sh"))
-    Path("receiver.py").write_text(find_blocks(page, "python")[0].replace("9000", str(port)))
-    Path("tasks.py").write_text(find_blocks("docs/tutorial.md", "python")[0])
+    port = free_port()
+    start_receiver, sender = prepare_first_delivery(port)
+    Path("tasks.py").write_text(find_block("docs/tutorial.md", "python", heading="Write a job"))
     with Server(require("redis-server"), tmp_path / "redis") as redis, serve(start_receiver, port):
         monkeypatch.setenv("SHAMPOO_URL", redis.url)
         subprocess.run([sys.executable, "-c", "import tasks; tasks.price.enqueue('tea')"], check=True)
@@ -70,19 +77,23 @@ def test_first_webhook_follows_the_tutorial_on_one_redis(tmp_path: Path, monkeyp
 
 def test_signing_guide() -> None:
     page, port = "docs/how-to/sign-webhooks.md", free_port()
-    receiver = find_blocks("docs/how-to/webhooks.md", "python")[0]
-    hooks, shop, *_django = find_blocks(page, "python")
+    heading = "Give each endpoint its own secret"
+    receiver = find_block("docs/how-to/webhooks.md", "python", title="receiver.py")
+    hooks, shop = find_blocks(page, "python", heading=heading)
     for name, source in {"receiver.py": receiver, "hooks.py": hooks, "shop.py": shop}.items():
         Path(name).write_text(source.replace("9000", str(port)))
-    start_receiver, pump, _drop_in = find_blocks(page, "sh")
+    start_receiver, pump = find_blocks(page, "sh", heading=heading)
     with serve(start_receiver, port):
         run(pump)
     assert Path("server.log").read_text() == "order 21 shipped\n"
 
 
 def test_readme_runs_twice_on_one_redis(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    core, tasks, caller = find_blocks("README.md", "python")
-    init, work = re.findall(r"`(shampoo (?:init|work).*?)`", PAGES["README.md"])[:2]
+    core = find_block("README.md", "python", heading="Create, claim and complete a job")
+    tasks, caller = find_blocks("README.md", "python", heading="Run a worker")
+    section = find_section("README.md", "Run a worker")
+    (init,) = re.findall(r"`(shampoo init.*?)`", section)
+    (work,) = re.findall(r"`(shampoo work.*?)`", section)
     Path("core.py").write_text(core)
     Path("tasks.py").write_text(tasks)
     Path("caller.py").write_text(caller.replace("timeout=10", "timeout=90"))  # for a busy machine
@@ -107,7 +118,7 @@ def test_readme_runs_twice_on_one_redis(tmp_path: Path, monkeypatch: pytest.Monk
 def test_readme_webhook() -> None:
     require("openssl")
     port = free_port()
-    (script,) = (block for block in find_blocks("README.md", "sh") if "shampoo pump" in block)
+    script = find_block("README.md", "sh", heading="Deliver a webhook")
     create_secret, create_job, pump = script.replace("https://example.com", f"http://127.0.0.1:{port}").splitlines()
     run(create_secret)
     secret = json.loads(Path("secrets.json").read_text())["*"]

@@ -8,14 +8,20 @@ import pytest
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli.subcommands.demo.fleet import IDLE_SECONDS, SCRIPTED_AGENT
-from tests.project.docs.pages import find_blocks
+from tests.project.docs.pages import find_block
 from tests.support.servers import free_port, is_listening, wait_until
 from tests.system.fleet.helpers import Shell, write_program
 
 pytestmark = pytest.mark.integration
 
-PLAN = find_blocks("docs/how-to/agents.md", "toml")[0]
-AGENT, COMMANDS, HOOK, SERVER, REMOTE_WORKER, REMOTE_CONDUCTOR = find_blocks("docs/how-to/agent-workers.md", "sh")
+PAGE = "docs/how-to/agent-workers.md"
+PLAN = find_block("docs/how-to/agents.md", "toml", title="search.toml")
+AGENT = find_block(PAGE, "sh", title="agent.sh")
+COMMANDS = find_block(PAGE, "sh", heading="Run the workers separately")
+HOOK = find_block(PAGE, "sh", title="hooks/update")
+SERVER = find_block(PAGE, "sh", heading="Use several machines")
+REMOTE_WORKER = find_block(PAGE, "sh", heading="Start a worker on each machine")
+REMOTE_CONDUCTOR = find_block(PAGE, "sh", heading="Start the conductor")
 WORK, CONDUCT, MERGE = COMMANDS.replace("--idle-limit 600", f"--idle-limit {IDLE_SECONDS}").splitlines()
 
 

@@ -12,13 +12,13 @@ import pytest
 
 from shampoo_queue.conductor.agents import PRESETS
 from shampoo_queue.contract.text import strip_colors
-from tests.project.docs.pages import find_blocks
+from tests.project.docs.pages import find_block
 from tests.support.servers import wait_until
 from tests.system.fleet.helpers import Shell, Terminal, write_program
 
 pytestmark = pytest.mark.integration
 
-(COMMAND,) = (block.strip() for block in find_blocks("README.md", "sh") if "shampoo conduct" in block)
+COMMAND = find_block("README.md", "sh", heading="Run coding agents").strip()
 ONE_TASK = 'repo = "."\n[tasks]\na = { prompt = "Do a." }'
 CLAUDE = """#!/bin/sh
 case "$*" in
@@ -56,7 +56,7 @@ def wait_for_step(terminal: Terminal, step: str, detail: str) -> str:
 
 
 def test_readme_merges_each_task_as_one_commit(shell: Shell) -> None:
-    (shell.repo / "search.toml").write_text(find_blocks("README.md", "toml")[0])
+    (shell.repo / "search.toml").write_text(find_block("README.md", "toml", heading="Run coding agents"))
     terminal = shell.start(COMMAND)
     assert terminal.process.wait() == 0
 

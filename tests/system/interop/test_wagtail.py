@@ -13,7 +13,7 @@ import pytest
 
 from scripts.generate import ROOT
 from shampoo_queue import Shampoo
-from tests.project.docs.pages import find_blocks
+from tests.project.docs.pages import find_block
 from tests.support.postgres import run_postgres
 from tests.support.servers import HOST, spawn, wait_until
 from tests.system.interop.clients import program
@@ -21,7 +21,10 @@ from tests.system.interop.clients import program
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 EDITOR = Path(__file__).with_name("wagtail_editor.py")
-SETTINGS, _, _, _, _, _, SQLITE, _, _, WAGTAIL = find_blocks("docs/how-to/django.md", "python")
+PAGE = "docs/how-to/django.md"
+SETTINGS = find_block(PAGE, "python", heading="Set up the project")
+SQLITE = find_block(PAGE, "python", heading="Use SQLite")
+WAGTAIL = find_block(PAGE, "python", heading="Use Wagtail")
 POSTGRES = """
 DATABASES["default"] = {{
     "ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "site", "HOST": "{host}", "PORT": {port}
