@@ -1,3 +1,3 @@
 """The package version."""
 
-__version__ = "1.5.3"
+__version__ = "1.6.0"
