@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import random
 import signal
@@ -18,8 +19,10 @@ from tests.worker.handlers import Gate
 from tests.worker.helpers import POOLS, TIMEOUT, Harness, make_worker
 
 
-def test_stop_finishes_running_jobs_and_claims_no_more(harness: Harness, gate: Gate) -> None:
-    harness.create("wait", gate.path)
+def test_stop_finishes_running_jobs_and_claims_no_more(
+    harness: Harness, gate: Gate, caplog: pytest.LogCaptureFixture
+) -> None:
+    running_job = harness.create("wait", gate.path)
     next_job = harness.create()
     with harness.run(make_worker(concurrency=1)) as run:
         gate.await_arrival()
@@ -27,6 +30,7 @@ def test_stop_finishes_running_jobs_and_claims_no_more(harness: Harness, gate: G
         gate.open()
         assert run.join().completed == 1
     assert harness.job(next_job).attempts == 0
+    assert find_warnings(caplog, running_job) == []
 
 
 @pytest.mark.parametrize("force", [False, True])
@@ -38,6 +42,23 @@ def test_jobs_are_deferred_when_the_grace_period_ends(harness: Harness, gate: Ga
     assert (stats.deferred, stats.abandoned, stats.lost) == (1, 0, 0)
     assert harness.last_reason(job_id) == "drained"
     assert harness.client.job_claim().job_id == job_id
+
+
+def find_warnings(caplog: pytest.LogCaptureFixture, job_id: str) -> list[str]:
+    """Return the warnings and errors that name a job."""
+    return [text for _, level, text in caplog.record_tuples if level >= logging.WARNING and job_id in text]
+
+
+@pytest.mark.parametrize("pool", POOLS)
+def test_one_warning_names_each_interrupted_job(
+    harness: Harness, gate: Gate, pool: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    job_ids = harness.create_many(2, "wait", gate.path)
+    with harness.run(make_worker(pool, concurrency=2)) as run:
+        gate.await_arrival(2)
+        run.stop(now=True)
+    for job_id in job_ids:
+        assert find_warnings(caplog, job_id) == [f"job {job_id} was interrupted by the shutdown, and will start over"]
 
 
 def test_interrupted_job_has_met_its_deadline(harness: Harness, gate: Gate, clock: Clock) -> None:
@@ -58,12 +79,16 @@ def test_interrupting_a_job_with_max_attempts_1_fails_it(harness: Harness, gate:
 
 
 @pytest.mark.parametrize("pool", POOLS)
-def test_interrupting_the_only_attempt_fails_the_job(harness: Harness, gate: Gate, pool: str) -> None:
+def test_interrupting_the_only_attempt_fails_the_job(
+    harness: Harness, gate: Gate, pool: str, caplog: pytest.LogCaptureFixture
+) -> None:
     job_id = harness.create("wait", gate.path)
     with harness.run(make_worker(pool, attempts=1)) as run:
         gate.await_arrival()
         assert run.stop(now=True).failed == 1
     assert "interrupted by a worker shutdown" in (harness.job(job_id).reason or "")
+    (line,) = find_warnings(caplog, job_id)
+    assert "during its only attempt" in line
 
 
 def test_stop_before_run_applies_to_the_next_run_only(harness: Harness) -> None:

@@ -264,6 +264,16 @@ def test_burst_run_waits_for_the_suspects_that_it_has_deferred() -> None:
     assert driver.take(CheckBacklog)
 
 
+def test_shutdown_does_not_warn_of_a_job_that_never_started() -> None:
+    driver = Driver(grace_seconds=0)
+    job = claim()
+    driver.reply(job)
+    driver.machine.shutdown.request(False, driver.now)
+    driver.advance(1)
+    assert [outcome.outcome for outcome in driver.reply().outcomes] == ["deferred"]
+    assert [line for line in driver.take(Log) if str(job.job_id) in line.message] == []
+
+
 def test_shutdown_goes_through_its_phases() -> None:
     driver = Driver(grace_seconds=30)
     driver.start(claim())
