@@ -26,23 +26,32 @@ def prefer_checkout(check: str, repo: str) -> str:
     root = Path(repo)
     if "PYTHONPATH" in check or not root.is_absolute():
         return check
-    folders = []
-    for project in _list_editable_projects():
-        if project.is_relative_to(root):
-            folders.append(project / "src" if (project / "src").is_dir() else project)
+    folders = [folder for folder in _list_editable_folders() if folder.is_relative_to(root)]
     if not folders:
         return check
     entries = [f'"$PWD"/{shlex.quote(str(folder.relative_to(root)))}' for folder in sorted(set(folders))]
     return f'export PYTHONPATH={":".join(entries)}"${{PYTHONPATH:+:$PYTHONPATH}}"; {check}'
 
 
-def _list_editable_projects() -> Iterator[Path]:
+def _list_editable_folders() -> Iterator[Path]:
     """Installers record an editable project's folder in `direct_url.json` (PEP 610)."""
     for distribution in distributions(path=_read_import_path()):
-        with suppress(ValueError, KeyError):
+        with suppress(ValueError, KeyError, TypeError, OSError):
             origin = json.loads(distribution.read_text("direct_url.json") or "")
             if origin["dir_info"]["editable"]:
-                yield Path(unquote(urlsplit(origin["url"]).path)).resolve()
+                project = Path(unquote(urlsplit(origin["url"]).path)).resolve()
+                yield project / "src" if (project / "src").is_dir() else project
+                for file in distribution.files or ():
+                    if file.suffix == ".pth":
+                        yield from _list_pth_folders(Path(file.locate()))
+
+
+def _list_pth_folders(file: Path) -> Iterator[Path]:
+    """Read a `.pth` file as Python's `site` module does, but skip the lines that run code, such as import hooks."""
+    with suppress(ValueError, OSError):
+        for line in file.read_text("utf-8-sig").splitlines():
+            if line.strip() and not line.startswith(("#", "import ", "import\t")):
+                yield (file.parent / line.rstrip()).resolve()
 
 
 def _read_import_path() -> list[str]:
