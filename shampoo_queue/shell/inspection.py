@@ -71,9 +71,13 @@ def describe_final_filter(command: str, option: str) -> str | None:
     match = _find_operator(_FINAL_FILTER, command)
     if not match or _SETS_PIPEFAIL.search(command):
         return None
+    remedy = "Remove the pipe"
+    # Do not suggest pipefail for head. It closes the pipe early, which can make a healthy program fail.
+    if match["program"] != "head":
+        remedy += ", or use: bash -o pipefail -c 'COMMAND'"
     return (
         f"{option} ends with a pipe into {match['program']}, so it succeeds even if the program before the pipe fails. "
-        "Remove the pipe, or use: bash -o pipefail -c 'COMMAND'"
+        f"{remedy}"
     )
 
 

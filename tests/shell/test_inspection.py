@@ -87,9 +87,14 @@ def test_final_filter_gets_a_warning(command: str, program: str) -> None:
     assert f"--check ends with a pipe into {program}," in str(describe_final_filter(command, "--check"))
 
 
+@pytest.mark.parametrize("command", ["a | head", "a | tee log | /usr/bin/head -n 5"])
+def test_only_remedy_for_head_is_to_remove_the_pipe(command: str) -> None:
+    assert str(describe_final_filter(command, "--check")).endswith(". Remove the pipe")
+
+
 @pytest.mark.integration
-def test_remedy_for_a_final_filter_reports_the_failure() -> None:
-    command = "false | tail -50"
+@pytest.mark.parametrize("command", ["false | tail -50", "false | tee", "false | cat"])
+def test_remedy_for_a_final_filter_reports_the_failure(command: str) -> None:
     remedy = str(describe_final_filter(command, "--check")).rpartition(": ")[2]
     remedy = remedy.replace("'COMMAND'", shlex.quote(command))
     assert [subprocess.call([SHELL, "-c", each]) for each in (command, remedy)] == [0, 1]
