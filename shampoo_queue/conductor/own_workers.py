@@ -66,8 +66,13 @@ class OwnWorkers:
                     return False
                 new_files = ", ".join(clone.list_new_files())
                 if new_files:
-                    message = "the check creates %s. An agent that runs it would commit that, so add it to .gitignore"
-                    log.warning(message, new_files)
+                    # Name the target and not the base, because the plan creates the target right after this check.
+                    message = (
+                        "the check creates %s. An agent that runs it would commit that, so add it to .gitignore. "
+                        "Stop the plan, commit that change on the branch %s, and switch back. "
+                        "Then begin every task again with --restart"
+                    )
+                    log.warning(message, new_files, self._plan.target)
                 edits = clone.describe_edits()
                 if edits:
                     log.warning("%s", edits)
