@@ -12,6 +12,7 @@ import click
 import pytest
 
 from tests.project.deploy.helpers import DEPLOY, ROOT, parse_command, read_shell_blocks, read_yaml, run
+from tests.project.docs.pages import PAGES
 
 README = (DEPLOY / "README.md").read_text("utf-8")
 SERVICES = read_yaml("compose.yaml")[0]["services"]
@@ -79,7 +80,10 @@ def test_shell_examples_are_valid_bash() -> None:
 
 @pytest.mark.integration
 def test_git_ignores_the_files_with_credentials(tmp_path: Path) -> None:
-    names = [*re.findall(r"> (\S+\.token)", README), "admin.password", "users.acl", "sentinel-users.acl"]
+    guides = "\n".join(PAGES.values())
+    written = re.findall(r"> ([\w.-]*(?:\.token|\.acl|\.secret\.conf))\b", guides)
+    assert {"worker.token", "users.acl", "redis.secret.conf"} <= set(written)
+    names = [*written, "admin.password", "secrets.json"]
     paths = [folder + name for folder in ("", "deploy/") for name in names]
     shutil.copy(ROOT / ".gitignore", tmp_path)
     run("git", "init", cwd=tmp_path)
