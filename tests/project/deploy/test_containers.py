@@ -53,7 +53,7 @@ def test_build_context_has_exactly_the_files_the_image_needs() -> None:
 def test_documented_extras_exist() -> None:
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["optional-dependencies"]
     for name in ("Containerfile", "README.md"):
-        (requested,) = re.findall(r"\.\[([a-z,]+)\]", (DEPLOY / name).read_text("utf-8"))
+        (requested,) = set(re.findall(r"\.\[([a-z,]+)\]", (DEPLOY / name).read_text("utf-8")))
         assert set(requested.split(",")) <= set(extras)
 
 

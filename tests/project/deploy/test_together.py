@@ -13,7 +13,7 @@ from redis.exceptions import AuthenticationError, BusyLoadingError, NoPermission
 from shampoo_queue import Shampoo
 from tests.conftest import program
 from tests.project.deploy.helpers import DEPLOY, read_yaml, run
-from tests.project.docs.pages import find_blocks
+from tests.project.docs.pages import find_block, find_blocks
 from tests.support.cli import Cli
 from tests.support.deployment import ConfiguredSentinels, configure_server
 from tests.support.http_server import RunningServer
@@ -23,6 +23,7 @@ from tests.support.servers import Cluster, Server, wait_until
 
 pytestmark = pytest.mark.integration
 
+PAGE = "docs/how-to/acls.md"
 OPTIONAL_PERMISSIONS = {"acl|dryrun", "config|get", "function|load"}
 
 
@@ -34,8 +35,14 @@ class Installation:
         self.folder = folder
         self.secret = folder / "redis.secret.conf"
         (folder / "deploy").symlink_to(DEPLOY)
-        script = "\n".join(find_blocks("docs/how-to/acls.md", "sh"))
-        run("bash", "-euc", script.replace("/etc/shampoo", str(folder)), cwd=folder)
+        for heading in ("Create the ACL file", "Create users for replicas and sentinels"):
+            # Each script gets a new shell, because a reader may come back to the page later.
+            for script in find_blocks(PAGE, "sh", heading=heading):
+                run("bash", "-euc", script.replace("/etc/shampoo", str(folder)), cwd=folder)
+
+    def update_rules(self) -> str:
+        """Run the script that writes new.acl, and return its output. As in a terminal, an error does not stop it."""
+        return run("bash", "-c", find_block(PAGE, "sh", heading="Update the rules"), cwd=self.folder)
 
     def password(self, role: str) -> str:
         return (self.folder / f"{role}.password").read_text("utf-8").strip()
@@ -185,6 +192,35 @@ def test_job_runs_after_a_restart(
             assert http.request("GET", "/readyz").status == 200
         run_as("operator", "doctor")
         assert find_denials(setup.nodes) == set()
+
+
+def test_updating_the_rules_keeps_every_user_and_password(files: Installation) -> None:
+    installed = files.folder / "users.acl"
+    with files.create_server("single.conf") as server:
+        server.call("ACL", "SETUSER", "client-default", ">second")  # as during a rotation
+        server.call("ACL", "SETUSER", "client-billing", "on", ">other", "+ping")
+        expected = [sorted(user.split()) for user in server.call("ACL", "LIST")]
+        for role in ("client", "read", "server", "operator"):
+            server.call("ACL", "SETUSER", f"{role}-default", "-hget", "~outdated")
+        server.call("ACL", "SAVE")
+
+        assert files.update_rules() == ""
+        installed.write_text((files.folder / "new.acl").read_text())
+        server.call("ACL", "LOAD")
+
+        assert [sorted(user.split()) for user in server.call("ACL", "LIST")] == expected
+
+
+def test_updating_the_rules_without_the_installed_file_leaves_nothing_to_install(tmp_path: Path) -> None:
+    files = Installation(program("valkey"), tmp_path)
+    (tmp_path / "users.acl").unlink()
+    assert "Failed: install nothing" in files.update_rules()
+    assert not (tmp_path / "new.acl").exists()
+
+
+def test_only_the_owner_can_read_the_created_files(tmp_path: Path) -> None:
+    Installation(program("valkey"), tmp_path).update_rules()
+    assert {path.stat().st_mode & 0o777 for path in tmp_path.glob("*.*")} == {0o600}
 
 
 def test_strangers_cannot_sign_in_and_roles_cannot_fail_over(files: Installation) -> None:

@@ -17,7 +17,7 @@ from itertools import pairwise
 from pathlib import Path
 from types import ModuleType
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from sqlalchemy import event
@@ -101,7 +101,8 @@ def test_operator_guide(guide: str, queue: Queue, conductor: Client) -> None:
     job_id = conductor.job_create(kind="render", project="shop").job_id
     commands = find_commands(f"docs/how-to/{guide}.md", "shampoo")
     assert commands
-    for arguments in commands:
+    for command in commands:
+        arguments = command[: command.index(">")] if ">" in command else command
         with patch("shampoo_queue.cli.streams.wait_for_hangup", return_value=True):  # ends --follow
             result = Cli(queue).run(*(job_id if word == "JOB" else word for word in arguments))
         assert result.status == 0, (arguments, result.err)
@@ -220,6 +221,16 @@ def test_safe_jobs_example_waits_outside_the_worker(
         assert [job.status for job in worker.drain()] == ["completed"] * 3
     assert capfd.readouterr().out == "order 17 costs 42\n"
     assert "after=" not in caplog.text
+
+
+def test_safe_jobs_example_lets_release_through(monkeypatch: pytest.MonkeyPatch) -> None:
+    source = find_block("docs/how-to/safe-jobs.md", "python", heading="Do not catch Fail, Release or Defer")
+    orders = Mock(is_paid=Mock(side_effect=[False, True]))
+    monkeypatch.setitem(sys.modules, "orders", orders)
+    example = import_example("shipping", source, monkeypatch)
+    with example.app.testing():
+        example.ship.enqueue(17).result()
+    orders.send_parcel.assert_called_once_with(17)
 
 
 def test_flask_jobs_run_in_the_newest_application(monkeypatch: pytest.MonkeyPatch) -> None:
