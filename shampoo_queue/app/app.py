@@ -46,7 +46,11 @@ _HINTS = {
 
 
 class JobDefaults(ExecutionOptions, total=False):
-    """The value of `App(defaults=...)`: `ExecutionOptions`, and those `JobOptions` that many jobs can share."""
+    """The value of `App(defaults=...)`.
+
+    It takes all [`ExecutionOptions`][], and those [`JobOptions`][shampoo_queue.contract.JobOptions] that many jobs can
+    share: `priority`, `delay_seconds`, `ttl_seconds`, `max_attempts`, `group` and `group_limit`.
+    """
 
     priority: int | None
     delay_seconds: Duration | None
@@ -57,7 +61,14 @@ class JobDefaults(ExecutionOptions, total=False):
 
 
 class JobSettings(ExecutionOptions, EnqueueOptions, total=False):
-    """The options of `App.job`."""
+    """The options of `App.job`: all [`ExecutionOptions`][] and [`EnqueueOptions`][], and the following.
+
+    Attributes:
+        kind: The name by which workers find the function, up to 64 characters. Defaults to the function's name.
+        cron: A cron expression, such as `"0 9 * * 1-5"`. Workers then also run the function on that schedule, so each
+            of its parameters needs a default. By default there is no schedule.
+        timezone: The time zone of `cron`, such as `"Europe/Berlin"`. Defaults to UTC.
+    """
 
     kind: str
     cron: str
@@ -65,7 +76,7 @@ class JobSettings(ExecutionOptions, EnqueueOptions, total=False):
 
 
 class RunSettings(TypedDict, total=False):
-    """The options of `App.run`, which are those of `Worker.run`."""
+    """The options of `App.run`, which are those of [`Worker.run`][]."""
 
     principal: str | None
     holder: str | None
@@ -90,7 +101,7 @@ class _Decorator(Protocol):
 class App:
     """A set of typed jobs. It connects on first use, and can be shared by threads, event loops and forks.
 
-    Arguments default to the environment, as for `Shampoo.connect`.
+    Arguments default to the environment, as for [`Shampoo.connect`][].
 
     Args:
         url: The server. Without it or `SHAMPOO_URL`, the embedded server is used.
@@ -113,6 +124,17 @@ class App:
 
     Raises:
         ConfigurationError: An argument or one of the defaults is invalid.
+
+    Examples:
+        >>> from shampoo_queue import App
+        >>> app = App(project="shop")
+        >>> @app.job
+        ... def add(a: int, b: int) -> int:
+        ...     return a + b
+        >>> handle = add.enqueue(2, 3)
+        >>> stats = app.run(burst=True)  # or run `shampoo work MODULE:app`
+        >>> handle.result(timeout=10)
+        5
     """
 
     def __init__(
@@ -163,14 +185,28 @@ class App:
     def job(self, function: Any = None, /, **settings: Any) -> Any:
         """Decorate a function, plain or async, as a job: `@app.job` or `@app.job(max_attempts=3, priority=5)`.
 
+        The function becomes a [`JobFunction`][]. The decorator takes these keyword arguments:
+
+        - [`ExecutionOptions`][] say how a worker runs the function, such as `time_limit`, `retry_on` and `backoff`.
+        - [`JobOptions`][shampoo_queue.contract.JobOptions] are stored with each job, such as `max_attempts` and
+          `priority`. `JobFunction.options` can override them.
+        - [`EnqueueOptions`][] are `project` and `lane_id`.
+        - [`JobSettings`][] are `kind`, `cron` and `timezone`.
+
         Args:
             function: Its annotations define the payload and the result.
-            **settings: `kind` (by default the function's name), `ExecutionOptions`, and defaults for
-                `JobFunction.options`. With `cron` and optionally `timezone`, workers also run it on that schedule.
 
         Raises:
             ConfigurationError: The kind is taken, or the signature, the schedule or a worker option is invalid.
             InvalidArgument: Another option is unknown or invalid.
+
+        Examples:
+            Retry only after a `ConnectionError`, and run at most three times:
+
+            >>> @app.job(retry_on=ConnectionError, max_attempts=3)
+            ... def fetch_prices(url: str) -> None: ...
+            >>> fetch_prices.kind
+            'fetch_prices'
         """
         if function is None:
             return partial(self.job, **settings)
@@ -250,7 +286,7 @@ class App:
         return JobHandle(str(job_id), self.connection)
 
     def run(self, *, kinds: Sequence[str] = (), **options: Unpack[RunSettings]) -> Stats:
-        """Run a worker in this process, for some `kinds` or all. See `Worker.run` for options, such as `burst`."""
+        """Run a worker in this process, for some `kinds` or all. [`Worker.run`][] describes the options."""
         self.connection.warns_of_missing_url = False
         warn_of_bad_annotations(self.jobs, kinds)
         return self.worker.only(kinds).run(self.queue, **options)
@@ -260,6 +296,14 @@ class App:
 
         Jobs run when you call `drain` on the block's value, or ask for a result. Delays take no time.
         The startup hooks run before the first job, and the shutdown hooks at the end of the block.
+
+        Examples:
+            >>> with app.testing() as worker:
+            ...     handle = add.enqueue(2, 3)
+            ...     [job.status for job in worker.drain()]
+            ...     handle.result()
+            ['completed']
+            5
         """
         return self.connection.use_memory(self.worker)
 

@@ -179,7 +179,12 @@ def _close(queue: Shampoo | AsyncShampoo) -> None:
 
 
 class EnqueueOptions(JobOptions, total=False):
-    """`JobOptions`, and a project or lane to use instead of the app's project."""
+    """The options of `JobFunction.options`: all [`JobOptions`][], and the following.
+
+    Attributes:
+        project: The job's project. Defaults to the lane's project, or else the app's.
+        lane_id: The lane that the job belongs to. By default it has none.
+    """
 
     project: str
     lane_id: str
@@ -199,10 +204,21 @@ class JobHandle(Generic[R]):
         A job that calls this keeps its slot while it waits. Such jobs can fill the worker, and then not even the jobs
         that they wait for can run. Use `after=` instead. The first such wait of each kind in a process logs a warning.
 
+        Args:
+            timeout: How many seconds to wait. By default there is no limit.
+
         Raises:
             JobFailed: The job failed, ran out of attempts or was cancelled.
             ResultNotStored: It completed, but JSON cannot hold what its unannotated function returned.
             TimeoutError: It did not end within `timeout` seconds. The job itself is unaffected.
+            JobNotFound: Retention has deleted the job, or it is outside the caller's grants.
+            Unavailable: The queue cannot be reached.
+
+        Examples:
+            >>> handle = add.enqueue(2, 3)
+            >>> stats = app.run(burst=True)  # or run `shampoo work MODULE:app`
+            >>> handle.result(timeout=10)
+            5
         """
         if kind := _find_kind_to_warn_of(timeout):
             try:
@@ -310,7 +326,19 @@ class JobFunction(Generic[P, T, R]):
             return await cast(Any, self._function(*args, **kwargs))
 
     def options(self, **options: Unpack[EnqueueOptions]) -> Self:
-        """Return a copy that enqueues with these options. Raises `InvalidArgument` if one is unknown or invalid."""
+        """Return a copy that enqueues with these options, which override those of the decorator.
+
+        Args:
+            **options: Any of [`JobOptions`][], such as `delay_seconds` or `unique_key`, or of [`EnqueueOptions`][].
+
+        Raises:
+            InvalidArgument: An option is unknown or invalid, or can be set only in `App.job`, such as `time_limit`.
+
+        Examples:
+            >>> handle = add.options(delay_seconds=60, priority=5).enqueue(2, 3)
+            >>> handle.info().status
+            'delayed'
+        """
         for name in options:
             if name in ExecutionOptions.__optional_keys__:
                 raise InvalidArgument(f"{name} cannot differ between calls: set it in @app.job(...)")
@@ -329,7 +357,12 @@ class JobFunction(Generic[P, T, R]):
 
         Raises:
             InvalidArgument: The arguments do not match the signature. Nothing is created.
-            ToolError: As for `Client.enqueue`.
+            ToolError: As for [`Client.job_create`][].
+
+        Examples:
+            >>> handle = add.enqueue(2, b=3)
+            >>> handle.info().status
+            'queued'
         """
         return self.handle(self._connection.client.enqueue(**self.build_job(args, kwargs)).job_id)
 

@@ -162,7 +162,8 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             token: The access token or JWT for the `https://` URL of a `shampoo serve`. Defaults to SHAMPOO_TOKEN,
                 or the content of SHAMPOO_TOKEN_FILE, which may change while the client is in use.
                 `registry`, `ops` and `history` need Redis access, and raise `ConfigurationError` over HTTP.
-            profile: The namespace to use. Profiles on the same server share no jobs or principals.
+            profile: The namespace to use. Profiles on the same server share no jobs or principals. Defaults to
+                SHAMPOO_PROFILE, or else `default`.
             principal: The principal that `client()` acts as. Defaults to SHAMPOO_PRINCIPAL, or else `default`.
             project: The default project. Defaults to SHAMPOO_PROJECT, or else `default`.
             operator: The name recorded in the history for `registry` and `ops` calls. Defaults to the login name.
@@ -170,15 +171,23 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
                 the request ID, so a write is applied at most once. Unless it is 0, it also limits the wait for a silent
                 server.
             durability: When a write is acknowledged: once it is in the server's `memory`, `fsynced` to its disk, or
-                `replicated:N` to N replicas.
+                `replicated:N` to N replicas. Defaults to SHAMPOO_DURABILITY, or else `memory`.
             durability_seconds: How long to wait for that level. After this time the call raises `NotDurable`. The
-                write has then been applied, but a crash or failover can undo it.
+                write has then been applied, but a crash or failover can undo it. Defaults to
+                SHAMPOO_DURABILITY_SECONDS, or else 3.
 
         Raises:
             ConfigurationError: The URL or an option is invalid.
             Unavailable: The server is unreachable, as on any later call.
             EngineError: The server rejects the credentials or is not supported.
             Unauthenticated: The token is invalid.
+
+        Examples:
+            >>> from shampoo_queue import Shampoo
+            >>> with Shampoo.connect(project="shop") as queue:
+            ...     client = queue.client()
+            ...     client.enqueue(kind="email", payload="Hello").state
+            'queued'
         """
         if token is not None and not _is_remote(read_url() if target is None else target):
             raise ConfigurationError("a token needs the https:// URL of a `shampoo serve`")

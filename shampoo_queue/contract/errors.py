@@ -1,15 +1,15 @@
-"""The exceptions of the package.
+"""The exceptions of the package. These are the main classes:
 
-    ShampooError
-    ├── CallError               has a code, a message and an HTTP status
-    │   ├── ToolError           raised by the tools; one subclass per error code of the contract
-    │   ├── OperatorError       raised by `registry`, `ops`, and the tools for retries and quorums
-    │   └── RequestError        raised by the server before a request reaches a tool
-    ├── JobFailed               raised by `result` for a job that did not complete
-    └── ConfigurationError      an invalid URL, profile or option
-        └── EngineError         the Redis server cannot be used
-
-Lua scripts return only an error's code, in upper case. The messages are defined here.
+```text
+ShampooError
+├── CallError           has a code, a message and an HTTP status
+│   ├── ToolError       from the tools; one subclass for each error code
+│   ├── OperatorError   from registry, ops, and the retry and quorum tools
+│   └── RequestError    from the server, before a request reaches a tool
+├── JobFailed           from result(), for a job that did not complete
+└── ConfigurationError  an invalid URL, profile or option
+    └── EngineError     the Redis server cannot be used
+```
 """
 
 from __future__ import annotations
@@ -430,7 +430,10 @@ def connection_failed(description: str) -> Unavailable:
 
 
 def parse_script_error(location: str, message: str, request_id: str | None) -> CallError:
-    """Return the exception for a script's ``CODE detail`` error. An unknown code is logged with its `location`."""
+    """Return the exception for a script's ``CODE detail`` error. An unknown code is logged with its `location`.
+
+    Lua scripts return only an error's code, in upper case. The messages are defined in this module.
+    """
     error_class = ERRORS_BY_CODE.get(message.partition(" ")[0].lower())
     if error_class is None or error_class is Internal:
         return log_internal_error(location, message, request_id)

@@ -118,7 +118,7 @@ class JobReference(Protocol):
 class JobOptions(TypedDict, total=False):
     """The options that every way of enqueueing a job accepts. `None` counts as omitted.
 
-    Options in seconds also take a `timedelta`.
+    Options in seconds also take a `timedelta`. An option is off by default, unless its description gives a default.
 
     Attributes:
         priority: From -100 to 100, by default 0. Higher goes first within the project, on every attempt.

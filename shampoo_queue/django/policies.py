@@ -19,17 +19,16 @@ T = TypeVar("T")
 
 
 class TaskOptions(TypedDict, total=False):
-    """The options of `task_options`. They mean the same as for `App.job`, and None keeps the backend's default.
+    """The options of `task_options`. One that is omitted or None has its value from the backend's ``OPTIONS``.
+
+    They mean the same as for `App.job`, apart from the differences below.
 
     Attributes:
-        max_attempts: How often the task may run. Without it, a task that raises fails at once.
-        backoff: Seconds before each retry. It adds no attempts: with ``max_attempts=3``, only two delays are used.
-        retry_on: The only exceptions that are retried. It needs ``max_attempts``.
-        no_retry_on: Exceptions that fail the task at once.
-        time_limit: Seconds after which an attempt counts as having raised `TimeoutError`.
-        ttl_seconds: No attempt starts later than this after the task is due. It fails instead.
-        cron: Workers also run the task, without arguments, on this schedule.
-        timezone: That of ``cron``. Defaults to the setting ``TIME_ZONE``.
+        max_attempts: Without it, a task that raises fails at once.
+        retry_on: It needs ``max_attempts``, as do ``no_retry_on`` and ``backoff``.
+        time_limit: Even an async task runs in a thread, which cannot be killed, unless the backend has
+            ``"runs_in": "process"``.
+        timezone: Defaults to the setting ``TIME_ZONE``.
     """
 
     max_attempts: int | None
@@ -55,6 +54,13 @@ def task_options(**options: Unpack[TaskOptions]) -> Callable[[T], T]:
 
     It returns the task unchanged, so other backends ignore it. For a task of another package, call it in one of your
     ``tasks`` modules: ``task_options(max_attempts=3)(their_task)``. A second call adds to the first.
+
+    It takes these options of `App.job`, and [`TaskOptions`][] says what differs in Django:
+
+    - ``max_attempts`` and ``ttl_seconds``, from [`JobOptions`][shampoo_queue.contract.JobOptions].
+    - ``backoff``, ``retry_on``, ``no_retry_on`` and ``time_limit``, from
+      [`ExecutionOptions`][shampoo_queue.worker.handlers.ExecutionOptions].
+    - ``cron`` and ``timezone``, from [`JobSettings`][shampoo_queue.app.app.JobSettings].
 
     Raises:
         ConfigurationError: An option is unknown or invalid, the task already has another ``cron``, or the decorator

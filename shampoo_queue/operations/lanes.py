@@ -159,6 +159,12 @@ def lane_create(
         UnknownClient: The assignee is missing or disabled.
         TaskNotFound: The task is missing or closed.
         DependencyNotInQuorum: `depends_on` is not a lane of this quorum.
+
+    Examples:
+        >>> quorum = client.quorum_open("shop")
+        >>> lane = client.lane_create(quorum_id=quorum.quorum_id, branch="search")
+        >>> lane.project, lane.state
+        ('shop', 'open')
     """
     arguments = {
         "quorum_id": quorum_id,
@@ -188,6 +194,12 @@ def lane_list(
         project: Only lanes of this project; `""` selects untagged lanes.
         quorum_id: Only lanes of this quorum.
         state: Only lanes in this execution state.
+
+    Examples:
+        >>> quorum = client.quorum_open("shop")
+        >>> lane = client.lane_create(quorum_id=quorum.quorum_id, branch="search")
+        >>> [entry.state for entry in client.lane_list(project="shop").lanes]
+        ['open']
     """
     return LIST.run(caller, {"limit": limit, "project": project, "quorum_id": quorum_id, "state": state})
 
@@ -203,6 +215,12 @@ def lane_set_state(
         Denied: The caller is not a conductor.
         UnknownLane: The lane or the state does not exist.
         IllegalLaneTransition: The lane cannot reach `state` from its current state.
+
+    Examples:
+        >>> quorum = client.quorum_open("shop")
+        >>> lane = client.lane_create(quorum_id=quorum.quorum_id, branch="search")
+        >>> client.lane_set_state(lane_id=lane.lane_id, state="in_progress").state
+        'in_progress'
     """
     return SET_STATE.run(caller, {"lane_id": lane_id, "state": state}, request_id=request_id)
 
@@ -220,6 +238,13 @@ def lane_review(
         UnknownLane: The lane is missing or not visible to the caller.
         ReviewClosed: The lane was submitted while its review is pending or approved.
         NothingUnderReview: There is no pending review to decide.
+
+    Examples:
+        >>> quorum = client.quorum_open("shop")
+        >>> lane = client.lane_create(quorum_id=quorum.quorum_id, branch="search")
+        >>> review = client.lane_review(lane_id=lane.lane_id, decision="submit")
+        >>> review.review_state
+        'pending'
     """
     return REVIEW.run(caller, {"lane_id": lane_id, "decision": decision}, request_id=request_id)
 
@@ -249,6 +274,18 @@ def lane_merge(
         Denied: The caller is not a conductor.
         UnknownLane: The lane does not exist.
         LaneNotMergeable: The outcome's conditions are not met, or the lane is already merged.
+
+    Examples:
+        >>> quorum = client.quorum_open("shop")
+        >>> lane = client.lane_create(quorum_id=quorum.quorum_id, branch="search")
+        >>> for state in ("in_progress", "done"):
+        ...     _ = client.lane_set_state(lane_id=lane.lane_id, state=state)
+        >>> for decision in ("submit", "approve"):
+        ...     _ = client.lane_review(lane_id=lane.lane_id, decision=decision)
+        >>> client.lane_merge(
+        ...     lane_id=lane.lane_id, outcome="merged", result_commit="4f2a9c1"
+        ... ).merge_state
+        'merged'
     """
     arguments = {"lane_id": lane_id, "outcome": outcome, "result_commit": result_commit}
     return MERGE.run(caller, arguments, request_id=request_id)

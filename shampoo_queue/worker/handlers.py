@@ -42,18 +42,22 @@ class ExecutionOptions(TypedDict, total=False):
         concurrency: Maximum number of running jobs of this kind. Defaults to 8, or to ``--concurrency`` for a thread
             or async kind that has a worker to itself. Thread handlers share a pool of 16 threads, which grows by
             whatever a kind asks for beyond 8.
-        lease_seconds: Lease duration, by default 300. The lease is renewed for as long as the handler runs.
-        time_limit: Seconds after which the handler counts as having raised `TimeoutError`, and is cancelled or killed.
-            A thread, or a task that ignores cancellation, sees `Job.lost` and is replaced if it does not return.
+        lease_seconds: The lease duration, from 1 to 3,600 seconds, by default 300. The lease is renewed for as long
+            as the handler runs.
+        time_limit: Seconds after which the handler counts as having raised `TimeoutError`. Unlimited by default.
+            The worker cancels an async handler, and kills a process. A thread cannot be killed, so it may keep running
+            even while its job is retried. It sees `Job.lost`, and its result is discarded. If a handler is still
+            running about two seconds after the limit, the worker gives its slot to the next job.
         backoff: Seconds before each retry, with 20% jitter. The last value repeats. By default 5 s, 30 s, 3 min and
             15 min, and then twice as long each time, up to 6 h. It adds no attempts: with ``max_attempts=3``, only
             the first two delays are used.
         retry_on: An exception class, or a list of them. Only these and their subclasses are retried, and any other
             exception fails the job at once. By default all are retried. `Fail`, `Release` and `Defer` keep their
             meaning, and a job whose process dies is always retried.
-        no_retry_on: Exception classes that fail the job at once, even if they match ``retry_on``.
-        max_jobs_per_child: Replace a child process after this many jobs.
-        max_memory_mb: Replace a child process whose resident memory exceeds this many MiB after a job.
+        no_retry_on: Exception classes that fail the job at once, even if they match ``retry_on``. By default none.
+        max_jobs_per_child: Replace a child process after this many jobs. By default there is no limit.
+        max_memory_mb: Replace a child process whose resident memory exceeds this many MiB after a job. By default
+            there is no limit.
     """
 
     runs_in: RunsIn | None
@@ -68,7 +72,7 @@ class ExecutionOptions(TypedDict, total=False):
 
 
 class HandlerOptions(ExecutionOptions, total=False):
-    """The options of `Worker.handles`: `ExecutionOptions`, and a limit for jobs that others create.
+    """The options of `Worker.handles`: all [`ExecutionOptions`][], and a limit for jobs that others create.
 
     Attributes:
         attempts: How often a job may start, counting crashes and `Release`: by default, its `max_attempts`. An

@@ -39,7 +39,7 @@ class Result:
 
 
 class Decision(Exception):
-    """An exception with which a handler chooses its job's outcome."""
+    """The base class of `Fail`, `Release` and `Defer`, with which a handler chooses its job's outcome."""
 
     action: ClassVar[Literal["fail", "release", "defer"]]
     # Defaults for subclasses that skip the constructor.

@@ -102,8 +102,25 @@ class Worker:
         JSON data completes the job. `Fail` fails it, `Release` requeues it, and any other exception schedules a retry,
         unless ``retry_on`` or ``no_retry_on`` excludes it.
 
+        Args:
+            kind: The kind of job to run.
+            **options: Any of [`ExecutionOptions`][shampoo_queue.worker.handlers.ExecutionOptions], such as
+                ``time_limit`` or ``retry_on``, and the ``attempts`` of [`HandlerOptions`][].
+
         Raises:
             ConfigurationError: An argument is invalid, or the kind already has a handler.
+
+        Examples:
+            >>> from shampoo_queue import Job, Shampoo, Worker
+            >>> worker = Worker()
+            >>> @worker.handles("greet", time_limit=30)
+            ... def greet(job: Job) -> str:
+            ...     return f"Hello, {job.payload}"
+            >>> with Shampoo.connect() as queue:
+            ...     job = queue.client().enqueue(kind="greet", payload="Ada")
+            ...     stats = worker.run(queue, burst=True)
+            ...     queue.client().result(job.job_id)
+            'Hello, Ada'
         """
 
         unknown = options.keys() - HandlerOptions.__optional_keys__

@@ -21,7 +21,7 @@ def test_reference_lists_the_stable_modules() -> None:
 
 
 def test_reference_includes_every_exported_record() -> None:
-    page = (generate.ROOT / "docs" / "reference" / "python-api.md").read_text("utf-8")
+    pages = "".join(path.read_text("utf-8") for path in generate.ROOT.glob("docs/reference/python/*.md"))
     exported = api_snapshot._exported_names(client) + api_snapshot._exported_names(contract)
-    documented = re.findall(r"^::: .*\.(\w+)$", page, re.MULTILINE)
+    documented = re.findall(r"^::: .*\.(\w+)$", pages, re.MULTILINE)
     assert {name.removeprefix("Async") for name in exported} <= set(documented)

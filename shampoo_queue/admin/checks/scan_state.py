@@ -115,8 +115,10 @@ class JobCount:
 class ScanState:
     """What to scan, and how far the scan has come. Set only ``command``; the scan updates the rest.
 
+    ``ScanState("verify")`` checks the history and the records. ``ScanState("doctor")`` also checks keys, indexes and
+    counters.
+
     Attributes:
-        command: ``verify`` checks the history and the records. ``doctor`` also checks keys, indexes and counters.
         passes: The number of the current pass. A repair scans again until nothing more can be repaired.
         repaired: Fixes applied in all passes.
         found: Findings of this pass.

@@ -28,6 +28,15 @@ def job_claim(
 
     Returns:
         The claim, which is falsy if no job was available.
+
+    Examples:
+        >>> job = client.job_create(kind="email", project="shop", payload="Hi")
+        >>> claim = client.job_claim(kind="email")
+        >>> claim.payload
+        'Hi'
+        >>> empty = client.job_claim(kind="email")
+        >>> bool(empty), empty.claimed
+        (False, False)
     """
     return leases.CLAIM.run(caller, {"kind": kind, "lease_seconds": lease_seconds}, request_id=request_id)
 
@@ -56,6 +65,14 @@ def job_complete(
         JobAlreadyTerminal: The job finished with a different outcome or owner.
         JobNotClaimed: The job is queued or belongs to another principal.
         LeaseExpired: The lease has expired or the fence is stale.
+
+    Examples:
+        >>> job = client.job_create(kind="email", project="shop", payload="Hi")
+        >>> claim = client.job_claim(kind="email")
+        >>> client.job_complete(
+        ...     job_id=claim.job_id, outcome="completed", fence=claim.fence
+        ... ).state
+        'completed'
     """
     arguments = {"job_id": job_id, "outcome": outcome, "result_ref": result_ref}
     return outcomes.COMPLETE.run(caller, arguments, request_id=request_id, fence=fence)
@@ -73,6 +90,12 @@ def job_release(
         JobNotFound: The job is missing or outside the caller's grants.
         JobNotClaimed: The job is not claimed or belongs to another principal.
         LeaseExpired: The fence is stale.
+
+    Examples:
+        >>> job = client.job_create(kind="email", project="shop", payload="Hi")
+        >>> claim = client.job_claim(kind="email")
+        >>> client.job_release(job_id=claim.job_id, fence=claim.fence).state
+        'queued'
     """
     return outcomes.RELEASE.run(caller, {"job_id": job_id}, request_id=request_id, fence=fence)
 

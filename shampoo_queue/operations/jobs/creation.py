@@ -143,6 +143,11 @@ def job_create(
         LaneNotFound: The lane does not exist.
         ProjectMismatch: `project` differs from the lane's project.
         QuotaExceeded: The project or the payload exceeds a limit set by an operator.
+
+    Examples:
+        >>> job = client.job_create(kind="email", project="shop", payload="Hi")
+        >>> job.state
+        'queued'
     """
     arguments = {"kind": kind, "lane_id": lane_id, "payload": payload, "project": project}
     # Fast path: without a delay to encode or an HTTP request to send, skip the overhead of `create`.
@@ -168,7 +173,13 @@ def enqueue(
         project: The job's project. Defaults to the lane's, or else the client's `project`. `""` means untagged.
         payload: Text for the executor, or a dict or list to send as JSON. Up to 1 MiB of UTF-8.
         lane_id: The lane the job belongs to.
-        **options: Any of `JobOptions`, such as `priority`, `delay_seconds` or `unique_key`.
+        **options: Any of [`JobOptions`][shampoo_queue.contract.JobOptions], such as `priority`, `delay_seconds` or
+            `unique_key`.
+
+    Examples:
+        >>> job = client.enqueue(kind="email", payload={"to": 7}, delay_seconds=60)
+        >>> client.job(job.job_id).status
+        'delayed'
     """
     if project is None and lane_id is None:
         project = caller.project
