@@ -101,13 +101,15 @@ def test_stop_before_run_applies_to_the_next_run_only(harness: Harness) -> None:
 
 
 def test_stuck_thread_is_abandoned_and_its_job_deferred(
-    harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch
+    harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("shampoo_queue.worker.state.shutdown.INTERRUPT_SECONDS", 0.05)
     job_id = harness.create("block", gate.path)
     with harness.run(make_worker()) as run:
         gate.await_arrival()
         assert run.stop(now=True).abandoned == 1
+    error, warning = find_warnings(caplog, job_id)
+    assert error.startswith("abandoning the handler") and warning.endswith("will start over")
     assert harness.events(job_id) == ["created", "claimed", "deferred"]
 
 
