@@ -35,7 +35,8 @@ def load_library(queue: Shampoo) -> str:
 def prune_libraries(queue: Shampoo, keep: Collection[str] = ()) -> list[str]:
     """Delete the libraries of other versions, except those named in ``keep``, and return their names.
 
-    A client that still needs one loads it again, or falls back to EVALSHA.
+    A client that still needs one loads it again, or falls back to EVALSHA. With ACLs and SHAMPOO_SCRIPTING=functions,
+    its calls fail instead.
     """
     names = [name for name, current in list_libraries(queue).items() if not current and name not in keep]
     for name in names:

@@ -66,13 +66,12 @@ class OwnWorkers:
                     return False
                 new_files = ", ".join(clone.list_new_files())
                 if new_files:
-                    # Name the target and not the base, because the plan creates the target right after this check.
                     message = (
-                        "the check creates %s. An agent that runs it would commit that, so add it to .gitignore. "
-                        "Stop the plan, commit that change on the branch %s, and switch back. "
-                        "Then begin every task again with --restart"
+                        "the check creates %s. An agent that runs it would commit that, so add it to .gitignore, and "
+                        "commit that change on %s. The plan's target needs it too: stop the plan, and follow "
+                        "'Keep files out of the commits' in docs/how-to/agents.md"
                     )
-                    log.warning(message, new_files, self._plan.target)
+                    log.warning(message, new_files, self._plan.base)
                 edits = clone.describe_edits()
                 if edits:
                     log.warning("%s", edits)

@@ -264,7 +264,8 @@ def scripts_load() -> None:
 def scripts_prune(keep: tuple[str, ...]) -> None:
     """Delete the libraries of other versions.
 
-    A client that still needs one loads it again, or falls back to EVALSHA.
+    A client that still needs one loads it again, or falls back to EVALSHA. With ACLs and SHAMPOO_SCRIPTING=functions,
+    its calls fail instead.
     """
     deleted = libraries.prune_libraries(connect(), keep)
     if is_interactive() and not deleted:

@@ -218,6 +218,14 @@ def test_updating_the_rules_without_the_installed_file_leaves_nothing_to_install
     assert not (tmp_path / "new.acl").exists()
 
 
+def test_adding_replica_users_creates_no_file_with_only_them(tmp_path: Path) -> None:
+    """Such a file would leave the user `default` on, without a password."""
+    script, _ = find_blocks(PAGE, "sh", heading="Create users for replicas and sentinels")
+    (tmp_path / "deploy").symlink_to(DEPLOY)
+    assert "Failed" in run("bash", "-c", script, cwd=tmp_path)
+    assert not (tmp_path / "users.acl").exists()
+
+
 def test_only_the_owner_can_read_the_created_files(tmp_path: Path) -> None:
     Installation(program("valkey"), tmp_path).update_rules()
     assert {path.stat().st_mode & 0o777 for path in tmp_path.glob("*.*")} == {0o600}

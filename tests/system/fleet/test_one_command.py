@@ -202,7 +202,7 @@ def test_check_imports_the_checkout_despite_an_editable_install(shell: Shell) ->
     terminal = shell.start(f"{COMMAND} --code 'echo WORKS=0 > src/shop.py' --check {check}", PYTHONPATH=import_path)
     assert terminal.process.wait() == 1 and "no rounds left: The check failed" in terminal.output
     assert "the check creates report.xml" in terminal.output
-    assert "commit that change on the branch search" in terminal.output
+    assert "commit that change on main" in terminal.output
 
 
 def test_checks_run_one_at_a_time_beside_the_agents(shell: Shell) -> None:
