@@ -131,6 +131,7 @@ class App:
         >>> @app.job
         ... def add(a: int, b: int) -> int:
         ...     return a + b
+        ...
         >>> handle = add.enqueue(2, 3)
         >>> stats = app.run(burst=True)  # or run `shampoo work MODULE:app`
         >>> handle.result(timeout=10)
@@ -205,6 +206,7 @@ class App:
 
             >>> @app.job(retry_on=ConnectionError, max_attempts=3)
             ... def fetch_prices(url: str) -> None: ...
+            ...
             >>> fetch_prices.kind
             'fetch_prices'
         """

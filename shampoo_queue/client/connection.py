@@ -231,12 +231,12 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
 
     @cached_property
     def registry(self) -> RegistryT:
-        """The `Registry` of principals, tokens, quorums and tasks."""
+        """The [`Registry`][] of principals, tokens, quorums and tasks."""
         return self._registry_type(self.operator, self.profile, self._execute_fully)
 
     @cached_property
     def ops(self) -> OpsT:
-        """`Ops`, the queries and controls for operators."""
+        """[`Ops`][], the queries and controls for operators."""
         return self._ops_type(self.operator, self.profile, self._execute_fully)
 
     history = Method(events_after)

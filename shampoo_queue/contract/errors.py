@@ -1,4 +1,4 @@
-"""The exceptions of the package. These are the main classes:
+"""The exceptions form a tree, with these main classes:
 
 ```text
 ShampooError

@@ -19,9 +19,9 @@ T = TypeVar("T")
 
 
 class TaskOptions(TypedDict, total=False):
-    """The options of `task_options`. One that is omitted or None has its value from the backend's ``OPTIONS``.
+    """The options of `task_options`. The backend's ``OPTIONS`` can set a default for each, except ``cron``.
 
-    They mean the same as for `App.job`, apart from the differences below.
+    They mean the same as for `App.job`, apart from the differences below. None counts as omitted.
 
     Attributes:
         max_attempts: Without it, a task that raises fails at once.

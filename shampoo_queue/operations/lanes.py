@@ -198,7 +198,8 @@ def lane_list(
     Examples:
         >>> quorum = client.quorum_open("shop")
         >>> lane = client.lane_create(quorum_id=quorum.quorum_id, branch="search")
-        >>> [entry.state for entry in client.lane_list(project="shop").lanes]
+        >>> page = client.lane_list(quorum_id=quorum.quorum_id)
+        >>> [entry.state for entry in page.lanes]
         ['open']
     """
     return LIST.run(caller, {"limit": limit, "project": project, "quorum_id": quorum_id, "state": state})
@@ -280,8 +281,10 @@ def lane_merge(
         >>> lane = client.lane_create(quorum_id=quorum.quorum_id, branch="search")
         >>> for state in ("in_progress", "done"):
         ...     _ = client.lane_set_state(lane_id=lane.lane_id, state=state)
+        ...
         >>> for decision in ("submit", "approve"):
         ...     _ = client.lane_review(lane_id=lane.lane_id, decision=decision)
+        ...
         >>> client.lane_merge(
         ...     lane_id=lane.lane_id, outcome="merged", result_commit="4f2a9c1"
         ... ).merge_state

@@ -47,7 +47,8 @@ class ExecutionOptions(TypedDict, total=False):
         time_limit: Seconds after which the handler counts as having raised `TimeoutError`. Unlimited by default.
             The worker cancels an async handler, and kills a process. A thread cannot be killed, so it may keep running
             even while its job is retried. It sees `Job.lost`, and its result is discarded. If a handler is still
-            running about two seconds after the limit, the worker gives its slot to the next job.
+            running about two seconds after the limit, the worker gives its slot to the next job. If too many are
+            stuck like this, the worker stops with `WorkerFailed`.
         backoff: Seconds before each retry, with 20% jitter. The last value repeats. By default 5 s, 30 s, 3 min and
             15 min, and then twice as long each time, up to 6 h. It adds no attempts: with ``max_attempts=3``, only
             the first two delays are used.
@@ -55,9 +56,10 @@ class ExecutionOptions(TypedDict, total=False):
             exception fails the job at once. By default all are retried. `Fail`, `Release` and `Defer` keep their
             meaning, and a job whose process dies is always retried.
         no_retry_on: Exception classes that fail the job at once, even if they match ``retry_on``. By default none.
-        max_jobs_per_child: Replace a child process after this many jobs. By default there is no limit.
+        max_jobs_per_child: Replace a child process after this many jobs. By default there is no limit. It needs
+            ``runs_in="process"``.
         max_memory_mb: Replace a child process whose resident memory exceeds this many MiB after a job. By default
-            there is no limit.
+            there is no limit. It needs ``runs_in="process"``.
     """
 
     runs_in: RunsIn | None

@@ -116,6 +116,7 @@ class Worker:
             >>> @worker.handles("greet", time_limit=30)
             ... def greet(job: Job) -> str:
             ...     return f"Hello, {job.payload}"
+            ...
             >>> with Shampoo.connect() as queue:
             ...     job = queue.client().enqueue(kind="greet", payload="Ada")
             ...     stats = worker.run(queue, burst=True)

@@ -30,11 +30,11 @@ def job_claim(
         The claim, which is falsy if no job was available.
 
     Examples:
-        >>> job = client.job_create(kind="email", project="shop", payload="Hi")
-        >>> claim = client.job_claim(kind="email")
+        >>> job = client.job_create(kind="sms", project="shop", payload="Hi")
+        >>> claim = client.job_claim(kind="sms")
         >>> claim.payload
         'Hi'
-        >>> empty = client.job_claim(kind="email")
+        >>> empty = client.job_claim(kind="sms")
         >>> bool(empty), empty.claimed
         (False, False)
     """
