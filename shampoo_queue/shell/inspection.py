@@ -32,6 +32,7 @@ _FINAL_FILTER = re.compile(
     r"""(?:>&|\\\n|\$\([^()]*\)|`[^`]*`|'[^']*'|"[^"]*"|[^;&|()`#\n])*+"""  # its arguments and redirections
     rf"{_END})"
 )
+_PIPE_INTO_HEAD = re.compile(r"(?<![|>])\|(?=(?:\s|\\\n)*(?:/[\w/]*/)?head(?![^\s;<>|]))")
 _SETS_PIPEFAIL = re.compile(r"\bset .*pipefail")
 
 
@@ -73,7 +74,7 @@ def describe_final_filter(command: str, option: str) -> str | None:
         return None
     remedy = "Remove the pipe"
     # Do not suggest pipefail for head. It closes the pipe early, which can make a healthy program fail.
-    if match["program"] != "head":
+    if not _find_operator(_PIPE_INTO_HEAD, command):
         remedy += ", or use: bash -o pipefail -c 'COMMAND'"
     return (
         f"{option} ends with a pipe into {match['program']}, so it succeeds even if the program before the pipe fails. "

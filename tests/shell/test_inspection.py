@@ -87,13 +87,13 @@ def test_final_filter_gets_a_warning(command: str, program: str) -> None:
     assert f"--check ends with a pipe into {program}," in str(describe_final_filter(command, "--check"))
 
 
-@pytest.mark.parametrize("command", ["a | head", "a | tee log | /usr/bin/head -n 5"])
+@pytest.mark.parametrize("command", ["a | head", "a | tee log | /usr/bin/head -n 5", "a | head -5 | tee log"])
 def test_only_remedy_for_head_is_to_remove_the_pipe(command: str) -> None:
     assert str(describe_final_filter(command, "--check")).endswith(". Remove the pipe")
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("command", ["false | tail -50", "false | tee", "false | cat"])
+@pytest.mark.parametrize("command", ["false | tail -50", "false | tee", "false | cat", "false '| head x' | cat"])
 def test_remedy_for_a_final_filter_reports_the_failure(command: str) -> None:
     remedy = str(describe_final_filter(command, "--check")).rpartition(": ")[2]
     remedy = remedy.replace("'COMMAND'", shlex.quote(command))
