@@ -232,6 +232,10 @@ def test_safe_jobs_example_lets_release_through(monkeypatch: pytest.MonkeyPatch)
         example.ship.enqueue(17).result()
     orders.send_parcel.assert_called_once_with(17)
 
+    orders.is_paid.side_effect = Lost("the worker is stopping")
+    with pytest.raises(Lost):  # as `Fail`, it would end the job for good during a deploy
+        example.ship(18)
+
 
 def test_flask_jobs_run_in_the_newest_application(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("REDIS_URL", "redis://unused.invalid")
