@@ -213,7 +213,7 @@ class JobHandle(Generic[R]):
             TimeoutError: It did not end within `timeout` seconds. The job itself is unaffected.
             JobNotFound: Retention has deleted the job, or it is outside the caller's grants.
             Unavailable: The queue cannot be reached.
-            pydantic.ValidationError: The stored result does not fit the function's return annotation.
+            pydantic.ValidationError: Pydantic cannot convert the stored result to the function's return annotation.
 
         Examples:
             >>> handle = add.enqueue(2, 3)

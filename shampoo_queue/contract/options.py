@@ -131,7 +131,7 @@ class JobOptions(TypedDict, total=False):
         group: A concurrency group within the project, up to 300 characters. It can span kinds.
         group_limit: The job is claimed only while its group has fewer live leases than this. Defaults to 1.
         unique_key: Up to 512 characters. While an unfinished job of the same project and kind has this key, that job
-            is returned with `meta.duplicate` set, and nothing is created.
+            is returned, and nothing is created. `Client.enqueue` then sets `meta.duplicate`.
         unique_until: `"finished"`, the default, or `"started"` to free the key when the job is first claimed. A change
             during the run then gets one more run.
         label: Up to 300 characters that say what the job does, if its kind has many uses, such as the path of a Django

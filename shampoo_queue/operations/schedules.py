@@ -57,7 +57,7 @@ class Schedule(TypedDict):
     Attributes:
         options: The job options, as `add_schedule` takes them.
         owner: The principal whose rights create the jobs.
-        status: ``active``, or a key of `STOP_REASONS`, which ``reason`` then explains.
+        status: ``active``, or a code such as ``denied`` if the schedule is stopped. ``reason`` then explains it.
         next_at: The next tick, in ISO 8601. It is in the past if it was missed.
         last_at: When the schedule last fired. Empty if it never did.
     """

@@ -47,7 +47,7 @@ _STATE_AFTER = {
 
 
 class JobOutcome(NamedTuple):
-    """The outcome to record for a claimed job.
+    """The outcome to record for a claimed job. Only ``claim`` and ``outcome`` are required.
 
     Attributes:
         claim: The caller's current claim.

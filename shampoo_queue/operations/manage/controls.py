@@ -104,6 +104,8 @@ class Controls(ProfileOperations):
     def retry(self, job_id: str, *, fence: int | None = None, event: int = 0) -> Operation[None]:
         """Queue an exhausted or failed job with its attempts reset. With ``fence``, only if not claimed since.
 
+        To retry it only if it has not changed since you read it, pass its `JobInfo.last_event` as ``event``.
+
         Raises:
             JobNotFound: The job does not exist.
             JobNotRetryable: The job is neither exhausted nor failed.

@@ -45,7 +45,7 @@ _UNIT_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604
 
 
 class Event(dict[str, Any]):
-    """One recorded change. Read fields as ``event["name"]`` or ``event.name`` (``from`` is ``event.from_``).
+    """One recorded change. Read fields as ``event["actor"]`` or ``event.actor`` (``from`` is ``event.from_``).
 
     ``id`` is the event's sequence number in the profile. Fields that do not apply are missing from the dict and are
     None as attributes. ``missed`` marks a gap in the profile's history: it is the number of events just before this

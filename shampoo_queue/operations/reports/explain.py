@@ -94,7 +94,7 @@ class ClaimExplanation:
     """What a principal's claim would return now. The counts cover that principal's projects.
 
     Attributes:
-        reason: A key of `CLAIM_REASONS`.
+        reason: One of the diagnostic codes under "Why a claim is empty" in ``docs/reference/diagnostics.md``.
         until: When the reason stops applying, if waiting is enough.
         job_id: A job the principal could claim, if there is one.
         later: Jobs that are delayed, retrying or under a live lease.
