@@ -191,6 +191,10 @@ def test_idle_workers_are_shown_within_grants(queue: Queue, sign_in: SignIn) -> 
     assert re.search(r"worker-p.*<b>mail\s+0\s+37", text, re.DOTALL) and "worker-q" not in text
 
 
+def test_empty_list_of_workers_says_whom_it_omits(sign_in: SignIn) -> None:
+    assert "calls job_claim itself" in ParsedPage(sign_in("ada", "p").get("/ui/workers").text).text
+
+
 def test_idle_hour_shows_placeholders(sign_in: SignIn) -> None:
     text = ParsedPage(sign_in("ada", "*").get("/ui").text).text
     for expected in (
