@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -20,11 +22,27 @@ from tests.support.http_server import RunningServer
 from tests.support.programs import require
 from tests.support.queue import Queue
 from tests.support.servers import Cluster, Server, wait_until
+from tests.transport.helpers import Sentinel
 
 pytestmark = pytest.mark.integration
 
 PAGE = "docs/how-to/acls.md"
 OPTIONAL_PERMISSIONS = {"acl|dryrun", "config|get", "function|load"}
+ROLES = ("client", "read", "server", "operator")
+CREATE_USERS = find_block(PAGE, "sh", heading="Create the ACL file")
+ADD_REPLICA_USERS, CREATE_SENTINEL_USERS = find_blocks(PAGE, "sh", heading="Create users for replicas and sentinels")
+UPDATE_RULES = find_block(PAGE, "sh", heading="Update the rules")
+# The files that those scripts read.
+INPUTS = [
+    "users.acl",
+    *(f"{name}.password" for name in ("admin", *ROLES, "replica", "sentinel")),
+    *sorted(path.relative_to(DEPLOY.parent).as_posix() for path in DEPLOY.glob("redis/**/*.acl")),
+]
+
+
+def paste(script: str, folder: Path) -> str:
+    """Run a script and return its output. As in a terminal, an error does not stop it."""
+    return run("bash", "-c", f"{script}\nexit 0", cwd=folder)
 
 
 class Installation:
@@ -35,14 +53,13 @@ class Installation:
         self.folder = folder
         self.secret = folder / "redis.secret.conf"
         (folder / "deploy").symlink_to(DEPLOY)
-        for heading in ("Create the ACL file", "Create users for replicas and sentinels"):
-            # Each script gets a new shell, because a reader may come back to the page later.
-            for script in find_blocks(PAGE, "sh", heading=heading):
-                run("bash", "-euc", script.replace("/etc/shampoo", str(folder)), cwd=folder)
+        # Each script gets a new shell, because a reader may come back to the page later.
+        for script in (CREATE_USERS, ADD_REPLICA_USERS, CREATE_SENTINEL_USERS):
+            run("bash", "-euc", script.replace("/etc/shampoo", str(folder)), cwd=folder)
 
-    def update_rules(self) -> str:
-        """Run the script that writes new.acl, and return its output. As in a terminal, an error does not stop it."""
-        return run("bash", "-c", find_block(PAGE, "sh", heading="Update the rules"), cwd=self.folder)
+    def update_rules(self, profile: str = "default") -> str:
+        """Run the script that writes new.acl, and return its output."""
+        return paste(UPDATE_RULES.replace("profile=default", f"profile={profile}"), self.folder)
 
     def password(self, role: str) -> str:
         return (self.folder / f"{role}.password").read_text("utf-8").strip()
@@ -155,9 +172,41 @@ def find_denials(servers: Sequence[Server]) -> set[tuple[str, str]]:
     return {(user, name) for user, name in denials if name not in OPTIONAL_PERMISSIONS and not name.endswith("}:cli")}
 
 
+def can_sign_in(server: Server, user: str, password: str) -> bool:
+    with suppress(AuthenticationError):
+        return bool(server.call("AUTH", user, password))
+    return False
+
+
+def find_open_users(server_class: type[Server], binary: str, file: Path) -> list[str]:
+    """Start a server with an ACL file, and return the users that can sign in with the empty password.
+
+    There are none if the file does not exist, or if the server refuses it.
+    """
+    if not file.exists():
+        return []
+    # The file may lack `admin`, so add a user with which the test can connect.
+    file.write_text(f"{file.read_text()}user tester on >tester +@all\n")
+    server = server_class(binary, file.parent, "--aclfile", str(file))
+    server.username = server.password = "tester"
+    try:
+        server.start()
+    except RuntimeError as error:
+        if "ACL errors" in str(error):
+            return []
+        raise
+    with server:
+        return [user for user in server.call("ACL", "USERS") if can_sign_in(server, user, "")]
+
+
 @pytest.fixture(params=["redis", "valkey"])
-def files(request: pytest.FixtureRequest, tmp_path: Path) -> Installation:
-    return Installation(program(request.param), tmp_path)
+def binary(request: pytest.FixtureRequest) -> str:
+    return program(request.param)
+
+
+@pytest.fixture
+def files(binary: str, tmp_path: Path) -> Installation:
+    return Installation(binary, tmp_path)
 
 
 @pytest.mark.parametrize("topology", [SingleSetup, SentinelSetup, ClusterSetup])
@@ -200,7 +249,7 @@ def test_updating_the_rules_keeps_every_user_and_password(files: Installation) -
         server.call("ACL", "SETUSER", "client-default", ">second")  # as during a rotation
         server.call("ACL", "SETUSER", "client-billing", "on", ">other", "+ping")
         expected = [sorted(user.split()) for user in server.call("ACL", "LIST")]
-        for role in ("client", "read", "server", "operator"):
+        for role in ROLES:
             server.call("ACL", "SETUSER", f"{role}-default", "-hget", "~outdated")
         server.call("ACL", "SAVE")
 
@@ -209,6 +258,39 @@ def test_updating_the_rules_keeps_every_user_and_password(files: Installation) -
         server.call("ACL", "LOAD")
 
         assert [sorted(user.split()) for user in server.call("ACL", "LIST")] == expected
+
+
+def test_updating_the_rules_keeps_a_disabled_role_off(files: Installation) -> None:
+    with files.create_server("single.conf") as server:
+        server.call("ACL", "SETUSER", "read-default", "off")
+        server.call("ACL", "SAVE")
+
+        assert files.update_rules() == ""
+        shutil.copy(files.folder / "new.acl", files.folder / "users.acl")
+        server.call("ACL", "LOAD")
+
+        assert not can_sign_in(server, "read-default", files.password("read"))
+        server.call("ACL", "SETUSER", "read-default", "on")
+        assert can_sign_in(server, "read-default", files.password("read"))
+
+
+def test_updating_the_rules_keeps_the_passwords_of_two_profiles_apart(files: Installation) -> None:
+    with files.create_server("single.conf") as server:
+        for role in ROLES:  # The rules of the profile `billing` are outdated: they allow nothing.
+            server.call("ACL", "SETUSER", f"{role}-billing", "on", f">{role}-secret")
+        server.call("ACL", "SAVE")
+
+        for profile in ("default", "billing"):
+            assert files.update_rules(profile) == ""
+            shutil.copy(files.folder / "new.acl", files.folder / "users.acl")
+        server.call("ACL", "LOAD")
+
+        for role in ROLES:
+            passwords = {"default": files.password(role), "billing": f"{role}-secret"}
+            for profile, own_password in passwords.items():
+                user = f"{role}-{profile}"
+                assert [each for each in passwords.values() if can_sign_in(server, user, each)] == [own_password]
+                assert server.call("ACL", "DRYRUN", user, "HGET", f"shampoo:{{{profile}}}:profile", "schema") == "OK"
 
 
 def test_updating_the_rules_without_the_installed_file_leaves_nothing_to_install(tmp_path: Path) -> None:
@@ -220,10 +302,37 @@ def test_updating_the_rules_without_the_installed_file_leaves_nothing_to_install
 
 def test_adding_replica_users_creates_no_file_with_only_them(tmp_path: Path) -> None:
     """Such a file would leave the user `default` on, without a password."""
-    script, _ = find_blocks(PAGE, "sh", heading="Create users for replicas and sentinels")
     (tmp_path / "deploy").symlink_to(DEPLOY)
-    assert "Failed" in run("bash", "-c", script, cwd=tmp_path)
-    assert not (tmp_path / "users.acl").exists()
+    assert "Failed" in paste(ADD_REPLICA_USERS, tmp_path)
+    assert [path.name for path in tmp_path.iterdir()] == ["deploy"]
+
+
+def test_adding_replica_users_again_changes_nothing(tmp_path: Path) -> None:
+    Installation(program("valkey"), tmp_path)
+    before = {path.name: path.read_text() for path in tmp_path.glob("*.*")}
+    output = paste(ADD_REPLICA_USERS, tmp_path)
+    assert {path.name: path.read_text() for path in tmp_path.glob("*.*")} == before
+    assert "already has these users" in output
+
+
+@pytest.mark.parametrize("missing", INPUTS)
+def test_missing_file_gives_no_user_the_empty_password(tmp_path: Path, binary: str, missing: str) -> None:
+    shutil.copytree(DEPLOY / "redis", tmp_path / "deploy" / "redis")
+    for script in (CREATE_USERS, ADD_REPLICA_USERS, CREATE_SENTINEL_USERS, UPDATE_RULES):
+        (tmp_path / missing).unlink(missing_ok=True)
+        paste(script, tmp_path)
+
+    assert find_open_users(Server, binary, tmp_path / "users.acl") == []
+    assert find_open_users(Server, binary, tmp_path / "new.acl") == []
+    assert find_open_users(Sentinel, binary, tmp_path / "sentinel-users.acl") == []
+
+
+@pytest.mark.parametrize("script", [CREATE_USERS, ADD_REPLICA_USERS], ids=["roles", "replicas"])
+def test_failure_of_openssl_gives_no_user_the_empty_password(tmp_path: Path, binary: str, script: str) -> None:
+    (tmp_path / "deploy").symlink_to(DEPLOY)
+    paste(CREATE_USERS, tmp_path)
+    paste(f"openssl() {{ false; }}\n{script}", tmp_path)
+    assert find_open_users(Server, binary, tmp_path / "users.acl") == []
 
 
 def test_only_the_owner_can_read_the_created_files(tmp_path: Path) -> None:
