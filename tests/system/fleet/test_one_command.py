@@ -205,6 +205,25 @@ def test_check_imports_the_checkout_despite_an_editable_install(shell: Shell) ->
     assert "commit that change on main" in terminal.output
 
 
+@pytest.mark.parametrize("works", [True, False])
+def test_pythonpath_of_the_guide_imports_the_checkout_after_a_cd(shell: Shell, works: bool) -> None:
+    shell.run("mkdir -p lib/shop tests; echo 'WORKS = True' > lib/shop/__init__.py")
+    shell.run("echo 'import shop; assert shop.WORKS' > tests/check.py; git add lib tests; git commit -qm Shop")
+    # Install the package as editable, with a .pth file. The check would overwrite an entry in PYTHONPATH.
+    venv = shell.folder / "venv"
+    shell.run(f"python3 -m venv --without-pip {venv}")
+    (site_packages,) = venv.glob("lib/*/site-packages")
+    (site_packages / "shop.pth").write_text(f"{shell.repo}/lib\n")
+    (shell.repo / "search.toml").write_text(f"rounds = 1\n{ONE_TASK}")
+    example = find_block("docs/how-to/agents.md", "sh", heading="Test the checkout, not an editable install")
+    command = example.strip().replace("pytest", f"cd tests && {venv}/bin/python -B check.py")
+
+    terminal = shell.start(f"{command} --code 'echo WORKS = {works} >> lib/shop/__init__.py'")
+    assert terminal.process.wait() == (0 if works else 1)
+    assert ("no rounds left: The check failed" in terminal.output) != works
+    assert shell.run("git rev-list --count main..search") == ("1" if works else "0")
+
+
 def test_checks_run_one_at_a_time_beside_the_agents(shell: Shell) -> None:
     (shell.repo / "search.toml").write_text(f'{ONE_TASK}\nb = {{ prompt = "B." }}\nc = {{ prompt = "C." }}')
     # The first check of a task lasts until the gate opens. A check beside it would need a second clone.
