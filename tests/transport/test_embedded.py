@@ -550,7 +550,7 @@ def test_corrupt_data_is_reported_and_left_untouched(folder: Path, pattern: str,
     damaged = data.read_bytes().replace(old, new, 1)
     assert data.read_bytes() != damaged
     data.write_bytes(damaged)
-    with pytest.raises(EngineError, match=r"damaged.*valkey-check-aof"):
+    with pytest.raises(EngineError, match=r"damaged.*valkey-check-aof.* --fix on the newest \.incr\.aof"):
         EmbeddedServer(folder).ensure()
     assert data.read_bytes() == damaged and is_unlocked(folder)
 

@@ -67,6 +67,11 @@ def test_unusable_option_is_named(url: str, name: str) -> None:
         Shampoo.connect(url)
 
 
+def test_socket_path_in_a_redis_url_gets_a_hint() -> None:
+    with pytest.raises(ConfigurationError, match="unix:///PATH"):
+        Shampoo.connect("redis:///run/redis.sock")
+
+
 def test_options_reach_the_server(start_server: StartServer, mode: ClientMode, socket_path: str) -> None:
     server = start_server("--unixsocket", socket_path)
     run_one_job(mode.connect(f"redis+socket://{socket_path}?virtual_host=3&socket_keepalive=true"))
