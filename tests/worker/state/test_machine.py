@@ -9,7 +9,7 @@ import pytest
 from shampoo_queue.contract import JobClaimResult, Meta
 from shampoo_queue.contract.errors import JobAlreadyTerminal, JobNotFound, Unavailable
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
-from shampoo_queue.worker import WorkerFailed
+from shampoo_queue.worker import Lost, WorkerFailed
 from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.state.commands import (
@@ -272,6 +272,22 @@ def test_shutdown_does_not_warn_of_a_job_that_never_started() -> None:
     driver.advance(1)
     assert [outcome.outcome for outcome in driver.reply().outcomes] == ["deferred"]
     assert [line for line in driver.take(Log) if str(job.job_id) in line.message] == []
+
+
+@pytest.mark.parametrize("attempts", [1, 3])
+def test_shutdown_silently_defers_a_job_that_it_stops_just_before_the_handler_is_called(attempts: int) -> None:
+    driver = Driver(Handler("k", handle, attempts=attempts), grace_seconds=0)
+    (lease,) = driver.start(claim())
+    driver.machine.shutdown.request(False, driver.now)
+    driver.advance()
+    # The shutdown has come in the middle of `Lease.begin`, so it took the job for started. The handler's thread now
+    # finishes that call, sees the stop, and never calls the handler.
+    with pytest.raises(Lost):
+        lease.begin(driver.now)
+    driver.machine.jobs.handler_returned(lease, HandlerResult("retry"), driver.now)
+    driver.advance()
+    assert [(outcome.outcome, outcome.started) for outcome in driver.reply().outcomes] == [("deferred", False)]
+    assert [line for line in driver.take(Log) if str(lease.claim.job_id) in line.message] == []
 
 
 def test_shutdown_goes_through_its_phases() -> None:
