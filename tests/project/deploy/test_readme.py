@@ -81,9 +81,11 @@ def test_shell_examples_are_valid_bash() -> None:
 @pytest.mark.integration
 def test_git_ignores_the_files_with_credentials(tmp_path: Path) -> None:
     guides = "\n".join(PAGES.values())
-    written = re.findall(r"> ([\w.-]*(?:\.token|\.acl|\.secret\.conf))\b", guides)
-    assert {"worker.token", "users.acl", "redis.secret.conf"} <= set(written)
-    names = [*written, "admin.password", "secrets.json"]
+    written = re.findall(r"> ([\w.-]*\.token)\b", guides)
+    assert "worker.token" in written
+    # People copy these from the folder of `shampoo acl`, which has a .gitignore of its own.
+    acl_files = ["users.acl", "sentinel-users.acl", "redis.secret.conf", "sentinel.secret.conf", "admin.password"]
+    names = [*written, *acl_files, "secrets.json"]
     paths = [folder + name for folder in ("", "deploy/") for name in names]
     shutil.copy(ROOT / ".gitignore", tmp_path)
     run("git", "init", cwd=tmp_path)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +14,9 @@ import pytest
 from redis.exceptions import AuthenticationError, BusyLoadingError, NoPermissionError
 
 from shampoo_queue import Shampoo
+from shampoo_queue.client.environment import Environment
 from tests.conftest import program
-from tests.project.deploy.helpers import DEPLOY, read_yaml, run
+from tests.project.deploy.helpers import read_yaml, run
 from tests.project.docs.pages import find_block, find_blocks
 from tests.support.cli import Cli
 from tests.support.deployment import ConfiguredSentinels, configure_server
@@ -22,53 +24,61 @@ from tests.support.http_server import RunningServer
 from tests.support.programs import require
 from tests.support.queue import Queue
 from tests.support.servers import Cluster, Server, wait_until
-from tests.transport.helpers import Sentinel
 
 pytestmark = pytest.mark.integration
 
 PAGE = "docs/how-to/acls.md"
 OPTIONAL_PERMISSIONS = {"acl|dryrun", "config|get", "function|load"}
 ROLES = ("client", "read", "server", "operator")
-CREATE_USERS = find_block(PAGE, "sh", heading="Create the ACL file")
-ADD_REPLICA_USERS, CREATE_SENTINEL_USERS = find_blocks(PAGE, "sh", heading="Create users for replicas and sentinels")
+# The section's second block runs the same command in a container.
+CREATE_USERS = find_blocks(PAGE, "sh", heading="Create the ACL file")[0]
+ADD_SENTINEL_USERS = find_block(PAGE, "sh", heading="Create users for replicas and sentinels")
+ADD_PROFILE = find_block(PAGE, "sh", heading="Add a profile")
+ADD_SHARED_USERS = find_block(PAGE, "sh", heading="Serve several profiles from one process")
 UPDATE_RULES = find_block(PAGE, "sh", heading="Update the rules")
-# The files that those scripts read.
-INPUTS = [
-    "users.acl",
-    *(f"{name}.password" for name in ("admin", *ROLES, "replica", "sentinel")),
-    *sorted(path.relative_to(DEPLOY.parent).as_posix() for path in DEPLOY.glob("redis/**/*.acl")),
-]
-
-
-def paste(script: str, folder: Path) -> str:
-    """Run a script and return its output. As in a terminal, an error does not stop it."""
-    return run("bash", "-c", f"{script}\nexit 0", cwd=folder)
 
 
 class Installation:
-    """The files that the ACL guide creates, with `folder` in place of /etc/shampoo."""
+    """The files that the ACL guide creates. `folder` stands in for /etc/shampoo, and also holds the home folder."""
 
     def __init__(self, binary: str, folder: Path) -> None:
         self.binary = binary
         self.folder = folder
+        self.home = folder / "home"
+        self.copies = self.home / "shampoo-acl"
         self.secret = folder / "redis.secret.conf"
-        (folder / "deploy").symlink_to(DEPLOY)
-        # Each script gets a new shell, because a reader may come back to the page later.
-        for script in (CREATE_USERS, ADD_REPLICA_USERS, CREATE_SENTINEL_USERS):
-            run("bash", "-euc", script.replace("/etc/shampoo", str(folder)), cwd=folder)
 
-    def update_rules(self, profile: str = "default") -> str:
-        """Run the script that writes new.acl, and return its output."""
-        return paste(UPDATE_RULES.replace("profile=default", f"profile={profile}"), self.folder)
+    def paste(self, block: str) -> None:
+        """Run a block of the guide."""
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        run("env", f"HOME={self.home}", f"PATH={path}", "bash", "-euc", block, cwd=self.folder)
 
-    def password(self, role: str) -> str:
-        return (self.folder / f"{role}.password").read_text("utf-8").strip()
+    def install(self, *blocks: str) -> None:
+        """Run the blocks that create the files, and copy the files to where the servers read them."""
+        for block in blocks:
+            self.paste(block)
+        # A single server gets no such file from the command. The guide puts this line in its configuration.
+        self.secret.write_text(f"aclfile {self.folder}/users.acl\n")
+        for file in (*self.copies.glob("*.acl"), *self.copies.glob("*.conf")):
+            (self.folder / file.name).write_text(file.read_text().replace("/etc/shampoo", str(self.folder)))
 
-    def sign_in(self, url: str, role: str) -> str:
-        """Return the URL with a role's credentials."""
-        user = role if role == "admin" else f"{role}-default"
+    def change(self, block: str, servers: Sequence[Server]) -> None:
+        """Follow "Change the installed files", with a block as its step 3."""
+        for file in self.folder.glob("*.acl"):
+            shutil.copyfile(file, self.copies / file.name)
+        self.paste(block)
+        for file in self.copies.glob("*.acl"):
+            shutil.copyfile(file, self.folder / file.name)
+        for server in servers:
+            server.call("ACL", "LOAD")
+
+    def password(self, user: str) -> str:
+        return (self.copies / f"{user}.password").read_text("utf-8").strip()
+
+    def sign_in(self, url: str, user: str) -> str:
+        """Return the URL with a user's credentials."""
         scheme, _, location = url.partition("://")
-        return f"{scheme}://{user}:{self.password(role)}@{location.rpartition('@')[2]}"
+        return f"{scheme}://{user}:{self.password(user)}@{location.rpartition('@')[2]}"
 
     def administer(self, *servers: Server) -> None:
         for server in servers:
@@ -97,8 +107,9 @@ class Installation:
 
 class SingleSetup:
     def __init__(self, files: Installation) -> None:
+        files.install(CREATE_USERS)
         self.deployment = files.create_server("single.conf")
-        self.nodes = [self.deployment]
+        self.servers = self.nodes = [self.deployment]
 
     def restart(self) -> None:
         """Redis 7.0 replays its append-only file with the rights of the user `default`."""
@@ -107,10 +118,12 @@ class SingleSetup:
 
 class SentinelSetup:
     def __init__(self, files: Installation) -> None:
+        files.install(CREATE_USERS, ADD_SENTINEL_USERS)
         self.deployment = ConfiguredSentinels(files.binary, files.folder, "--include", str(files.secret))
         self.deployment.sentinel_secret = files.folder / "sentinel.secret.conf"
         self.nodes = [self.deployment.primary, self.deployment.replica]
-        files.administer(*self.deployment.servers)
+        self.servers = list(self.deployment.servers)
+        files.administer(*self.servers)
 
     def restart(self) -> None:
         """Let the sentinels replace a stopped primary, and then restart the promoted server and the sentinels."""
@@ -128,7 +141,8 @@ class SentinelSetup:
 
 class ClusterSetup:
     def __init__(self, files: Installation) -> None:
-        self.nodes = [files.create_server("cluster.conf") for _ in range(6)]
+        files.install(CREATE_USERS, ADD_SENTINEL_USERS.replace("--sentinel", "--replicas"))
+        self.servers = self.nodes = [files.create_server("cluster.conf") for _ in range(6)]
         self.deployment = Cluster(files.binary, files.folder)
         self.deployment.servers = self.deployment.nodes = self.nodes
 
@@ -172,31 +186,9 @@ def find_denials(servers: Sequence[Server]) -> set[tuple[str, str]]:
     return {(user, name) for user, name in denials if name not in OPTIONAL_PERMISSIONS and not name.endswith("}:cli")}
 
 
-def can_sign_in(server: Server, user: str, password: str) -> bool:
-    with suppress(AuthenticationError):
-        return bool(server.call("AUTH", user, password))
-    return False
-
-
-def find_open_users(server_class: type[Server], binary: str, file: Path) -> list[str]:
-    """Start a server with an ACL file, and return the users that can sign in with the empty password.
-
-    There are none if the file does not exist, or if the server refuses it.
-    """
-    if not file.exists():
-        return []
-    # The file may lack `admin`, so add a user with which the test can connect.
-    file.write_text(f"{file.read_text()}user tester on >tester +@all\n")
-    server = server_class(binary, file.parent, "--aclfile", str(file))
-    server.username = server.password = "tester"
-    try:
-        server.start()
-    except RuntimeError as error:
-        if "ACL errors" in str(error):
-            return []
-        raise
-    with server:
-        return [user for user in server.call("ACL", "USERS") if can_sign_in(server, user, "")]
+def run_command(queue: Queue, url: str, *arguments: str) -> None:
+    result = Cli(queue).run(*arguments, env={"SHAMPOO_URL": url, "SHAMPOO_PROFILE": None})
+    assert result.status == 0, (result.out, result.err)
 
 
 @pytest.fixture(params=["redis", "valkey"])
@@ -210,134 +202,74 @@ def files(binary: str, tmp_path: Path) -> Installation:
 
 
 @pytest.mark.parametrize("topology", [SingleSetup, SentinelSetup, ClusterSetup])
-def test_job_runs_after_a_restart(
+def test_jobs_run_after_a_change_of_the_files_and_a_restart(
     queue: Queue, files: Installation, topology: type[SingleSetup | SentinelSetup | ClusterSetup]
 ) -> None:
-    def run_as(role: str, *arguments: str) -> None:
-        result = Cli(queue).run(*arguments, env={"SHAMPOO_URL": urls[role], "SHAMPOO_PROFILE": "default"})
-        assert result.status == 0, (result.out, result.err)
+    def url_of(user: str) -> str:
+        return files.sign_in(setup.deployment.url, user)
+
+    def create_first_job(profile: str) -> str:
+        run_command(queue, url_of("admin"), "scripts", "load", f"--profile={profile}")
+        run_command(queue, url_of(f"operator-{profile}"), "init", f"--profile={profile}")
+        with Shampoo.connect(url_of(f"client-{profile}"), profile=profile) as producer:
+            return producer.client().enqueue(kind="email").job_id
 
     setup = topology(files)
     with setup.deployment:
         wait_for_replication(setup.nodes)
-        roles = ("admin", "client", "read", "server", "operator")
-        urls = {role: files.sign_in(setup.deployment.url, role) for role in roles}
-        run_as("admin", "scripts", "load")
-        run_as("operator", "init")
-        with Shampoo.connect(urls["client"]) as producer:
-            job_id = producer.client().enqueue(kind="email").job_id
+        job_ids = {"default": create_first_job("default")}
+        files.change(ADD_PROFILE, setup.servers)
+        job_ids["billing"] = create_first_job("billing")
+
+        # Make the rules outdated, so that the update has something to restore.
+        installed = files.folder / "users.acl"
+        current = installed.read_text()
+        installed.write_text(current.replace(" +zrem ", " "))
+        files.change(UPDATE_RULES, setup.servers)
+        assert installed.read_text() == current
         wait_for_replication(setup.nodes)
-        assert find_denials(setup.nodes) == set()
+        assert find_denials(setup.servers) == set()
 
         setup.restart()
         wait_for_replication(setup.nodes)
 
         for node in setup.nodes:
             assert files.probe(node) == {True}
-        run_as("client", "work", "--exec=true", "--kind=email", "--burst")
-        with Shampoo.connect(urls["read"]) as reader:
-            assert reader.client().job(job_id).status == "completed"
-        with RunningServer(urls["server"]) as http:
-            assert http.request("GET", "/readyz").status == 200
-        run_as("operator", "doctor")
+        for profile, job_id in job_ids.items():
+            option = f"--profile={profile}"
+            run_command(queue, url_of(f"client-{profile}"), "work", option, "--exec=true", "--kind=email", "--burst")
+            with Shampoo.connect(url_of(f"read-{profile}"), profile=profile) as reader:
+                assert reader.client().job(job_id).status == "completed"
+            with RunningServer(url_of(f"server-{profile}"), environment=Environment(profile=profile)) as http:
+                assert http.request("GET", "/readyz").status == 200
+            run_command(queue, url_of(f"operator-{profile}"), "doctor", option)
+        assert find_denials(setup.servers) == set()
+
+
+def test_one_worker_and_one_server_cover_three_profiles_of_a_cluster(queue: Queue, files: Installation) -> None:
+    profiles = ["shard-1", "shard-2", "shard-3"]
+    options = [f"--profile={profile}" for profile in profiles]
+    setup = ClusterSetup(files)
+    with setup.deployment:
+        wait_for_replication(setup.nodes)
+        files.change(ADD_SHARED_USERS, setup.servers)
+        urls = {role: files.sign_in(setup.deployment.url, f"shared-{role}") for role in ROLES}
+        tokens = []
+        for profile in profiles:
+            run_command(queue, urls["operator"], "init", f"--profile={profile}")
+            with Shampoo.connect(urls["operator"], profile=profile) as operator:
+                tokens.append(operator.registry.issue_token("default").token)
+
+        with RunningServer(urls["server"], environment=Environment(profile="shard-1")) as http:
+            jobs = [http.call("job_create", {"kind": "email", "project": "default"}, token).json for token in tokens]
+        assert all("job_id" in job for job in jobs), jobs
+        run_command(queue, urls["client"], "work", *options, "--exec=true", "--kind=email", "--burst")
+
+        for profile, job in zip(profiles, jobs, strict=True):
+            with Shampoo.connect(urls["read"], profile=profile) as reader:
+                assert reader.client().job(job["job_id"]).status == "completed"
+        run_command(queue, urls["read"], "status", *options)
         assert find_denials(setup.nodes) == set()
-
-
-def test_updating_the_rules_keeps_every_user_and_password(files: Installation) -> None:
-    installed = files.folder / "users.acl"
-    with files.create_server("single.conf") as server:
-        server.call("ACL", "SETUSER", "client-default", ">second")  # as during a rotation
-        server.call("ACL", "SETUSER", "client-billing", "on", ">other", "+ping")
-        expected = [sorted(user.split()) for user in server.call("ACL", "LIST")]
-        for role in ROLES:
-            server.call("ACL", "SETUSER", f"{role}-default", "-hget", "~outdated")
-        server.call("ACL", "SAVE")
-
-        assert files.update_rules() == ""
-        installed.write_text((files.folder / "new.acl").read_text())
-        server.call("ACL", "LOAD")
-
-        assert [sorted(user.split()) for user in server.call("ACL", "LIST")] == expected
-
-
-def test_updating_the_rules_keeps_a_disabled_role_off(files: Installation) -> None:
-    with files.create_server("single.conf") as server:
-        server.call("ACL", "SETUSER", "read-default", "off")
-        server.call("ACL", "SAVE")
-
-        assert files.update_rules() == ""
-        shutil.copy(files.folder / "new.acl", files.folder / "users.acl")
-        server.call("ACL", "LOAD")
-
-        assert not can_sign_in(server, "read-default", files.password("read"))
-        server.call("ACL", "SETUSER", "read-default", "on")
-        assert can_sign_in(server, "read-default", files.password("read"))
-
-
-def test_updating_the_rules_keeps_the_passwords_of_two_profiles_apart(files: Installation) -> None:
-    with files.create_server("single.conf") as server:
-        for role in ROLES:  # The rules of the profile `billing` are outdated: they allow nothing.
-            server.call("ACL", "SETUSER", f"{role}-billing", "on", f">{role}-secret")
-        server.call("ACL", "SAVE")
-
-        for profile in ("default", "billing"):
-            assert files.update_rules(profile) == ""
-            shutil.copy(files.folder / "new.acl", files.folder / "users.acl")
-        server.call("ACL", "LOAD")
-
-        for role in ROLES:
-            passwords = {"default": files.password(role), "billing": f"{role}-secret"}
-            for profile, own_password in passwords.items():
-                user = f"{role}-{profile}"
-                assert [each for each in passwords.values() if can_sign_in(server, user, each)] == [own_password]
-                assert server.call("ACL", "DRYRUN", user, "HGET", f"shampoo:{{{profile}}}:profile", "schema") == "OK"
-
-
-def test_updating_the_rules_without_the_installed_file_leaves_nothing_to_install(tmp_path: Path) -> None:
-    files = Installation(program("valkey"), tmp_path)
-    (tmp_path / "users.acl").unlink()
-    assert "Failed: install nothing" in files.update_rules()
-    assert not (tmp_path / "new.acl").exists()
-
-
-def test_adding_replica_users_creates_no_file_with_only_them(tmp_path: Path) -> None:
-    """Such a file would leave the user `default` on, without a password."""
-    (tmp_path / "deploy").symlink_to(DEPLOY)
-    assert "Failed" in paste(ADD_REPLICA_USERS, tmp_path)
-    assert [path.name for path in tmp_path.iterdir()] == ["deploy"]
-
-
-def test_adding_replica_users_again_changes_nothing(tmp_path: Path) -> None:
-    Installation(program("valkey"), tmp_path)
-    before = {path.name: path.read_text() for path in tmp_path.glob("*.*")}
-    output = paste(ADD_REPLICA_USERS, tmp_path)
-    assert {path.name: path.read_text() for path in tmp_path.glob("*.*")} == before
-    assert "already has these users" in output
-
-
-@pytest.mark.parametrize("missing", INPUTS)
-def test_missing_file_gives_no_user_the_empty_password(tmp_path: Path, binary: str, missing: str) -> None:
-    shutil.copytree(DEPLOY / "redis", tmp_path / "deploy" / "redis")
-    for script in (CREATE_USERS, ADD_REPLICA_USERS, CREATE_SENTINEL_USERS, UPDATE_RULES):
-        (tmp_path / missing).unlink(missing_ok=True)
-        paste(script, tmp_path)
-
-    assert find_open_users(Server, binary, tmp_path / "users.acl") == []
-    assert find_open_users(Server, binary, tmp_path / "new.acl") == []
-    assert find_open_users(Sentinel, binary, tmp_path / "sentinel-users.acl") == []
-
-
-@pytest.mark.parametrize("script", [CREATE_USERS, ADD_REPLICA_USERS], ids=["roles", "replicas"])
-def test_failure_of_openssl_gives_no_user_the_empty_password(tmp_path: Path, binary: str, script: str) -> None:
-    (tmp_path / "deploy").symlink_to(DEPLOY)
-    paste(CREATE_USERS, tmp_path)
-    paste(f"openssl() {{ false; }}\n{script}", tmp_path)
-    assert find_open_users(Server, binary, tmp_path / "users.acl") == []
-
-
-def test_only_the_owner_can_read_the_created_files(tmp_path: Path) -> None:
-    Installation(program("valkey"), tmp_path).update_rules()
-    assert {path.stat().st_mode & 0o777 for path in tmp_path.glob("*.*")} == {0o600}
 
 
 def test_strangers_cannot_sign_in_and_roles_cannot_fail_over(files: Installation) -> None:
@@ -348,13 +280,14 @@ def test_strangers_cannot_sign_in_and_roles_cannot_fail_over(files: Installation
                 stranger = server.client(username=user, password=password, retry=None)
                 with stranger, pytest.raises(AuthenticationError):
                     stranger.ping()
-        client: Any = sentinel.client(username="client-default", password=files.password("client"))
+        client: Any = sentinel.client(username="client-default", password=files.password("client-default"))
         with client, pytest.raises(NoPermissionError):
             client.execute_command("SENTINEL", "FAILOVER", "shampoo")
 
 
 @pytest.mark.parametrize("directive", ["aclfile", "requirepass"])
 def test_probes_fail_while_the_server_is_loading_or_down(files: Installation, directive: str) -> None:
+    files.install(CREATE_USERS)
     server = files.create_server("single.conf", "--enable-debug-command", "yes")
     if directive == "requirepass":
         files.secret.write_text(f"requirepass {server.password}\nmasterauth another\n")
