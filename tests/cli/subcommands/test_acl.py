@@ -603,3 +603,18 @@ def test_full_disk_changes_nothing(folder: Folder, monkeypatch: pytest.MonkeyPat
     folder.copy_old_file("saved.acl")
     assert message in folder.reject(*ADD, "--sentinel")
     assert message in folder.reject(*UPDATE)
+
+
+def test_copy_of_another_group_is_rejected_with_a_remedy(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After `sudo cp` and `sudo chown USER`, the copy's group is still root."""
+
+    def deny(*_arguments: int) -> None:
+        raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
+
+    folder.path = folder.path.resolve().with_name("my acl")
+    folder.accept("create", "--sentinel")
+    monkeypatch.setattr(os, "fchown", deny)
+    error = folder.reject(*ADD)
+    assert "its owner or group is not yours" in error
+    copies = f"'{folder.path / USERS}' '{folder.path / SENTINEL_USERS}'"
+    assert error.endswith(f"run: sudo chown {os.getuid()}:{os.getgid()} {copies}\n")
