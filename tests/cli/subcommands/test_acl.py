@@ -38,6 +38,7 @@ OLD_FILES = Path(__file__).with_name("acl_files")
 ROLES = ("client", "read", "server", "operator")
 ADD = ("add", "--profile=billing")
 UPDATE = ("update",)
+EMPTY_PASSWORD_HASH = "#e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 # A generated password, a hash, or a password that a test has chosen.
 SECRET = re.compile(r"[0-9a-f]{48}|fake-")
 
@@ -173,8 +174,8 @@ def test_no_written_file_lets_anyone_in_without_a_password(folder: Folder, binar
 @pytest.mark.parametrize("name", [USERS, SENTINEL_USERS])
 @pytest.mark.parametrize(
     "rule",
-    [None, "on nopass ~* +@all", "ON NOPASS +@all", "off >fake-x on nopass +@all"],
-    ids=["missing", "nopass", "uppercase", "reopened"],
+    [None, "on nopass ~* +@all", "ON NOPASS +@all", "off >fake-x on nopass +@all", "on > +@all", "on\r nopass\t +@all"],
+    ids=["missing", "nopass", "uppercase", "reopened", "empty", "padded"],
 )
 def test_open_default_user_is_rejected(created: Folder, binary: str, name: str, rule: str | None) -> None:
     created.set_line("default", rule, name)
@@ -184,12 +185,37 @@ def test_open_default_user_is_rejected(created: Folder, binary: str, name: str, 
         assert f" {name} would let anyone in without a password" in created.reject(*arguments)
 
 
+@pytest.mark.parametrize(
+    "name, user, word",
+    [
+        (USERS, "admin", "nopass"),
+        (USERS, "replica", EMPTY_PASSWORD_HASH),
+        (USERS, "client-default", EMPTY_PASSWORD_HASH),
+        (SENTINEL_USERS, "sentinel", ">"),
+        (SENTINEL_USERS, "operator-default", "nopass"),
+    ],
+)
+def test_open_user_of_the_queue_is_rejected(created: Folder, binary: str, name: str, user: str, word: str) -> None:
+    created.append_words(user, word, name)
+    with created.create_server(binary, name) as server:
+        assert find_open_users(server) == [user]
+    for arguments in (ADD, UPDATE):
+        assert f" {name} may let anyone sign in as {user} without a password: on line " in created.reject(*arguments)
+
+
 @pytest.mark.parametrize("words", ["nopass", "on >fake-x"], ids=["off", "password"])
 def test_closed_default_user_is_accepted(created: Folder, binary: str, words: str) -> None:
     created.append_words("default", words)
     created.accept(*ADD)
     with created.create_server(binary) as server:
         assert find_open_users(server) == []
+
+
+@pytest.mark.parametrize("name", [USERS, SENTINEL_USERS])
+def test_open_user_of_someone_else_is_kept_with_a_warning(created: Folder, name: str) -> None:
+    created.set_line("read-checks", "on nopass +ping", name)
+    assert f"warning: {name} may let anyone sign in as read-checks without a password\n" in created.accept(*ADD).err
+    assert created.read_lines(name)["read-checks"] == "user read-checks on nopass +ping"
 
 
 # Profiles stay apart
@@ -546,9 +572,10 @@ def test_create_rejects_a_folder_with_an_acl_file(folder: Folder, name: str) -> 
         ("user default off\nuser\n", "line 2 of {name} must start with 'user' and a name"),
         ("user default off\nuser a >fake-x\nuser a off\n", "line 3 of {name} repeats the user of line 2"),
         ("user default off\nuser a >fake-x (~a +get\n", "line 2 of {name} has a '(' that is not closed"),
+        ("user default off\nuser a (~a +get)\t on\n", "line 2 of {name} has a '(' that is not closed"),
         ("user default off\nuser a (~a >fake-x)\n", "a password between parentheses"),
     ],
-    ids=["empty", "setting", "nameless", "repeated", "unclosed", "password-in-selector"],
+    ids=["empty", "setting", "nameless", "repeated", "unclosed", "tab-after-selector", "password-in-selector"],
 )
 def test_malformed_copy_is_rejected(created: Folder, name: str, text: str, message: str) -> None:
     (created.path / name).write_text(text)
