@@ -12,7 +12,6 @@ from typing import Any
 
 import jwt
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from jwt.algorithms import ECAlgorithm, OKPAlgorithm, RSAAlgorithm
 
 ISSUER, AUDIENCE = "https://login.example", "https://queue.example/"
 
@@ -23,12 +22,13 @@ class Key:
     def __init__(self, kid: str | None, algorithm: str, private: Any = None) -> None:
         self.kid, self.algorithm = kid, algorithm
         self.private = private or _private(algorithm)
+        self._codec = jwt.get_algorithm_by_name(algorithm)
+        self._signing_key = jwt.PyJWK(self._codec.to_jwk(self.private, as_dict=True), algorithm)
 
     def public(self, **overrides: Any) -> dict[str, Any]:
         """Return the public JWK. An override of None removes the field."""
-        kind: Any = RSAAlgorithm if self.algorithm[:2] in ("RS", "PS") else ECAlgorithm
-        kind = OKPAlgorithm if self.algorithm == "EdDSA" else kind
-        result = {**kind.to_jwk(self.private.public_key(), as_dict=True), "use": "sig", "kid": self.kid} | overrides
+        fields = self._codec.to_jwk(self.private.public_key(), as_dict=True)
+        result = {**fields, "use": "sig", "kid": self.kid} | overrides
         return {name: value for name, value in result.items() if value is not None}
 
     def sign(self, claims: dict[str, Any] | None = None, header: dict[str, Any] | None = None, **overrides: Any) -> str:
@@ -37,7 +37,7 @@ class Key:
         defaults = {"iss": ISSUER, "aud": AUDIENCE, "sub": "w", "scope": "tools", "iat": now, "exp": now + 60}
         payload = {name: value for name, value in (defaults | (claims or {}) | overrides).items() if value is not None}
         headers = ({"kid": self.kid} if self.kid else {}) | (header or {})
-        return jwt.encode(payload, self.private, self.algorithm, headers=headers)
+        return jwt.encode(payload, self._signing_key, self.algorithm, headers=headers)
 
 
 def _private(algorithm: str) -> Any:

@@ -227,7 +227,8 @@ def test_invalid_and_weak_keys_are_skipped(tmp_path: Path) -> None:
         weak_token = weak.sign()
     signed = [RSA.sign(header={"kid": str(key["kid"])}) for key in invalid[:5]]
     signed += [EC.sign(header={"kid": "another curve"}), weak_token]
-    shared = pyjwt.encode({"iss": ISSUER}, "secret" * 9, "HS256", headers={"kid": "shared"})
+    secret = pyjwt.PyJWK({"kty": "oct", "k": encode_segment(b"secret" * 9)})
+    shared = pyjwt.encode({"iss": ISSUER}, secret, "HS256", headers={"kid": "shared"})
     result = verify_all(create_verifier(file), *signed, shared, ED.sign())
     assert result[:-1] == [None] * (len(result) - 1)
     assert result[-1] is not None
