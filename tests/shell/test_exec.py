@@ -148,6 +148,17 @@ def test_final_filter_gets_one_warning_and_still_runs(harness: Harness) -> None:
     assert harness.conductor.result(job_id, timeout=0) == "done"
 
 
+@pytest.mark.integration
+@pytest.mark.direct_only
+def test_kind_with_a_comma_gets_one_warning_and_still_runs(harness: Harness) -> None:
+    exact, partial = (harness.create(kind=kind) for kind in ("high,low", "high"))
+    result = Cli(harness.queue).process(*WORK, "--kind", "high,low", "--exec", "true", "--burst", "--processes", "2")
+    assert result.status == 0, result.err
+    (warning,) = (line for line in result.err.splitlines() if "repeat --kind" in line)
+    assert "'high,low' is one kind, not a list" in warning
+    assert (harness.job(exact).state, harness.job(partial).state) == ("completed", "queued")
+
+
 def test_program_that_disappears_costs_no_attempt(harness: Harness) -> None:
     Path("agent.sh").write_text(f"#!/bin/sh\n{PYTHON}")
     Path("agent.sh").chmod(0o700)

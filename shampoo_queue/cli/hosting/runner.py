@@ -94,14 +94,15 @@ class Runner:
     # If true, do not set up the root logger. The log level also defaults to WARNING unless stderr is a terminal.
     quiet: bool = False
     reload: bool = False
-    warning: str | None = None  # logged once at start-up, and not by each supervised process
+    warnings: Sequence[str] = ()  # logged once at start-up, and not by each supervised process
 
     def run(self, load: Loader) -> int:
         """Run until stopped and return the exit status."""
         pipe = open_supervisor_pipe()
         handler = log_to_stderr(self.log_level, self.log_format)
-        if self.warning and not pipe:
-            log.warning("%s", self.warning)
+        if not pipe:
+            for warning in self.warnings:
+                log.warning("%s", warning)
         if self.reload and not pipe:
             return self._watch(handler)
         with ExitStack() as stack:
