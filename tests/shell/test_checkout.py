@@ -467,6 +467,19 @@ def spawn(harness: Harness, *options: str) -> Iterator[psutil.Process]:
             worker.kill()
 
 
+def test_command_that_exits_with_0_after_sigterm_pushes_nothing(harness: Harness, tmp_path: Path) -> None:
+    # The detached process keeps the wait going for two seconds, so the handler has time to push.
+    linger = f"trap 'sleep 2; exit' TERM; touch {tmp_path}/started; while :; do sleep 0.1; done"
+    detach = f'{require("setsid")} sh -c "{linger}" > /dev/null 2>&1'
+    job_id = enqueue(harness, f"{COMMIT}; trap 'exit 0' TERM; {detach} & wait")
+    with spawn(harness, "--exec", "exec sh", "--grace-seconds", "0") as worker:
+        wait_until((tmp_path / "started").exists, "the command has committed")
+        worker.terminate()
+        wait_until(lambda: not is_alive(worker.pid), "the worker has exited")
+    assert refs() == {"refs/heads/main"}
+    assert harness.events(job_id)[-1] == "deferred"
+
+
 @contextmanager
 def freeze(worker: psutil.Process) -> Iterator[list[psutil.Process]]:
     """Stop a worker and all its descendants, as a suspended machine would. Yield them, and kill them on exit."""

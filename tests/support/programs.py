@@ -20,6 +20,8 @@ INTEGRATION = {
     "promtool": "prometheus",
     "pg_config": "postgresql",
     "pgbouncer": "pgbouncer",
+    "setsid": "util-linux",
+    "timeout": "coreutils",
 }
 ALL = INTEGRATION | {
     "prometheus": "prometheus",

@@ -6,6 +6,7 @@ A payload is a JSON list: the name of an action, followed by its arguments.
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import os
 import signal
 import subprocess
@@ -117,6 +118,12 @@ def _run_subprocess(path: str) -> None:
         Gate(path).arrive(detached.pid)
 
 
+def _hold_gil(path: str) -> None:
+    """Arrive at a gate, and keep every other thread of this process from running."""
+    Gate(path).arrive()
+    ctypes.PyDLL(None).sleep(30)
+
+
 def _fork(job: Job, child_action: str) -> str:
     """Fork, and return the child's exit code."""
     if pid := os.fork():
@@ -146,6 +153,7 @@ def handle(job: Job) -> Any:
         "check": job.check,
         "pid": lambda: str(os.getpid()),
         "subprocess": lambda: _run_subprocess(*args),
+        "hold GIL": lambda: _hold_gil(*args),
         "fork": lambda: _fork(job, *args),
     }
     return actions[action]()

@@ -89,6 +89,17 @@ def test_time_limit_kills_the_handlers_subprocesses(harness: Harness, gate: Gate
         wait_until(lambda: not any(map(is_alive, pids)), "the subprocesses are killed")
 
 
+def test_python_handler_is_killed_at_once(harness: Harness, gate: Gate, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The child cannot kill itself while its handler holds the GIL, so a worker that waited for that would wait long.
+    monkeypatch.setattr("shampoo_queue.worker.pools.processes.SELF_KILL_SECONDS", 600)
+    harness.create("hold GIL", gate.path)
+    with harness.run(make_worker("process")) as run:
+        (pid,) = gate.await_arrival()
+        stats = run.stop(now=True)
+    assert (stats.deferred, stats.abandoned) == (1, 0)
+    assert not is_alive(pid)
+
+
 @pytest.mark.integration
 def test_fork_in_a_handler_does_not_act_as_the_worker(harness: Harness) -> None:
     exit_codes = {

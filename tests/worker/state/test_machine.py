@@ -305,6 +305,30 @@ def test_shutdown_goes_through_its_phases() -> None:
     assert driver.machine.shutdown.phase is Phase.STOPPED
 
 
+def stop_command_worker() -> tuple[Driver, Lease]:
+    """Shut down a worker without a grace period. Its job runs a command, which has 10 s to clean up."""
+    driver = Driver(Handler("k", handle, runs_in="process", stop_seconds=10), grace_seconds=0)
+    (lease,) = driver.start(claim())
+    driver.machine.shutdown.request(False, driver.now)
+    return driver, lease
+
+
+def test_shutdown_waits_for_a_command_without_abandoning_it() -> None:
+    driver, lease = stop_command_worker()
+    driver.advance(11.5)
+    assert not driver.take(FinishAndClaim)
+    driver.machine.jobs.handler_returned(lease, HandlerResult("retry"), driver.now)
+    driver.advance()
+    assert [outcome.outcome for outcome in driver.reply().outcomes] == ["deferred"]
+    assert [line for line in driver.take(Log) if "abandoning" in line.message] == []
+
+
+def test_shutdown_abandons_a_command_that_outlasts_its_wait() -> None:
+    driver, lease = stop_command_worker()
+    driver.advance(12)
+    assert driver.machine.slots.abandoned == {lease}
+
+
 def two_profiles(concurrency: int) -> tuple[Driver, Driver]:
     """Return the drivers of two profiles that share their slots. The first has a claim in flight."""
     handler = Handler("k", handle, concurrency=concurrency)
