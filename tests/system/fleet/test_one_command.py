@@ -7,11 +7,13 @@ import os
 import re
 import shlex
 import signal
+import time
 
 import pytest
 
 from shampoo_queue.conductor.agents import PRESETS
 from shampoo_queue.contract.text import strip_colors
+from shampoo_queue.util.signals import DUPLICATE_SECONDS
 from tests.project.docs.pages import find_block
 from tests.support.servers import wait_until
 from tests.system.fleet.helpers import Shell, Terminal, write_program
@@ -93,6 +95,26 @@ def test_interrupted_agent_continues_from_its_files(shell: Shell) -> None:
 
     wait_for_step(shell.start(command), "review", "waiting for a person")
     assert shell.run("git ls-tree --name-only lanes/search/a") == "whole"
+
+
+def test_second_ctrl_c_while_the_agent_cleans_up_uses_no_attempt(shell: Shell) -> None:
+    started, stopping, proceed = (shell.folder / name for name in ("started", "stopping", "proceed"))
+    trap = f"touch {stopping}; until [ -e {proceed} ]; do sleep 0.1; done; exit 1"
+    script = f"trap '{trap}' TERM; cat > /dev/null; echo $SHAMPOO_JOB_ID > {started}; while :; do sleep 0.1; done"
+    terminal = shell.start(f"shampoo conduct search.toml --code {shlex.quote(script)}")
+    wait_until(lambda: started.read_text().endswith("\n"), "the agent has started", 90)
+    terminal.process.send_signal(signal.SIGINT)
+    wait_until(stopping.exists, "the agent cleans up")
+    # Repeat the signal for long enough that it no longer counts as a duplicate of the first.
+    repeat_until = time.monotonic() + DUPLICATE_SECONDS + 1
+    while time.monotonic() < repeat_until:
+        terminal.process.send_signal(signal.SIGINT)
+        time.sleep(0.2)
+    assert terminal.process.poll() is None
+    proceed.touch()
+    assert terminal.process.wait() == 130
+    job = json.loads(shell.run(f"shampoo job show {started.read_text()}"))
+    assert (job["state"], job["attempts"]) == ("queued", 0)
 
 
 @pytest.mark.parametrize(
