@@ -101,6 +101,30 @@ def test_drain_does_not_wait_for_expired_leases_but_hands_them_back(cli: Cli, cl
     assert (released["released"], released["expired"]) == (1, 0)
 
 
+def claim_as(cli: Cli, *holders: str) -> None:
+    """Give each holder a job."""
+    producer = cli.queue.principal("ada", "shop", conductor=True)
+    for holder in holders:
+        producer.job_create(kind="k", project="shop")
+        cli.done("call", "job_claim", "--as", "ada", "--holder", holder)
+
+
+def test_pause_refuses_the_name_of_a_worker_with_several_processes(cli: Cli) -> None:
+    claim_as(cli, "box.a+41", "box.a+42", "box-a+43")
+    result = cli.run("pause", "--holder", "box.a", "--release")
+    assert (result.status, result.out) == (2, b"")
+    assert "Pause each of them: box.a+41, box.a+42\n" in result.err
+    assert [worker["running"] for worker in cli.queue.shampoo.ops.workers().workers] == [1, 1, 1]
+    assert not cli.done("resume", "--holder", "box.a")["changed"]
+    assert cli.done("pause", "--holder", "box.a+41")["changed"]
+
+
+@pytest.mark.parametrize("holders", [("ci", "ci+gpu"), ("ci+gpu",), ("ci+4gpu",), ("ci", "ci+41")], ids=" ".join)
+def test_pause_accepts_a_name_beside_a_longer_one(cli: Cli, holders: tuple[str, ...]) -> None:
+    claim_as(cli, *holders)
+    assert cli.done("pause", "--holder", "ci")["changed"]
+
+
 def test_drain_wait_reports_the_lease_once(cli: Cli, clock: Clock) -> None:
     add_jobs(cli)
     claim = cli.done("call", "job_claim", "--as", "w", "--lease-seconds", "3")
