@@ -72,8 +72,9 @@ def test_weak_fsync_setting_fails_writes_and_new_clients(private_queue: Queue, s
         server.call("CONFIG", "SET", name, value)
         with pytest.raises(NotDurable, match="no longer fsyncs"):
             shampoo.client("c").job_create(kind="k")
-    with pytest.raises(EngineError, match=f"CONFIG SET {name}"):
+    with pytest.raises(EngineError, match=f"CONFIG SET {name}") as refusal:
         private_queue.connect(durability="fsynced")
+    assert ("Do not skip CONFIG SET" in str(refusal.value)) == (name == "appendonly")
 
 
 @pytest.mark.parametrize(("level", "command"), [("fsynced", "CONFIG"), ("replicated:1", "WAIT")])
