@@ -50,6 +50,16 @@ def test_allowance_grows_by_one_job_per_run_up_to_50_ms_of_work(runs: int, secon
     assert asks_ahead(driver) == ahead
 
 
+def test_full_worker_whose_loop_is_blocked_sends_its_outcome_without_a_claim() -> None:
+    driver = Driver(Handler("k", handle_async, concurrency=1))
+    run_jobs(driver, 100, 0.0)
+    (lease,) = driver.start(claim(), claim())
+    driver.machine.slots.set_loop_blocked(True)
+    driver.finish(lease)
+    command = driver.reply()
+    assert ([outcome.outcome for outcome in command.outcomes], command.spec) == (["completed"], None)
+
+
 def test_one_long_run_ends_the_allowance_at_once() -> None:
     driver = Driver(Handler("k", handle, concurrency=2))
     (slow,) = driver.start(claim())

@@ -17,7 +17,7 @@ from tests.system.simulation.scenario import Scenario
 from tests.system.simulation.server import copy_scripts
 
 MAX_SEEDS = 200  # in which a planted fault must be found
-SEEDS_THAT_FOUND_BUGS = (105, 154, 1270, 1410, 1633, 56)
+SEEDS_THAT_FOUND_BUGS = (105, 154, 1270, 1410, 1633, 56, 1846)
 OTHER_SEEDS = [seed for seed in range(200) if seed not in SEEDS_THAT_FOUND_BUGS]
 
 integration = partial(pytest.param, marks=pytest.mark.integration)
