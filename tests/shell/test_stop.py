@@ -17,7 +17,8 @@ import psutil
 import pytest
 
 from shampoo_queue.shell import handler
-from shampoo_queue.worker import Worker
+from shampoo_queue.worker import Job, Worker
+from shampoo_queue.worker.pools.child import running_command
 from tests.support.cli import Cli
 from tests.support.programs import require
 from tests.support.servers import wait_until
@@ -223,6 +224,35 @@ def test_trap_runs_to_its_end_before_a_failed_worker_exits(harness: Harness) -> 
         psutil.Process(await_start()).kill()
         assert worker.wait(TIMEOUT) != 0
     assert Path("cleaned").exists()
+
+
+def test_trap_of_an_orphan_runs_to_its_end(harness: Harness, build_worker: BuildWorker) -> None:
+    # The subshell exits before the second program starts, so the script is no descendant of the handler's process.
+    command = f"read payload; (/bin/sh trap.sh &); exec {PYTHON} sleeper.py"
+    harness.create()
+    with harness.run(build_worker(command, LONG_WAIT_SECONDS)) as run:
+        wait_until(lambda: len(list_pids()) == 2, "both programs have started")
+        run.stop(now=True)
+    assert Path("cleaned").exists()
+
+
+def run_program_after_a_command(_job: Job) -> None:
+    """Stands for the handler of ``--checkout``, which runs Git once the command has ended."""
+    with running_command():
+        pass
+    subprocess.run([sys.executable, "-IS", "stubborn.py"], stdin=subprocess.DEVNULL, check=True)
+
+
+def test_handler_whose_command_has_ended_is_killed_at_once(harness: Harness) -> None:
+    worker = Worker()
+    worker.handles("k", runs_in="process", concurrency=1)(run_program_after_a_command)
+    worker._allow_time_to_stop("k", LONG_WAIT_SECONDS)
+    harness.create()
+    with harness.run(worker):
+        await_start()
+        worker.stop(now=True)
+        await_death()
+    assert not Path("terminated").exists()
 
 
 def test_exit_with_0_after_sigterm_does_not_complete_the_job(harness: Harness, build_worker: BuildWorker) -> None:
