@@ -41,7 +41,9 @@ MAX_CALLS = 20_000  # ends a run that spins
 SETTLE_MS = 46_000  # outlasts every incident, and the timer that the longest lease leaves behind
 IDLE_MS = 24_000
 MAX_IDLE_CALLS = 4  # of each worker in that time: one for each poll
-MAX_COMMANDS_PER_JOB = 150
+# A job takes about 100 commands. Two bounded searches can add to that: timer_wakeups.lua reads a page of 16 timers, and
+# reservations.lua checks up to 100 projects. The costliest seed below 7000 takes 171.
+MAX_COMMANDS_PER_JOB = 200
 FOREIGN = "foreign"  # a kind that no worker has, and a project that only some may claim from
 
 

@@ -18,6 +18,7 @@ from tests.system.simulation.server import copy_scripts
 
 MAX_SEEDS = 200  # in which a planted fault must be found
 SEEDS_THAT_FOUND_BUGS = (105, 154, 1270, 1410, 1633, 56, 1846)
+SEEDS_THAT_CORRECTED_CHECKS = (2215, 5546, 6109, 6322, 6657)
 OTHER_SEEDS = [seed for seed in range(200) if seed not in SEEDS_THAT_FOUND_BUGS]
 
 integration = partial(pytest.param, marks=pytest.mark.integration)
@@ -40,6 +41,7 @@ class Fault(NamedTuple):
 STATE = "shampoo_queue.worker.state"
 UNLINK_NEWEST_JOB = "unlink(ctx, { { id = call('ZRANGE', ctx.prefix .. 'jobs', -1, -1)[1] }, unpack(jobs) })\n"
 LIFT_DEADLINE = "  if start_by then call('HSET', key, 'start_by', '') end\n  if queue.wakeups > 0"
+TRY_EACH_PROJECT = "local last = #projects\n  if true then return projects[first] and first end"
 FAULTS = {
     "no wake-up": Fault(
         "claimable for 1000 ms", 2, "engine/scheduling/idle_workers.lua", "IdleWorkers.notify(ctx, waiter, 'work')", ""
@@ -85,6 +87,15 @@ FAULTS = {
         "loop is blocked", 14, f"{STATE}.slots.Slots.set_loop_blocked", "", lambda *_: None
     ),
     "back of the queue": Fault("lost its place", 28, "engine/lifecycle/transitions.lua", "options.keep_place", "false"),
+    "search of each project": Fault(
+        "have taken", 31, "engine/scheduling/idle_workers.lua", "local last = #projects", TRY_EACH_PROJECT
+    ),
+    "search of all timers": Fault(
+        "have taken", 6657, "engine/scheduling/timer_wakeups.lua", "PAGE_SIZE = 16", "PAGE_SIZE = 1000"
+    ),
+    "search of all rivals": Fault(
+        "have taken", 6109, "engine/scheduling/reservations.lua", "MAX_RIVALS = 100", "MAX_RIVALS = 1000"
+    ),
 }
 
 
@@ -104,7 +115,9 @@ def scripts(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return copy_scripts(tmp_path_factory.mktemp("simulation") / "lua")
 
 
-@pytest.mark.parametrize("seed", [*SEEDS_THAT_FOUND_BUGS, *map(integration, OTHER_SEEDS)])
+@pytest.mark.parametrize(
+    "seed", [*SEEDS_THAT_FOUND_BUGS, *map(integration, [*SEEDS_THAT_CORRECTED_CHECKS, *OTHER_SEEDS])]
+)
 def test_seed_passes(engine: Engine, scripts: Path, seed: int) -> None:
     report = run_seed(engine.url, scripts, seed)
     assert report.violation is None, report.describe()
