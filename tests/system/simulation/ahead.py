@@ -70,6 +70,9 @@ def check_start(worker: Worker, job: Job, claim: Claim, now: int) -> None:
     if now <= claim.received_at + STEP_MS:
         return
     if not claim.is_ahead:
+        # A freeze can begin between a job's arrival and its start. The job then starts as soon as the freeze ends.
+        if worker.frozen.count(now - STEP_MS):
+            return
         raise Violation(f"{job} has waited in {worker.name}, although it was claimed for a free slot")
     if now > claim.lease.start + MAX_WAIT_MS:
         raise Violation(f"{job} starts after waiting for {now - claim.lease.start} ms")

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 from functools import partial
+from operator import add
 from pathlib import Path
 from random import Random
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 
+from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from tests.support.queue import Engine
 from tests.system.simulation.__main__ import main
 from tests.system.simulation.run import run_seed
@@ -18,10 +20,19 @@ from tests.system.simulation.server import copy_scripts
 
 MAX_SEEDS = 200  # in which a planted fault must be found
 SEEDS_THAT_FOUND_BUGS = (105, 154, 1270, 1410, 1633, 56, 1846)
-SEEDS_THAT_CORRECTED_CHECKS = (2215, 5546, 6109, 6322, 6657)
+SEEDS_THAT_CORRECTED_CHECKS = (2215, 5546, 6109, 6322, 6657, 2347)
 OTHER_SEEDS = [seed for seed in range(200) if seed not in SEEDS_THAT_FOUND_BUGS]
 
 integration = partial(pytest.param, marks=pytest.mark.integration)
+
+
+def overstate_free_slots(**fields: Any) -> ClaimSpec:
+    """Build a claim spec that counts the jobs to claim ahead as free slots."""
+    spec = ClaimSpec(**fields)
+    if spec.ahead and spec.free:
+        spec.count = min(100, spec.count + sum(spec.ahead))
+        spec.free = tuple(map(add, spec.free, spec.ahead))
+    return spec
 
 
 class Fault(NamedTuple):
@@ -96,6 +107,7 @@ FAULTS = {
     "search of all rivals": Fault(
         "have taken", 6109, "engine/scheduling/reservations.lua", "MAX_RIVALS = 100", "MAX_RIVALS = 1000"
     ),
+    "overstated slots": Fault("claimed for a free slot", 5, f"{STATE}.slots.ClaimSpec", "", overstate_free_slots),
 }
 
 
