@@ -1,3 +1,3 @@
 """The package version."""
 
-__version__ = "1.8.0"
+__version__ = "1.8.1"
