@@ -498,7 +498,8 @@ def test_move_by_replication_survives_a_restart_of_the_source(
 
         def await_same_id(name: str) -> None:
             source.call("CONFIG", "SET", "repl-diskless-sync-delay", 0)
-            await_info(target)(f"{name}:{read_info(source)[name]}")
+            # Read the source's ID each time. A restarted source changes it again when its first replica reconnects.
+            wait_until(lambda: read_info(target)[name] == read_info(source)[name], "the replication IDs agree")
 
         def check_pause(_: str) -> None:
             assert read_pause(target) is not None
