@@ -30,7 +30,7 @@ LAYERS = (
 LEVELS = {folder: level for level, folders in enumerate(LAYERS) for folder in folders}
 
 # The variable that holds each shared table, and the file that lists its fields.
-SHARED_TABLES = {"ctx": "lib/context.lua", "queue": "engine/store/queues.lua", "batch": "engine/claim/claims.lua"}
+SHARED_TABLES = {"ctx": "lib/context.lua", "queue": "engine/store/queues.lua", "chunk": "engine/claim/claims.lua"}
 
 
 def check_layers(name: str, code: str) -> Iterator[str]:

@@ -16,7 +16,7 @@ local FIRST = Context.FIRST_ARGUMENT
 local Script = {}
 
 local function writer(authenticate, body, options)
-  local run = options.batch and body or function(ctx, args)
+  local run = options.bulk and body or function(ctx, args)
     return body(ctx, unpack(args, FIRST))
   end
   local project_position = options.project_argument and FIRST + options.project_argument - 1
@@ -54,14 +54,14 @@ local function writer(authenticate, body, options)
 end
 
 -- Wraps `body` as a script that writes on behalf of a principal. Options:
---   batch              call `body(ctx, args, first)` instead of unpacking the arguments, which start at `args[first]`
+--   bulk               call `body(ctx, args, first)` instead of unpacking the arguments, which start at `args[first]`
 --   project_argument   the position of the argument that names a project. Authentication then reads the caller's grant
 --                      for that project instead of the wildcard grant, which saves a command later
 function Script.tool(body, options)
   return writer(Auth.principal, body, options or {})
 end
 
--- Wraps `body` as a script that writes on behalf of an operator. Options, besides the `batch` of `Script.tool`:
+-- Wraps `body` as a script that writes on behalf of an operator. Options, besides the `bulk` of `Script.tool`:
 --   guard_key      a Redis key to read before any write, `operators` by default. An ACL can forbid the script by
 --                  denying access to that key. The key is not read for a caller with a token
 --   tokens         also accept a caller with a token; `body` must then check the principal's role and grants

@@ -1,12 +1,12 @@
--- Creates jobs. The tool job_create is a batch of one.
+-- Creates jobs. The tool job_create is a chunk of one.
 -- Flags:     none
 -- Arguments: per job: job ID, project, kind, payload, options (see options.lua)
 -- Reply:     effect (such as 'written'); one result per job, separated by commas. A result is one of:
 --              <ID>       the job's ID
 --              =<ID>      the ID of another job that already holds the unique key
---              !<error>   why the job was rejected. If the batch has only one job, the call fails with this error
+--              !<error>   why the job was rejected. If the chunk has only one job, the call fails with this error
 -- Errors:    INVALID_ARGUMENT, DENIED, LANE_NOT_FOUND, PROJECT_MISMATCH, JOB_NOT_FOUND, QUOTA_EXCEEDED
--- Cost:      O(log N) per job and parent, for at most Limits.batch_jobs jobs and Limits.batch_bytes of payloads;
+-- Cost:      O(log N) per job and parent, for at most Limits.chunk_jobs jobs and Limits.chunk_bytes of payloads;
 --            one step of cascade.lua if the `ttl_seconds` of some jobs have ended
 -- Retry:     returns the first result if that call replied 'written'; otherwise runs again. The client chooses the IDs,
 --            so even after the stored result has expired, a resent call does not duplicate a job that still exists.
@@ -31,7 +31,7 @@ local PAYLOAD_OFFSET = 3
 local FAILS_DEPENDENTS = { failed = true, exhausted = true, damaged = true }
 
 local function is_within_limits(args, first)
-  if not Options.in_range((#args - first + 1) / ARGUMENTS_PER_JOB, 1, Limits.batch_jobs) then
+  if not Options.in_range((#args - first + 1) / ARGUMENTS_PER_JOB, 1, Limits.chunk_jobs) then
     return false
   end
   local bytes = 0
@@ -42,7 +42,7 @@ local function is_within_limits(args, first)
   end
   -- Limiting the size of the options also limits how many parent jobs `check_parents` reads. Each real parent adds a
   -- full-length job ID to the options, and `check_parents` stops at the first ID that does not exist.
-  return bytes <= Limits.batch_bytes and option_bytes <= Limits.batch_options
+  return bytes <= Limits.chunk_bytes and option_bytes <= Limits.chunk_options
 end
 
 -- Checks the new job's parents (the jobs it depends on). Returns an error if a parent is not found or is in another
@@ -140,8 +140,8 @@ local function create(ctx, job_id, project, kind, payload, encoded_options)
   return nil, problem
 end
 
--- Creates a batch of jobs. Returns the effect ('written', 'replayed' or 'unchanged') and the jobs' comma-separated
--- results. Returns nil and an error if the batch's size is invalid.
+-- Creates a chunk of jobs. Returns the effect ('written', 'replayed' or 'unchanged') and the jobs' comma-separated
+-- results. Returns nil and an error if the chunk's size is invalid.
 local function create_all(ctx, args, first)
   if not is_within_limits(args, first) then
     return nil, 'INVALID_ARGUMENT batch'
@@ -164,7 +164,7 @@ return Script.tool(
       return { 'replayed', ctx.replay }
     end
     local effect, result
-    if #args - first + 1 == ARGUMENTS_PER_JOB and #args[first + PAYLOAD_OFFSET] <= Limits.batch_bytes then
+    if #args - first + 1 == ARGUMENTS_PER_JOB and #args[first + PAYLOAD_OFFSET] <= Limits.chunk_bytes then
       effect, result = create(ctx, unpack(args, first))
     else
       effect, result = create_all(ctx, args, first)
@@ -181,5 +181,5 @@ return Script.tool(
     end
     return { effect, result }
   end),
-  { batch = true, project_argument = 2 }
+  { bulk = true, project_argument = 2 }
 )

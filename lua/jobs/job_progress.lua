@@ -2,9 +2,9 @@
 -- Flags:     allow-oom
 -- Arguments: per claim: job ID, fence, progress ('<fraction> <message>', or '' to only check)
 -- Reply:     effect (such as 'written'); per claim, '' or its error
--- Errors:    INVALID_ARGUMENT for an invalid batch size. Per claim, in the reply: INVALID_ARGUMENT, JOB_NOT_FOUND,
+-- Errors:    INVALID_ARGUMENT for an invalid chunk size. Per claim, in the reply: INVALID_ARGUMENT, JOB_NOT_FOUND,
 --            JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
--- Cost:      O(1) per claim, for at most Limits.batch_jobs claims
+-- Cost:      O(1) per claim, for at most Limits.chunk_jobs claims
 -- Retry:     runs again, and stores the same progress for the claims that are still live
 local Limits = require('limits')
 local Options = require('engine.store.options')
@@ -32,7 +32,7 @@ end
 
 return Script.tool(function(ctx, args, first)
   local count = (#args - first + 1) / ARGUMENTS_PER_CLAIM
-  if not Options.in_range(count, 1, Limits.batch_jobs) then
+  if not Options.in_range(count, 1, Limits.chunk_jobs) then
     return nil, 'INVALID_ARGUMENT batch'
   end
   local effect = 'unchanged'
@@ -46,4 +46,4 @@ return Script.tool(function(ctx, args, first)
     problems[#problems + 1] = problem or ''
   end
   return { effect, unpack(problems) }
-end, { batch = true })
+end, { bulk = true })

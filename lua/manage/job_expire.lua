@@ -1,11 +1,11 @@
--- Does one batch of the work that is due, as the next claim would: queues jobs whose delay or lease has ended, fails
+-- Does one chunk of the work that is due, as the next claim would: queues jobs whose delay or lease has ended, fails
 -- overdue jobs, and unblocks or fails dependents (see cascade.lua). Always replies 'unchanged', so that the client
 -- skips its durability check. If these writes are lost, a later call repeats them.
 -- Flags:     allow-oom
 -- Arguments: none
 -- Reply:     'unchanged'; the number of delay and lease timers handled; 1 if more work may be due, or 0
--- Cost:      O(log N) per timer, for one batch (see timers.lua)
--- Retry:     runs again, and does the next batch of work
+-- Cost:      O(log N) per timer, for one chunk (see timers.lua)
+-- Retry:     runs again, and does the next chunk of work
 local Cascade = require('engine.lifecycle.cascade')
 local Index = require('engine.lifecycle.index')
 local Script = require('entry.script')

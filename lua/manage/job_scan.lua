@@ -7,7 +7,7 @@
 --            yet to reach, the list has `{ event number, 'completed' }` in the place of the newest of them. Deleted
 --            failed jobs are reported likewise, with 'failed'.
 -- Errors:    DENIED
--- Cost:      O(log N) per job; stops after Limits.batch_bytes of payloads, errors and results
+-- Cost:      O(log N) per job; stops after Limits.chunk_bytes of payloads, errors and results
 local Limits = require('limits')
 local Records = require('engine.store.records')
 local Retention = require('engine.lifecycle.retention')
@@ -86,7 +86,7 @@ return Script.query(function(ctx, order, after, count)
       bytes = bytes + size
     end
     position = entry.event
-    if n >= tonumber(count) or bytes >= Limits.batch_bytes then
+    if n >= tonumber(count) or bytes >= Limits.chunk_bytes then
       return { position, 1, rows }
     end
   end

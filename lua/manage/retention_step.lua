@@ -5,7 +5,7 @@
 -- Reply:     'unchanged' (a step need not be durable, as it can be redone); the numbers of jobs and events deleted;
 --            'more', 'done', 'suspended' (by `shampoo doctor`) or 'failed'; the error of a failed step
 -- Cost:      one step of retention.lua, and one of cascade.lua if jobs are overdue
--- Retry:     runs again, and does the next batch of work
+-- Retry:     runs again, and does the next chunk of work
 local Cascade = require('engine.lifecycle.cascade')
 local Index = require('engine.lifecycle.index')
 local Retention = require('engine.lifecycle.retention')

@@ -3,7 +3,7 @@
 -- Arguments: cursor (an event number, or ''); count; filters, as a JSON object of job fields and their required values
 --            (see views.lua); 'details' or ''
 -- Reply:     time, next cursor ('' at the end); per job: its cursor, its row and, if asked for, its details
--- Cost:      O(log N + MAX_READ); stops after Limits.batch_bytes of details
+-- Cost:      O(log N + MAX_READ); stops after Limits.chunk_bytes of details
 local Auth = require('lib.auth')
 local Script = require('entry.script')
 local Views = require('engine.views.views')

@@ -9,7 +9,7 @@ from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, 
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations import lanes, schedules, tools
 from shampoo_queue.operations.calls.caller import Caller, Operator
-from shampoo_queue.operations.jobs import batches, claims, creation, logs, waiting
+from shampoo_queue.operations.jobs import bulk, claims, creation, logs, waiting
 from shampoo_queue.operations.jobs.workers import list_workers
 from shampoo_queue.operations.manage.controls import Controls, ProfileOperations
 from shampoo_queue.operations.manage.registry import RegistryOperations
@@ -86,12 +86,12 @@ class _ClientMethods(Generic[Execute]):
     release = Method(claims.release)
     defer = Method(claims.defer)
 
-    # Batches
-    create_many = Method(batches.create_many)
-    claim_many = Method(batches.claim_many)
-    renew_many = Method(batches.renew_many)
-    finish_many = Method(batches.finish_many)
-    finish_and_claim = Method(batches.finish_and_claim)
+    # Bulk calls
+    create_many = Method(bulk.create_many)
+    claim_many = Method(bulk.claim_many)
+    renew_many = Method(bulk.renew_many)
+    finish_many = Method(bulk.finish_many)
+    finish_and_claim = Method(bulk.finish_and_claim)
 
     # Schedules
     add_schedule = Method(schedules.add_schedule)
@@ -103,7 +103,7 @@ class Client(_ClientMethods[SyncExecute], Blocking):
     """The nine tools, and helpers built on them, called as one principal. Safe for concurrent use.
 
     Besides the errors it lists, any method can raise `Unauthenticated`, `InvalidArgument`, `Unavailable` or
-    `Internal`. Batch methods return an item's error in its position in the result instead of raising it.
+    `Internal`. Bulk methods return an item's error in its position in the result instead of raising it.
 
     Tools that write accept a `request_id`, an idempotency key of up to 128 visible ASCII characters that is generated
     if omitted. Repeating a call with the same ID returns the original result; using it for a different call raises

@@ -252,7 +252,7 @@ def _parse_operation(name: str, body: bytes, client_version: str) -> tuple[_Enve
     try:
         envelope = _Envelope.model_validate(parse_object(body))
         for key, value in envelope.arguments.items():
-            maximum = _MAX_ITEMS.get(key, limit("batch_jobs"))
+            maximum = _MAX_ITEMS.get(key, limit("chunk_jobs"))
             if isinstance(value, list | dict) and len(value) > maximum:
                 raise InvalidArgument(f"{safe_name(key)} may have at most {maximum:,} items per request")
         parsed = _build_model(name).model_validate(envelope.arguments)
@@ -264,8 +264,8 @@ def _parse_operation(name: str, body: bytes, client_version: str) -> tuple[_Enve
         if problem["type"] in ("extra_forbidden", "unexpected_keyword_argument"):
             raise InvalidArgument(f"unknown argument {location}; {_compare_versions(client_version)}") from None
         raise InvalidArgument(f"{location}: {problem['msg']}") from None
-    if getattr(parsed, "count", 0) > limit("batch_jobs"):
-        raise InvalidArgument(f"count may be at most {limit('batch_jobs')} per request")
+    if getattr(parsed, "count", 0) > limit("chunk_jobs"):
+        raise InvalidArgument(f"count may be at most {limit('chunk_jobs')} per request")
     return envelope, {key: _cut_details(arguments[key]) for key in envelope.arguments}
 
 

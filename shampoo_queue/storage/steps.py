@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 
-MAX_BATCH_BYTES = 2**20
+MAX_CHUNK_BYTES = 2**20
 
 
 class Effect(Enum):
@@ -125,17 +125,17 @@ def run_step(step: Step) -> Operation[Any]:
     return (yield step)
 
 
-def split_batches(items: Iterable[T], size_of: Callable[[T], int], max_items: int) -> Iterator[list[T]]:
-    """Split items into batches of at most ``max_items`` and `MAX_BATCH_BYTES`. A larger item gets its own batch."""
-    batch: list[T] = []
-    batch_size = 0
+def split_chunks(items: Iterable[T], size_of: Callable[[T], int], max_items: int) -> Iterator[list[T]]:
+    """Split items into chunks of at most ``max_items`` and `MAX_CHUNK_BYTES`. A larger item gets its own chunk."""
+    chunk: list[T] = []
+    chunk_size = 0
     for item in items:
         size = size_of(item)
-        if batch and (len(batch) == max_items or batch_size + size > MAX_BATCH_BYTES):
-            yield batch
-            batch = []
-            batch_size = 0
-        batch.append(item)
-        batch_size += size
-    if batch:
-        yield batch
+        if chunk and (len(chunk) == max_items or chunk_size + size > MAX_CHUNK_BYTES):
+            yield chunk
+            chunk = []
+            chunk_size = 0
+        chunk.append(item)
+        chunk_size += size
+    if chunk:
+        yield chunk

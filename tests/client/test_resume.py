@@ -7,7 +7,7 @@ import pytest
 
 from shampoo_queue import Client, JobOutcome, Shampoo
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable
-from shampoo_queue.operations.jobs import batch_base
+from shampoo_queue.operations.jobs import bulk_base
 from tests.client.helpers import JOB, server_address
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Clock, Queue
@@ -24,7 +24,7 @@ def proxy(queue: Queue) -> Iterator[Proxy]:
 @pytest.fixture
 def remote(queue: Queue, clock: Clock, client: Client, proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     """A client behind the proxy that never retries and sends two jobs per script call. Six jobs are queued."""
-    monkeypatch.setattr(batch_base, "MAX_JOBS_PER_SCRIPT", 2)
+    monkeypatch.setattr(bulk_base, "MAX_JOBS_PER_SCRIPT", 2)
     with Shampoo.connect(proxy.url, profile=queue.profile, retry_seconds=0) as shampoo:
         remote = shampoo.client("c")
         remote.claim_many(1)  # Loads the script.

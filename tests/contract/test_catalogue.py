@@ -217,8 +217,8 @@ def test_limits_match_the_contract() -> None:
         "priority": 100,
         "group": 300,
         "group_limit": 100_000,
-        "batch_jobs": 100,
-        "batch_bytes": 1_048_576,
+        "chunk_jobs": 100,
+        "chunk_bytes": 1_048_576,
     }.items()
 
 

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, TypeVar
 from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract.results import JobClaimResult, JobInfo
 from shampoo_queue.operations.calls.caller import Caller
-from shampoo_queue.operations.jobs import batches
+from shampoo_queue.operations.jobs import bulk
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.queries.records import Page, list_jobs
 from shampoo_queue.storage.steps import Operation
@@ -103,4 +103,4 @@ def worker_claim(
         fields["ahead"] = tuple(ahead.get(kind, 0) for kind in kinds)
     fields.setdefault("lease_seconds", (300,) * len(kinds))
     spec = ClaimSpec(count, tuple(kinds), **fields)
-    return WorkerReply(*client.execute(batches.worker_finish_and_claim(client.caller, outcomes, spec, waiter, cursor)))
+    return WorkerReply(*client.execute(bulk.worker_finish_and_claim(client.caller, outcomes, spec, waiter, cursor)))

@@ -17,7 +17,7 @@ from shampoo_queue.transport import scripts
         ("engine/new.lua", "", "in no layer"),
         ("engine/claim/new.lua", "ctx.unlisted = true", "uses ctx.unlisted"),
         ("engine/claim/new.lua", "return queue.name, queue.unlisted", "uses queue.unlisted"),
-        ("engine/claim/new.lua", "require('engine.claim.claims') batch.unlisted = 1", "uses batch.unlisted"),
+        ("engine/claim/new.lua", "require('engine.claim.claims') chunk.unlisted = 1", "uses chunk.unlisted"),
     ],
 )
 def test_planted_problem_is_the_only_one(tmp_path: Path, name: str, source: str, expected: str) -> None:

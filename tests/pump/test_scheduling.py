@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.operations.jobs.batch_base import MAX_JOBS_PER_SCRIPT
+from shampoo_queue.operations.jobs.bulk_base import MAX_JOBS_PER_SCRIPT
 from shampoo_queue.pump import Pump, Sender
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.state import machine

@@ -1,13 +1,13 @@
-"""Batch limits."""
+"""Chunk limits."""
 
 from __future__ import annotations
 
 import pytest
 
-from shampoo_queue.storage.steps import split_batches
+from shampoo_queue.storage.steps import split_chunks
 
 
-@pytest.mark.parametrize("batches", [[], [[1, 1, 1], [1]], [[2**19, 2**19], [1]], [[1], [2**21], [1]]])
-def test_batches_are_bounded_by_count_and_size(batches: list[list[int]]) -> None:
-    sizes = [size for batch in batches for size in batch]
-    assert list(split_batches(sizes, int, 3)) == batches
+@pytest.mark.parametrize("chunks", [[], [[1, 1, 1], [1]], [[2**19, 2**19], [1]], [[1], [2**21], [1]]])
+def test_chunks_are_bounded_by_count_and_size(chunks: list[list[int]]) -> None:
+    sizes = [size for chunk in chunks for size in chunk]
+    assert list(split_chunks(sizes, int, 3)) == chunks

@@ -90,8 +90,8 @@ function Ahead.admits_job(fence, attempt_limit, start_by)
 end
 
 -- Ends the claim, by setting the call's remaining work budget to 0. Called when the next job must not be claimed ahead.
-function Ahead.stop(batch)
-  batch.steps = 0
+function Ahead.stop(chunk)
+  chunk.steps = 0
 end
 
 return Ahead

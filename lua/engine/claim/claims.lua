@@ -5,7 +5,7 @@
 -- alert of priority 100 goes before emails of priority 0. Among equal priorities, the turn's own kind goes first, so
 -- that 10,000 emails do not hold up a report. A claim that accepts any kind breaks ties by taking the oldest job.
 --
--- The fields of `batch`, the state and the result of a claim, under the module that owns them:
+-- The fields of `chunk`, the state and the result of a claim, under the module that owns them:
 --
 -- claims.lua
 --   spec, size            the claim spec, whose counts fall as jobs are taken, and its count at the start
@@ -13,7 +13,7 @@
 --   is_ahead              whether the claim is now taking extra jobs, to wait in the worker for a slot; see ahead.lua
 --   steps                 the call's remaining work budget; rotations.lua and leases.lua also subtract from it
 --   lease_until, lease_until_text   when the leases of the current turn end
---   more                  whether other jobs may be claimable. If so and the batch is empty, the client calls again
+--   more                  whether other jobs may be claimable. If so and the chunk is empty, the client calls again
 --   cursor                the position after which that call continues, or falsy to start from the front
 --   met_limit             whether a kind's limit had no slot for the caller; rotations.lua sets it too
 --   suspects_due_ms       the longest delay that the claim has given to a suspect, which is a job that may be crashing
@@ -49,13 +49,13 @@ local call = redis.call
 local int = Codec.int
 local PRIORITY_STEP = Queues.PRIORITY_STEP
 -- The work budget of one call. Each job, queue or project that the claim visits costs about one step.
-local MAX_STEPS = 3 * Limits.batch_jobs
+local MAX_STEPS = 3 * Limits.chunk_jobs
 -- The most kinds that can be limited: Limits.limited_kinds with a concurrency limit, and as many with a rate limit.
 local MAX_LIMITED = 2 * Limits.limited_kinds
 local Claims = {}
 
-local function has_budget(batch)
-  return batch.steps > 0 and not Leases.is_full(batch)
+local function has_budget(chunk)
+  return chunk.steps > 0 and not Leases.is_full(chunk)
 end
 
 -- Returns how many jobs of `kind` the project may take in this turn, given the kind's concurrency and rate limits.
@@ -105,12 +105,12 @@ end
 
 -- Chooses the kind whose next job has the highest priority, for a claim that names its kinds. If other kinds have jobs
 -- too, the claim takes only the chosen kind's jobs of that priority, and then chooses again.
-local function most_urgent_kind(ctx, batch, rotation, project)
-  if not batch.rotations[2] then
+local function most_urgent_kind(ctx, chunk, rotation, project)
+  if not chunk.rotations[2] then
     return rotation.kind, rotation.n
   end
   local kinds = {}
-  for n, other in ipairs(batch.rotations) do
+  for n, other in ipairs(chunk.rotations) do
     kinds[n] = other.kind
   end
   local best
@@ -118,10 +118,10 @@ local function most_urgent_kind(ctx, batch, rotation, project)
   local competitors = 0
   for n, bound in ipairs(call('ZMSCORE', ctx.prefix .. 'kinds:' .. project, unpack(kinds))) do
     if bound then
-      local other = batch.rotations[n]
+      local other = chunk.rotations[n]
       local level = math.floor(bound / PRIORITY_STEP) -- the negated priority
       local is_better = level < best_level or level == best_level and other == rotation
-      local has_room = is_better and ClaimSpec.free(batch.spec, other.n) > 0
+      local has_room = is_better and ClaimSpec.free(chunk.spec, other.n) > 0
       if has_room and allowance(ctx, rotation, project, other.kind) > 0 then
         best = other
         best_level = level
@@ -155,12 +155,12 @@ local function pass_to_idle_worker(ctx, rotation, project, share)
 end
 
 -- Leases up to `share` jobs of one of a project's kinds. Returns whether the project may have more to offer.
-local function serve_kind(ctx, batch, rotation, project, share)
+local function serve_kind(ctx, chunk, rotation, project, share)
   local kind, n, max_score
-  if batch.is_any_kind then
+  if chunk.is_any_kind then
     kind, n, max_score = oldest_kind(ctx, rotation, project)
   else
-    kind, n, max_score = most_urgent_kind(ctx, batch, rotation, project)
+    kind, n, max_score = most_urgent_kind(ctx, chunk, rotation, project)
   end
   if not kind then
     return false
@@ -169,25 +169,25 @@ local function serve_kind(ctx, batch, rotation, project, share)
   if is_other_kind and pass_to_idle_worker(ctx, rotation, project, share) then
     return false
   end
-  local count = math.min(share, ClaimSpec.free(batch.spec, n), allowance(ctx, rotation, project, kind))
+  local count = math.min(share, ClaimSpec.free(chunk.spec, n), allowance(ctx, rotation, project, kind))
   if count <= 0 then
     return false
   end
-  if batch.is_ahead then
-    count = math.min(count, Ahead.room(ctx, batch.spec, n))
+  if chunk.is_ahead then
+    count = math.min(count, Ahead.room(ctx, chunk.spec, n))
     if count == 0 then
-      Ahead.stop(batch)
+      Ahead.stop(chunk)
       return false
     end
   end
 
-  local size_before = #batch.claims
-  local served_before = batch.served
-  batch.lease_until = ctx.now + batch.spec.lease_seconds[n] * 1000
-  batch.lease_until_text = int(batch.lease_until)
-  local is_empty = Leases.take(ctx, batch, Queues.get(ctx, project, kind), count, max_score)
-  ClaimSpec.fill(batch.spec, n, #batch.claims - size_before)
-  if batch.served == served_before then
+  local size_before = #chunk.claims
+  local served_before = chunk.served
+  chunk.lease_until = ctx.now + chunk.spec.lease_seconds[n] * 1000
+  chunk.lease_until_text = int(chunk.lease_until)
+  local is_empty = Leases.take(ctx, chunk, Queues.get(ctx, project, kind), count, max_score)
+  ClaimSpec.fill(chunk.spec, n, #chunk.claims - size_before)
+  if chunk.served == served_before then
     return not is_empty
   end
 
@@ -199,82 +199,82 @@ local function serve_kind(ctx, batch, rotation, project, share)
   -- The project has used a slot of another kind's limit. Move it to the back of that kind's rotation too, so that other
   -- projects come first for the next slot.
   if is_other_kind and Controls.is_limited(ctx, kind) then
-    Rotations.move_out_of_turn(ctx, batch, kind, project)
+    Rotations.move_out_of_turn(ctx, chunk, kind, project)
   end
   return not is_empty
 end
 
 -- Leases up to `share` jobs of a project. Returns whether the project may have more to offer.
-local function take_turn(ctx, batch, rotation, project, share)
-  batch.steps = batch.steps - 1
+local function take_turn(ctx, chunk, rotation, project, share)
+  chunk.steps = chunk.steps - 1
   if ctx.controls and allowance(ctx, rotation, project, rotation.kind) <= 0 then
     -- Stop using this rotation. Any free slots under the kind's limit are kept for projects ahead of this one, so no
     -- project behind it can get one either.
     rotation.is_closed = true
-    batch.met_limit = true
+    chunk.met_limit = true
     return false
   end
-  local goal = batch.served + share
+  local goal = chunk.served + share
   repeat
-    if not serve_kind(ctx, batch, rotation, project, goal - batch.served) then
+    if not serve_kind(ctx, chunk, rotation, project, goal - chunk.served) then
       return false
     end
-    batch.steps = batch.steps - 1
-  until batch.served >= goal or not has_budget(batch)
+    chunk.steps = chunk.steps - 1
+  until chunk.served >= goal or not has_budget(chunk)
   return true
 end
 
--- Gives projects their turns until the batch is full, no turn is left, or the call's work budget is used up. Returns
+-- Gives projects their turns until the chunk is full, no turn is left, or the call's work budget is used up. Returns
 -- whether other jobs may be claimable.
-local function take_turns(ctx, batch)
-  local listed = Rotations.listed_projects(ctx, batch.spec)
-  -- With one project and one rotation, there is nothing to share, so fill the batch in a single turn.
-  if listed and #listed == 1 and #batch.rotations == 1 then
+local function take_turns(ctx, chunk)
+  local listed = Rotations.listed_projects(ctx, chunk.spec)
+  -- With one project and one rotation, there is nothing to share, so fill the chunk in a single turn.
+  if listed and #listed == 1 and #chunk.rotations == 1 then
     if ctx.controls and Controls.is_paused(ctx, 'project', listed[1]) then
       return false
     end
-    return take_turn(ctx, batch, batch.rotations[1], listed[1], batch.size)
+    return take_turn(ctx, chunk, chunk.rotations[1], listed[1], chunk.size)
   end
   repeat
-    local rotation, project, share = Rotations.next_turn(ctx, batch)
+    local rotation, project, share = Rotations.next_turn(ctx, chunk)
     if not rotation then
       return false
     end
-    if batch.is_ahead then
+    if chunk.is_ahead then
       share = Ahead.limit_share(rotation, project, share)
     end
-    local has_more = take_turn(ctx, batch, rotation, project, share)
-    if not has_more and rotation.projects == 1 and #batch.rotations == 1 then
+    local has_more = take_turn(ctx, chunk, rotation, project, share)
+    if not has_more and rotation.projects == 1 and #chunk.rotations == 1 then
       -- The only project in the only rotation has nothing more to claim.
       return false
     end
-    if not has_budget(batch) then
-      batch.cursor = int(rotation.after - 1) -- the next call starts with this turn, which may have been cut short
+    if not has_budget(chunk) then
+      chunk.cursor = int(rotation.after - 1) -- the next call starts with this turn, which may have been cut short
       return true
     end
-  until batch.spec.count == 0
+  until chunk.spec.count == 0
   return true
 end
 
--- Claims extra jobs, which will wait in the worker for a slot (see ahead.lua). Does not update `batch.more`, because
+-- Claims extra jobs, which will wait in the worker for a slot (see ahead.lua). Does not update `chunk.more`, because
 -- that flag is only about whether another claim could fill a free slot.
-local function take_ahead(ctx, batch)
-  local spec = Ahead.build_spec(batch.spec, #batch.claims)
+local function take_ahead(ctx, chunk)
+  local spec = Ahead.build_spec(chunk.spec, #chunk.claims)
   if not spec then
     return
   end
-  batch.is_ahead = true
-  batch.spec = spec
-  batch.size = spec.count
-  batch.rotations = Rotations.open(ctx, batch)
-  take_turns(ctx, batch)
+  chunk.is_ahead = true
+  chunk.spec = spec
+  chunk.size = spec.count
+  chunk.rotations = Rotations.open(ctx, chunk)
+  take_turns(ctx, chunk)
 end
 
--- Claims jobs for a claim spec, and returns the batch. `cursor` continues an earlier call that used up its budget: the
+-- Claims jobs for a claim spec, and returns the chunk. `cursor` continues an earlier call that used up its budget: the
 -- claim skips the projects whose position (score) in a rotation is at most `cursor`.
 function Claims.take(ctx, spec, cursor)
   Cascade.advance(ctx)
-  local batch = {
+  local chunk = {
     claims = { nil },
     -- The nils here and above preallocate room for one job.
     contents = { nil, nil },
@@ -291,31 +291,31 @@ function Claims.take(ctx, spec, cursor)
     rotations = false,
   }
   if ctx.controls and Controls.caller_is_paused(ctx) then
-    return batch
+    return chunk
   end
   if spec.count > 0 then
     -- Share the claim spec with groups.lua during the turns. When a group's next job is of another kind, groups.lua may
     -- reserve a slot for that kind's workers. It skips the reservation if this claim can take the job itself.
     ctx.spec = spec
-    batch.rotations = Rotations.open(ctx, batch)
-    batch.more = take_turns(ctx, batch)
+    chunk.rotations = Rotations.open(ctx, chunk)
+    chunk.more = take_turns(ctx, chunk)
     ctx.spec = nil
   end
-  if batch.suspects then
-    batch.suspects_due_ms = Suspects.defer(ctx, batch)
+  if chunk.suspects then
+    chunk.suspects_due_ms = Suspects.defer(ctx, chunk)
   end
-  if spec.ahead and has_budget(batch) then
-    take_ahead(ctx, batch)
+  if spec.ahead and has_budget(chunk) then
+    take_ahead(ctx, chunk)
   end
-  -- The client reads an empty batch without `more` as "nothing is claimable". So set `more`, and drop the cursor, if we
+  -- The client reads an empty chunk without `more` as "nothing is claimable". So set `more`, and drop the cursor, if we
   -- may have missed a job. That can happen in two ways: some due timers are still unhandled, or this call has handled
   -- timers, which may have queued jobs for a project that the cursor skipped.
   local is_incomplete = Timers.pending(ctx) or cursor and ctx.promoted
-  if is_incomplete and not batch.more then
-    batch.more = true
-    batch.cursor = nil
+  if is_incomplete and not chunk.more then
+    chunk.more = true
+    chunk.cursor = nil
   end
-  return batch
+  return chunk
 end
 
 return Claims

@@ -1,4 +1,4 @@
--- Leases jobs from the front of one queue. claims.lua chooses the queue, and lists the fields of `batch`.
+-- Leases jobs from the front of one queue. claims.lua chooses the queue, and lists the fields of `chunk`.
 --
 -- An entry of the queue is a job, or a marker that stands for a group's next job (see groups.lua). One call of `take`
 -- handles either the jobs before the first marker, or the markers before the first job. For `j1 j2 @ada j3`, the first
@@ -38,7 +38,7 @@ local LARGE_BATCH = 24
 -- One byte longer than the default `zset-max-listpack-value`, so that adding it converts a sorted set to a skip list.
 local LONG_MEMBER = string.rep('-', 65)
 local MAX_MERGED_GROUPS = 8
--- The extra charge to the call's work budget (`batch.steps`) when a claim fails or defers a job instead of giving it to
+-- The extra charge to the call's work budget (`chunk.steps`) when a claim fails or defers a job instead of giving it to
 -- the worker. Either takes longer than an ordinary claim.
 local STEPS_PER_DROPPED_JOB = 2
 local ENCODED = Memo.new(function(name)
@@ -48,8 +48,8 @@ local ENCODED = Memo.new(function(name)
 end)
 local Leases = {}
 
-function Leases.is_full(batch)
-  return batch.bytes >= Limits.batch_bytes
+function Leases.is_full(chunk)
+  return chunk.bytes >= Limits.chunk_bytes
 end
 
 local function is_count(text)
@@ -64,7 +64,7 @@ local function encode_count(text, default)
   return ' ' .. default
 end
 
--- Returns the optional end of an entry in `batch.claims`: ` <max_attempts> <refunded> <expiries> <trace>`, and then
+-- Returns the optional end of an entry in `chunk.claims`: ` <max_attempts> <refunded> <expiries> <trace>`, and then
 -- ` <group_limit> <group>` for a job in a group. No value may contain a space, a comma or a line break.
 --
 -- `_decode_terms` in shampoo_queue/operations/jobs/leases.py decodes the fields by position. For an entry without them,
@@ -82,13 +82,13 @@ local function encode_options(max_attempts, refunded, expiries, trace, group, gr
   return text .. ' ' .. int(group_limit or 1) .. ' ' .. ENCODED[group]
 end
 
-local function add_to_batch(batch, queue, job_id, fence, attempts, lease_until, options, payload)
-  local size = #batch.claims + 1
+local function add_to_chunk(chunk, queue, job_id, fence, attempts, lease_until, options, payload)
+  local size = #chunk.claims + 1
   local project = ENCODED[queue.project]
-  batch.claims[size] = job_id .. ' ' .. fence .. ' ' .. attempts .. ' ' .. lease_until .. ' ' .. project .. options
-  batch.contents[2 * size - 1] = queue.kind
-  batch.contents[2 * size] = payload
-  batch.bytes = batch.bytes + #payload
+  chunk.claims[size] = job_id .. ' ' .. fence .. ' ' .. attempts .. ' ' .. lease_until .. ' ' .. project .. options
+  chunk.contents[2 * size - 1] = queue.kind
+  chunk.contents[2 * size] = payload
+  chunk.bytes = chunk.bytes + #payload
 end
 
 -- Records the takeover of an expired lease, and returns the number of the claim's event.
@@ -114,43 +114,43 @@ local function restore_lease(ctx, queue, job)
 end
 
 -- Counts an overdue or deferred job, which leaves its queue without reaching the caller. It counts toward its project's
--- share of the batch like a claimed job, so that 10,000 overdue jobs in one project do not hold up the others.
-local function count_dropped(batch)
-  batch.served = batch.served + 1
-  batch.steps = batch.steps - STEPS_PER_DROPPED_JOB
+-- share of the chunk like a claimed job, so that 10,000 overdue jobs in one project do not hold up the others.
+local function count_dropped(chunk)
+  chunk.served = chunk.served + 1
+  chunk.steps = chunk.steps - STEPS_PER_DROPPED_JOB
 end
 
 -- Checks the deadline (`start_by`) of a job that is being claimed. If the job is in time, removes it from the sorted
--- set `deadlines` and returns a truthy value. Otherwise adds the job to `batch.overdue` and returns false.
+-- set `deadlines` and returns a truthy value. Otherwise adds the job to `chunk.overdue` and returns false.
 -- `fail_overdue` fails the job later, once it has left its queue.
-local function meet_deadline(ctx, batch, job_id, start_by)
+local function meet_deadline(ctx, chunk, job_id, start_by)
   if (tonumber(start_by) or math.huge) > ctx.now then
     return call('ZREM', ctx.prefix .. 'deadlines', job_id)
   end
-  batch.overdue = batch.overdue or {}
-  table.insert(batch.overdue, job_id)
+  chunk.overdue = chunk.overdue or {}
+  table.insert(chunk.overdue, job_id)
   return false
 end
 
-local function fail_overdue(ctx, batch)
-  for _, job_id in ipairs(batch.overdue) do
+local function fail_overdue(ctx, chunk)
+  for _, job_id in ipairs(chunk.overdue) do
     Deadlines.enforce(ctx, job_id)
   end
-  batch.overdue = nil
+  chunk.overdue = nil
 end
 
--- Claims one job, in five stages: read it, check it, write the claim, add it to the batch, and choose its index. An
+-- Claims one job, in five stages: read it, check it, write the claim, add it to the chunk, and choose its index. An
 -- index is the name of one of the queue's sorted sets, which `Queues.key` turns into a key. Returns one of:
 --
 --   'leases'        the job was claimed. The caller must add it to the sorted set of that name
 --   'last_leases'   the same, for a job on its last attempt
 --   STAYS           the worker is prefetching, and this job may not be prefetched (see ahead.lua). Nothing has changed
---   nil             the job is not in the batch. It is already leased, finished, corrupt or overdue, or it will be
+--   nil             the job is not in the chunk. It is already leased, finished, corrupt or overdue, or it will be
 --                   deferred because it may crash workers (see suspects.lua)
 --
 -- `restore_lease`, `Index.quarantine` and `count_dropped` return nothing, so each `return` that calls one gives nil.
 -- Unless the result is STAYS, the caller must remove the job from its queue.
-local function lease(ctx, batch, queue, job_id, group, group_limit)
+local function lease(ctx, chunk, queue, job_id, group, group_limit)
   -- Stage 1: read the job's hash.
   local key = ctx.prefix .. 'job:' .. job_id
   local state, prev, attempts, ready_at, created_at =
@@ -166,7 +166,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
     attempt_limit = Records.attempt_limit(max_attempts, refunded)
   end
   -- Stage 2: check that the job can be claimed, and read its payload.
-  if batch.is_ahead and not Ahead.admits_job(fence, attempt_limit, start_by) then
+  if chunk.is_ahead and not Ahead.admits_job(fence, attempt_limit, start_by) then
     return STAYS
   end
   local payload = checked(try_call('GET', ctx.prefix .. 'payload:' .. job_id))
@@ -183,11 +183,11 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   end
   if not valid then
     call('ZREM', Queues.key(ctx, 'expired', queue), job_id)
-    batch.quarantined = batch.quarantined and batch.quarantined .. ' ' .. job_id or job_id
+    chunk.quarantined = chunk.quarantined and chunk.quarantined .. ' ' .. job_id or job_id
     return Index.quarantine(ctx, job_id)
   end
-  if start_by and not meet_deadline(ctx, batch, job_id, start_by) then
-    return count_dropped(batch)
+  if start_by and not meet_deadline(ctx, chunk, job_id, start_by) then
+    return count_dropped(chunk)
   end
 
   -- Stage 3: write the claim to the history and to the job's hash.
@@ -208,7 +208,7 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
     'last_event', event,
     'owner', ctx.actor,
     'fence', fence,
-    'lease_until', batch.lease_until_text,
+    'lease_until', chunk.lease_until_text,
     'attempts', attempts,
     'holder', ctx.holder,
     'changed_at', ctx.now_text
@@ -216,13 +216,13 @@ local function lease(ctx, batch, queue, job_id, group, group_limit)
   if queue.wakeups > 0 then
     queue.wakeups = queue.wakeups - 1
   end
-  -- Stage 4: add the job to the batch, unless it may crash workers and has to be deferred (see suspects.lua).
-  if expiries and not Suspects.admit(batch, job_id, expiries) then
-    return count_dropped(batch)
+  -- Stage 4: add the job to the chunk, unless it may crash workers and has to be deferred (see suspects.lua).
+  if expiries and not Suspects.admit(chunk, job_id, expiries) then
+    return count_dropped(chunk)
   end
   local has_options = max_attempts or expiries or trace or group
   local options = has_options and encode_options(max_attempts, refunded, expiries, trace, group, group_limit) or ''
-  add_to_batch(batch, queue, job_id, fence, attempts, batch.lease_until_text, options, payload)
+  add_to_chunk(chunk, queue, job_id, fence, attempts, chunk.lease_until_text, options, payload)
   Metrics.add(queue, 'wait', ctx.now - (tonumber(ready_at or changed_at or created_at) or ctx.now))
   -- Stage 5: choose the sorted set for the lease.
   if NUMBER[attempts] < attempt_limit then
@@ -280,7 +280,7 @@ end
 -- Leases jobs from the groups whose markers are at the start of `entries`, lowest score first. Then updates each
 -- group's indexes once. If group A has jobs with scores 10 and 30, group B has one with 20, and the entry after the
 -- markers has 25, this takes the jobs with 10 and 20.
-local function lease_from_groups(ctx, batch, queue, entries, count, max_score)
+local function lease_from_groups(ctx, chunk, queue, entries, count, max_score)
   local groups, next_score = open_groups(ctx, queue, entries, count)
   local bound = tonumber(next_score or max_score) or 2 ^ 53
   local skipped
@@ -291,15 +291,15 @@ local function lease_from_groups(ctx, batch, queue, entries, count, max_score)
         first = group
       end
     end
-    if first.score > bound or Leases.is_full(batch) then
+    if first.score > bound or Leases.is_full(chunk) then
       break
     end
-    local index = lease(ctx, batch, queue, first.job_id, first.name, first.limit)
+    local index = lease(ctx, chunk, queue, first.job_id, first.name, first.limit)
     if not index then
       skipped = first
       break
     end
-    call('ZADD', Queues.key(ctx, index, queue), batch.lease_until_text, first.job_id)
+    call('ZADD', Queues.key(ctx, index, queue), chunk.lease_until_text, first.job_id)
     table.insert(first.taken, first.job_id)
     advance(ctx, queue, first)
   end
@@ -319,10 +319,10 @@ local function lease_from_groups(ctx, batch, queue, entries, count, max_score)
       Reservations.served(Groups.line(ctx, queue.project, group.name), queue)
     end
   end
-  batch.steps = batch.steps - #groups
+  chunk.steps = chunk.steps - #groups
 end
 
--- Adds leases to a sorted set. For a large batch, it also adds and removes LONG_MEMBER, which makes Redis convert the
+-- Adds leases to a sorted set. For a large chunk, it also adds and removes LONG_MEMBER, which makes Redis convert the
 -- set from a listpack to a skip list. Filling and emptying a listpack takes quadratic time.
 local function index_leases(key, scores_and_ids)
   if #scores_and_ids < 2 * LARGE_BATCH then
@@ -334,25 +334,25 @@ end
 
 -- Leases up to `count` jobs from `entries`, and stops at the first group marker. Returns how many entries the caller
 -- must remove from the queue, including jobs that were skipped.
-local function lease_entries(ctx, batch, queue, entries, count)
+local function lease_entries(ctx, chunk, queue, entries, count)
   -- The nils preallocate room for one job's score and ID.
   local leases = { nil, nil }
   local used = 0
   for n = 1, count do
     local job_id = entries[n]
-    if not job_id or byte(job_id) == MARKER_BYTE or Leases.is_full(batch) then
+    if not job_id or byte(job_id) == MARKER_BYTE or Leases.is_full(chunk) then
       break
     end
-    local index = lease(ctx, batch, queue, job_id)
+    local index = lease(ctx, chunk, queue, job_id)
     if index == 'leases' then
       local size = #leases
-      leases[size + 1] = batch.lease_until_text
+      leases[size + 1] = chunk.lease_until_text
       leases[size + 2] = job_id
     elseif index == STAYS then
-      Ahead.stop(batch)
+      Ahead.stop(chunk)
       break
     elseif index then
-      call('ZADD', Queues.key(ctx, index, queue), batch.lease_until_text, job_id)
+      call('ZADD', Queues.key(ctx, index, queue), chunk.lease_until_text, job_id)
     end
     used = n
   end
@@ -364,9 +364,9 @@ end
 
 -- Leases up to `count` jobs. If `max_score` is given, leases only jobs whose score is at most `max_score`.
 -- Returns whether the queue is known to be empty afterwards.
-function Leases.take(ctx, batch, queue, count, max_score)
+function Leases.take(ctx, chunk, queue, count, max_score)
   local key = Queues.key(ctx, 'ready', queue)
-  local size_before = #batch.claims
+  local size_before = #chunk.claims
   local empty = false
   -- Read `count + 1` entries. Without `max_score`, the extra entry shows whether anything will be left in the queue.
   local entries
@@ -375,17 +375,17 @@ function Leases.take(ctx, batch, queue, count, max_score)
   else
     entries = call('ZRANGE', key, '0', TEXT[count])
   end
-  local used = lease_entries(ctx, batch, queue, entries, count)
+  local used = lease_entries(ctx, chunk, queue, entries, count)
   local is_at_marker = used == 0 and entries[1] and byte(entries[1]) == MARKER_BYTE
-  if is_at_marker and batch.is_ahead then
-    Ahead.stop(batch)
+  if is_at_marker and chunk.is_ahead then
+    Ahead.stop(chunk)
   elseif is_at_marker then
-    lease_from_groups(ctx, batch, queue, entries, count, max_score)
+    lease_from_groups(ctx, chunk, queue, entries, count, max_score)
   else
     if used > 0 then
       call('ZREMRANGEBYRANK', key, '0', TEXT[used - 1])
     end
-    batch.steps = batch.steps - used
+    chunk.steps = chunk.steps - used
     empty = not max_score and used == #entries
   end
   if max_score then
@@ -393,22 +393,22 @@ function Leases.take(ctx, batch, queue, count, max_score)
   elseif empty then
     Queues.deactivate(ctx, queue)
   end
-  if batch.overdue then
-    fail_overdue(ctx, batch)
+  if chunk.overdue then
+    fail_overdue(ctx, chunk)
   end
-  if #batch.claims > size_before then
-    batch.served = batch.served + #batch.claims - size_before
+  if #chunk.claims > size_before then
+    chunk.served = chunk.served + #chunk.claims - size_before
     if queue.unused_wakeup then
       queue.unused_wakeup = false
     end
-    Index.set_timer(ctx, queue, batch.lease_until, batch.lease_until_text)
+    Index.set_timer(ctx, queue, chunk.lease_until, chunk.lease_until_text)
     if ctx.controls then
       Controls.recount(ctx, queue)
     end
     if Controls.is_limited(ctx, queue.kind) then
       Reservations.served(Reservations.line(ctx, 'kind', queue.kind), queue)
     end
-    if ctx.controls and RateLimits.charge(ctx, queue.kind, batch.claims, size_before + 1) then
+    if ctx.controls and RateLimits.charge(ctx, queue.kind, chunk.claims, size_before + 1) then
       -- If the rate limit allows more claims, wake one more idle worker: earlier claims may have left the rate's window
       -- since workers were last woken. If the rate is used up, this sets a timer instead.
       Index.watch_rate(ctx, queue.kind, 1)
@@ -417,10 +417,10 @@ function Leases.take(ctx, batch, queue, count, max_score)
   return empty
 end
 
--- Rebuilds the batch for a resent call from the claims that the first call stored. Leaves out a job if its lease has
+-- Rebuilds the chunk for a resent call from the claims that the first call stored. Leaves out a job if its lease has
 -- ended, its fence has changed, or the caller may no longer see its project.
 function Leases.replay(ctx, stored_claims)
-  local batch = { claims = {}, contents = {}, bytes = 0 }
+  local chunk = { claims = {}, contents = {}, bytes = 0 }
   for job_id, fence in stored_claims:gmatch('([^ ,]+) (%d+) [^,]*') do
     local job = Records.read(ctx, job_id)
     if job and job.fence == fence and Records.has_live_lease(ctx, job) and Auth.covers(ctx, job.project) then
@@ -428,11 +428,11 @@ function Leases.replay(ctx, stored_claims)
       if payload then
         local expiries, trace = unpack(call('HMGET', job.key, 'expiries', 'trace'))
         local options = encode_options(job.max_attempts, job.refunded, expiries, trace, job.group, job.group_limit)
-        add_to_batch(batch, job, job_id, fence, job.attempts, job.lease_until, options, payload)
+        add_to_chunk(chunk, job, job_id, fence, job.attempts, job.lease_until, options, payload)
       end
     end
   end
-  return batch
+  return chunk
 end
 
 return Leases

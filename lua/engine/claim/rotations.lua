@@ -60,17 +60,17 @@ end
 -- Returns the rotations that the claim reads. A claim that accepts any kind reads the rotation that covers all kinds,
 -- and also the rotation of each limited kind. A limited kind's rotation decides which project gets the next free slot.
 -- It also still lists the projects that `Queues.park` has hidden in the rotation for all kinds.
-function Rotations.open(ctx, batch)
-  local kinds = batch.spec.kinds
-  if batch.is_any_kind and ctx.controls then
+function Rotations.open(ctx, chunk)
+  local kinds = chunk.spec.kinds
+  if chunk.is_any_kind and ctx.controls then
     kinds = { '', unpack(Controls.limited_kinds(ctx)) }
   end
-  local with_work = kinds[2] and kinds_with_work(ctx, batch.spec, kinds)
-  local after = tonumber(batch.cursor) or 0
+  local with_work = kinds[2] and kinds_with_work(ctx, chunk.spec, kinds)
+  local after = tonumber(chunk.cursor) or 0
   local rotations = {}
   for n, kind in ipairs(kinds) do
     if not with_work or with_work[kind] then
-      rotations[#rotations + 1] = { kind = kind, n = batch.is_any_kind and 1 or n, after = after, page = {} }
+      rotations[#rotations + 1] = { kind = kind, n = chunk.is_any_kind and 1 or n, after = after, page = {} }
     end
   end
   return rotations
@@ -140,8 +140,8 @@ end
 
 -- Returns a rotation's next entry. Returns nil if the rotation is exhausted or closed, if the caller can take no more
 -- jobs of the kind, or if the kind is at its limit.
-local function peek(ctx, batch, rotation)
-  local room = ClaimSpec.free(batch.spec, rotation.n)
+local function peek(ctx, chunk, rotation)
+  local room = ClaimSpec.free(chunk.spec, rotation.n)
   if rotation.is_closed or room <= 0 then
     return nil
   end
@@ -149,14 +149,14 @@ local function peek(ctx, batch, rotation)
     room = min(room, Controls.capacity(ctx, rotation.kind))
   end
   if room <= 0 then
-    batch.met_limit = true
+    chunk.met_limit = true
     return nil
   end
   if not rotation.page[1] then
-    -- Read enough projects for this rotation's part of the batch, plus one to learn whether there are more. For
+    -- Read enough projects for this rotation's part of the chunk, plus one to learn whether there are more. For
     -- example, with 12 jobs to claim from 3 rotations, read 4 + 1 entries.
-    local size = min(room, math.ceil(batch.size / #batch.rotations)) + 1
-    rotation.page = read_unpaused(ctx, batch.spec, rotation, size)
+    local size = min(room, math.ceil(chunk.size / #chunk.rotations)) + 1
+    rotation.page = read_unpaused(ctx, chunk.spec, rotation, size)
     rotation.projects = #rotation.page < size and #rotation.page or math.huge
     rotation.room = room
   end
@@ -164,15 +164,15 @@ local function peek(ctx, batch, rotation)
 end
 
 -- Returns the next turn: its rotation, its project, and how many jobs the project may take. Returns nil if no turn is
--- left. Also removes from `batch.rotations` each rotation that has no more turns to give.
-function Rotations.next_turn(ctx, batch)
+-- left. Also removes from `chunk.rotations` each rotation that has no more turns to give.
+function Rotations.next_turn(ctx, chunk)
   local open = {}
   local oldest
   local oldest_position = math.huge
   -- The number of turns in one round: one for each project in each open rotation.
   local turns = 0
-  for _, rotation in ipairs(batch.rotations) do
-    local entry = peek(ctx, batch, rotation)
+  for _, rotation in ipairs(chunk.rotations) do
+    local entry = peek(ctx, chunk, rotation)
     if entry then
       open[#open + 1] = rotation
       turns = turns + rotation.projects
@@ -182,16 +182,16 @@ function Rotations.next_turn(ctx, batch)
       end
     end
   end
-  batch.rotations = open
-  batch.steps = batch.steps - #open / ROTATIONS_PER_STEP
+  chunk.rotations = open
+  chunk.steps = chunk.steps - #open / ROTATIONS_PER_STEP
   if not oldest then
     return nil
   end
   oldest.after = oldest_position
-  -- Split the batch equally among the turns. If project A has emails and reports, and B has emails, there are 3 turns,
-  -- so each gets 4 jobs of a batch of 12. The share is smaller if the caller has little room for this kind.
+  -- Split the chunk equally among the turns. If project A has emails and reports, and B has emails, there are 3 turns,
+  -- so each gets 4 jobs of a chunk of 12. The share is smaller if the caller has little room for this kind.
   -- If any rotation's page was full, the number of turns is unknown, and each turn gets one job.
-  local share = math.floor(min(batch.size / turns, oldest.room / oldest.projects))
+  local share = math.floor(min(chunk.size / turns, oldest.room / oldest.projects))
   return oldest, table.remove(oldest.page).project, max(1, share)
 end
 
@@ -206,9 +206,9 @@ end
 -- Moves a project to the back of `kind`'s rotation (its round-robin order). A project can take `report` jobs during its
 -- turn in the `email` rotation. If `report` has a limit, we call this so that other projects come first for its next
 -- slot. Also drops the cached page for `kind`, because the order has changed.
-function Rotations.move_out_of_turn(ctx, batch, kind, project)
+function Rotations.move_out_of_turn(ctx, chunk, kind, project)
   Rotations.move_to_back(ctx, kind, project)
-  for _, rotation in ipairs(batch.rotations) do
+  for _, rotation in ipairs(chunk.rotations) do
     if rotation.kind == kind then
       rotation.page = {}
     end

@@ -24,9 +24,9 @@ local REASON = 'its lease has expired twice, and the worker is running another s
 local Suspects = {}
 
 -- Returns whether the caller may take a job whose lease has expired `expiries` times. If not, adds the job to
--- `batch.suspects`, for `Suspects.defer`.
-function Suspects.admit(batch, job_id, expiries)
-  local spec = batch.spec
+-- `chunk.suspects`, for `Suspects.defer`.
+function Suspects.admit(chunk, job_id, expiries)
+  local spec = chunk.spec
   if not spec.suspect_delay or (NUMBER[expiries] or 0) < Limits.expiries then
     return true
   end
@@ -34,18 +34,18 @@ function Suspects.admit(batch, job_id, expiries)
     spec.suspect_delay = 1 -- the caller now has a suspect
     return true
   end
-  batch.suspects = batch.suspects or {}
-  table.insert(batch.suspects, job_id)
+  chunk.suspects = chunk.suspects or {}
+  table.insert(chunk.suspects, job_id)
   return false
 end
 
 -- Defers the jobs that `Suspects.admit` refused, and returns the longest delay in milliseconds. Call this only after
 -- the claim has finished taking jobs for the free slots. If called earlier, the claim could pick up a suspect that was
 -- just put back in the queue.
-function Suspects.defer(ctx, batch)
-  local delay_ms = batch.spec.suspect_delay * 1000
+function Suspects.defer(ctx, chunk)
+  local delay_ms = chunk.spec.suspect_delay * 1000
   local longest_ms = 0
-  for n, job_id in ipairs(batch.suspects) do
+  for n, job_id in ipairs(chunk.suspects) do
     local job = Records.read(ctx, job_id)
     local queue = Queues.get(ctx, job.project, job.kind)
     local options = { reason = REASON }

@@ -1,12 +1,12 @@
 -- What one claim asks for. It arrives as a JSON object with the fields of ClaimSpec in operations/jobs/claim_spec.py,
 -- and `waiter` if the caller wants to be woken.
 --
--- Three numbers limit how many jobs of a kind a claim takes. `count` limits the whole batch. `free` has a limit for
+-- Three numbers limit how many jobs of a kind a claim takes. `count` limits the whole chunk. `free` has a limit for
 -- each kind. `pool_free` is a joint limit for the first `pooled` kinds, which share a worker's threads. With a count of
 -- 10, 8 free slots for `email` and 3 free threads, a claim takes 3 emails.
 --
 -- A claim with `ahead` may prefetch more jobs than the worker has free slots (see ahead.lua). Then `total` limits the
--- whole batch, and `count` is the number of free slots, which may be 0. The prefetched jobs are claimed with a second
+-- whole chunk, and `count` is the number of free slots, which may be 0. The prefetched jobs are claimed with a second
 -- claim spec, whose `may_wait` limits how many jobs of each kind are prefetched.
 local Auth = require('lib.auth')
 local Limits = require('limits')
@@ -83,7 +83,7 @@ function ClaimSpec.decode(ctx, count, text)
   if not (ok and type(spec) == 'table' and is_valid(spec)) then
     return nil
   end
-  if not in_range(count, 1, Limits.batch_jobs) then
+  if not in_range(count, 1, Limits.chunk_jobs) then
     return nil
   end
   spec.count = count

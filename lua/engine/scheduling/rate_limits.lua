@@ -11,7 +11,7 @@ local call = redis.call
 local UNIT_MS = { s = 1000, m = 60000, h = 3600000, d = 86400000 }
 -- `charge` removes at most this many expired entries from a log at once. This is more than a call can add, so the log
 -- shrinks after a rate is lowered.
-local MAX_TRIMMED = 2 * Limits.batch_jobs
+local MAX_TRIMMED = 2 * Limits.chunk_jobs
 local NONE = {}
 local RateLimits = {}
 

@@ -1,4 +1,4 @@
--- Decodes and validates the optional arguments of one job or outcome in a batch. They arrive as a JSON object, or as ''
+-- Decodes and validates the optional arguments of one job or outcome in a chunk. They arrive as a JSON object, or as ''
 -- if there are none, which saves decoding.
 local JobOptions = require('job_options')
 local Limits = require('limits')

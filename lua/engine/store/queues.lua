@@ -14,7 +14,7 @@
 -- For example, at position 900, priority 0 scores 900, and priority 1 scores 900 - 2^45, which comes first.
 --
 -- The fields of `queue`, the table that `Queues.get` returns, under the module that owns them. It lasts for one call.
--- Buffers collect the changes of a whole batch, so that index.lua can write them with fewer commands.
+-- Buffers collect the changes of a whole chunk, so that index.lua can write them with fewer commands.
 --
 -- queues.lua
 --   name, project, kind   its identity

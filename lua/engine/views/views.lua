@@ -176,7 +176,7 @@ function Views.new_page(count, filters, details)
 end
 
 function Views.is_full(page)
-  return #page.rows == page.count or page.bytes >= Limits.batch_bytes
+  return #page.rows == page.count or page.bytes >= Limits.chunk_bytes
 end
 
 -- Whether a job has all the given field values.

@@ -76,7 +76,7 @@ class ClaimSpec:
         total = self.count
         if self.ahead is not None:
             fields |= {"ahead": self.ahead, "slots": self.count}
-            total = min(self.count + sum(self.ahead), limit("batch_jobs"))
+            total = min(self.count + sum(self.ahead), limit("chunk_jobs"))
         try:
             return str(total), orjson.dumps(fields).decode(), cursor
         except orjson.JSONEncodeError as error:  # a huge integer or a lone surrogate

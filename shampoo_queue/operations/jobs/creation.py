@@ -1,4 +1,4 @@
-"""Create a job. `batches` uses the same encoding."""
+"""Create a job. `bulk` uses the same encoding."""
 
 from __future__ import annotations
 

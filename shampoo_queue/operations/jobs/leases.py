@@ -1,4 +1,4 @@
-"""The scripts that take a lease, renew it and report progress. `claims` and `batches` share them."""
+"""The scripts that take a lease, renew it and report progress. `claims` and `bulk` share them."""
 
 from __future__ import annotations
 

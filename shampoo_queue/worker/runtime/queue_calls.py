@@ -13,7 +13,7 @@ from typing import Protocol, cast
 from shampoo_queue.client import Client
 from shampoo_queue.contract import JobClaimResult, Progress, limit
 from shampoo_queue.contract.errors import CallError, Internal, NotDurable, RequestRejected, ToolError, Unavailable
-from shampoo_queue.operations.jobs.batches import FinishAndClaimReply, worker_finish_and_claim
+from shampoo_queue.operations.jobs.bulk import FinishAndClaimReply, worker_finish_and_claim
 from shampoo_queue.operations.jobs.leases import report_progress
 from shampoo_queue.operations.jobs.waiting import POLL_SECONDS, unregister_waiter, wait_for_wakeup
 from shampoo_queue.operations.reports.stats import has_due_jobs
@@ -240,7 +240,7 @@ class QueueCalls:
 
     def _send_progress(self, command: SendProgress) -> None:
         changes = [(lease.claim, progress) for lease, progress in command.reports]
-        batch_size = limit("batch_jobs")
+        batch_size = limit("chunk_jobs")
         errors: list[CallError | None] = []
         with suppress(ToolError):
             for start in range(0, len(changes), batch_size):

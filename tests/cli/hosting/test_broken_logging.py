@@ -11,7 +11,7 @@ import pytest
 
 from shampoo_queue.client.periodic import PeriodicTask
 from shampoo_queue.contract.errors import log_internal_error
-from shampoo_queue.operations.jobs.batches import worker_finish_and_claim
+from shampoo_queue.operations.jobs.bulk import worker_finish_and_claim
 from shampoo_queue.worker.runtime import queue_calls, reporter
 from tests.cli.hosting.helpers import COMMAND, run_jobs
 from tests.support.cli import PROGRAM

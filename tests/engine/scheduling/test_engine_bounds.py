@@ -98,13 +98,13 @@ def test_scripts_enforce_their_own_limits(queue: Queue) -> None:
         spec(kinds=[""], lease_seconds=[1], free=[0], ahead=[1], slots=0),
         spec(waiter="a b"),
     )
-    too_many = limit("batch_jobs") + 1
+    too_many = limit("chunk_jobs") + 1
     bad_options = ("{", '{"priority":101}', '{"max_attempts":101}', '{"group_limit":0}', '{"delay_ms":-1}', '{"x":1}')
     for script, *arguments in (
         ("job_create",),
         ("job_create", *job()[:-1]),
         ("job_create", *job() * too_many),
-        ("job_create", *job("x" * limit("batch_bytes")), *job("x")),
+        ("job_create", *job("x" * limit("chunk_bytes")), *job("x")),
         ("job_create", *job(options=json.dumps({"after": " ".join([MISSING] * limit("after"))})) * 11),
         *(("job_create", *job(options=options)) for options in bad_options),
         ("finish_and_claim", str(too_many), spec(), ""),

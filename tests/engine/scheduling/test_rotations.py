@@ -221,7 +221,7 @@ def test_one_claim_takes_up_to_1000_kinds(client: Client) -> None:
 @pytest.mark.parametrize("group", [None, "g"])
 @pytest.mark.parametrize("kinds", [["email"], ["email", "render"]])
 def test_batch_stops_at_the_byte_limit(client: Client, kinds: list[str], group: str | None) -> None:
-    job = {"payload": "x" * (limit("batch_bytes") // 4), "group": group, "group_limit": group and 9}
+    job = {"payload": "x" * (limit("chunk_bytes") // 4), "group": group, "group_limit": group and 9}
     client.create_many({"kind": kind, **job} for kind in kinds * (6 // len(kinds)))
     first = worker_claim(client, kinds, 9, waiter="w")
     assert (len(first.claims), first.poll_seconds) == (4, None)

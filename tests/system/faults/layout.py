@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager
 
 import pytest
 
-from shampoo_queue.operations.jobs import batch_base
+from shampoo_queue.operations.jobs import bulk_base
 from tests.support.queue import Queue
 
 CLAIM_INDEXES = [("ready", "p", "k"), ("kinds", "p"), ("rotation", ""), ("rotation", "k")]
@@ -28,7 +28,7 @@ JOB_CORRUPTIONS = {
 
 def set_batch_size(monkeypatch: pytest.MonkeyPatch, jobs: int) -> None:
     """Limit the number of jobs per script call."""
-    monkeypatch.setattr(batch_base, "MAX_JOBS_PER_SCRIPT", jobs)
+    monkeypatch.setattr(bulk_base, "MAX_JOBS_PER_SCRIPT", jobs)
 
 
 def delete_index(queue: Queue, index: tuple[str, ...]) -> None:

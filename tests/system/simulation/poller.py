@@ -6,7 +6,7 @@ from random import Random
 
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs import claims
-from shampoo_queue.operations.jobs.batches import worker_finish_and_claim
+from shampoo_queue.operations.jobs.bulk import worker_finish_and_claim
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from tests.system.simulation.ledger import Ledger
 from tests.system.simulation.loop import Loop, Process, Wait

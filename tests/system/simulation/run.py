@@ -15,7 +15,7 @@ from unittest.mock import patch
 from shampoo_queue.contract import JobCreateResult
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs import claims
-from shampoo_queue.operations.jobs.batches import worker_finish_and_claim
+from shampoo_queue.operations.jobs.bulk import worker_finish_and_claim
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from tests.support import audit
 from tests.support.queue import Engine, Queue

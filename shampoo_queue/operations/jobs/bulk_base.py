@@ -1,4 +1,4 @@
-"""A batch, and the requests that it is split into. `batch_script` sends them to Redis, and `batch_http` to a server."""
+"""A bulk call, split into requests. `bulk_script` sends them to Redis, and `bulk_http` to a server."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import find_all
 from shampoo_queue.operations.calls.tool_script import Fields
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
-from shampoo_queue.storage.steps import Operation, split_batches
+from shampoo_queue.storage.steps import Operation, split_chunks
 
-MAX_JOBS_PER_SCRIPT = limit("batch_jobs")
+MAX_JOBS_PER_SCRIPT = limit("chunk_jobs")
 
 Item = tuple[int, Any]  # a position in the caller's input, and the encoded job, claim or outcome at that position
 
 
 class Request:
-    """The part of a batch that one script call or HTTP request handles, and its latest reply.
+    """The part of a bulk call that one script call or HTTP request handles, and its latest reply.
 
     Attributes:
         items: What it sends. A request that only claims has none.
@@ -44,7 +44,7 @@ class Request:
 R = TypeVar("R", bound=Request)
 
 
-class Batch(ABC, Generic[R]):
+class BulkCall(ABC, Generic[R]):
     """Builds and sends the requests for one list of items, and collects a result or error per item.
 
     `filters` are the validated arguments of `job_claim`.
@@ -85,7 +85,7 @@ class Batch(ABC, Generic[R]):
         """Send the requests that are not done, store each reply in its request, and return those requests."""
 
     def send(self, requests: Iterable[R], resume: Callable[[], Any] | None = None) -> Operation[list[Any]]:
-        """Send the requests that are not done, and return the results of all items of the batch.
+        """Send the requests that are not done, and return the results of all items of the bulk call.
 
         Args:
             resume: Becomes the `resend` of a failed request's errors. By default, that sends the requests again.
@@ -109,7 +109,7 @@ class Batch(ABC, Generic[R]):
         """
         values = list(values)
         self._results = [None] * len(values)
-        return split_batches(self._encode_valid(values, encode), size_of, MAX_JOBS_PER_SCRIPT)
+        return split_chunks(self._encode_valid(values, encode), size_of, MAX_JOBS_PER_SCRIPT)
 
     def _encode_valid(self, values: Iterable[Any], encode: Callable[[Any], Any]) -> Iterator[Item]:
         for position, value in enumerate(values):

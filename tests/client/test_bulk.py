@@ -1,4 +1,4 @@
-"""Batch methods: ordering, per-item errors and splitting into script calls."""
+"""Bulk methods: ordering, per-item errors and splitting into script calls."""
 
 import itertools
 import threading
@@ -26,7 +26,7 @@ def summarize(results: list[Any]) -> list[str]:
 def test_results_keep_their_order_across_script_calls(
     queue: Queue, client: Any, mode: ClientMode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shampoo_queue.operations.jobs.batch_base.MAX_JOBS_PER_SCRIPT", 25)
+    monkeypatch.setattr("shampoo_queue.operations.jobs.bulk_base.MAX_JOBS_PER_SCRIPT", 25)
     client = mode.open(queue).client("c")
     job_ids = [job.job_id for job in client.create_many(JOB | {"payload": str(n)} for n in range(30))]
     claims = client.claim_many(30, kind="k", lease_seconds=60)
@@ -74,7 +74,7 @@ def test_worker_cannot_finish_another_principals_claim(queue: Queue, client: Cli
     assert summarize(results) == ["job_not_claimed"]
 
 
-def test_empty_batches_return_nothing(client: Client) -> None:
+def test_empty_bulk_calls_return_nothing(client: Client) -> None:
     for method in (client.create_many, client.finish_many, client.renew_many):
         assert method([]) == []
     assert client.claim_many(0) == []
@@ -114,7 +114,7 @@ def test_large_payloads_are_split_over_script_calls(client: Client) -> None:
 
 
 @each_topology
-def test_batches_are_applied_once_after_a_script_flush(queue: Queue, client: Any, mode: ClientMode) -> None:
+def test_bulk_calls_are_applied_once_after_a_script_flush(queue: Queue, client: Any, mode: ClientMode) -> None:
     client = mode.open(queue).client("c")
     flush_scripts(queue)
     assert summarize(client.create_many([JOB] * 30)) == ["queued"] * 30
@@ -126,7 +126,7 @@ def test_batches_are_applied_once_after_a_script_flush(queue: Queue, client: Any
 
 
 @pytest.mark.integration
-def test_batches_are_applied_once_during_script_flushes(
+def test_bulk_calls_are_applied_once_during_script_flushes(
     queue: Queue, client: Any, mode: ClientMode, threads: ThreadPoolExecutor
 ) -> None:
     client = mode.open(queue).client("c")
@@ -160,7 +160,7 @@ def test_unwritable_index_leaves_jobs_consistent_with_the_history(queue: Queue, 
     assert queue.events().count("job.completed") == 4
 
 
-def test_batch_can_be_resumed_after_an_internal_error(queue: Queue, client: Client) -> None:
+def test_bulk_call_can_be_resumed_after_an_internal_error(queue: Queue, client: Client) -> None:
     lane_id = str(uuid4())
     queue.command("SET", queue.key("lane", lane_id), "wrong type")
     *_, error = client.create_many([JOB, JOB | {"lane_id": lane_id}, JOB])
@@ -171,7 +171,7 @@ def test_batch_can_be_resumed_after_an_internal_error(queue: Queue, client: Clie
 
 
 @pytest.mark.parametrize("size", ["inf", "nan", "-5", "1e300"])
-def test_corrupt_payload_size_does_not_stop_a_batch(queue: Queue, client: Client, size: str) -> None:
+def test_corrupt_payload_size_does_not_stop_a_bulk_call(queue: Queue, client: Client, size: str) -> None:
     client.create_many([JOB | {"payload": "12345"}] * 3)
     claims = client.claim_many(3)
     queue.command("HSET", queue.key("job", claims[1].job_id), "bytes", size)

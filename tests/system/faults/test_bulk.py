@@ -1,4 +1,4 @@
-"""A connection breaks in the middle of a batch. No item is lost or applied twice."""
+"""A connection breaks in the middle of a bulk call. No item is lost or applied twice."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.integration
 COUNT = 40
 JOBS: list[dict[str, Any]] = [JOB | {"payload": str(n)} for n in range(COUNT)]
 
-# A fault, and which of the batch's four script calls it hits.
+# A fault, and which of the bulk call's four script calls it hits.
 interruptions = pytest.mark.parametrize(
     ("kind", "nth"),
     [(Kind.LOSE_REPLY, 1), (Kind.LOSE_REPLY, 2), (Kind.CUT_REPLY, 4), (Kind.LOSE_REQUEST, 1), (Kind.CUT_REQUEST, 2)],
@@ -35,7 +35,7 @@ def _four_script_calls(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def successes(results: Sequence[Any]) -> Sequence[Any]:
-    """Return the results of a batch, after asserting that none is an error."""
+    """Return the results of a bulk call, after asserting that none is an error."""
     assert [result for result in results if isinstance(result, ToolError)] == []
     return results
 
@@ -165,18 +165,18 @@ def test_lost_claims_can_be_recovered(scenario: Scenario, proxy: Proxy, connect:
     assert scenario.queue.events().count("job.claimed") == 2
 
 
-def test_retry_replays_the_rejections_of_a_partly_applied_batch(
+def test_retry_replays_the_rejections_of_a_partly_applied_bulk_call(
     scenario: Scenario, proxy: Proxy, session: Session
 ) -> None:
     jobs = [JOB | {"payload": "long"}, JOB]
     scenario.ops.change_setting("payload_max", 3)
     fault = proxy.plan(Kind.HOLD_REPLY)
     with ThreadPoolExecutor(1) as pool:
-        batch = pool.submit(session.conductor.create_many, jobs)
+        call = pool.submit(session.conductor.create_many, jobs)
         fault.wait_triggered()
         scenario.ops.reset_setting("payload_max")
         proxy.cut()
-    too_large, created = batch.result()
+    too_large, created = call.result()
     assert isinstance(too_large, QuotaExceeded)
     assert successes([created])[0].replayed
     assert scenario.queue.events().count("job.created") == 1

@@ -25,10 +25,10 @@ from shampoo_queue.operations.calls.arguments import check_integer
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields
-from shampoo_queue.operations.jobs import batch_base, leases
-from shampoo_queue.operations.jobs.batch_base import Batch, R
-from shampoo_queue.operations.jobs.batch_http import HttpBatch
-from shampoo_queue.operations.jobs.batch_script import ScriptBatch, WorkerRequest
+from shampoo_queue.operations.jobs import bulk_base, leases
+from shampoo_queue.operations.jobs.bulk_base import BulkCall, R
+from shampoo_queue.operations.jobs.bulk_http import HttpBulkCall
+from shampoo_queue.operations.jobs.bulk_script import ScriptBulkCall, WorkerRequest
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.outcomes import (
     FinishResult,
@@ -67,13 +67,13 @@ def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[
             project = job.get("project")
         copies.append(job)
         projects.append(project)
-    return caller.with_setup(create_batch(caller, copies), projects)
+    return caller.with_setup(create_prepared(caller, copies), projects)
 
 
 @remote("batch.create.v1", "job_create", forward=False)
-def create_batch(caller: Caller, new_jobs: Sequence[Fields]) -> Operation[list[JobCreateResult | ToolError]]:
+def create_prepared(caller: Caller, new_jobs: Sequence[Fields]) -> Operation[list[JobCreateResult | ToolError]]:
     """Create jobs, and return one result or error per job, in order. The jobs' dicts may be modified."""
-    return _new_batch(caller).create(new_jobs)
+    return _new_call(caller).create(new_jobs)
 
 
 @remote("batch.claim.v1", "job_claim", forward=False)
@@ -89,7 +89,7 @@ def claim_many(
     """
     check_integer("count", count, 0, MAX_CLAIMS)
     filters = leases.CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
-    return _ClaimMany(_new_batch(caller), count, filters).run()
+    return _ClaimMany(_new_call(caller), count, filters).run()
 
 
 @remote("batch.renew.v1", "job_renew", forward=False)
@@ -97,17 +97,17 @@ def renew_many(
     caller: Caller, claims: Sequence[JobClaimResult], *, lease_seconds: int | None = None
 ) -> Operation[list[JobRenewResult | ToolError]]:
     """Renew many claims like `renew`, and return one result or error per claim, in order."""
-    return _new_batch(caller).renew(claims, lease_seconds)
+    return _new_call(caller).renew(claims, lease_seconds)
 
 
 @remote("batch.finish.v1", "job_complete", forward=False)
 def finish_many(caller: Caller, outcomes: Iterable[JobOutcome]) -> Operation[list[FinishResult | ToolError]]:
     """Complete, fail, release or defer many claims, and return one result or error per outcome, in order."""
-    batch = _new_batch(caller)
-    return batch.send([batch.finish_request(items) for items in batch.split_outcomes(outcomes)])
+    call = _new_call(caller)
+    return call.send([call.finish_request(items) for items in call.split_outcomes(outcomes)])
 
 
-@remote("batch.finish_and_claim.v1", "job_claim", forward=False)
+@remote("call.finish_and_claim.v1", "job_claim", forward=False)
 def finish_and_claim(
     caller: Caller,
     outcomes: Iterable[JobOutcome],
@@ -124,9 +124,9 @@ def finish_and_claim(
     Returns:
         The results of `finish_many` and `claim_many`, as a pair.
     """
-    check_integer("count", count, 0, batch_base.MAX_JOBS_PER_SCRIPT)
+    check_integer("count", count, 0, bulk_base.MAX_JOBS_PER_SCRIPT)
     filters = leases.CLAIM.validate({"kind": kind, "lease_seconds": lease_seconds})
-    return _FinishAndClaim(_new_batch(caller), outcomes, count, filters).run()
+    return _FinishAndClaim(_new_call(caller), outcomes, count, filters).run()
 
 
 # The first item has one entry per outcome. The entry is None on success, a `ToolError` on rejection, or a
@@ -173,7 +173,7 @@ def _send_worker_request(request: WorkerRequest) -> Operation[FinishAndClaimRepl
     if not request.error:
         return result
     # If a call has one outcome and asks for no jobs, an error in that outcome fails the whole call. Return the error as
-    # the outcome's result, as in a larger batch.
+    # the outcome's result, as in a larger bulk call.
     if isinstance(request.error, OUTCOME_ERRORS):
         return [request.error], [], None, None, 0.0
     if isinstance(request.error, NotDurable):
@@ -182,17 +182,17 @@ def _send_worker_request(request: WorkerRequest) -> Operation[FinishAndClaimRepl
     raise request.error
 
 
-def _new_batch(caller: Caller) -> Batch[Any]:
+def _new_call(caller: Caller) -> BulkCall[Any]:
     if caller.remote:
-        return HttpBatch(caller)
-    return ScriptBatch(caller)
+        return HttpBulkCall(caller)
+    return ScriptBulkCall(caller)
 
 
 class _ClaimMany(Generic[R]):
     """Claims until it has `count` jobs or none is left. After an error, `run` continues with the same requests."""
 
-    def __init__(self, batch: Batch[R], count: int, filters: Fields) -> None:
-        self._batch = batch
+    def __init__(self, call: BulkCall[R], count: int, filters: Fields) -> None:
+        self._call = call
         self._count = count
         self._filters = filters
         self._requests: list[R] = []
@@ -203,10 +203,10 @@ class _ClaimMany(Generic[R]):
         position = 0
         while cursor is not None and len(claims) < self._count:
             if position == len(self._requests):
-                size = min(self._count - len(claims), batch_base.MAX_JOBS_PER_SCRIPT)
-                self._requests.append(self._batch.claim_request(size, self._filters, cursor))
+                size = min(self._count - len(claims), bulk_base.MAX_JOBS_PER_SCRIPT)
+                self._requests.append(self._call.claim_request(size, self._filters, cursor))
             request = self._requests[position]
-            yield from self._batch.transmit([request])
+            yield from self._call.transmit([request])
             claims += request.claims
             if request.error:
                 request.error.result = claims
@@ -220,20 +220,20 @@ class _ClaimMany(Generic[R]):
 class _FinishAndClaim(Generic[R]):
     """Records outcomes, then claims until it has a job or none is left. After an error, call `run` again to resume."""
 
-    def __init__(self, batch: Batch[R], outcomes: Iterable[JobOutcome], count: int, filters: Fields) -> None:
-        self._batch = batch
+    def __init__(self, call: BulkCall[R], outcomes: Iterable[JobOutcome], count: int, filters: Fields) -> None:
+        self._call = call
         self._count = count
         self._filters = filters
-        parts = batch.split_outcomes(outcomes)
-        self._requests = [batch.finish_request(items) for items in parts[:-1]]
+        parts = call.split_outcomes(outcomes)
+        self._requests = [call.finish_request(items) for items in parts[:-1]]
         if parts and count:  # Only the last request claims, so that the outcomes are sent first.
-            self._requests.append(batch.finish_and_claim_request(parts[-1], count, filters))
+            self._requests.append(call.finish_and_claim_request(parts[-1], count, filters))
         elif parts:
-            self._requests.append(batch.finish_request(parts[-1]))
+            self._requests.append(call.finish_request(parts[-1]))
         self._further_requests: list[R] = []  # These only claim.
 
     def run(self) -> Operation[tuple[list[Any], list[JobClaimResult]]]:
-        finished = yield from self._batch.send(self._requests, self.run)
+        finished = yield from self._call.send(self._requests, self.run)
         cursor: str | None = ""
         if self._requests:
             last = self._requests[-1]
@@ -254,10 +254,10 @@ class _FinishAndClaim(Generic[R]):
         position = 0
         while cursor is not None and self._count:
             if position == len(self._further_requests):
-                request = self._batch.finish_and_claim_request((), self._count, self._filters, cursor)
+                request = self._call.finish_and_claim_request((), self._count, self._filters, cursor)
                 self._further_requests.append(request)
             request = self._further_requests[position]
-            yield from self._batch.transmit([request])
+            yield from self._call.transmit([request])
             if request.error and not isinstance(request.error, NotDurable):
                 raise request.error
             if request.claims:

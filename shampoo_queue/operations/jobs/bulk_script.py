@@ -1,4 +1,4 @@
-"""Batches for a caller with access to Redis. Each request is a script call, and they share a pipeline."""
+"""Bulk calls for a caller with access to Redis. Each request is a script call, and they share a pipeline."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shampoo_queue.operations.calls.arguments import ScriptArgs
 from shampoo_queue.operations.calls.caller import Caller, CallHeader, settle_call
 from shampoo_queue.operations.calls.request_ids import is_final
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, decode_meta, gather
-from shampoo_queue.operations.jobs.batch_base import Batch, Item, Request
+from shampoo_queue.operations.jobs.bulk_base import BulkCall, Item, Request
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.claims import renew
 from shampoo_queue.operations.jobs.creation import decode_created, encode_job
@@ -22,9 +22,9 @@ from shampoo_queue.operations.jobs.leases import decode_claims
 from shampoo_queue.operations.jobs.outcomes import NO_CLAIM, FinishResult, JobOutcome, decode_outcomes, encode_outcome
 from shampoo_queue.storage.steps import Operation, ScriptCall, Stream
 
-# In a batch's size, each byte of options counts this many times. A batch within the `batch_bytes` limit is then also
-# within the smaller `batch_options` limit.
-_OPTIONS_WEIGHT = limit("batch_bytes") // limit("batch_options") + 1
+# In a chunk's size, each byte of options counts this many times. A chunk within the `chunk_bytes` limit is then also
+# within the smaller `chunk_options` limit.
+_OPTIONS_WEIGHT = limit("chunk_bytes") // limit("chunk_options") + 1
 
 
 class ScriptRequest(Request, ABC):
@@ -55,7 +55,7 @@ class ScriptRequest(Request, ABC):
         reservation = caller.request_ids.reserve()
         # Use the argument counts as the digest. Hashing the arguments is not needed, because the client reuses a
         # request ID only to resend the same call. If someone forges an ID, the counts still keep the server from
-        # replaying the result of a batch of another size, which we could not decode.
+        # replaying the result of a bulk call of another size, which we could not decode.
         digest = f"batch.{len(leading)}.{len(self.items)}"
         header = CallHeader(caller.identity, caller.holder, reservation.request_id, reservation.slot, digest)
         item_arguments = chain.from_iterable([encoded for _position, encoded in self.items])
@@ -158,8 +158,8 @@ class WorkerRequest(FinishAndClaimRequest):
         return [result if status == "failed" else None for result, status in zip(results, statuses, strict=True)]
 
 
-class ScriptBatch(Batch[ScriptRequest]):
-    """A batch that is sent to Redis."""
+class ScriptBulkCall(BulkCall[ScriptRequest]):
+    """A bulk call that is sent to Redis."""
 
     def create(self, jobs: Iterable[Any]) -> Operation[list[Any]]:
         trace = self._caller.enqueue_hooks.export_context()

@@ -1,4 +1,4 @@
-"""Batches for a caller with only a token. Each request asks a server to run a batch that fits one script call."""
+"""Bulk calls for a caller with only a token. Each request asks a server to run one chunk in one script call."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shampoo_queue.operations.calls.arguments import encode_payload
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import RemoteRequest, dump_json
 from shampoo_queue.operations.calls.tool_script import Fields
-from shampoo_queue.operations.jobs.batch_base import Batch, Item, Request
+from shampoo_queue.operations.jobs.bulk_base import BulkCall, Item, Request
 from shampoo_queue.operations.jobs.creation import encode_job, pop_options, simplify_options
 from shampoo_queue.operations.jobs.leases import require_fence
 from shampoo_queue.operations.jobs.outcomes import JobOutcome, simplify_outcome
@@ -84,7 +84,7 @@ class HttpRequest(Request):
                     half.skip()
             self._join_halves()
             return
-        reason = "not sent, because an earlier part of the batch failed"
+        reason = "not sent, because an earlier part of the bulk call failed"
         self.error = Unavailable(reason, outcome_unknown=self._remote.outcome_unknown)
 
     def _clear(self) -> None:
@@ -116,15 +116,15 @@ class FinishAndClaimRequest(HttpRequest):
     """A request whose reply is a pair: the results of its outcomes, and its claims."""
 
     def __init__(self, caller: Caller, items: Sequence[Item], count: int, filters: Fields, build: Build) -> None:
-        remote = RemoteRequest(caller, "batch.finish_and_claim.v1", outcomes=_values(items), count=count, **filters)
+        remote = RemoteRequest(caller, "call.finish_and_claim.v1", outcomes=_values(items), count=count, **filters)
         super().__init__(items, remote, build)
 
     def _store(self, reply: Any) -> None:
         self.results, self.claims, *_ = reply  # a newer server may append items
 
 
-class HttpBatch(Batch[HttpRequest]):
-    """A batch that is sent to `shampoo serve`. Claim cursors are not sent, because the server does the paging."""
+class HttpBulkCall(BulkCall[HttpRequest]):
+    """A bulk call that is sent to `shampoo serve`. Claim cursors are not sent, because the server does the paging."""
 
     def create(self, jobs: Iterable[Any]) -> Operation[list[Any]]:
         parts = self._split(jobs, _simplify_job, _measure)
