@@ -107,7 +107,7 @@ def finish_many(caller: Caller, outcomes: Iterable[JobOutcome]) -> Operation[lis
     return call.send([call.finish_request(items) for items in call.split_outcomes(outcomes)])
 
 
-@remote("call.finish_and_claim.v1", "job_claim", forward=False)
+@remote("batch.finish_and_claim.v1", "job_claim", forward=False)
 def finish_and_claim(
     caller: Caller,
     outcomes: Iterable[JobOutcome],

@@ -116,7 +116,7 @@ class FinishAndClaimRequest(HttpRequest):
     """A request whose reply is a pair: the results of its outcomes, and its claims."""
 
     def __init__(self, caller: Caller, items: Sequence[Item], count: int, filters: Fields, build: Build) -> None:
-        remote = RemoteRequest(caller, "call.finish_and_claim.v1", outcomes=_values(items), count=count, **filters)
+        remote = RemoteRequest(caller, "batch.finish_and_claim.v1", outcomes=_values(items), count=count, **filters)
         super().__init__(items, remote, build)
 
     def _store(self, reply: Any) -> None:
