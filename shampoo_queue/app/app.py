@@ -12,12 +12,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, Unpack, overload
 from uuid import UUID
 
+from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPolicy
 from shampoo_queue.app.functions import (
     EnqueueOptions,
     JobFunction,
     JobHandle,
-    LazyConnection,
     P,
     R,
     T,
@@ -104,7 +104,8 @@ class App:
     Arguments default to the environment, as for [`Shampoo.connect`][].
 
     Args:
-        url: The server. Without it or `SHAMPOO_URL`, the embedded server is used.
+        url: The server. Without it or `SHAMPOO_URL`, the embedded server is used. If that is not running and the
+            process has no terminal, as under cron, every call but `run` raises `ConfigurationError`.
         token: The access token for an `https://` URL.
         profile: The namespace on that server.
         principal: The principal that enqueues and runs the jobs.
@@ -289,7 +290,7 @@ class App:
 
     def run(self, *, kinds: Sequence[str] = (), **options: Unpack[RunSettings]) -> Stats:
         """Run a worker in this process, for some `kinds` or all. [`Worker.run`][] describes the options."""
-        self.connection.warns_of_missing_url = False
+        self.connection.may_start_server = True
         warn_of_bad_annotations(self.jobs, kinds)
         return self.worker.only(kinds).run(self.queue, **options)
 

@@ -1,13 +1,15 @@
-"""A producer that falls back to an embedded queue without a worker says so."""
+"""A producer that falls back to an embedded queue without a worker fails, or warns if it has a terminal."""
 
 import asyncio
-from collections.abc import Iterator
+import os
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from shampoo_queue import App, Shampoo
+from shampoo_queue.contract.errors import ConfigurationError
 
 
 def send() -> None: ...
@@ -17,13 +19,42 @@ def send() -> None: ...
 def app(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[App]:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     monkeypatch.delenv("SHAMPOO_URL", raising=False)
+    monkeypatch.setattr(os, "isatty", lambda descriptor: False)  # also under `pytest -s`
     with closing(App(getattr(request, "param", None))) as app:
         app.job(send)
         yield app
 
 
-@pytest.mark.parametrize("is_async", [False, True])
-def test_producer_warns_once(app: App, caplog: pytest.LogCaptureFixture, is_async: bool) -> None:
+@pytest.mark.parametrize(
+    "produce",
+    [
+        lambda app: app.jobs["send"].enqueue(),
+        lambda app: app.jobs["send"].enqueue_many([()]),
+        lambda app: asyncio.run(app.jobs["send"].aenqueue()),
+        lambda app: asyncio.run(app.jobs["send"].aenqueue_many([()])),
+        lambda app: app.client.enqueue(kind="send"),
+        lambda app: app.queue.client().enqueue(kind="send"),
+    ],
+)
+def test_producer_without_a_terminal_fails(app: App, tmp_path: Path, produce: Callable[[App], object]) -> None:
+    for _ in range(2):
+        with pytest.raises(ConfigurationError, match=r"SHAMPOO_URL is not set.*embedded://"):
+            produce(app)
+    assert not list(tmp_path.iterdir())
+
+
+def test_refused_producer_works_once_the_server_runs(app: App) -> None:
+    with pytest.raises(ConfigurationError):
+        app.jobs["send"].enqueue()
+    with Shampoo.connect():
+        assert app.jobs["send"].enqueue().info().status == "queued"
+
+
+@pytest.mark.parametrize(("is_async", "terminal"), [(False, 0), (True, 2)])
+def test_producer_at_a_terminal_warns_once(
+    app: App, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, is_async: bool, terminal: int
+) -> None:
+    monkeypatch.setattr(os, "isatty", lambda descriptor: descriptor == terminal)
     for _ in range(2):
         if is_async:
             asyncio.run(app.jobs["send"].aenqueue())

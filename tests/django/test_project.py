@@ -100,7 +100,8 @@ def _start_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     append("mysite/tasks.py", TASKS + TASK_OPTIONS)
 
 
-def test_guide() -> None:
+def test_guide(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SHAMPOO_URL", "embedded://")  # the reader has a terminal, and needs no URL
     append("mysite/settings.py", SHORT_WAIT)
     # Each process starts the embedded server, and stops it when it exits.
     job_id = run("manage.py", "shell", "--command", ENQUEUE + ON_COMMIT).split()[-1]

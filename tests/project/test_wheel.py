@@ -47,7 +47,7 @@ def install(extras: str = "", *others: str) -> dict[str, str]:
 
 
 def await_starts(log: Path, count: int, environment: dict[str, str]) -> None:
-    """Wait for a worker's start or restart. A producer that comes earlier warns that no worker is running."""
+    """Wait for a worker's start or restart. A producer that comes earlier fails, as no worker is running."""
     wait_until(lambda: log.read_text().count("INFO started") >= count, "the worker has started", 60)
     with patch.dict(os.environ, environment, clear=True):
         server = EmbeddedServer(default_path())

@@ -1,0 +1,148 @@
+"""The connection that an app's functions and handles share."""
+
+from __future__ import annotations
+
+import logging
+import os
+import uuid
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from typing import Any, TypeVar, cast
+
+from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
+from shampoo_queue.client.environment import DEFAULT_NAME, Environment, has_url, job_profile
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
+from shampoo_queue.transport.embedded import EmbeddedServer, default_path
+from shampoo_queue.transport.topology import memory_servers
+from shampoo_queue.worker import Worker
+from shampoo_queue.worker.inline import InlineWorker
+
+log = logging.getLogger("shampoo_queue")
+
+Queue = TypeVar("Queue", bound=Shampoo | AsyncShampoo)
+
+TESTING_RETENTION_SECONDS = 3_650 * 86_400
+STANDARD_STREAMS = (0, 1, 2)
+
+
+class LazyConnection:
+    """A blocking and an asyncio client for one queue."""
+
+    def __init__(self, url: str | None, **settings: Any) -> None:
+        self.url = url  # the URL that the app was given, if any
+        self.settings = settings  # the fields of `Environment` that the app was given
+        self.inline: InlineWorker | None = None  # runs the jobs during `App.testing`
+        self.enqueue_hooks = EnqueueHooks()
+        self.may_start_server = False  # set when the app runs a worker, or has warned at a terminal; see `check_url`
+        # The open (queue, default client) pairs. The key is the queue's class and the value of `job_profile`.
+        self._opened: dict[tuple[type, str | None], tuple[Any, Any]] = {}
+
+    @property
+    def client(self) -> Client:
+        """The blocking client. Its first use waits for the server, as each later call does."""
+        return cast(Client, self.open(Shampoo, waits_for_restart=True)[1])
+
+    @property
+    def async_client(self) -> AsyncClient:
+        """The asyncio client. Creating it does not wait for the server."""
+        return cast(AsyncClient, self.open(AsyncShampoo)[1])
+
+    def open(
+        self, factory: type[Queue], environment: Environment | None = None, *, waits_for_restart: bool = False
+    ) -> tuple[Queue, Any]:
+        """Return the queue of this class and its default client."""
+        key = (factory, job_profile.get())
+        opened = self._opened.get(key)
+        if opened:
+            return opened
+        self.check_url()
+        queue = factory(self.url, environment or Environment.read(**self.settings), waits_for_restart=waits_for_restart)
+        queue.enqueue_hooks = self.enqueue_hooks
+        # If threads race to connect, the first one wins. We use no lock, because a fork could inherit it while held.
+        opened = self._opened.setdefault(key, (queue, queue.client()))
+        if opened[0] is not queue:
+            _close(queue)
+        return opened
+
+    def bind_projects(self, first_project: str | None, worker_queues: Sequence[Shampoo]) -> list[str] | None:
+        """Return a worker's projects, or None for all. ``first_project`` is the one that was set at `App()`.
+
+        `shampoo work` connects before the startup hooks run. If one of them changes the project, this moves the
+        worker's connections too, so that its schedules and `Job.client` create jobs where it claims them.
+        """
+        project = Environment.read(project=self.settings["project"]).project
+        if project == first_project:
+            return None if project is None else [project]
+        project = project or DEFAULT_NAME
+        producers = [queue for queue, _ in list(self._opened.values())]
+        for queue in worker_queues:
+            if queue not in producers and queue.project == (first_project or DEFAULT_NAME):
+                queue.project = project
+        # Also claim from the projects of the app's open connections. Each keeps creating jobs in the project that it
+        # was opened with, and those jobs need a worker too.
+        projects = sorted({project, *(queue.project for queue in producers)})
+        if len(projects) > 1:
+            log.warning(
+                "SHAMPOO_PROJECT changed after the app had connected, so this worker runs the jobs of %s: "
+                "set it while the app is imported, before its first use",
+                " and ".join(projects),
+            )
+        return projects
+
+    def check_url(self) -> None:
+        """Raise `ConfigurationError` if nobody has named a server and the embedded one is not running.
+
+        A worker would keep that server running, so the application's workers probably use another one. A process with
+        a terminal gets a warning instead, because someone is there to read it.
+        """
+        if self._opened or self.may_start_server or self.url is not None or has_url():
+            return
+        server = EmbeddedServer(default_path())
+        if server.is_running():
+            return
+        problem = (
+            f"SHAMPOO_URL is not set, and no worker is running on the embedded queue at {server.path}: "
+            "set it to the URL that your workers use, or to embedded:// if you mean this queue"
+        )
+        if not any(map(os.isatty, STANDARD_STREAMS)):
+            raise ConfigurationError(problem)
+        self.may_start_server = True
+        log.warning("%s", problem)
+
+    def close(self) -> None:
+        """Disconnect until the next use."""
+        while self._opened:
+            _, (queue, _) = self._opened.popitem()
+            _close(queue)
+
+    @contextmanager
+    def use_memory(self, worker: Worker) -> Iterator[InlineWorker]:
+        """Implement `App.testing`. Of all settings, only the project applies."""
+        name = uuid.uuid4().hex
+        environment = Environment(project=Environment.read(**self.settings).project)
+        saved = self._opened, self.inline, self.url
+        self._opened = {}
+        self.url = f"memory://{name}"
+        try:
+            self.open(AsyncShampoo, environment)
+            queue, _ = self.open(Shampoo, environment)
+            # Keep finished jobs for years. `InlineWorker.drain` skips delays by moving the clock ahead, perhaps by
+            # weeks, and the jobs would otherwise be pruned.
+            for setting in ("keep_jobs_seconds", "keep_failed_seconds"):
+                queue.ops.change_setting(setting, TESTING_RETENTION_SECONDS)
+            with closing(worker.inline(queue)) as self.inline:
+                yield self.inline
+        finally:
+            self.close()
+            self._opened, self.inline, self.url = saved
+            memory_servers.pop(name, None)
+
+
+def _close(queue: Shampoo | AsyncShampoo) -> None:
+    if isinstance(queue, Shampoo):
+        queue.close()
+    elif not queue.remote:
+        # Close only the `Route`, which releases the embedded server if the queue uses it. The asyncio sockets are
+        # closed when their event loop ends.
+        queue.transport.route.close()
