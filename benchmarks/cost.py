@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.harness import BenchmarkError, Options, Row, Server, Table, run_command, run_server
-from shampoo_queue import Shampoo, ToolError
+from shampoo_queue import Shampoo
 from shampoo_queue.worker import Job, Worker
 
 JOB: dict[str, Any] = {"kind": "noop", "project": "project", "payload": "." * 100}
@@ -30,9 +30,7 @@ class Workload:
     def bulk_create(self, jobs: int, **overrides: Any) -> None:
         """Create jobs with `create_many`."""
         for created in range(0, jobs, BULK_SIZE):
-            for result in self._producer.create_many([JOB | overrides] * min(BULK_SIZE, jobs - created)):
-                if isinstance(result, ToolError):
-                    raise result
+            self._producer.create_many([JOB | overrides] * min(BULK_SIZE, jobs - created))
 
     def single_create(self, jobs: int) -> None:
         """Create jobs with one call each."""

@@ -15,11 +15,9 @@ BATCH_SIZE = 25  # leases are not renewed, so a batch must finish well within on
 
 
 def create(conductor: Client, count: int) -> None:
-    """Create ``count`` jobs, raising the first error."""
+    """Create ``count`` jobs."""
     jobs = ({"kind": "checksum", "project": "examples", "payload": f"number {n}"} for n in range(count))
-    for result in conductor.create_many(jobs):
-        if isinstance(result, ToolError):
-            raise result
+    conductor.create_many(jobs)
 
 
 def process_all(worker: Client) -> int:

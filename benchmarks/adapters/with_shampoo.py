@@ -4,7 +4,7 @@ import sys
 
 from common import KEEP_FINISHED, URL, handle, handle_async, produce
 
-from shampoo_queue import Shampoo, ToolError
+from shampoo_queue import Shampoo
 from shampoo_queue.worker import Job, Worker
 
 KIND, PROJECT = "noop", "project"
@@ -24,9 +24,7 @@ def run_producer(queue: Shampoo) -> None:
     client = queue.client("producer")
 
     def create_many(payloads: list[str]) -> None:
-        for result in client.create_many({"kind": KIND, "project": PROJECT, "payload": text} for text in payloads):
-            if isinstance(result, ToolError):
-                raise result
+        client.create_many({"kind": KIND, "project": PROJECT, "payload": text} for text in payloads)
 
     produce(lambda payload: client.job_create(kind=KIND, project=PROJECT, payload=payload), create_many)
 

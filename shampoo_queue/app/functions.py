@@ -6,7 +6,8 @@ import asyncio
 import inspect
 import json
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass, field
 from functools import update_wrapper
@@ -250,11 +251,15 @@ class JobFunction(Generic[P, T, R]):
             InvalidArgument: A call does not match the signature. Nothing is created.
             ToolError: The queue rejected a job. `error.result` has a handle or an error for each call.
         """
-        return self._to_handles(self._connection.client.create_many(self._build_calls(calls)))
+        jobs = self._build_calls(calls)
+        with self._handles_in_errors():
+            return self._to_handles(self._connection.client.create_many(jobs))
 
     async def aenqueue_many(self, calls: Calls) -> list[JobHandle[R]]:
         """Like `enqueue_many`, for asyncio."""
-        return self._to_handles(await self._connection.async_client.create_many(self._build_calls(calls)))
+        jobs = self._build_calls(calls)
+        with self._handles_in_errors():
+            return self._to_handles(await self._connection.async_client.create_many(jobs))
 
     def handle(self, job_id: str | UUID) -> JobHandle[R]:
         """Return the handle for one of this function's jobs."""
@@ -280,13 +285,18 @@ class JobFunction(Generic[P, T, R]):
             return self.build_job((), call)
         raise InvalidArgument("each call must be a tuple of arguments, such as (value,), or a mapping")
 
-    def _to_handles(self, results: list[JobCreateResult | ToolError]) -> list[JobHandle[R]]:
-        handles: list[Any] = [item if isinstance(item, ToolError) else self.handle(item.job_id) for item in results]
-        for item in results:
-            if isinstance(item, ToolError):
-                item.result = handles
-                raise item
-        return handles
+    def _to_handles(self, results: Iterable[JobCreateResult | ToolError]) -> list[Any]:
+        return [item if isinstance(item, ToolError) else self.handle(item.job_id) for item in results]
+
+    @contextmanager
+    def _handles_in_errors(self) -> Iterator[None]:
+        """Replace the created jobs in an error of `create_many` with their handles."""
+        try:
+            yield
+        except ToolError as error:
+            if error.result is not None:
+                error.result = self._to_handles(error.result)
+            raise
 
     if not TYPE_CHECKING:  # a type checker that saw `__getattr__` would accept any misspelled attribute
         __getattr__ = explain_missing(_FUNCTION_HINTS)

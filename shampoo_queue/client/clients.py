@@ -103,7 +103,7 @@ class Client(_ClientMethods[SyncExecute], Blocking):
     """The nine tools, and helpers built on them, called as one principal. Safe for concurrent use.
 
     Besides the errors it lists, any method can raise `Unauthenticated`, `InvalidArgument`, `Unavailable` or
-    `Internal`. Bulk methods return an item's error in its position in the result instead of raising it.
+    `Internal`. Bulk methods that act on claims return an item's error in its position instead of raising it.
 
     Tools that write accept a `request_id`, an idempotency key of up to 128 visible ASCII characters that is generated
     if omitted. Repeating a call with the same ID returns the original result; using it for a different call raises

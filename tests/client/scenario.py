@@ -12,6 +12,7 @@ from pydantic_core import to_jsonable_python
 
 from shampoo_queue import Event, JobOutcome, ShampooError, ToolResult
 from shampoo_queue.contract import ToolReply
+from tests.support.bulk import collect_results
 from tests.support.queue import Clock, Queue
 
 _RANDOM_ID = re.compile(
@@ -300,7 +301,11 @@ def _use_helpers(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None
     for limit in (1, 1, 2, None, None, 0, "1"):
         record(ops.limit_kind, "d", limit)
     record(ops.limit_kind, "m", 2)
-    record(c.create_many, [{"kind": "m", "project": project} for project in ("p", "p", "not granted", "p")])
+    record(
+        collect_results,
+        c.create_many,
+        [{"kind": "m", "project": project} for project in ("p", "p", "not granted", "p")],
+    )
     claims = record(w.claim_many, 5, kind="m")
     record(ops.controls)
     record(w.renew_many, claims)

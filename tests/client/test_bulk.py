@@ -13,6 +13,7 @@ import pytest
 from shampoo_queue import Client, JobOutcome, ToolError, admin
 from shampoo_queue.contract import errors
 from tests.client.helpers import JOB, MIB, TIMEOUT, count_commands, each_topology, flush_scripts
+from tests.support.bulk import collect_results
 from tests.support.client_modes import ClientMode
 from tests.support.queue import Queue
 
@@ -44,8 +45,18 @@ def test_results_keep_their_order_across_script_calls(
 
 def test_create_many_returns_an_error_per_job(client: Client) -> None:
     invalid: list[Any] = [5, JOB | {"kind": ""}, JOB | {"delay_seconds": -1}, JOB | {"unknown": 1}]
-    results = client.create_many([JOB, JOB | {"project": "other"}, *invalid, JOB | {"lane_id": "x"}, JOB])
+    results = collect_results(
+        client.create_many, [JOB, JOB | {"project": "other"}, *invalid, JOB | {"lane_id": "x"}, JOB]
+    )
     assert summarize(results) == ["queued", "denied", *["invalid_argument"] * 4, "lane_not_found", "queued"]
+
+
+def test_create_many_raises_if_a_job_is_rejected(queue: Queue, client: Client) -> None:
+    with pytest.raises(errors.Denied) as raised:
+        client.create_many([JOB, JOB | {"project": "other"}, JOB | {"kind": ""}, JOB])
+    assert summarize(raised.value.result) == ["queued", "denied", "invalid_argument", "queued"]
+    assert raised.value.__notes__[0].startswith("2 of 4 jobs failed, this one at index 1")
+    assert queue.events().count("job.created") == 2
 
 
 def test_create_many_does_not_modify_its_input(client: Client) -> None:
@@ -93,7 +104,7 @@ def test_failure_of_the_whole_call_is_raised_only_without_items(queue: Queue, cl
         client.claim_many(3)
     with pytest.raises(errors.Unauthenticated):
         client.finish_and_claim([], 3)
-    assert summarize(client.create_many([JOB] * 2)) == ["unauthenticated"] * 2
+    assert summarize(collect_results(client.create_many, [JOB] * 2)) == ["unauthenticated"] * 2
 
 
 def test_claim_many_stops_when_the_queue_is_empty(queue: Queue, client: Client) -> None:
@@ -163,10 +174,10 @@ def test_unwritable_index_leaves_jobs_consistent_with_the_history(queue: Queue, 
 def test_bulk_call_can_be_resumed_after_an_internal_error(queue: Queue, client: Client) -> None:
     lane_id = str(uuid4())
     queue.command("SET", queue.key("lane", lane_id), "wrong type")
-    *_, error = client.create_many([JOB, JOB | {"lane_id": lane_id}, JOB])
+    *_, error = collect_results(client.create_many, [JOB, JOB | {"lane_id": lane_id}, JOB])
     assert isinstance(error, errors.Internal) and error.outcome_unknown
     queue.command("DEL", queue.key("lane", lane_id))
-    assert summarize(client.resend(error)) == ["queued", "lane_not_found", "queued"]
+    assert summarize(collect_results(client.resend, error)) == ["queued", "lane_not_found", "queued"]
     assert len(client.claim_many(9)) == 2
 
 

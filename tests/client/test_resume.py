@@ -9,6 +9,7 @@ from shampoo_queue import Client, JobOutcome, Shampoo
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable
 from shampoo_queue.operations.jobs import bulk_base
 from tests.client.helpers import JOB, server_address
+from tests.support.bulk import collect_results
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Clock, Queue
 
@@ -35,15 +36,29 @@ def remote(queue: Queue, clock: Clock, client: Client, proxy: Proxy, monkeypatch
 @each_fault
 def test_create_many(queue: Queue, remote: Any, proxy: Proxy, fault: Kind) -> None:
     proxy.plan(fault, nth=2)
-    results = remote.create_many([{}, *(JOB | {"payload": payload} for payload in "abcdef")])
+    results = collect_results(remote.create_many, [{}, *(JOB | {"payload": payload} for payload in "abcdef")])
     proxy.plan(fault)
-    error = remote.resend(results[-1])[-1]
+    error = collect_results(remote.resend, results[-1])[-1]
     assert isinstance(error, Unavailable)
     for _ in range(2):
-        invalid, *created = remote.resend(error)
+        invalid, *created = collect_results(remote.resend, error)
         assert isinstance(invalid, InvalidArgument)
         assert [queue.shampoo.ops.job(job.job_id, payload=True).payload for job in created] == list("abcdef")
     assert queue.events().count("job.created") == 12
+
+
+@each_fault
+def test_create_many_raises_an_unknown_outcome_before_a_rejection(
+    queue: Queue, remote: Any, proxy: Proxy, fault: Kind
+) -> None:
+    proxy.plan(fault)
+    with pytest.raises(Unavailable) as unknown:
+        remote.create_many([{}, JOB])
+    assert unknown.value.outcome_unknown
+    with pytest.raises(InvalidArgument) as rejected:
+        remote.resend(unknown.value)
+    assert rejected.value.result[1].state == "queued"
+    assert queue.events().count("job.created") == 7
 
 
 @each_fault
@@ -99,7 +114,7 @@ def test_single_call(queue: Queue, remote: Any, proxy: Proxy, fault: Kind) -> No
 
 def test_batch_that_was_never_applied(queue: Queue, remote: Any) -> None:
     queue.shampoo.ops.pause_profile()
-    (error,) = remote.create_many([JOB])
+    (error,) = collect_results(remote.create_many, [JOB])
     assert not error.outcome_unknown
     queue.shampoo.ops.resume_profile()
     assert remote.job_claim()  # Takes over the batch's slot.

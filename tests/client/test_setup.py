@@ -13,6 +13,7 @@ import pytest
 
 from shampoo_queue import App, AsyncShampoo, Client, Shampoo, Worker
 from shampoo_queue.contract.errors import ConfigurationError, Denied, Unauthenticated
+from tests.support.bulk import collect_results
 from tests.support.cli import Cli
 from tests.support.queue import Queue
 
@@ -106,7 +107,9 @@ def test_named_principal_is_never_set_up(queue: Queue) -> None:
 
 def test_first_call_cannot_grant_itself_every_project(queue: Queue) -> None:
     with connect_as_to_a_shared_server(queue) as shampoo:
-        shampoo.client().create_many([{"kind": "k", "project": project} for project in ("*", "shop", "x" * 999)])
+        collect_results(
+            shampoo.client().create_many, [{"kind": "k", "project": project} for project in ("*", "shop", "x" * 999)]
+        )
     assert describe_principals(queue) == [("default", True, ("default", "shop"))]
 
 
@@ -125,7 +128,7 @@ def test_profile_with_a_principal_needs_the_init_command_that_the_error_names(qu
     queue.shampoo.registry.disable_principal("web")
     with connect_as_to_a_shared_server(queue, project="my shop") as shampoo:
         client = shampoo.client()
-        assert "shampoo init" in str(client.create_many([{"kind": "k"}])[0])
+        assert "shampoo init" in str(collect_results(client.create_many, [{"kind": "k"}])[0])
         assert len(shampoo.registry.principals()) == 1
         cli.done("init", "--project", "my shop", "--worker-only")
         with pytest.raises(Denied) as caught:
@@ -135,7 +138,9 @@ def test_profile_with_a_principal_needs_the_init_command_that_the_error_names(qu
         assert client.job(client.enqueue(kind="k").job_id).project == "my shop"
         with pytest.raises(Denied, match=r"--project other$"):
             client.enqueue(kind="k", project="other")
-        assert str(client.create_many([{"kind": "k"}, {"kind": "k", "project": "b"}])[1]).endswith("--project b")
+        assert str(collect_results(client.create_many, [{"kind": "k"}, {"kind": "k", "project": "b"}])[1]).endswith(
+            "--project b"
+        )
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ import pytest
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, TOOL_ERRORS
 from shampoo_queue.contract.states import MergeOutcome
 from tests.contract.helpers import MISSING, PROJECT, create_lane, quorum_with, rejected
+from tests.support.bulk import collect_results
 from tests.support.queue import Clock, Queue
 
 on_real_servers = pytest.mark.parametrize("engine", ["embedded", "redis7"], indirect=True)
@@ -120,7 +121,7 @@ def test_denial_names_the_missing_right(queue: Queue) -> None:
     for client, hint in ((worker, "conductor role"), (star, "'*' allows reading and claiming, but not creating")):
         assert hint in rejected(queue, "denied", client.job_create, kind="k", project=PROJECT).message
         assert hint in rejected(queue, "denied", client.lane_create, quorum_id=quorum_with(queue)).message
-        assert hint in str(client.create_many([{"kind": "k"}] * 2)[1])
+        assert hint in str(collect_results(client.create_many, [{"kind": "k"}] * 2)[1])
 
 
 def test_merge_error_names_the_unmet_gate(queue: Queue) -> None:

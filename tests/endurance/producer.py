@@ -13,6 +13,7 @@ from typing import Any
 from shampoo_queue import ToolError
 from tests.endurance import jobs, ledger
 from tests.endurance.workload import PROJECTS
+from tests.support.bulk import collect_results
 
 INTERVAL_SECONDS = 0.5
 CATCH_UP_SECONDS = 1.5  # a batch holds at most this much traffic
@@ -31,7 +32,7 @@ def _enqueue(stream: str, numbers: range, project: str, uri: str) -> list[int]:
     """Create a job for each number, and return the numbers that the queue acknowledged."""
     calls = [_build_job(stream, number, uri) for number in numbers]
     try:
-        results = jobs.app.client.create_many(call | {"project": project} for call in calls)
+        results = collect_results(jobs.app.client.create_many, [call | {"project": project} for call in calls])
     except ToolError as error:  # the first call connects
         if not error.retryable:
             raise

@@ -19,7 +19,6 @@ import pytest
 import redis
 
 from shampoo_queue import Shampoo
-from shampoo_queue.contract import JobCreateResult
 from tests.pump.helpers import Producer
 from tests.pump.sink import Request, Sink, status
 from tests.support.cli import PROGRAM, Cli
@@ -116,7 +115,7 @@ def create_jobs(producer: Producer, hosts: list[Host]) -> dict[str, Host]:
         {"kind": "delivery", "project": "p", "payload": json.dumps({"uri": host.uri, "body": "x" * 1000})}
         for host in targets
     )
-    return {job.job_id: host for job, host in zip(results, targets, strict=True) if isinstance(job, JobCreateResult)}
+    return {job.job_id: host for job, host in zip(results, targets, strict=True)}
 
 
 def count_events(queue: Queue) -> dict[str, Counter[str]]:

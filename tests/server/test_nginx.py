@@ -15,6 +15,7 @@ from shampoo_queue import Shampoo, Worker
 from tests.project.docs.pages import find_block
 from tests.server.helpers import issue_token, write_certificate
 from tests.server.ui.driver import TIMEOUT_SECONDS, start_driver
+from tests.support.bulk import collect_results
 from tests.support.http_server import RunningServer
 from tests.support.nginx import reverse_proxy
 from tests.support.queue import Queue
@@ -98,7 +99,9 @@ def test_default_body_limit_affects_only_large_jobs(queue: Queue, tmp_path: Path
         Shampoo.connect(url, token=token, project="p") as remote,
     ):
         client = remote.client()
-        rejected, *created = client.create_many({"kind": "k", "payload": text} for text in (large * 2, "large", ""))
+        rejected, *created = collect_results(
+            client.create_many, [{"kind": "k", "payload": text} for text in (large * 2, "large", "")]
+        )
         worker.run(remote, burst=True, signals=False)
         failed, completed = (client.job(job.job_id) for job in created if not isinstance(job, Exception))
     assert "too large (status 413)" in str(rejected)

@@ -22,6 +22,7 @@ from shampoo_queue.contract import AttemptError, Progress, errors
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.operations.schedules import fire_schedules
 from tests.server.helpers import issue_token, revoke, write_certificate
+from tests.support.bulk import collect_results
 from tests.support.cli import Cli
 from tests.support.client_modes import MODES, ClientMode
 from tests.support.http_server import Response, RunningServer
@@ -109,7 +110,7 @@ def test_job_lifecycle(client: Any, queue: Queue) -> None:
 
 
 def test_large_batches_keep_their_order_and_errors(client: Any) -> None:
-    created = client.create_many([{"kind": object()}, *[JOB] * 120, JOB | {"project": "hidden"}])
+    created = collect_results(client.create_many, [{"kind": object()}, *[JOB] * 120, JOB | {"project": "hidden"}])
     assert (type(created[0]), type(created[-1])) == (errors.InvalidArgument, errors.Denied)
     claims = client.claim_many(500)
     assert [claim.job_id for claim in claims] == [job.job_id for job in created[1:-1]]
@@ -232,7 +233,7 @@ def test_retry_on_another_server_applies_a_batch_once(client: Any, queue: Queue,
 
 def test_resume_applies_nothing_twice(no_retries: Any, queue: Queue, network: Network) -> None:
     network.faults = ["deliver", "lose response"]
-    results = no_retries.create_many([JOB] * 201)
+    results = collect_results(no_retries.create_many, [JOB] * 201)
     assert (results[100].outcome_unknown, results[200].outcome_unknown) == (True, False)
     assert len({job.job_id for job in no_retries.resend(results[200])}) == 201
     for call in (lambda: no_retries.claim_many(1), lambda: no_retries.finish_and_claim([], 1), no_retries.job_claim):

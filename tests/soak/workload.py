@@ -24,6 +24,7 @@ from shampoo_queue.operations.schedules import fire_schedules
 from tests.soak import recorder
 from tests.soak.decoding import TOKEN_OWNER
 from tests.soak.journal import RecordingQueue
+from tests.support.bulk import collect_results
 
 PROJECTS = ("p", "q")
 PROBE_PROJECT = "probes"
@@ -137,7 +138,7 @@ def produce_jobs(session: Session) -> None:
     while not session.stopped.is_set():
         with session.ignore_errors():
             jobs, job_ids = _generate_batch(session), []
-            for job, result in zip(jobs, client.create_many(jobs), strict=True):
+            for job, result in zip(jobs, collect_results(client.create_many, jobs), strict=True):
                 if not isinstance(result, ToolError):
                     job_ids.append(result.job_id)
                     session.parents[job["project"]].append(result.job_id)

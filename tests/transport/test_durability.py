@@ -9,6 +9,7 @@ import pytest
 
 from shampoo_queue import EngineError, JobOutcome, Shampoo
 from shampoo_queue.contract.errors import JobNotFound, NotDurable
+from tests.support.bulk import collect_results
 from tests.support.client_modes import ClientMode
 from tests.support.queue import Queue
 from tests.support.servers import Server
@@ -140,7 +141,7 @@ def test_calls_that_change_nothing_do_not_wait(unreplicated: Shampoo, server: Se
 
 def test_batches_report_durability_per_item(unreplicated: Shampoo) -> None:
     client = unreplicated.client("c")
-    applied, rejected = client.create_many([{"kind": "k"}, {"kind": "k", "project": "not granted"}])
+    applied, rejected = collect_results(client.create_many, [{"kind": "k"}, {"kind": "k", "project": "not granted"}])
     assert isinstance(applied, NotDurable)
     assert not isinstance(rejected, NotDurable)
     with pytest.raises(NotDurable) as raised:

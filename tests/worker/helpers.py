@@ -111,7 +111,7 @@ class Harness:
 
     def create_many(self, count: int, *action: Any, kind: str = "k") -> list[str]:
         job = {"kind": kind, "project": "p", "payload": json.dumps(action)}
-        return [created.job_id for created in self.conductor.create_many([job] * count)]  # type: ignore[union-attr]
+        return [created.job_id for created in self.conductor.create_many([job] * count)]
 
     @contextmanager
     def run(self, worker: Worker, **options: Any) -> Iterator[Run]:

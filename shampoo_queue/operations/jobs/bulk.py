@@ -6,7 +6,8 @@ fails, its error's `resend` sends it again, and leaves alone the calls that alre
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from copy import copy
 from functools import partial
 from typing import Any, Generic
 
@@ -45,16 +46,18 @@ MAX_CURSOR_LENGTH = 32
 OUTCOME_ERRORS = (JobNotFound, JobNotClaimed, JobAlreadyTerminal, LeaseExpired, QuotaExceeded)
 
 
-def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[list[JobCreateResult | ToolError]]:
+def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[list[JobCreateResult]]:
     """Create many jobs in few round trips. Each job succeeds or fails independently.
-
-    If any error has `outcome_unknown` set, pass it to `resend`. Creating those jobs again could duplicate them.
 
     Args:
         jobs: For each job, a mapping with the arguments of `enqueue`, except `request_id`.
 
     Returns:
-        One result or error per job, in order.
+        One result per job, in order.
+
+    Raises:
+        ToolError: A job failed, and others may have been created. `error.result` has each job's result or error, in
+            order. If the error has `outcome_unknown` set, pass it to `resend`: a new call could duplicate jobs.
     """
     copies: list[Any] = []
     projects = []
@@ -67,7 +70,28 @@ def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[
             project = job.get("project")
         copies.append(job)
         projects.append(project)
-    return caller.with_setup(create_prepared(caller, copies), projects)
+    return _require_created(lambda: caller.with_setup(create_prepared(caller, copies), projects))
+
+
+def _require_created(create: Callable[[], Operation[list[Any]]]) -> Operation[list[JobCreateResult]]:
+    """Return the results of a bulk create, or raise an error that carries them all. A `resend` does the same."""
+    results = yield from create()
+    failures = [(position, item) for position, item in enumerate(results) if isinstance(item, ToolError)]
+    if not failures:
+        return results
+    for item in {item for _position, item in failures}:  # many jobs may share one error
+        if item.resend:
+            item.resend = partial(_require_created, item.resend)
+    # Prefer an error that calls for a resend. A caller who saw only a rejection could create those jobs a second time.
+    position, cause = max(failures, key=lambda failure: (failure[1].outcome_unknown, bool(failure[1].resend)))
+    error = copy(cause)  # the item keeps its own `result`, which for `NotDurable` is its job
+    error.result = results
+    error.resend = cause.resend
+    error.add_note(
+        f"{len(failures)} of {len(results)} jobs failed, this one at index {position}: "
+        "error.result has each job's result or error"
+    )
+    raise error
 
 
 @remote("batch.create.v1", "job_create", forward=False)

@@ -8,6 +8,7 @@ import pytest
 from shampoo_queue import Client, JobOutcome, admin
 from shampoo_queue.contract.errors import InvalidArgument
 from tests.contract.helpers import last_event, rejected
+from tests.support.bulk import collect_results
 from tests.support.queue import Clock, Queue
 
 JOB: dict[str, Any] = {"kind": "k", "project": "p"}
@@ -50,7 +51,7 @@ def test_invalid_option_is_named_and_writes_nothing(
     jobs = [JOB | others | {name: value} for value in values]
     messages = [rejected(queue, "invalid_argument", client.enqueue, **job).message for job in jobs]
     assert all(name in message for message in messages)
-    assert [str(error) for error in client.create_many(jobs)] == messages
+    assert [str(error) for error in collect_results(client.create_many, jobs)] == messages
     assert [rejected(queue, "invalid_argument", client.call, "job_enqueue", job).message for job in jobs] == messages
 
 

@@ -10,6 +10,7 @@ import pytest
 from shampoo_queue import ToolError
 from shampoo_queue.contract.errors import NotDurable, QuotaExceeded, Unavailable
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
+from tests.support.bulk import collect_results
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Clock, Queue
 from tests.support.writes import JOB, Scenario, Session
@@ -72,7 +73,7 @@ def test_create_many_with_many_calls_in_flight(
 def test_create_many_with_a_durability_check(kind: Kind, scenario: Scenario, proxy: Proxy, connect: Connect) -> None:
     session = connect(scenario, proxy.url, durability="replicated:1", durability_seconds=0.01)
     fault = proxy.plan(kind, nth=2)
-    assert [type(result) for result in session.conductor.create_many(JOBS)] == [NotDurable] * COUNT
+    assert [type(result) for result in collect_results(session.conductor.create_many, JOBS)] == [NotDurable] * COUNT
     assert fault.triggered.is_set()
     assert scenario.queue.events().count("job.created") == COUNT
 
@@ -144,7 +145,7 @@ def test_renew_many(kind: Kind, scenario: Scenario, clock: Clock, proxy: Proxy, 
 def test_unknown_outcomes_can_be_resumed(scenario: Scenario, proxy: Proxy, connect: Connect) -> None:
     conductor = connect(scenario, proxy.url, retry_seconds=0).conductor
     proxy.plan(Kind.LOSE_REPLY, nth=4)
-    results = conductor.create_many(JOBS)
+    results = collect_results(conductor.create_many, JOBS)
     successes(results[:30])
     error = results[-1]
     assert isinstance(error, Unavailable)
@@ -172,7 +173,7 @@ def test_retry_replays_the_rejections_of_a_partly_applied_bulk_call(
     scenario.ops.change_setting("payload_max", 3)
     fault = proxy.plan(Kind.HOLD_REPLY)
     with ThreadPoolExecutor(1) as pool:
-        call = pool.submit(session.conductor.create_many, jobs)
+        call = pool.submit(collect_results, session.conductor.create_many, jobs)
         fault.wait_triggered()
         scenario.ops.reset_setting("payload_max")
         proxy.cut()

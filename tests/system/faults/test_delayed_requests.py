@@ -7,6 +7,7 @@ import pytest
 
 from shampoo_queue import JobOutcome
 from shampoo_queue.contract.errors import QuotaExceeded, Unavailable
+from tests.support.bulk import collect_results
 from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Queue
 from tests.support.writes import JOB, Scenario, Session, Write
@@ -58,7 +59,7 @@ def test_delayed_create_many_is_ignored_after_its_request_id_expires(
 def test_delayed_create_many_is_ignored_after_it_is_resumed(scenario: Scenario, proxy: Proxy, connect: Connect) -> None:
     conductor = connect(scenario, proxy.url, retry_seconds=0).conductor
     fault = proxy.plan(Kind.HOLD_REQUEST)
-    error = conductor.create_many([JOB] * 3)[0]
+    error = collect_results(conductor.create_many, [JOB] * 3)[0]
     assert isinstance(error, Unavailable)
     assert [job.state for job in conductor.resend(error)] == ["queued"] * 3
     fault.deliver()
@@ -103,7 +104,7 @@ def test_rejected_create_stays_rejected(scenario: Scenario, proxy: Proxy, sessio
 def test_rejected_job_of_a_batch_stays_rejected(scenario: Scenario, proxy: Proxy, session: Session) -> None:
     scenario.ops.change_setting("max_jobs", 1)
     with delayed_request(scenario.queue, proxy):
-        assert isinstance(session.conductor.create_many([JOB] * 2)[1], QuotaExceeded)
+        assert isinstance(collect_results(session.conductor.create_many, [JOB] * 2)[1], QuotaExceeded)
         scenario.ops.reset_setting("max_jobs")
 
 

@@ -11,6 +11,7 @@ from shampoo_queue import Client, JobOutcome, Shampoo, ToolError
 from shampoo_queue.contract import AttemptError, JobClaimResult, Meta, ToolReply
 from shampoo_queue.contract.errors import CallError
 from shampoo_queue.operations.schedules import fire_schedules
+from tests.support.bulk import collect_results
 from tests.support.queue import Queue
 from tests.support.retention import prune_jobs
 from tests.system.model.model import Model, Response
@@ -87,7 +88,10 @@ class Harness:
 
         return self._check(
             f"{client_id} create_many {jobs}",
-            lambda: [_dump(result) for result in self._client(client_id).create_many(map(_to_arguments, jobs))],
+            lambda: [
+                _dump(result)
+                for result in collect_results(self._client(client_id).create_many, map(_to_arguments, jobs))
+            ],
             predict,
         )
 

@@ -22,7 +22,7 @@ from urllib.parse import quote
 import click
 from click.core import ParameterSource
 
-from shampoo_queue import Event, Shampoo, ToolError
+from shampoo_queue import Event, Shampoo
 from shampoo_queue.admin.checks.replay import replay
 from shampoo_queue.cli import render
 from shampoo_queue.cli.hosting.supervisor import Child
@@ -157,12 +157,9 @@ def _open_lane(queue: Shampoo, workers: list[str]) -> str:
 def _create_jobs(queue: Shampoo, lane_id: str, payloads: list[str]) -> dict[str, str]:
     """Create a job for each payload, and return the payloads by job id."""
     started_at = time.monotonic()
-    created = {}
     jobs = [{"kind": KIND, "lane_id": lane_id, "payload": payload} for payload in payloads]
-    for payload, result in zip(payloads, queue.client("conductor").create_many(jobs), strict=True):
-        if isinstance(result, ToolError):
-            raise result
-        created[result.job_id] = payload
+    results = queue.client("conductor").create_many(jobs)
+    created = {result.job_id: payload for result, payload in zip(results, payloads, strict=True)}
     _print(f"Created {len(jobs):,} jobs in lane {lane_id} in {time.monotonic() - started_at:.1f} s")
     return created
 
