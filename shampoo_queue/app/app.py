@@ -109,8 +109,10 @@ class App:
         token: The access token for an `https://` URL.
         profile: The namespace on that server.
         principal: The principal that enqueues and runs the jobs.
-        project: The project of new jobs. If it is set, the app's workers run only that project's jobs.
-        projects: The projects whose jobs the workers run instead, or `["*"]` for all that the grants cover.
+        project: The project of new jobs, and the only one that the app's workers run. Without it, they run `default`
+            and untagged jobs, or all that the grants cover if the principal has no grant for `default`.
+        projects: The projects whose jobs the workers run instead. With a project for each tenant, pass `["*"]`, for
+            all that the grants cover.
         durability: When a write is acknowledged.
         retry_seconds: How long a call is retried while the server is unreachable, from 0 to 45. That includes the
             app's first call, but not the start of a worker. Defaults to SHAMPOO_RETRY_SECONDS, or else 10.

@@ -66,7 +66,7 @@ class LazyConnection:
         return opened
 
     def bind_projects(self, first_project: str | None, worker_queues: Sequence[Shampoo]) -> list[str] | None:
-        """Return a worker's projects, or None for all. ``first_project`` is the one that was set at `App()`.
+        """Return a worker's projects, or None if none is named. ``first_project`` is the one that was set at `App()`.
 
         `shampoo work` connects before the startup hooks run. If one of them changes the project, this moves the
         worker's connections too, so that its schedules and `Job.client` create jobs where it claims them.

@@ -81,7 +81,8 @@ def test_workers_use_the_url_of_the_app(url: str, monkeypatch: pytest.MonkeyPatc
         ({"project": "shop"}, "blog", ["shop"]),
         ({"project": "shop", "projects": ["blog"]}, "", ["blog"]),
         ({"project": "shop", "projects": ["*"]}, "", ["blog", "shop"]),
-        ({}, "", ["blog", "shop"]),
+        ({}, "", []),
+        ({"projects": ["*"]}, "", ["blog", "shop"]),
     ],
 )
 def test_app_runs_the_jobs_of_its_project(

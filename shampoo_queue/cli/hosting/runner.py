@@ -52,7 +52,7 @@ Loader = Callable[[], tuple[Worker, Callable[..., Stats]]]
 
 def worker_options(*, is_pump: bool = False) -> list[click.Parameter]:
     """Build the options for a `Runner`. A pump has no hooks and no follow-up jobs, so its help omits them."""
-    project_help = "Run only this project's jobs. Can be repeated. Default: all of the principal's projects."
+    project_help = "Run only this project's jobs. Can be repeated. Default: an App's own, or else all granted."
     burst_help = "Exit when every due job has been tried."
     if not is_pump:
         project_help += " This does not choose the project of jobs that your code creates."

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing_extensions import TypedDict
 
+from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.queries.records import MAX_QUEUE_PAGES, Scope, run_query
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.steps import Operation
@@ -17,6 +18,7 @@ class UnservedKind(TypedDict):
     jobs: int
 
 
+@remote("queue.unserved.v1", "queue_status")
 def list_unserved(scope: Scope) -> Operation[list[UnservedKind]]:
     """Return the unserved kinds, largest first, among the scope's first 5,000 combinations of project and kind.
 

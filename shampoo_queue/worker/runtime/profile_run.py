@@ -23,6 +23,7 @@ from shampoo_queue.util.clock import now
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.lease_handle import WorkerLeaseHandle
 from shampoo_queue.worker.runtime.helper_threads import PeriodicThread
+from shampoo_queue.worker.runtime.project_scope import ProjectScope
 from shampoo_queue.worker.runtime.queue_calls import Post, QueueCalls
 from shampoo_queue.worker.runtime.stacks import format_stack
 from shampoo_queue.worker.state.leases import Lease
@@ -50,6 +51,7 @@ class RunOptions:
     claim_ahead: bool = True
     enqueue_hooks: EnqueueHooks | None = None
     overrides_projects: bool = False  # whether `projects` is an argument of this run, not the worker's default
+    is_unnamed_app: bool = False  # whether this runs an `App` that names no project; see `ProjectScope`
     overrides_concurrency: bool = False  # whether `concurrency` is an argument of this run, not the worker's default
 
     def __post_init__(self) -> None:
@@ -85,7 +87,8 @@ class ProfileRun:
             shampoo.default_principal.expect([*(options.projects or ()), *(each["project"] for each in declared)])
             if declared:
                 shampoo.default_principal.has_schedules = True
-        self.calls = QueueCalls(self._client, self.machine, label, post, before_claim=self._store_schedules)
+        self._scope = ProjectScope(self._client, options.projects, options.is_unnamed_app, shampoo.project)
+        self.calls = QueueCalls(self._client, self.machine, self._scope, label, post, self._store_schedules)
         self.heartbeat = PeriodicThread("heartbeat", HEARTBEAT_SECONDS, self._tick, self._end_heartbeats)
         self._on_lost = partial(post, self.machine.jobs.lost)
         self._grants: set[str] | None = None  # the principal's grants at the latest check
@@ -108,7 +111,9 @@ class ProfileRun:
 
     def _announce(self) -> None:
         slots = self.machine.slots
-        log_start(self._shampoo, self._client, slots.handlers, slots.projects, slots.total)
+        with suppress(ShampooError):  # the first claim tries again, and reports the error
+            self._scope.resolve()
+        log_start(self._shampoo, self._client, slots.handlers, self._scope.projects, slots.total)
         self._check_grants()
 
     def _tick(self) -> None:
@@ -120,7 +125,7 @@ class ProfileRun:
         """Warn once of each missing grant. A claim without a grant gets no error: it just finds no jobs."""
         self._check_grants_at = now() + GRANT_CHECK_SECONDS
         try:
-            grants = set(self._client.grants())
+            grants = self._scope.read_grants()
         except ShampooError:  # if the problem lasts, a claim will run into it and report it
             return
         principal = self._client.principal
@@ -133,6 +138,7 @@ class ProfileRun:
             remedy = self._suggest(["principal", "grant"], [principal, project])
             lifecycle_log.warning(message, quote(principal), quote(project), remedy)
         self._grants = grants
+        self._scope.warn_of_skipped_jobs(self.machine.slots.handlers)
 
     def _suggest(self, subcommand: list[str], arguments: list[str]) -> str:
         if self._shampoo.remote:
@@ -171,16 +177,17 @@ class ProfileRun:
         running = len(self.machine.jobs.list_running())
         worker_id = self.machine.polling.waiter
         with suppress(ShampooError):
+            projects = self._scope.resolve()
             self._client.execute(
-                send_heartbeat(
-                    self._client.caller, worker_id, slots.handlers, slots.total, running, projects=slots.projects
-                )
+                send_heartbeat(self._client.caller, worker_id, slots.handlers, slots.total, running, projects=projects)
             )
             self.calls.outage.record_heartbeat()
 
     def _end_heartbeats(self) -> None:
         with suppress(ShampooError):
             self._client.execute(remove_worker(self._client.caller, self.machine.polling.waiter))
+        if self._burst:  # its own jobs may have enqueued some since the last check
+            self._scope.warn_of_skipped_jobs(self.machine.slots.handlers)
 
 
 def _find_lost_grants(projects: Iterable[str] | None, previous: set[str] | None, current: set[str]) -> set[str]:

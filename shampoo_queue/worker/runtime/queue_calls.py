@@ -21,6 +21,7 @@ from shampoo_queue.util import systemd
 from shampoo_queue.util.clock import now
 from shampoo_queue.worker.runtime.helper_threads import SerialThread
 from shampoo_queue.worker.runtime.outage import OutageBackoff
+from shampoo_queue.worker.runtime.project_scope import ProjectScope
 from shampoo_queue.worker.state.commands import (
     CheckBacklog,
     FinishAndClaim,
@@ -56,11 +57,18 @@ class QueueCalls:
     """
 
     def __init__(
-        self, client: Client, machine: WorkerStateMachine, profile: str, post: Post, before_claim: Callable[[], None]
+        self,
+        client: Client,
+        machine: WorkerStateMachine,
+        scope: ProjectScope,
+        profile: str,
+        post: Post,
+        before_claim: Callable[[], None],
     ) -> None:
         self.outage = OutageBackoff(on_recovery=lambda: post(machine.reconnected), profile=profile)
         self._client = client
         self._machine = machine
+        self._scope = scope
         self._post = post
         self._before_claim = before_claim
         self._closed = threading.Event()
@@ -153,6 +161,7 @@ class QueueCalls:
                 return cast(FinishAndClaimReply, self._client.resend(command.unconfirmed))
             if command.spec:
                 self._before_claim()
+                command.spec.projects = self._scope.resolve()
             operation = worker_finish_and_claim(
                 self._client.caller, command.outcomes, command.spec, command.waiter, command.cursor
             )
@@ -195,9 +204,9 @@ class QueueCalls:
             self._client.execute(unregister_waiter(self._client.caller, command.waiter, command.interrupt))
 
     def _check_backlog(self) -> None:
-        slots = self._machine.slots
+        kinds = list(self._machine.slots.handlers)
         try:
-            blocked = self._client.execute(has_due_jobs(self._client.caller, list(slots.handlers), slots.projects))
+            blocked = self._client.execute(has_due_jobs(self._client.caller, kinds, self._scope.projects))
         except ToolError:
             # Assume that jobs are due, so that the worker claims again. If the error persists, that claim reports it.
             self._post(self._machine.backlog_checked, True)

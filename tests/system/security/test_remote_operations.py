@@ -31,6 +31,7 @@ READS = {
     "lane.get.v1",
     "job.watch.v1",
     "queue.has_due_jobs.v1",
+    "queue.unserved.v1",
     "grant.list.v1",
     "schedule.list.v1",
 }
@@ -90,6 +91,7 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
         "job.get.v1": {"job_id": job_id, "payload": False},
         "lane.get.v1": {"lane_id": lane_id, "notes_after": 0},
         "queue.has_due_jobs.v1": {"kinds": ["k"], "projects": [project]},
+        "queue.unserved.v1": {},
         "grant.list.v1": {},
         "schedule.list.v1": {},
         "schedule.remove.v1": {"name": "s", "project": project},
