@@ -62,9 +62,9 @@ class Clock:
 class Queue:
     """A fresh profile on an engine."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, profile: str = "") -> None:
         self.engine = engine
-        self.profile = f"t{os.getpid()}-{next(_numbers)}"
+        self.profile = profile or f"t{os.getpid()}-{next(_numbers)}"
         self.shampoo = self.connect()
 
     def connect(self, **options: Any) -> Shampoo:
