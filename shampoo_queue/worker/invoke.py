@@ -9,7 +9,8 @@ from typing import Any
 
 from shampoo_queue.worker import django_connections
 from shampoo_queue.worker.hooks import Middleware
-from shampoo_queue.worker.job import Job, find_decision
+from shampoo_queue.worker.job import Job
+from shampoo_queue.worker.swallowed import DecisionScope
 
 _current_job: ContextVar[Job] = ContextVar("job")  # `invoke` need not reset it: each job runs in a new context
 
@@ -46,13 +47,16 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
     _current_job.set(job)
     uses_django = clean_up and django_connections.uses_django()
     if not middleware and not uses_django:
-        return call_unwrapping(function, job)
-    with ExitStack() as stack:
+        with DecisionScope():
+            return function(job)
+    # The inner scope lets middleware see the handler's decision. The outer one is for middleware that swallows it.
+    with DecisionScope(), ExitStack() as stack:
         if uses_django:
             stack.enter_context(django_connections.RequestScope())
         for wrap in middleware:
             stack.enter_context(contextmanager(wrap)(job))
-        return call_unwrapping(function, job)
+        with DecisionScope():
+            return function(job)
 
 
 async def invoke_async(
@@ -62,31 +66,19 @@ async def invoke_async(
     _current_job.set(job)
     uses_django = clean_up and django_connections.uses_django()
     if not middleware and not uses_django:
-        return await _await_unwrapping(function, job)
+        with DecisionScope():
+            return await function(job)
     async with AsyncExitStack() as stack:
+        stack.enter_context(DecisionScope())
         if uses_django:
             await stack.enter_async_context(django_connections.RequestScope())
         for wrap in middleware:
             stack.enter_context(contextmanager(wrap)(job))
-        return await _await_unwrapping(function, job)
+        with DecisionScope():
+            return await function(job)
 
 
 def call_unwrapping(function: Callable[..., Any], *arguments: object) -> Any:
-    """Call a function. If it raises a group with `Fail`, `Release` or `Defer` in it, raise that instead."""
-    try:
+    """Call a function. If it swallows `Fail`, `Release` or `Defer`, or raises a group with one, raise that instead."""
+    with DecisionScope():
         return function(*arguments)
-    except BaseExceptionGroup as group:
-        decision = find_decision(group)
-        if decision is None:
-            raise
-    raise decision  # raised outside the `except`, so that the group does not replace the decision's `__context__`
-
-
-async def _await_unwrapping(function: Callable[[Job], Any], job: Job) -> Any:
-    try:
-        return await function(job)
-    except BaseExceptionGroup as group:
-        decision = find_decision(group)
-        if decision is None:
-            raise
-    raise decision

@@ -79,6 +79,9 @@ class WorkerLeaseHandle(LeaseHandle):
     def note_stop_seen(self) -> None:
         self._lease.saw_stop = True
 
+    def note_lost_raised(self) -> None:
+        self._lease.note_cut_short()
+
     def report(self, progress: Progress) -> None:
         self._lease.progress = progress
 
@@ -95,7 +98,7 @@ class WorkerLeaseHandle(LeaseHandle):
     def _renew_now(self) -> None:
         lease = self._lease
         if lease.stop_reason or lease.settled:
-            self.note_stop_seen()
+            lease.note_cut_short()
             raise Lost(lease.stop_reason or "the job has ended")
         sent_at = now()
         try:
@@ -109,7 +112,7 @@ class WorkerLeaseHandle(LeaseHandle):
         else:
             lease.extend(sent_at)
         if lease.stop_reason:
-            self.note_stop_seen()
+            lease.note_cut_short()
             raise Lost(lease.stop_reason)
 
     def _lose(self, reason: str) -> None:

@@ -9,6 +9,7 @@ from shampoo_queue import App, Defer, Fail, Job, Release, current_job
 from tests.support.servers import wait_until
 
 DECISIONS = {"raises Fail": Fail, "raises Release": Release, "raises Defer": Defer}
+WRAPPERS = {"wraps Lost in Fail": Fail, "wraps Lost in Release": Release, "wraps Lost in Defer": Defer}
 
 
 def react(reaction: str) -> int:
@@ -19,17 +20,17 @@ def react(reaction: str) -> int:
     if reaction == "swallows Lost from progress":
         with suppress(Exception):
             job.progress(0.6)
-    elif reaction == "swallows Lost from check":
+    elif reaction in ("swallows Lost from check", "fails after swallowing Lost"):
         with suppress(Exception):
             job.check()
-    elif reaction != "does not notice":
+    elif reaction not in ("does not notice", "fails without noticing"):
         assert job.lost
     return _end(reaction)
 
 
 async def react_async(reaction: str) -> int:
     """Like `react`, but it learns of the shutdown by its cancellation."""
-    if reaction == "does not notice":
+    if reaction in ("does not notice", "fails without noticing"):
         return react(reaction)  # blocks the loop, so the cancellation comes too late
     current_job().progress(0.5)
     with suppress(asyncio.CancelledError):
@@ -43,6 +44,13 @@ async def react_async(reaction: str) -> int:
 def _end(reaction: str) -> int:
     if reaction in DECISIONS:
         raise DECISIONS[reaction]("on purpose")
+    if reaction in WRAPPERS:
+        try:
+            current_job().progress(0.7)
+        except Exception as error:
+            raise WRAPPERS[reaction]("could not export") from error
+    if reaction in ("fails after swallowing Lost", "fails without noticing"):
+        raise Fail("some rows are missing")
     if reaction == "lets Lost propagate":
         current_job().progress(0.7)
     if reaction == "raises its own error":

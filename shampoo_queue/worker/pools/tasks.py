@@ -36,7 +36,7 @@ class TaskPool(Pool):
 
     def _cancel(self, lease: Lease) -> None:
         if lease.task:  # None if the handler has already finished
-            lease.saw_stop = True
+            lease.note_cut_short()
             lease.task.cancel()
 
     def _create_tasks(self, leases: Sequence[Lease]) -> None:

@@ -43,6 +43,7 @@ class Lease:
     log: LogBuffer | None = None
     log_at = -inf  # when more of the log may be sent
     timeout: HandlerResult | None = None  # the attempt's result, once it has exceeded its time limit
+    was_cut_short = False  # whether the handler's code has got `Lost`, or a cancellation of its task
 
     def __init__(self, claim: JobClaimResult, handler: Handler, sent_at: float) -> None:
         self.claim = claim
@@ -103,6 +104,10 @@ class Lease:
             raise Lost(self.stop_reason)
         if self.policy.time_limit is not None:
             self.timeout_at = now + self.policy.time_limit
+
+    def note_cut_short(self) -> None:
+        """Record that an exception has told the handler to stop."""
+        self.saw_stop = self.was_cut_short = True
 
     def time_out(self, result: HandlerResult, now: float) -> None:
         """Decide the outcome, but go on renewing the lease until the handler returns or is abandoned.

@@ -1,0 +1,128 @@
+"""Let a `Fail`, `Release` or `Defer` decide a job's outcome even if a broad ``except`` has swallowed it.
+
+Decisions are ordinary exceptions, so that a rollback in ``except Exception`` runs for them. Each job therefore keeps
+the decisions that it creates. When its handler ends, any that was raised, and not caught by name, is raised again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import cache
+from typing import NamedTuple
+
+from shampoo_queue.worker.except_clauses import Catch, Position, classify_catch, locate_task_groups
+from shampoo_queue.worker.job import Decision, choose_decision, find_decision, flatten_group, log, record_decision
+
+# A job that catches decisions in a loop must not keep them all, because each holds the frames of its traceback.
+MAX_DECISIONS = 1000
+# The delay of a swallowed `Defer` that has none. The code after the `except` runs on every attempt, and nothing limits
+# their number.
+DEFER_SECONDS = 1.0
+
+
+class _Created(NamedTuple):
+    decision: Decision
+    task_groups: list[Position]
+
+    def classify(self) -> Catch | None:
+        """Return what has caught the decision, or None if it was never raised."""
+        if self.decision.__traceback__ is None:
+            return None
+        return classify_catch(self.decision, Decision, self.task_groups)
+
+
+class DecisionScope(list[_Created]):
+    """A block that ends by raising the decision made in it, even one that was swallowed or is inside a group.
+
+    It holds the decisions that were created in the block, oldest first.
+    """
+
+    __slots__ = ("_token",)
+
+    def __enter__(self) -> None:
+        self._token = record_decision.set(self.record)
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        record_decision.reset(self._token)
+        if error is None and not self:
+            return
+        if not isinstance(error, Exception | BaseExceptionGroup | None):  # such as a cancellation or Ctrl-C
+            self.clear()
+            return
+        verdict = self._take_verdict(error)
+        if verdict is None:
+            return
+        if record_outside := record_decision.get():
+            record_outside(verdict)
+        if verdict is not error:
+            context = verdict.__context__
+            try:
+                raise verdict
+            finally:
+                object.__setattr__(verdict, "__context__", context)  # the `raise` has replaced it with ``error``
+                del verdict  # its traceback refers to this frame, a cycle that would keep the handler's locals alive
+
+    def record(self, decision: Decision) -> None:
+        """Keep a new decision. At the limit, the older half is reduced to the one that would decide."""
+        if len(self) >= MAX_DECISIONS:
+            older = slice(MAX_DECISIONS // 2)
+            swallowed = [each.decision for each in self[older] if each.classify() is Catch.BROADLY]
+            self[older] = [_Created(choose_decision(swallowed), [])] if swallowed else []
+        self.append(_Created(decision, locate_task_groups()))
+
+    def _take_verdict(self, error: BaseException | None) -> Decision | None:
+        """Return the decision that takes the place of a return value or of ``error``, if any, and forget the others.
+
+        A swallowed decision outranks an ordinary error, which going on may have caused. It also outranks a decision
+        that was raised in its place, as by ``except Exception: raise Fail(...)``.
+        """
+        leaving = list(flatten_group(error)) if error is not None else []
+        swallowed = self._take_swallowed(leaving)
+        raised = find_decision(error) if error is not None else None
+        if not swallowed:
+            return raised
+        candidates = [*swallowed, raised] if raised is not None else swallowed
+        originals = [each for each in candidates if not any(_is_among(cause, swallowed) for cause in _causes(each))]
+        verdict = choose_decision(originals or candidates)
+        if verdict is not raised:
+            _revive(verdict)
+        return verdict
+
+    def _take_swallowed(self, leaving: list[BaseException]) -> list[Decision]:
+        catches = [(each.decision, each.classify()) for each in self if not _is_among(each.decision, leaving)]
+        self.clear()
+        # `asyncio.gather` passes on only its first exception, so catching that by name also cancels the others.
+        named = {type(decision) for decision, catch in catches if catch is Catch.BY_NAME}
+        return [
+            decision
+            for decision, catch in catches
+            if catch is Catch.BROADLY or (catch is Catch.UNKNOWN and type(decision) not in named)
+        ]
+
+
+def _is_among(error: BaseException, others: Sequence[BaseException]) -> bool:
+    return any(error is other for other in others)  # not `in`, because a subclass may define equality
+
+
+def _causes(error: BaseException) -> Iterator[BaseException]:
+    """Yield the exceptions that were being handled when this one was raised."""
+    seen = set()  # code that assigns `__context__` can form a cycle
+    while error.__context__ is not None and id(error) not in seen:
+        seen.add(id(error))
+        error = error.__context__
+        yield from flatten_group(error)
+
+
+def _revive(decision: Decision) -> None:
+    """Prepare a swallowed decision for being raised again."""
+    last = decision.__traceback__
+    assert last is not None
+    _warn_of_swallowing(type(decision).__name__, last.tb_frame.f_code.co_filename, last.tb_lineno)
+    if decision.action == "defer" and not decision.delay_seconds:
+        object.__setattr__(decision, "delay_seconds", DEFER_SECONDS)  # this also works for a frozen dataclass
+
+
+@cache  # so that it warns once for each place
+def _warn_of_swallowing(name: str, path: str, line: int) -> None:
+    message = "%s from %s:%s was swallowed, and still decides its job's outcome; to cancel it, catch it by name"
+    log.warning(message, name, path, line)

@@ -1,0 +1,48 @@
+"""A swallowed decision decides the outcome in every mode. `test_except_clauses` has the ways to catch one."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+from shampoo_queue import App, Defer, Job, Worker
+from tests.worker import swallowing
+from tests.worker.helpers import Harness, each_pool
+
+
+@each_pool
+def test_swallowed_decision_decides(harness: Harness, pool: Any) -> None:
+    worker = Worker()
+    worker.handles("k", runs_in=pool, concurrency=1)(swallowing.handle_async if pool == "async" else swallowing.handle)
+    job_ids = {action: harness.create(action) for action in swallowing.OUTCOMES}
+    harness.burst(worker)
+    jobs = {action: harness.job(job_id) for action, job_id in job_ids.items()}
+    assert {action: (job.status, job.attempts) for action, job in jobs.items()} == swallowing.OUTCOMES
+    assert jobs["fail"].reason == "not paid"
+
+
+@pytest.mark.extras
+def test_swallowed_decision_decides_in_a_test() -> None:
+    app = App()
+    ship = app.job(swallowing.ship)
+    with app.testing() as inline:
+        handles = {action: ship.enqueue(action) for action in swallowing.OUTCOMES}
+        inline.drain(1)
+        jobs = {action: handle.info() for action, handle in handles.items()}
+    assert {action: (job.status, job.attempts) for action, job in jobs.items()} == swallowing.OUTCOMES
+
+
+def test_swallowed_defer_without_a_delay_pauses(harness: Harness) -> None:
+    worker = Worker()
+
+    @worker.handles("k")
+    def handle(_job: Job) -> None:
+        worker.stop()
+        with suppress(Exception):
+            raise Defer
+
+    job_id = harness.create()
+    assert harness.burst(worker).deferred == 1
+    assert harness.delay_seconds(job_id) == 1
