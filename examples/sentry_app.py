@@ -17,18 +17,27 @@ if TYPE_CHECKING:
 WORKER_ERRORS = {"TimeLimitExceeded", "ProcessDied", "InvalidResult", "NoAttemptsLeft", "Shutdown"}
 
 
-def drop_job_logs(event: Event, hint: Hint) -> Event | None:
-    """Drop the log lines about failed jobs, which Sentry's logging integration would report as second events."""
+def filter_event(event: Event, hint: Hint) -> Event | None:
+    """Drop the log lines about failed jobs, which would be second events, and keep jobs' arguments out of the rest."""
     record = hint.get("log_record")
-    if record and record.name == "shampoo_queue.worker" and hasattr(record, "job_id"):
+    logger = record.name if record else ""
+    if logger in ("django.tasks", "django_tasks") or (logger == "shampoo_queue.worker" and hasattr(record, "job_id")):
         return None
-    if record and record.name in ("django.tasks", "django_tasks"):
-        return None
+    if "job.id" in event.get("tags", {}) or logger.startswith("shampoo_queue"):
+        remove_arguments(event)
     return event
 
 
+def remove_arguments(event: Event) -> None:
+    """Remove the frames' local variables, and the breadcrumbs, which hold URLs, SQL parameters and log lines."""
+    event.pop("breadcrumbs", None)
+    for source in (*event.get("exception", {}).get("values", ()), *event.get("threads", {}).get("values", ())):
+        for frame in source.get("stacktrace", {}).get("frames", ()):
+            frame.pop("vars", None)
+
+
 # This reads SENTRY_DSN. It runs on import, and so also in each handler process.
-sentry_sdk.init(before_send=drop_job_logs)
+sentry_sdk.init(before_send=filter_event)
 
 
 def tag_job(scope: sentry_sdk.Scope, job: Job) -> None:
@@ -38,8 +47,7 @@ def tag_job(scope: sentry_sdk.Scope, job: Job) -> None:
 
 
 def report_exception(job: Job) -> Iterator[None]:
-    with sentry_sdk.isolation_scope() as scope:  # keeps the tags and breadcrumbs of concurrent jobs apart
-        scope.clear_breadcrumbs()
+    with sentry_sdk.isolation_scope() as scope:  # keeps the tags of concurrent jobs apart
         tag_job(scope, job)
         try:
             yield

@@ -7,10 +7,12 @@ import logging
 import os
 from typing import NoReturn
 
+import sentry_sdk
 from sentry_sdk.integrations.logging import EventHandler
 
 from examples.sentry_app import app
-from shampoo_queue import Defer, Fail
+from shampoo_queue import Defer, Fail, Job
+from shampoo_queue.worker import JobResult
 
 # Version 2 of the SDK turns logged errors into events by default, and version 3 on request.
 logging.getLogger("shampoo_queue").addHandler(EventHandler(logging.ERROR))
@@ -44,7 +46,8 @@ def in_process(crash: bool = False) -> None:
 
 
 @app.job
-def gives_up() -> None:
+def gives_up(card: str = "") -> None:
+    sentry_sdk.add_breadcrumb(message=card)
     try:
         charge()
     except CardDeclined as error:
@@ -64,3 +67,16 @@ def defers() -> None:
 @app.job
 def succeeds() -> None:
     pass
+
+
+@app.job
+def logs(card: str) -> None:
+    """Send a message with the stack, and then make the hook below fail, which the worker logs outside the job."""
+    logging.getLogger("shampoo_queue.test").error("slow", stack_info=True)
+
+
+@app.worker.on_done
+def fail_with_the_payload_in_a_variable(job: Job, result: JobResult) -> None:
+    if job.kind == "logs":
+        payload = job.payload
+        raise CardDeclined(len(payload))

@@ -38,6 +38,23 @@ def summarize(event: dict[str, Any]) -> tuple[str, str, int, str]:
     return tags["job.id"], tags["job.kind"], int(tags["job.attempt"]), error
 
 
+def work(queue: Queue, sentry: Sentry, folder: Path) -> None:
+    for name in HIDDEN_PACKAGES.split():
+        (folder / f"{name}.py").write_text("raise ImportError")
+    env = {"SENTRY_DSN": sentry.dsn, "no_proxy": "127.0.0.1", "PYTHONPATH": f"{folder}{os.pathsep}{ROOT}"}
+    result = Cli(queue).process("work", "tests.project.examples.sentry_jobs", "--as", "c", "--burst", env=env, cwd=ROOT)
+    assert result.status == 0, result.err
+
+
+def test_no_event_has_an_argument(queue: Queue, sentry: Sentry, tmp_path: Path) -> None:
+    client = queue.principal("c", "p", conductor=True)
+    for kind in ("gives_up", "logs"):
+        client.enqueue(kind=kind, project="p", payload={"card": "number-4711"})
+    work(queue, sentry, tmp_path)
+    assert len(sentry.events) >= 2
+    assert "number-4711" not in str(sentry.events)
+
+
 def test_each_failed_attempt_is_one_tagged_event(queue: Queue, sentry: Sentry, tmp_path: Path) -> None:
     client = queue.principal("c", "p", conductor=True)
 
@@ -60,12 +77,8 @@ def test_each_failed_attempt_is_one_tagged_event(queue: Queue, sentry: Sentry, t
     deferred = create("defers")
     completed = create("succeeds")
 
-    for name in HIDDEN_PACKAGES.split():
-        (tmp_path / f"{name}.py").write_text("raise ImportError")
-    env = {"SENTRY_DSN": sentry.dsn, "no_proxy": "127.0.0.1", "PYTHONPATH": f"{tmp_path}{os.pathsep}{ROOT}"}
-    result = Cli(queue).process("work", "tests.project.examples.sentry_jobs", "--as", "c", "--burst", env=env, cwd=ROOT)
+    work(queue, sentry, tmp_path)
 
-    assert result.status == 0, result.err
     # On a busy machine the task with the time limit can be slow to stop, and the worker logs that as an error.
     events = [event for event in sentry.events if "abandoning the handler" not in str(event.get("logentry"))]
     assert sorted(map(summarize, events)) == sorted(expected)
