@@ -1,4 +1,4 @@
-"""Mask credentials in untrusted text, for logs, previews and search.
+"""Mask credentials in untrusted text, for logs, stored errors, previews and search.
 
 A job chooses this text, so every pattern must take linear time: a match either fails before the next place where it
 could start, or succeeds and consumes all that it has read.
@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 
 MASK = "***"
+CONTEXT_CHARS = 8_192  # how much text around a cut is read, so that a credential which spans the cut is recognized
 
 _TOKEN = re.compile(r"(shp_[0-9A-Za-z]{12}_)[0-9A-Za-z*]+|shp_[0-9A-Za-z_*]+")
 
@@ -19,7 +20,10 @@ _AUTHORITY = re.compile(r'[^\s"/?#]*')
 _BEFORE_QUERY = re.compile(r'[^\s"?#]*')
 _REST_OF_URL = re.compile(r'[^\s"]*')
 _REST_OF_STRING = re.compile(r'[^"\n]*')
-_USER_AND_COLON = re.compile(r"[^:\[]*+:(?!(?:[0-9]{1,5}|port)(?:[,:;.)\]}>'`\\]|$)|$)", re.IGNORECASE)
+_PORT = r"[0-9]{1,5} | port | %[sd] | <\w*port> | \$ \w*port | \$? \{ [\w.]* (?:port|(?<=\{)) \}"  # or its placeholder
+_USER_AND_COLON = re.compile(
+    rf"[^:\[]*+ : (?! (?:{_PORT}) (?: [,:;.)\]}}>'`\\\x1b] | $ ) | $ )", re.IGNORECASE | re.VERBOSE
+)
 _PARAMETER = re.compile(r'(?P<separator>[?&#])(?P<name>[^=?&#\s"]++)=(?P<value>[^&\s"]++)')
 _PUNCTUATION = "\\':,)]}>"
 
@@ -28,7 +32,30 @@ _PUNCTUATION = "\\':,)]}>"
 _HEADER = r"authorization|cookie|api[-_]?key|(?<!idempotency)-(?:key|token|secret|password|auth|signature)"
 _FIELD = rf"{_HEADER}|token|secret|password|passwd|(?:access|secret|private)_?key"
 _SECRET_NAME = re.compile(rf"(?:{_FIELD})$", re.IGNORECASE)
-_HINTS = re.compile("auth|cookie|key|token|secret|passw|signature|bearer")
+_HINTS = re.compile(rf"""(?=[acpst-])(?:{_FIELD})\\*+["']?\s*+[:=,]|bearer """)
+# Names that are secret only in a URL's query. A short `code` is a country or a status, and not one of OAuth.
+_SECRET_PARAMETER = re.compile(
+    rf"""
+    (?P<separator> [?&\#] )
+    (?P<name>
+        [^=?&\#\s"]*? (?:
+            {_FIELD} | signature | credentials? | session_?id | (?<!sort)(?<!idempotency) _key
+            | (?<![a-z]) (?: auth | pass | pwd | sig | sas | jwt | hmac | otp | sid | session | ticket )
+        ) \]?
+        | (?:amp;)? (?: key | code (?= =[^&\s"]{{6}} ) )
+    )
+    = (?P<value> [^&\s"]++ )
+    """,
+    re.IGNORECASE | re.VERBOSE,
+)
+# What source code has in place of a value. Tracebacks and the output of tests and compilers quote such code.
+_CODE = r"""
+    (?: (?-i: None | null | nil | undefined | [Tt]rue | [Ff]alse | &?str | bytes | [Ss]tring | Optional\[str\]
+            | \$ [A-Z_]++ | \$? \{ [A-Za-z_.]++ \} )
+        (?: [,;)'`] | (?![^\s"]) )
+      | [a-z_.]++ (?: \(\) | [(\[] ["'] )   # a call or a lookup
+    )
+"""
 _QUOTED_VALUE = re.compile(
     rf"""
     (?P<name>
@@ -36,7 +63,10 @@ _QUOTED_VALUE = re.compile(
           | (?:{_HEADER}) \\*+["'] \s*+ , (?: \s*+ \\*+["']value\\*+["'] \s*+ : )?   # a pair, or a name and a value
         ) \s*+ (?P<list> \[ \s*+ )? b? (?P<quote> \\*+["'] )
     )
-    .*? (?P<end> (?(list) (?<!\\) (?P=quote) \s*+ \] | (?: (?<!\\) (?P=quote) | \n ) ) | \Z )
+    (?! [^\w\\"']{{0,2}} (?P=quote) (?(list) \] ) )   # empty, or a symbol as in "Unexpected token: ';'"
+    .*? (?P<end>
+        (?(list) (?: (?<!\\) (?P=quote) \s*+ \] | \] [,;)}}]*+ \n ) | (?: (?<!\\) (?P=quote) | \n ) ) | \Z
+    )
     """,
     re.IGNORECASE | re.VERBOSE | re.DOTALL,
 )
@@ -45,8 +75,10 @@ _BARE_VALUE = re.compile(
     (?P<header>
         (?: authorization | cookie | (?<![\w/-]) (?!-) [\w-]*? (?:{_HEADER}) )   # not /run/api-token or --tls-key
         : [ \t]*+
-    ) (?! \[? b? \\*+["'] ) (?: =\\*+"[^"\r\n]*+"? | [^"\r\n=]++ | = )++
-    | (?P<field> (?:{_FIELD}) = ) (?! \[? b? \\*+["'] | \*\*\* | > ) (?: (?:basic|bearer) \ )? [^\s"&]++
+    ) (?! \[? b? \\*+["'] | {_CODE} ) (?: =\\*+"[^"\r\n]*+"? | [^"\r\n=]++ | = )++
+    | (?P<field> (?P<word> {_FIELD} ) = )
+        (?! \[? b? \\*+["'] | \*\*\* | [>=] | {_CODE} | (?:[a-z]*+[._]){{0,8}} (?P=word) [,)] )   # token=self.token)
+        (?: (?:basic|bearer) \ )? [^\s"&]++
     | (?P<number> (?:{_FIELD}) \\*+["'] \s*+ : \s*+ ) [0-9]++
     | (?P<scheme> \b bearer \ ) [\w.~+/=-]{{16,}}+
     """,
@@ -66,6 +98,69 @@ def mask_credentials(text: str, *, truncated: bool = False, is_public: Callable[
             because it may be a user name or password.
         is_public: Returns whether the query parameter with this name may keep its value.
     """
+    return _mask(text, _PARAMETER, truncated=truncated, is_public=is_public)
+
+
+def mask_for_storage(text: str, *, truncated: bool = False) -> str:
+    """Like `mask_credentials`, but keep the query values whose names are not secret.
+
+    A job's errors and log are all that its readers have to find a fault with, so they lose only credentials.
+    """
+    return _mask(text, _SECRET_PARAMETER, truncated=truncated)
+
+
+def mask_start(text: str, max_length: int) -> str:
+    """Return the start of a text, masked for storage."""
+    end = max_length + CONTEXT_CHARS
+    return mask_for_storage(text[:end], truncated=len(text) > end)[:max_length]
+
+
+class StreamMasker:
+    """Masks a stream for storage as it arrives, even if a credential is split between two pieces.
+
+    An unfinished line is passed on too, up to the first character that may yet turn out to belong to a credential.
+    """
+
+    _CONTINUATION = "x" * 16 + ":x@"  # completes any token, and the user and password of any URL
+
+    def __init__(self) -> None:
+        self._line = ""  # the unfinished line, unmasked
+        self._passed = ""  # what has been returned for it
+
+    def feed(self, text: str, *, final: bool = False) -> str:
+        """Return the masked text that can be passed on now. ``final`` ends the stream."""
+        text = self._line + text
+        line_start = len(text) if final else max(text.rfind("\n"), text.rfind("\r")) + 1
+        self._line = text[line_start:]
+        certain = self._mask_unfinished_line()
+        masked = mask_for_storage(text[:line_start]) + certain
+        new = masked[_count_common(masked, self._passed) :]
+        if len(self._line) > 2 * CONTEXT_CHARS:
+            self._line = self._line[-CONTEXT_CHARS:]
+            certain = self._mask_unfinished_line()
+        self._passed = certain
+        return new
+
+    def _mask_unfinished_line(self) -> str:
+        masked = mask_for_storage(self._line)
+        certain = _count_common(masked, mask_for_storage(self._line + self._CONTINUATION))
+        if masked != self._line and masked.endswith(MASK, 0, certain):  # `token=No` may yet become `token=None`
+            certain -= len(MASK)
+        # Hold back less than `feed` keeps of a long line, or that text would be lost.
+        return masked[:certain] if len(masked) - certain < CONTEXT_CHARS // 2 else masked
+
+
+def _count_common(first: str, second: str) -> int:
+    """Return how many characters two texts share at their start."""
+    shorter, longer = sorted((first, second), key=len)
+    if longer.startswith(shorter):
+        return len(shorter)
+    return next(index for index, character in enumerate(shorter) if character != longer[index])
+
+
+def _mask(
+    text: str, parameters: re.Pattern[str], *, truncated: bool, is_public: Callable[[str], bool] | None = None
+) -> str:
     if "shp_" in text:
         text = _TOKEN.sub(lambda match: f"{match[1] or 'shp_'}{MASK}", text)
     # Search for keywords first. Most text has none, and can skip the much slower `_QUOTED_VALUE` and `_BARE_VALUE`.
@@ -78,7 +173,7 @@ def mask_credentials(text: str, *, truncated: bool = False, is_public: Callable[
             parts[index] = _mask_userinfo(parts[index], truncated=truncated and index == len(parts) - 1)
         text = "".join(parts)
     if "?" in text or "&" in text or "#" in text:
-        text = _PARAMETER.sub(lambda match: _mask_parameter(match, is_public), text)
+        text = parameters.sub(partial(_mask_parameter, is_public=is_public), text)
     if has_secret_names:
         text = _BARE_VALUE.sub(rf"\g<header>\g<field>\g<number>\g<scheme>{MASK}", text)
     return text
@@ -89,11 +184,6 @@ def mask_credentials(text: str, *, truncated: bool = False, is_public: Callable[
 def is_secret_name(name: str) -> bool:
     """Return whether `mask_credentials` hides the value of a header or field with this name."""
     return bool(_SECRET_NAME.search(name))
-
-
-def mask_start(text: str, max_length: int) -> str:
-    """Return the start of a text with its credentials masked, including one that the cut has split."""
-    return mask_credentials(text[:max_length], truncated=len(text) > max_length)[:max_length]
 
 
 def _mask_userinfo(text: str, *, truncated: bool) -> str:

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from shampoo_queue.util.masking import mask_credentials
+from shampoo_queue.util.masking import CONTEXT_CHARS, StreamMasker, mask_credentials, mask_for_storage
 
 MASKED = {
     "https://ann:hunter2@example.com/a": "https://***@example.com/a",
@@ -56,6 +56,64 @@ def test_other_text_is_unchanged(text: str) -> None:
     assert mask_credentials(text) == text
 
 
+STORED = {
+    **{text: masked for text, masked in MASKED.items() if "&b=" not in text},
+    "GET /a?page=2&sig=hunter2&q=x": "GET /a?page=2&sig=***&q=x",
+    "/a?key=hunter2&amp;X-Amz-Signature=hunter2&app_key=hunter2": "/a?key=***&amp;X-Amz-Signature=***&app_key=***",
+    "/login?next=/a?auth=hunter2": "/login?next=/a?auth=***",
+    "/a?user[password]=hunter2&accessToken=hunter2": "/a?user[password]=***&accessToken=***",
+    "postgres://ann:{hunter2}@db:{port}/a": "postgres://***@db:{port}/a",
+    "host=db password=secret user=ann": "host=db password=*** user=ann",
+    "password=Nonehunter2 token=$hunter2 secret=hunter(2": "password=*** token=*** secret=***",
+    'f(token=["hunter2", other])\nValueError: no': 'f(token=["***])\nValueError: no',
+}
+HARMLESS = [
+    "GET https://example.com/a?page=2&sort_key=name&keyword=x&author=ann&code=US&bypass=1#top=1: 404",
+    "connect(host=host, password=password, token=self.access_token, api_key=settings.API_KEY)",
+    'login(token=get_token(), secret=os.environ["SECRET"], password=None)',
+    "def login(api_key: str, cookie: bytes) -> None:",
+    "SyntaxError: Unexpected token: ';'",
+    'if (token==END) return f"http://{host}:{port}/a" or "http://localhost:$PORT";',
+    "password='' PGPASSWORD=$PASSWORD psql",
+    "serving \x1b[36mhttp://localhost:8000\x1b[0m for ann@example.com",
+    "flags = a&b==c ? x : y;",
+]
+
+
+@pytest.mark.parametrize(("text", "masked"), [*STORED.items(), *zip(HARMLESS, HARMLESS, strict=True)])
+def test_stored_text_loses_only_credentials(text: str, masked: str) -> None:
+    assert mask_for_storage(text) == masked
+    assert mask_for_storage(masked) == masked
+
+
+def stream(*pieces: str) -> str:
+    masker = StreamMasker()
+    return "".join(map(masker.feed, pieces)) + masker.feed("", final=True)
+
+
+@pytest.mark.parametrize("text", STORED)
+def test_stream_shows_no_part_of_a_credential_wherever_it_is_split(text: str) -> None:
+    for pieces in [text, *((text[:cut], text[cut:]) for cut in range(len(text)))]:
+        assert "hu" not in stream(*pieces)
+
+
+@pytest.mark.parametrize("text", HARMLESS)
+def test_stream_keeps_other_text_wherever_it_is_split(text: str) -> None:
+    for pieces in [text, *((text[:cut], text[cut:]) for cut in range(len(text)))]:
+        assert stream(*pieces) == text
+
+
+@pytest.mark.parametrize("text", ["Downloading...", "[***", "Refreshing the token", "GET https://example.com/a?b=1 "])
+def test_unfinished_line_is_passed_on_at_once(text: str) -> None:
+    assert StreamMasker().feed(text) == text
+
+
+def test_long_line_is_streamed_whole_and_masked() -> None:
+    text = "a word or two, and then postgres://ann:hunter2@db/shop?page=1 " * (CONTEXT_CHARS // 10)
+    pieces = (text[start : start + 997] for start in range(0, len(text), 997))
+    assert stream(*pieces) == text.replace("ann:hunter2", "***")
+
+
 def test_no_prefix_of_a_payload_shows_part_of_a_credential() -> None:
     inner = json.dumps({"Cookie": 'Z"Z'})
     text = json.dumps({"uri": "https://ZZ:99Z@Z@host/a?b=ZZ", "headers": {"Authorization": "Z Z"}, "body": inner})
@@ -66,12 +124,14 @@ def test_no_prefix_of_a_payload_shows_part_of_a_credential() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "unit",
-    ["?", "?a", "&a=", ":", "://a:b ", "@", " ", "\\", '"', "=\\", "token", "-key", "cookie:", "token':['", "bearer "],
+    [
+        *("?", "?a", "&a=", ":", "://a:b ", "@", " ", "\\", '"', "=\\", "]", "a.", "port"),
+        *("token", "token=", "-key", "cookie:", "token':['", "bearer "),
+    ],
 )
 def test_masking_takes_linear_time(unit: str) -> None:
     """Quadratic time would exceed the test's timeout."""
-    starts = ["", "://", "?a=", "Cookie: ", "token", '"token": ["', '"token": ']
+    starts = ["", "://", "?a=", "Cookie: ", "token", "token=", "://a:{", '"token": ["', '"token": ']
     for start in starts:
-        assert (
-            mask_credentials(f"https://ann:hunter2@host/ {start}{unit * (200_000 // len(unit))}").count("hunter") == 0
-        )
+        text = f"https://ann:hunter2@host/ {start}{unit * (200_000 // len(unit))}"
+        assert "hunter" not in mask_credentials(text) + mask_for_storage(text)
