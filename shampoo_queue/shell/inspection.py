@@ -27,13 +27,6 @@ _PLAIN_WORD = re.compile(r"[\w./~+-]+")
 _END = r"(?:[\s;]|#.*+)*+\Z"  # nothing follows but comments
 _FINAL_AMPERSAND = re.compile(rf"&(?={_END})")
 _BASH_REDIRECTION = re.compile(r"(?<!&)&(?=>)")
-_FINAL_FILTER = re.compile(
-    r"(?<![|>])\|(?=(?:\s|\\\n)*(?:/[\w/]*/)?(?P<program>tee|tail|head|cat)(?![^\s;<>])"
-    r"""(?:>&|\\\n|\$\([^()]*\)|`[^`]*`|'[^']*'|"[^"]*"|[^;&|()`#\n])*+"""  # its arguments and redirections
-    rf"{_END})"
-)
-_PIPE_INTO_HEAD = re.compile(r"(?<![|>])\|(?=(?:\s|\\\n)*(?:/[\w/]*/)?head(?![^\s;<>|]))")
-_SETS_PIPEFAIL = re.compile(r"\bset .*pipefail")
 
 
 def check_command(command: str, option: str = "--exec") -> None:
@@ -67,34 +60,20 @@ def check_foreground(command: str, option: str) -> None:
         )
 
 
-def describe_final_filter(command: str, option: str) -> str | None:
-    """Return a warning if the command ends with a pipe into a filter, whose exit status replaces the program's."""
-    match = _find_operator(_FINAL_FILTER, command)
-    if not match or _SETS_PIPEFAIL.search(command):
-        return None
-    remedy = "Remove the pipe"
-    # Do not suggest pipefail for head. It closes the pipe early, which can make a healthy program fail.
-    if not _find_operator(_PIPE_INTO_HEAD, command):
-        remedy += ", or use: bash -o pipefail -c 'COMMAND'"
-    return (
-        f"{option} ends with a pipe into {match['program']}, so it succeeds even if the program before the pipe fails. "
-        f"{remedy}"
-    )
-
-
 def _find_operator(pattern: re.Pattern[str], command: str) -> re.Match[str] | None:
     """Return the first match that the shell reads as an operator, and not as quoted text or part of a comment.
 
-    We repeat the matched character after a space, as in ``a | | tail``. That is a syntax error only for an operator.
+    We repeat the matched character after a space, as in ``a & &``. That is a syntax error only for an operator.
     """
     for match in pattern.finditer(command):
         repeated = f"{command[: match.end()]} {command[match.start() :]}"
-        if _is_valid(command) and not _is_valid(repeated):
+        if is_valid(command) and not is_valid(repeated):
             return match
     return None
 
 
-def _is_valid(command: str) -> bool:
+def is_valid(command: str) -> bool:
+    """Return whether the shell accepts a command's syntax."""
     return subprocess.call([SHELL, "-nc", command], stderr=subprocess.DEVNULL) == 0
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache
+from math import inf
 from types import FrameType
 from typing import Any
 from weakref import WeakSet
@@ -22,6 +23,7 @@ STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 DUPLICATE_SECONDS = 1.0
 
 _own_handlers: WeakSet[object] = WeakSet()
+_signalled_at = -inf
 
 
 @dataclass
@@ -32,12 +34,19 @@ class StopRequest:
     exit_status: int = 0
 
 
+def was_signalled(since: float = -inf) -> bool:
+    """Return whether this process has handled a stop signal after this time, or by default at all."""
+    return _signalled_at > since
+
+
 def install_signal_handlers(callback: Callable[[int], None]) -> dict[signal.Signals, Any]:
     """Handle and unblock the stop signals, and return the previous handlers. Forks get the default action."""
     pid = os.getpid()
 
     def handle(signum: int, _frame: FrameType | None) -> None:
+        global _signalled_at
         if os.getpid() == pid:
+            _signalled_at = now()
             callback(signum)
         else:  # a forked child gets here if the application's handler chains to ours; take the default action
             signal.signal(signum, signal.SIG_DFL)

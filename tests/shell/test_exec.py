@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
 import signal
@@ -120,6 +119,7 @@ def test_background_process_that_holds_the_pipes_is_killed_before_the_next_job(h
         ("--kind k --exec 'if true'", "valid shell command"),
         ("--kind k --exec ''", "it is empty"),
         ("--kind k --exec 'true &'", "--exec must not end with '&'"),
+        ("--kind k --exec 'eval \"false | true\"'", "--exec has a pipe whose failure would go unnoticed"),
         ("--kind k --exec true --attempts 0", "attempts must be"),
         ("--kind k --exec true --idle-limit 0", "--idle-limit must be a positive"),
         ("--kind k --exec true --time-limit nan", "--time-limit must be a positive"),
@@ -137,15 +137,18 @@ def test_invalid_command_line_claims_nothing(harness: Harness, arguments: str, m
     assert message in result.err
 
 
-@pytest.mark.integration
 @pytest.mark.direct_only
-def test_final_filter_gets_one_warning_and_still_runs(harness: Harness) -> None:
-    job_id = enqueue(harness, "print('done')")
-    options = ("--exec", f"{PYTHON} | cat", "--burst", "--processes", "2", "--log-format", "json")
-    log = Cli(harness.queue).process(*WORK, *options).err
-    (warning,) = (json.loads(line) for line in log.splitlines() if "pipefail" in line)
-    assert warning["message"].startswith("--exec ends with a pipe into cat")
-    assert harness.conductor.result(job_id, timeout=0) == "done"
+@pytest.mark.parametrize("ending", ["", "; echo done"])
+def test_failure_in_a_pipe_decides_the_outcome(harness: Harness, ending: str) -> None:
+    sound, retried, failed, deferred = (enqueue(harness, f"sys.exit({status})") for status in (0, 3, 65, 75))
+    burst(harness, "--exec", f"{PYTHON} | {{ read line || true; }}{ending}")
+    outcomes = [harness.events(job_id)[2] for job_id in (sound, retried, failed, deferred)]
+    assert outcomes == ["completed", "released", "failed", "deferred"]
+    error = harness.job(retried).errors[0]
+    assert error.status == 3
+    assert error.message.endswith(
+        "stage 1 of a pipe, exited with status 3 (if that is fine, add '|| true' after the pipe)"
+    )
 
 
 @pytest.mark.integration
@@ -280,6 +283,27 @@ def test_reason_from_stderr_is_masked(harness: Harness) -> None:
     job_id = enqueue(harness, "sys.exit('password=s3cret')")
     burst(harness)
     assert harness.last_reason(job_id).endswith("password=***")
+
+
+def test_log_and_error_are_masked_but_the_result_is_not(harness: Harness) -> None:
+    url = "postgres://ann:s3cret@db/shop?sslmode=require"
+    write = f"[(os.write(2, part), time.sleep(0.05)) for part in ({url[:17].encode()!r}, {url[17:].encode()!r})]"
+    split = enqueue(harness, f"{write}; sys.exit(65)")
+    cut = enqueue(harness, f"os.write(2, b'{url}'.ljust(4096 + 16)); sys.exit(65)")
+    sound = enqueue(harness, f"print('{url}')")
+    burst(harness)
+    masked = "postgres://***@db/shop?sslmode=require"
+    assert (harness.log(split), harness.job(split).errors[0].detail) == (masked, masked)
+    assert "cret" not in str(harness.job(cut))
+    assert (harness.log(sound), harness.conductor.result(sound, timeout=0)) == (f"{masked}\n", url)
+
+
+@pytest.mark.integration
+def test_unfinished_line_reaches_the_log_while_the_command_runs(harness: Harness) -> None:
+    job_id = enqueue(harness, "os.write(1, b'Refreshing the token...'); time.sleep(300)")
+    with spawn(harness):
+        wait_until(lambda: harness.log(job_id) == "Refreshing the token...", "the text is in the log")
+        harness.conductor.cancel(job_id)
 
 
 def test_time_limit_and_attempts_apply(harness: Harness) -> None:

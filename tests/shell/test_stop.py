@@ -5,19 +5,25 @@ Each command reads its stdin before it reports its start. The payload arrives on
 
 from __future__ import annotations
 
+import multiprocessing
 import shlex
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import psutil
 import pytest
 
 from shampoo_queue.shell import handler
+from shampoo_queue.util.clock import now
+from shampoo_queue.util.process_tree import send_signal
 from shampoo_queue.worker import Job, Worker
+from shampoo_queue.worker.pools import child
 from shampoo_queue.worker.pools.child import running_command
 from tests.support.cli import Cli
 from tests.support.programs import require
@@ -100,7 +106,17 @@ trap clean_up TERM
 {PYTHON} sleeper.py < /dev/null &
 wait
 """
+# Exits with 0 on SIGTERM, and otherwise finishes its work once it is told to.
+GRACEFUL = """
+import os, signal, sys, time
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+sys.stdin.read()
+open(f"{os.getpid()}.pid", "w")
+while not os.path.exists("finish"):
+    time.sleep(0.01)
+"""
 PROGRAMS = {
+    "graceful.py": GRACEFUL,
     "sleeper.py": SLEEPER,
     "stubborn.py": STUBBORN,
     "spawner.py": SPAWNER,
@@ -370,3 +386,50 @@ def test_shutdown_renews_the_lease_while_the_command_cleans_up(harness: Harness)
         assert worker.wait(TIMEOUT) == 0
     assert Path("cleaned").exists()
     assert (harness.events(job_id)[-1], harness.job(job_id).attempts) == ("deferred", 0)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("command", [f"exec {PYTHON} graceful.py", f"{PYTHON} graceful.py | {PYTHON} -c 'input()'"])
+@pytest.mark.parametrize(("max_attempts", "event", "attempts"), [(2, "deferred", 0), (1, "failed", 1)])
+def test_signal_to_every_process_interrupts_the_job(
+    harness: Harness, command: str, max_attempts: int, event: str, attempts: int
+) -> None:
+    job_id = harness.conductor.enqueue(kind="k", project="p", max_attempts=max_attempts).job_id
+    with spawn(harness, command) as worker:
+        await_start()
+        descendants = psutil.Process(worker.pid).children(recursive=True)
+        worker.terminate()
+        send_signal(descendants, signal.SIGTERM)
+        assert worker.wait(TIMEOUT) == 0
+    assert (harness.events(job_id)[-1], harness.job(job_id).attempts) == (event, attempts)
+
+
+def test_signal_that_comes_just_after_the_commands_exit_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+    waits: list[float] = []
+    monkeypatch.setattr(child, "time", SimpleNamespace(sleep=waits.append))
+    monkeypatch.setattr(child, "was_signalled", lambda _since: bool(waits))
+    monkeypatch.setattr(child, "_command_is_stopping", threading.Event())
+    pipe, parent = multiprocessing.Pipe()
+    with pipe, parent:
+        parent.send(True)
+        job = Job(job_id="j", kind="k", _lease_handle=child._ChildLeaseHandle(pipe))
+        child.stop_if_cut_short(job, now() - 60)
+        assert (waits, job.lost) == ([0.25], True)
+
+
+@pytest.mark.integration
+def test_signal_to_the_worker_alone_lets_the_command_finish(harness: Harness) -> None:
+    job_id = harness.create()
+    with spawn(harness, f"exec {PYTHON} graceful.py") as worker:
+        await_start()
+        worker.terminate()
+        Path("finish").touch()
+        assert worker.wait(TIMEOUT) == 0
+    assert harness.job(job_id).state == "completed"
+
+
+@pytest.mark.integration
+def test_command_that_signals_its_own_group_completes(harness: Harness) -> None:
+    job_id = harness.create()
+    with spawn(harness, "read payload; trap '' TERM; kill 0"):
+        assert harness.wait(job_id).state == "completed"

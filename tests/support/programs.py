@@ -20,6 +20,7 @@ INTEGRATION = {
     "promtool": "prometheus",
     "pg_config": "postgresql",
     "pgbouncer": "pgbouncer",
+    "bash": "bash",
     "setsid": "util-linux",
     "timeout": "coreutils",
 }

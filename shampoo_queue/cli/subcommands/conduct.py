@@ -23,7 +23,8 @@ from shampoo_queue.conductor.conductor import Conductor, Decisions, open_conduct
 from shampoo_queue.conductor.editable import prefer_checkout
 from shampoo_queue.conductor.own_workers import OwnWorkers
 from shampoo_queue.conductor.plan import load_plan
-from shampoo_queue.shell.inspection import check_command, check_foreground, describe_final_filter
+from shampoo_queue.shell.inspection import check_command, check_foreground
+from shampoo_queue.shell.pipefail import check_pipes
 from shampoo_queue.transport.embedded import default_path
 from shampoo_queue.util.signals import stop_on_signals
 from shampoo_queue.worker.telemetry import log as worker_log
@@ -108,8 +109,7 @@ def _choose_commands(agent: str | None, code: str | None, review: str | None, ch
     for option, command in {"--code": code, "--review": review, "--check": check}.items():
         if command:
             check_foreground(command, option)
-            if warning := describe_final_filter(command, option):
-                streams.log(f"warning: {warning}")
+            check_pipes(command, option)
     return commands
 
 

@@ -1,0 +1,67 @@
+"""Decide which pipes of a shell command must succeed in every stage: all but those that the command itself tests."""
+
+from __future__ import annotations
+
+import re
+
+from shampoo_queue.shell.syntax import Command, Pipeline, Script
+
+_TEST_PROGRAMS = ("test", "[")
+_QUESTION = re.compile(r"[ef]?grep\b.*\s(?:-[a-zA-Z]*q|--quiet)")
+_EXITS_WITH_FAILURE = re.compile(r"(?:\{[^|]*[;\n]\s*)?exit(?: +[^0\s]\S*)?[\s;]*\}?")
+# The next command looks at `$?`, or saves it in a variable.
+_READS_STATUS = re.compile(r"""[\s;]*(?:(?:if|case|test|\[+) [^;\n]*\$\?|(?P<variable>\w+)="?\$\?)""")
+
+
+def list_untested_pipes(script: Script) -> list[Pipeline]:
+    """Return the pipelines of several stages whose failure the command does not handle, with the inner ones first."""
+    tested = _list_tested(script)
+    return [
+        pipeline
+        for pipeline in script.pipelines
+        if len(pipeline.stages) > 1 and not _is_within(pipeline, tested) and not _is_detached(script, pipeline)
+    ]
+
+
+def list_tested_calls(script: Script) -> list[Command]:
+    """Return the tested commands that may call one of the script's functions, and thereby test its pipes."""
+    tested = _list_tested(script)
+    stages = [stage for pipeline in script.pipelines if _is_within(pipeline, tested) for stage in pipeline.stages]
+    return [stage for stage in stages if stage.words and _may_call(script, stage.words[0].text)]
+
+
+def _may_call(script: Script, program: str) -> bool:
+    return program in script.functions or (bool(script.functions) and program.startswith(("$", '"$')))
+
+
+def _list_tested(script: Script) -> list[Pipeline]:
+    return [pipeline for pipeline in script.pipelines if _is_tested(script, pipeline)]
+
+
+def _is_within(inner: Pipeline, others: list[Pipeline]) -> bool:
+    return any(outer.start <= inner.start and inner.end <= outer.end for outer in others)
+
+
+def _is_tested(script: Script, pipeline: Pipeline) -> bool:
+    """Return whether the command chooses its way by this pipeline's status.
+
+    ``&& upload`` and ``|| exit 1`` only stop at a failure, so they test nothing but a question such as ``grep -q``.
+    """
+    last = pipeline.stages[-1]
+    if pipeline.is_condition or (last is pipeline.stages[0] and last.words and last.words[0].text in _TEST_PROGRAMS):
+        return True
+    for operator, other in pipeline.following:
+        if operator == "||" and not _EXITS_WITH_FAILURE.fullmatch(script.text, other.start, other.end):
+            return True
+    if pipeline.following:
+        return bool(_QUESTION.match(script.text, last.start, last.end))
+    reader = _READS_STATUS.match(script.text, pipeline.end)
+    if reader and reader["variable"]:
+        return not re.search(rf"""\bexit "?\$\{{?{reader["variable"]}\b""", script.text)
+    return bool(reader)
+
+
+def _is_detached(script: Script, pipeline: Pipeline) -> bool:
+    """Return whether a pipeline runs in the background, and the command kills it or does not wait for it."""
+    programs = {stage.words[0].text for each in script.pipelines for stage in each.stages if stage.words}
+    return pipeline.is_background and ("wait" not in programs or "kill" in script.text)

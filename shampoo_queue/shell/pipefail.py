@@ -1,0 +1,252 @@
+"""Run a shell command so that a failure in any stage of a pipe is noticed.
+
+`set -o pipefail` cannot do that. Debian's shell lacks it, and it fails `yes | head -1`, changes what
+`if a | grep -q b` means, and forgets a pipe that another command follows. So the pipes that `pipe_rules` selects are
+rewritten, and `/bin/sh` still runs everything. In outline, `a | b` becomes:
+
+    { ( watch 1; ( a ) ) | ( watch 2; ( b ) ); } | judge 1 2
+
+Each `watch` tells `judge` how its stage has ended. `judge` gives the pipe the status of a stage that has failed, and
+also writes it to a report file, because the command may go on and exit with 0. If the last stage fails, the pipe keeps
+that status, as it does in any shell.
+
+A writer is not at fault if its reader has left, but its status does not tell: that is 141 for `yes`, 1 for Python and
+23 for curl. So `watch` takes over from a reader that has ended, and reads on for a moment. If the input ends, no write
+has failed, and the writer's status counts. If it keeps coming, the writer is cut off and its status is ignored.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import re
+import shlex
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from itertools import takewhile
+from typing import Any, NamedTuple
+
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.shell.inspection import SHELL, is_valid
+from shampoo_queue.shell.pipe_rules import list_tested_calls, list_untested_pipes
+from shampoo_queue.shell.syntax import Command, Script, UnknownSyntax, parse
+
+_FIRST_REPORT_DESCRIPTOR = 64  # out of the way of those that commands and shells choose
+_MAX_NAME_CHARS = 80
+_PIPE_CHARACTER = re.compile(r"(?<![|>])\|(?!\|)")
+_HANDLES_PIPES_ITSELF = re.compile(r"(?:^|[;&\n])\s*set [^;&\n]*pipefail|\$\{?PIPESTATUS")
+_QUOTED_TEXT = re.compile(r"""'[^']*'|"(?:(?!\$\()[^"`])*\"""")
+_NAME_WORD = re.compile(r"[\w./~+][\w./~+-]*")
+_SHORT_WRITERS = ("echo", "printf")  # the shell's own, which die of SIGPIPE, so that nobody needs to read on
+
+# Reads for up to a second or 64 KiB, which a writer cannot tell from a slow reader. A shell has no such timeout.
+_READ_ON = """
+import posix, select, time
+deadline, size = time.monotonic() + 1, 0
+while size < 65536 and select.select([0], [], [], max(0, deadline - time.monotonic()))[0]:
+    chunk = posix.read(0, 65536)
+    if not chunk:
+        print("ended")
+        break
+    size += len(chunk)
+else:
+    print("flowing" if size else "")
+"""
+
+# `watch STAGE READS_ON` keeps `$?` for its stage. `judge FIRST LAST` excuses a writer whose output was still flowing.
+# For one that was silent, it excuses only SIGPIPE, and the 120 with which Python reports that it could not flush.
+# `test COMMAND` calls a function whose status the command tests, which leaves the pipes in that function unjudged.
+_FUNCTIONS = """
+_shampoo_watch() {
+    set -- "$?" "$@";
+    trap '{ _shampoo_report "$?" '"$2 ${3-}; } 2>/dev/null >&RECORDS" EXIT;
+    return "$1";
+};
+_shampoo_report() {
+    command echo "_shampoo_status_$2=$1";
+    if [ "${3-}" ]; then exec >/dev/null; command echo "_shampoo_input_$2=$(READ_ON)" >&RECORDS; fi;
+};
+_shampoo_judge() {
+    set +eu;
+    IFS=;
+    while command read -r _shampoo_record; do eval "$_shampoo_record"; done;
+    eval "_shampoo_last=\\${_shampoo_status_$2:-137}";
+    while [ $1 -lt $2 ] && [ -z "$_shampoo_is_tested" ]; do
+        eval "set -- $1 $2 \\${_shampoo_status_$1:-137} \\$_shampoo_input_$(($1 + 1))";
+        case $3:$4 in
+            (0:* | *:flowing | 141: | 120:) set -- $(($1 + 1)) $2;;
+            (*) [ -s $_shampoo_file ] || command echo $1 $3 >>$_shampoo_file;
+                return $((_shampoo_last ? _shampoo_last : $3));;
+        esac;
+    done;
+    return $_shampoo_last;
+};
+_shampoo_test() {
+    _shampoo_is_tested=x${_shampoo_is_tested-};
+    "$@";
+    set -- "$?";
+    _shampoo_is_tested=${_shampoo_is_tested#x};
+    return "$1";
+};
+"""
+
+
+class FailedStage(NamedTuple):
+    """A stage of a pipe that has failed, by a name for people."""
+
+    name: str
+    status: int
+
+    def __str__(self) -> str:
+        return f"{self.name} exited with status {self.status} (if that is fine, add '|| true' after the pipe)"
+
+
+class _Rewritten(NamedTuple):
+    text: str
+    stage_names: list[str]  # by the number that `watch` is given; empty if the text is unchanged
+
+
+class ShellCommand:
+    """One run of a command. Use `prepare` to get one."""
+
+    def __init__(self, rewritten: _Rewritten, report: int | None = None) -> None:
+        self._rewritten = rewritten
+        self._report = report
+
+    def start(self, **options: Any) -> subprocess.Popen[bytes]:
+        """Start the shell, with the options of `subprocess.Popen`."""
+        if self._report is None:
+            return subprocess.Popen([SHELL, "-c", self._rewritten.text], **options)
+        text = f"_shampoo_file=/dev/fd/{self._report}; {self._rewritten.text}"
+        return subprocess.Popen([SHELL, "-c", text], pass_fds=[self._report], **options)
+
+    def find_failed_stage(self) -> FailedStage | None:
+        """Return the first stage that has failed, other than the last of a pipe."""
+        record = b"" if self._report is None else os.pread(self._report, 64, 0)
+        if not record:
+            return None
+        number, status = map(int, record.split()[:2])
+        return FailedStage(self._rewritten.stage_names[number], status)
+
+
+@contextmanager
+def prepare(command: str) -> Iterator[ShellCommand]:
+    """Yield a command that `check_pipes` has accepted. One without a pipe to judge runs as it is, at no extra cost."""
+    rewritten = _rewrite(command)
+    if not rewritten.stage_names:
+        yield ShellCommand(rewritten)
+        return
+    with tempfile.TemporaryFile() as file:  # it has no name, so none is left behind if this process is killed
+        report = fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, _FIRST_REPORT_DESCRIPTOR)
+    try:
+        yield ShellCommand(rewritten, report)
+    finally:
+        os.close(report)
+
+
+def check_pipes(command: str, option: str) -> None:
+    """Raise `ConfigurationError` if a failure in one of the command's pipes would go unnoticed on this machine."""
+    if not is_valid(command):
+        return
+    problem = ""
+    try:
+        rewritten = _rewrite(command)
+        if not is_valid(rewritten.text):
+            problem = "its syntax is not POSIX's"
+        elif rewritten.stage_names and not _notices_failure():
+            problem = f"{SHELL} cannot write to /dev/fd"
+    except UnknownSyntax as error:
+        problem = f"of the syntax at {str(error)!r}"
+    except OSError as error:
+        problem = f"of an error: {error}"
+    if problem:
+        raise ConfigurationError(
+            f"{option} has a pipe whose failure would go unnoticed, because {problem}. Pass the output through a file, "
+            "as in 'A > FILE && B < FILE', or write: bash -o pipefail -c 'COMMAND'"
+        )
+
+
+def _notices_failure() -> bool:
+    with prepare("false | true") as command:
+        command.start(stdin=subprocess.DEVNULL).wait()
+        return command.find_failed_stage() is not None
+
+
+@cache
+def _rewrite(command: str) -> _Rewritten:
+    if not _PIPE_CHARACTER.search(command) or _HANDLES_PIPES_ITSELF.search(command):
+        return _Rewritten(command, [])
+    script = parse(command)
+    _reject_evaluated_pipes(script)
+    pipes = list_untested_pipes(script)
+    if not pipes:
+        return _Rewritten(command, [])
+    records, stdout = _choose_descriptors(command)
+    # The text to insert at each offset. No insertion has a newline, which would disturb here-documents.
+    insertions = [""] * (len(command) + 1)
+    for call in list_tested_calls(script):
+        insertions[call.words[0].start] = "_shampoo_test "
+
+    def enclose(start: int, end: int, before: str, after: str) -> None:
+        insertions[start] = before + insertions[start]
+        insertions[end] += after
+
+    names: list[str] = []
+    for pipe in pipes:
+        first = len(names)
+        for index, stage in enumerate(pipe.stages):
+            reads_on = " yes" if index and not _is_short_writer(pipe.stages[index - 1]) else ""
+            restore = f" >&{stdout}" if stage is pipe.stages[-1] else ""
+            # `&& :` keeps `set -e` from acting on the earlier `$?`, and `2>/dev/null` keeps this from `set -x`.
+            watch = f"{{ _shampoo_watch {len(names)}{reads_on} && :; }} 2>/dev/null"
+            enclose(stage.start, stage.end, f"( {watch}; ( ", f" ){restore} {records}>&- {stdout}>&- )")
+            names.append(f"`{_name(script, stage)}`, stage {index + 1} of a pipe,")
+        judge = f"{{ _shampoo_judge {first} {len(names) - 1}; }} 2>/dev/null"
+        enclose(pipe.start, pipe.end, " { { ", f"; }} {records}>&1 | {judge}; }} {stdout}>&1 ")
+    text = "".join(inserted + character for inserted, character in zip(insertions, [*command, ""], strict=True))
+    return _Rewritten(_define_functions(records) + text, names)
+
+
+def _define_functions(records: str) -> str:
+    """Return `_FUNCTIONS` on one line, so that the shell's messages keep the line numbers of the command."""
+    read_on = shlex.join([sys.executable, "-ISc", f"exec({_READ_ON!r})"])
+    return " ".join(_FUNCTIONS.split()).replace("RECORDS", records).replace("READ_ON", read_on) + " "
+
+
+def _choose_descriptors(command: str) -> list[str]:
+    """Return two file descriptors that the command does not use. A POSIX shell need not support any above 9."""
+    used = re.findall(r"(?<!\w)[3-9](?=[<>])|(?<=[<>]&)[3-9]|(?<=/fd/)[3-9]", command)
+    unused = [digit for digit in "7869543" if digit not in used]
+    if len(unused) < 2:
+        raise UnknownSyntax(f"{used[-1]}>")
+    return unused[:2]
+
+
+def _reject_evaluated_pipes(script: Script) -> None:
+    for pipeline in script.pipelines:
+        for stage in pipeline.stages:
+            if stage.words and stage.words[0].text == "eval":
+                literals = [word.text for word in stage.words if _QUOTED_TEXT.fullmatch(word.text)]
+                if any(map(_PIPE_CHARACTER.search, literals)):
+                    raise UnknownSyntax("eval")
+
+
+def _is_short_writer(stage: Command) -> bool:
+    return bool(stage.words) and stage.words[0].text in _SHORT_WRITERS
+
+
+def _name(script: Script, stage: Command) -> str:
+    """Name a stage by its programs and their first plain arguments. Options and quoted text may hold a secret."""
+    commands = [stage]
+    if not stage.words:
+        inner = (each for pipeline in script.pipelines for each in pipeline.stages)
+        commands = sorted(each for each in inner if each.words and stage.start <= each.start < stage.end)
+    names = []
+    for command in commands:
+        program, *arguments = (word.text for word in command.words)
+        names.append(" ".join([program, *takewhile(_NAME_WORD.fullmatch, arguments)]))
+    return "; ".join(names)[:_MAX_NAME_CHARS]

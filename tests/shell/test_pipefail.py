@@ -1,0 +1,190 @@
+"""A failure in any stage of a pipe is noticed, and every other command means what it does in the shell alone."""
+
+from __future__ import annotations
+
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.shell import inspection
+from shampoo_queue.shell.inspection import SHELL
+from shampoo_queue.shell.pipefail import FailedStage, check_pipes, prepare
+from tests.support.programs import require
+from tests.worker.helpers import TIMEOUT
+
+PYTHON = shlex.join([sys.executable, "-ISc"])
+# Stand-ins for programs, so that these tests need only the shell.
+FUNCTIONS = """dump() { echo half; return 3; }; copy() { while read -r line; do echo "$line"; done; }
+first() { read -r line; echo "$line"; }; grep() { read -r line; [ "$line" = "$2" ]; }
+"""
+
+FAILING = [
+    "dump | copy",
+    "dump|copy>out",
+    "echo a | dump | copy",
+    "dump | first",
+    "dump | true",
+    "dump | grep -q half",
+    "dump |\n  # it's a comment\n  copy # and | another",
+    "dump | \\\n  copy",
+    "dump | copy; echo done",
+    "dump | copy; echo $?",
+    "dump | copy; exit 0",
+    "dump | copy; exit $?",
+    'dump | copy; status=$?; echo cleaning; exit "$status"',
+    "dump | copy && echo next",
+    "dump | copy || exit 1",
+    "dump | copy || { echo failed >&2; exit 1; }",
+    "false || dump | copy",
+    "for n in 1 2; do if [ $n = 1 ]; then dump | copy; fi; done",
+    "echo a | while read n; do dump | copy; done",
+    "f() { dump | copy; echo done; }; f && echo next",
+    "f() { dump | copy; }; f || true; f; echo done",
+    "(dump | copy); { echo done; }",
+    "{ dump | copy; } > out",
+    "{ echo a; dump; } | copy",
+    "(exit 3) | copy",
+    "exit 3 | copy",
+    f"exec {PYTHON} 'raise SystemExit(3)' | copy",
+    f"dump | copy; exec {PYTHON} pass",
+    'echo "$(dump | copy)"',
+    "a=$(echo $(dump|copy))",
+    "echo `dump | copy`",
+    'echo "${unset:-$(dump | copy)}"',
+    "case a in (b|c) ;; a|d) dump | copy;; esac",
+    "copy <<END\n$(dump | copy)\nEND",
+    "dump <<'END' | copy\n) | '\nEND",
+    "dump <<-END |\n\ta\n\tEND\ncopy",
+    "set -eu; { dump; echo more; } | copy; echo done",
+    "trap 'exit 0' EXIT; dump | copy",
+    "{ trap 'echo bye' EXIT; dump; } | copy",
+    "exec 7>a 8>b >out 2>&1; IFS=0123456789; dump | copy",
+    "dump | copy & wait",
+]
+ORDINARY = [
+    r"echo 'a\tb' | copy",
+    "copy | copy",
+    "while :; do echo y; done | first",
+    "while :; do echo y; done | copy | first",
+    "trap '' PIPE; while echo y; do :; done 2>/dev/null | first",
+    f"{PYTHON} 'while True: print(1)' 2>/dev/null | first",
+    f"{PYTHON} 'import os\ntry:\n  while True: os.write(1, b\"1\\n\")\nexcept OSError: os._exit(1)' | first",
+    "dump | copy || true",
+    "dump | copy || echo handled",
+    "dump | copy && echo yes || echo no",
+    "dump | grep -q half && echo found",
+    "dump | grep -q half || exit 1",
+    "{ dump || true; } | copy",
+    "{ dump | copy; echo done; } || true",
+    "a=$(dump | copy) || true; echo $a",
+    "if dump | copy; then echo yes; else echo no; fi",
+    "if false; then :; elif (dump | copy); then echo yes; fi",
+    "while dump | copy; do echo once; break; done",
+    "until dump | copy; do echo never; break; done",
+    "! dump | copy",
+    "dump | copy; if [ $? = 0 ]; then echo yes; fi",
+    "dump | copy\nstatus=$?; echo $status",
+    '[ "$(dump | copy)" = half ]',
+    "f() { dump | copy; }; g() { f; }; if A=1 g; then echo yes; fi",
+    'retry() { until "$@"; do exit 9; done; }; f() { dump | copy; }; retry f',
+    "echo a | dump",
+    "echo a | false; echo $?",
+    "echo a | false && echo no; echo done",
+    "false; echo $? | copy",
+    "set -e; false && :; echo $? | copy; echo a | false; echo never",
+    'set -- a "b c"; for word; do echo "$word $#" | copy; done',
+    "a=1; echo 2 | read a; echo $a",
+    "trap 'echo bye' EXIT; echo a | copy",
+    "exec 7>&1; echo a | { copy >&7; } > out",
+    "echo a >&2 | copy",
+    "echo 'a | b' \"c | d\" e\\|f ${a:-'g|h'} $((1 | (2))) >| out; copy < out | copy # i | j",
+    "copy <<'END' | copy\n$(dump | copy)\nEND\necho done | copy",
+    "echo $(case a in a|b) echo c | copy;; esac) done fi } | copy",
+    'eval "$(echo echo a | copy)"',
+    "echo a | copy\nno-such-program",
+    "dump | copy > out & echo started",
+]
+
+
+@pytest.fixture(autouse=True, params=[SHELL, pytest.param("bash", marks=pytest.mark.integration)])
+def _shell(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Use this machine's shell, and then bash under the name `sh`, as Fedora and macOS have it."""
+    monkeypatch.chdir(tmp_path)
+    if request.param == "bash":
+        (tmp_path / "sh").symlink_to(require("bash"))
+        for module in ("pipefail", "inspection"):
+            monkeypatch.setattr(f"shampoo_queue.shell.{module}.SHELL", str(tmp_path / "sh"))
+
+
+def run(text: str) -> tuple[int, bytes, bytes, FailedStage | None]:
+    pipe = subprocess.PIPE
+    with prepare(text) as command, command.start(stdin=pipe, stdout=pipe, stderr=pipe) as process:
+        stdout, stderr = process.communicate(b"payload\n", TIMEOUT)
+        return process.returncode, stdout, stderr, command.find_failed_stage()
+
+
+@pytest.mark.parametrize("command", FAILING)
+def test_failed_stage_is_noticed(command: str) -> None:
+    *_, failed_stage = run(FUNCTIONS + command)
+    assert failed_stage
+    assert failed_stage.status == 3
+
+
+@pytest.mark.parametrize("command", ORDINARY)
+def test_ordinary_command_keeps_its_meaning(command: str) -> None:
+    text = FUNCTIONS + command
+    plain = subprocess.run([inspection.SHELL, "-c", text], input=b"payload\n", capture_output=True, check=False)
+    assert run(text) == (plain.returncode, plain.stdout, plain.stderr, None)
+
+
+@pytest.mark.parametrize("command", ["dump | copy && echo next", "set -e; dump | copy; echo next"])
+def test_failed_pipe_stops_the_steps_that_depend_on_it(command: str) -> None:
+    assert run(FUNCTIONS + command)[:2] == (3, b"half\n")
+
+
+def test_failure_of_the_last_stage_keeps_its_status() -> None:
+    assert run(FUNCTIONS + "dump | (copy; exit 65)")[0] == 65
+
+
+def test_sigpipe_is_a_failure_if_the_reader_has_not_left() -> None:
+    assert run(FUNCTIONS + "(exit 141) | copy")[0] == 141
+
+
+@pytest.mark.integration
+def test_writer_that_waits_for_its_reader_to_leave_is_not_kept_waiting() -> None:
+    writer = "import os, select; print(1, flush=True); p = select.poll(); p.register(1, 0); p.poll(); os._exit(141)"
+    assert run(f"{FUNCTIONS}{PYTHON} '{writer}' | first") == (0, b"1\n", b"", None)
+
+
+@pytest.mark.parametrize(
+    ("command", "name"),
+    [
+        ("echo a | KEY=s3cret dump shop -ps3cret | copy", "`dump shop`, stage 2 of a pipe,"),
+        ("{ echo 's3cret'; dump; } | copy", "`echo; dump`, stage 1 of a pipe,"),
+    ],
+)
+def test_stage_is_named_without_its_options(command: str, name: str) -> None:
+    assert run(FUNCTIONS + command)[3] == FailedStage(name, 3)
+
+
+@pytest.mark.parametrize("command", ["true", "a || b", "a 'b | c'", "a | b || true", "set -o pipefail; a | b"])
+def test_command_without_a_pipe_to_judge_runs_as_it_is(command: str) -> None:
+    with prepare(command) as prepared, prepared.start(stderr=subprocess.DEVNULL) as process:
+        assert process.args == [inspection.SHELL, "-c", command]
+
+
+@pytest.mark.parametrize("command", ["eval 'a | b'", r"echo `a \`b | c\``", "exec 3>a 4>a 5>a 6>a 7>a 8>a; a | b"])
+def test_pipe_that_cannot_be_judged_is_refused(command: str) -> None:
+    with pytest.raises(ConfigurationError, match=r"--check has a pipe whose failure would go unnoticed.*'A > FILE"):
+        check_pipes(command, "--check")
+
+
+def test_pipe_is_refused_on_a_machine_without_a_temporary_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", "missing")
+    check_pipes("a", "--exec")
+    with pytest.raises(ConfigurationError, match="No such file or directory"):
+        check_pipes("a | b", "--exec")
