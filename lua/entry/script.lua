@@ -31,7 +31,7 @@ local function writer(authenticate, body, options)
     if not authenticate(ctx, project_position and args[project_position]) then
       return reject('UNAUTHENTICATED')
     end
-    local replay, reused = Idempotency.lookup(ctx)
+    local replay, reused = Idempotency.lookup(ctx, options.creates)
     if reused then
       return reject('REQUEST_ID_REUSED')
     end
@@ -55,6 +55,7 @@ end
 
 -- Wraps `body` as a script that writes on behalf of a principal. Options:
 --   bulk               call `body(ctx, args, first)` instead of unpacking the arguments, which start at `args[first]`
+--   creates            the script creates jobs or a lane, so a request ID that the caller chose is kept for a day
 --   project_argument   the position of the argument that names a project. Authentication then reads the caller's grant
 --                      for that project instead of the wildcard grant, which saves a command later
 function Script.tool(body, options)

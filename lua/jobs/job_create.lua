@@ -1,6 +1,7 @@
 -- Creates jobs. The tool job_create is a chunk of one.
 -- Flags:     none
--- Arguments: per job: job ID, project, kind, payload, options (see options.lua)
+-- Arguments: the call's age, which is the milliseconds since it was first sent;
+--            per job: job ID, project, kind, payload, options (see options.lua)
 -- Reply:     effect (such as 'written'); one result per job, separated by commas. A result is one of:
 --              <ID>       the job's ID
 --              =<ID>      the ID of another job that already holds the unique key
@@ -10,10 +11,12 @@
 --            one step of cascade.lua if the `ttl_seconds` of some jobs have ended
 -- Retry:     returns the first result if that call replied 'written'; otherwise runs again. The client chooses the IDs,
 --            so even after the stored result has expired, a resent call does not duplicate a job that still exists.
+--            If retention may have deleted the job by then, the job is rejected.
 local Auth = require('lib.auth')
 local Cascade = require('engine.lifecycle.cascade')
 local Controls = require('engine.scheduling.controls')
 local Dependencies = require('engine.store.dependencies')
+local Finished = require('engine.store.finished')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
@@ -98,6 +101,13 @@ local function exists(ctx, job_id)
   return call('EXISTS', ctx.prefix .. 'job:' .. job_id) == 1
 end
 
+-- Whether an earlier attempt of this call could have left no trace: its result has expired, and retention has deleted
+-- jobs that finished since. The age was measured before the client's own retries, which `replay_library` outlasts.
+local function is_too_late(ctx, age_ms)
+  return age_ms >= Idempotency.create_window(ctx)
+    and Finished.deleted_since(ctx, ctx.now - age_ms - Limits.replay_library)
+end
+
 -- Creates one job. Returns the effect ('written' or 'replayed') and the job's ID, or nil and an error. If another job
 -- holds the unique key, the second value is `=<that job's ID>`.
 local function create(ctx, job_id, project, kind, payload, encoded_options)
@@ -112,7 +122,9 @@ local function create(ctx, job_id, project, kind, payload, encoded_options)
     return nil, 'INVALID_ARGUMENT job'
   end
   project, problem = authorize(ctx, project, options and options.lane_id)
-  if project and options and (options.after or options.after_any) then
+  if project and ctx.is_too_late then
+    problem = 'INVALID_ARGUMENT late'
+  elseif project and options and (options.after or options.after_any) then
     problem = check_parents(ctx, project, options)
   end
   local holder = options
@@ -163,6 +175,10 @@ return Script.tool(
     if ctx.replay then
       return { 'replayed', ctx.replay }
     end
+    if args[first] ~= '0' then
+      ctx.is_too_late = is_too_late(ctx, tonumber(args[first]) or 0)
+    end
+    first = first + 1
     local effect, result
     if #args - first + 1 == ARGUMENTS_PER_JOB and #args[first + PAYLOAD_OFFSET] <= Limits.chunk_bytes then
       effect, result = create(ctx, unpack(args, first))
@@ -181,5 +197,5 @@ return Script.tool(
     end
     return { effect, result }
   end),
-  { bulk = true, project_argument = 2 }
+  { bulk = true, creates = true, project_argument = 3 }
 )

@@ -82,4 +82,4 @@ return Script.tool(function(ctx, lane_id, quorum_id, ...)
   call('ZADD', ctx.prefix .. 'newest', event, quorum_id)
   Idempotency.store(ctx, lane_id)
   return { 'written', lane_id, project }
-end)
+end, { creates = true })

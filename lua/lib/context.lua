@@ -22,7 +22,7 @@
 -- idempotency.lua
 --   request_id, slot, digest   the call's identity. call_close and waiter_leave change it to store a record that
 --                         makes a delayed copy of an earlier call fail
---   record_key, request_number, bucket   where the call's result is stored
+--   record_key, request_number, bucket, create_bucket   where the call's result is stored
 -- script.lua
 --   replay                the first call's result, if this call is a retry
 --   operator_action       whether the call came through an operator's command
@@ -65,6 +65,8 @@
 --   fleet, kind_blockers   a query's caches of the live workers, and of the kinds at a limit
 -- findings.lua
 --   repair, findings, fixed   whether to apply fixes, what was found, and whether anything was fixed
+-- job_create.lua
+--   is_too_late           the call was resent so late that it may only return jobs that exist
 -- commands.lua
 --   lines                 the output of a redis-cli command
 -- oldest.lua

@@ -6,6 +6,9 @@
 --
 -- A request ID that the caller chooses is hashed into a bucket named `ids-<hash>`. A bucket holds a bounded number of
 -- lines, each `<request ID> <expiry> <digest> <result>`.
+--
+-- A create also stores its line in the bucket `new-<hash>`, for a day. Other calls cannot push it out of there. The
+-- line in `ids-<hash>` stays, because that is where a call of another tool, or a process of version 1.x, looks for it.
 local Limits = require('limits')
 local int = require('lib.codec').int
 
@@ -28,8 +31,17 @@ local function find_in_slot(ctx, record, number)
   return result, digest ~= ctx.digest
 end
 
+local function record_key(ctx, slot)
+  return ctx.prefix .. 'replay:' .. slot .. ':' .. ctx.actor
+end
+
+local function read_bucket(ctx, name)
+  local key = record_key(ctx, name)
+  return { key = key, text = call('GET', key) or '' }
+end
+
 local function find_in_bucket(ctx, bucket)
-  for request_id, expires_at, digest, result in bucket:gmatch('(%S+) (%d+) (%S+) ([^\n]*)\n') do
+  for request_id, expires_at, digest, result in bucket.text:gmatch('(%S+) (%d+) (%S+) ([^\n]*)\n') do
     if request_id == ctx.request_id and tonumber(expires_at) > ctx.now then
       return result, digest ~= ctx.digest
     end
@@ -38,34 +50,46 @@ end
 
 -- Returns the stored result, if any, and whether to reject the request. A request is rejected if its ID was used for
 -- a different call, or if a later call from the same sequence has already stored a result.
-function Idempotency.lookup(ctx)
+-- `creates` says that the call creates jobs or a lane.
+function Idempotency.lookup(ctx, creates)
   local slot = ctx.slot
   if slot == '' then
     return nil
   end
-  local key = ctx.prefix .. 'replay:' .. slot .. ':' .. ctx.actor
-  local record = call('GET', key)
-  local number = #slot > #'ids-000' and sub(ctx.request_id, #slot + 3)
-  ctx.record_key = key
-  ctx.request_number = number
-  if not record then
+  if #slot > #'ids-000' then
+    ctx.record_key = record_key(ctx, slot)
+    ctx.request_number = sub(ctx.request_id, #slot + 3)
+    local record = call('GET', ctx.record_key)
+    if record then
+      return find_in_slot(ctx, record, ctx.request_number)
+    end
     return nil
   end
-  if number then
-    return find_in_slot(ctx, record, number)
+  if creates then
+    ctx.create_bucket = read_bucket(ctx, 'new' .. sub(slot, #'ids-'))
+    local result, is_reused = find_in_bucket(ctx, ctx.create_bucket)
+    if result then
+      return result, is_reused
+    end
   end
-  ctx.bucket = record
-  return find_in_bucket(ctx, record)
+  ctx.bucket = read_bucket(ctx, slot)
+  return find_in_bucket(ctx, ctx.bucket)
 end
 
-local function store_in_bucket(ctx, result)
+-- Returns how many milliseconds the result of a create is kept.
+function Idempotency.create_window(ctx)
+  return ctx.create_bucket and Limits.replay_create or Limits.replay_library
+end
+
+local function caller_window(ctx)
   local window = (tonumber(call('HGET', ctx.profile_key, 'replay_seconds')) or 0) * 1000
-  if not (window >= 1 and window <= MAX_WINDOW_MS) then
-    window = Limits.replay_caller
-  end
+  return window >= 1 and window <= MAX_WINDOW_MS and window or Limits.replay_caller
+end
+
+local function store_in_bucket(ctx, bucket, window, result)
   local lines = {}
   local ttl = window
-  for line, expires_at in (ctx.bucket or ''):gmatch('(%S+ (%d+) [^\n]*\n)') do
+  for line, expires_at in bucket.text:gmatch('(%S+ (%d+) [^\n]*\n)') do
     local remaining = expires_at - ctx.now
     -- Keep the unexpired lines, and extend the key's TTL to cover them. An old line can outlive the new line if
     -- `replay_seconds` was lowered.
@@ -75,16 +99,19 @@ local function store_in_bucket(ctx, result)
     end
   end
   lines[#lines + 1] = ctx.request_id .. ' ' .. int(ctx.now + window) .. ' ' .. ctx.digest .. ' ' .. result .. '\n'
-  local bucket = table.concat(lines, '', math.max(1, #lines - Limits.replay_bucket + 1))
-  call('SET', ctx.record_key, bucket, 'PX', int(math.min(ttl, MAX_WINDOW_MS)))
+  local text = table.concat(lines, '', math.max(1, #lines - Limits.replay_bucket + 1))
+  call('SET', bucket.key, text, 'PX', int(math.min(ttl, MAX_WINDOW_MS)))
 end
 
 -- Stores the call's result: short text without line breaks, never a payload.
 function Idempotency.store(ctx, result)
   if ctx.request_number then
     call('SET', ctx.record_key, ctx.request_number .. ' ' .. ctx.digest .. ' ' .. result, 'PX', SLOT_TTL_MS)
-  elseif ctx.record_key then
-    store_in_bucket(ctx, result)
+  elseif ctx.bucket then
+    store_in_bucket(ctx, ctx.bucket, caller_window(ctx), result)
+    if ctx.create_bucket then
+      store_in_bucket(ctx, ctx.create_bucket, Limits.replay_create, result)
+    end
   end
 end
 

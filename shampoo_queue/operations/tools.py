@@ -263,8 +263,8 @@ def call_tool(
 def resend(caller: Caller, error: ToolError) -> Operation[Any]:
     """Continue a call that failed with `Unavailable`, without applying anything twice.
 
-    This works for single calls and batches that create, claim or finish jobs, and for the lane tools. Call it
-    within 60 seconds of the original call, while the server still has its request ID.
+    This works for single calls and batches that create, claim or finish jobs, and for the lane tools. A create
+    can be resent at any time. Resend other calls within 60 seconds, while the server still has their request ID.
 
     Args:
         error: The error that the call raised, or any `Unavailable` among a batch's results.
@@ -274,7 +274,8 @@ def resend(caller: Caller, error: ToolError) -> Operation[Any]:
         It can also fail in the same way, and the new error can be passed to `resend` in turn.
 
     Raises:
-        InvalidArgument: The error did not come from such a call.
+        InvalidArgument: The error did not come from such a call. Or the create is resent so late that retention may
+            have deleted its job.
     """
     if not isinstance(error, ToolError) or error.resend is None:
         raise InvalidArgument("this error has no call to resend; make the call again")

@@ -190,6 +190,7 @@ class _Envelope(BaseModel):
     holder: str = ""
     trace: str = Field("", max_length=1024)
     request_id: str
+    age_ms: int = Field(0, ge=0, lt=2**53)  # how long ago the client first sent this request
     arguments: dict[str, Any]
 
 
@@ -207,7 +208,8 @@ async def run_operation(service: ToolService, request: Request) -> Response:
         envelope, arguments = _parse_operation(name, body, request.headers.get("shampoo-version", "unknown"))
         if envelope.principal not in ("", context.identity.client_id):
             raise Unauthenticated(f"the token belongs to {safe_name(context.identity.client_id)}")
-        context.caller = Caller(context.caller.client_id, envelope.holder, ForwardedRequestIds(envelope.request_id))
+        ids = ForwardedRequestIds(envelope.request_id, envelope.age_ms)
+        context.caller = Caller(context.caller.client_id, envelope.holder, ids, principal=context.identity.client_id)
     except CallError:
         await context.verify()  # an invalid token takes precedence
         await service.limit_rate(context)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -30,8 +31,27 @@ def write_arguments(quorum_id: str, job_id: str, lane_id: str) -> dict[str, dict
 
 def test_custom_id_is_replayed_for_ten_minutes(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
-    job_id, _ = create_with_id(conductor, "r")
+    first, second = queue.create(conductor, 2, project=PROJECT)
+    claim = partial(conductor.job_claim, lease_seconds=3_600, request_id="r")
+    assert claim().job_id == first
     clock.advance(599.999)
+    assert claim().job_id == first
+    clock.advance(0.001)
+    assert claim().job_id == second
+
+
+def test_custom_id_of_a_lane_is_replayed_for_a_day(queue: Queue, clock: Clock) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    create = partial(conductor.lane_create, quorum_id=conductor.quorum_open(PROJECT).quorum_id, request_id="r")
+    lane_id = create().lane_id
+    clock.advance(86_399)
+    assert create().lane_id == lane_id
+
+
+def test_custom_id_of_a_job_is_replayed_for_a_day(queue: Queue, clock: Clock) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    job_id, _ = create_with_id(conductor, "r")
+    clock.advance(86_399.999)
     assert create_with_id(conductor, "r") == (job_id, True)
     clock.advance(0.001)
     other, replayed = create_with_id(conductor, "r")
@@ -39,7 +59,7 @@ def test_custom_id_is_replayed_for_ten_minutes(queue: Queue, clock: Clock) -> No
     assert create_with_id(conductor, "r") == (other, True)
 
 
-def test_generated_id_is_replayed_for_a_minute(queue: Queue, clock: Clock) -> None:
+def test_generated_id_is_stored_for_a_minute_and_then_finds_its_job(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     job_id, _ = create_with_id(conductor, "~abcdefghij-_.0.1")
     clock.advance(59.999)
@@ -47,7 +67,7 @@ def test_generated_id_is_replayed_for_a_minute(queue: Queue, clock: Clock) -> No
     key = queue.key("replay", "abcdefghij-_.0", "c")  # Its TTL does not follow the fake clock.
     assert 30_000 < queue.command("PTTL", key) <= 60_000
     queue.command("DEL", key)
-    assert create_with_id(conductor, "~abcdefghij-_.0.1")[1] is False
+    assert create_with_id(conductor, "~abcdefghij-_.0.1") == (job_id, True)
 
 
 def test_generated_id_can_be_passed_back(queue: Queue, clock: Clock) -> None:

@@ -11,6 +11,7 @@
 -- push out everyone else's results.
 local Codec = require('lib.codec')
 local Dependencies = require('engine.store.dependencies')
+local History = require('lib.history')
 local Queues = require('engine.store.queues')
 
 local call = redis.call
@@ -48,6 +49,15 @@ function Finished.index_for(job, state)
     return 'failed'
   end
   return 'never_ran'
+end
+
+-- Whether retention may have deleted a job that finished at or after the time `at`.
+function Finished.deleted_since(ctx, at)
+  local newest = 0
+  for _, event in ipairs(call('HMGET', ctx.profile_key, 'completed_pruned', 'failed_pruned', 'never_ran_pruned')) do
+    newest = math.max(newest, tonumber(event) or 0)
+  end
+  return newest > History.last_before(ctx, at)
 end
 
 function Finished.readers_key(ctx, parent_id)

@@ -30,7 +30,11 @@ _ALWAYS_FITS = limit("payload") // 4
 
 def new_id() -> str:
     """Return a random version 4 UUID, several times faster than `str(uuid.uuid4())`."""
-    digits = os.urandom(16).hex()
+    return format_id(os.urandom(16).hex())
+
+
+def format_id(digits: str) -> str:
+    """Return 32 hexadecimal digits as a version 4 UUID."""
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{_UUID_VARIANT[digits[16]]}{digits[17:20]}-{digits[20:]}"
 
 

@@ -42,10 +42,16 @@ class Caller:
         holder: The name of this process in the history. Defaults to `host/pid`.
         ids: A source of request IDs to share with other callers.
         remote: Whether a server runs the operations; see `operations.calls.remote`.
+        principal: The principal's ID, if `client_id` is its token.
     """
 
     def __init__(
-        self, client_id: Any, holder: str | None = None, ids: RequestIds | None = None, remote: bool = False
+        self,
+        client_id: Any,
+        holder: str | None = None,
+        ids: RequestIds | None = None,
+        remote: bool = False,
+        principal: str | None = None,
     ) -> None:
         self.remote = remote
         self.location = ""  # the profile and the server without its password, for messages
@@ -55,6 +61,7 @@ class Caller:
         self.with_setup = _without_setup
         self.enqueue_hooks = EnqueueHooks()
         self.client_id = client_id
+        self.principal = principal or client_id
         self.request_ids = ids or RequestIds()
         self._custom_holder = holder
         self._holders = {}  # by process ID
@@ -87,6 +94,14 @@ class Caller:
         if client_id.startswith("\0"):  # Scripts would read it as a token.
             raise Unauthenticated
         return client_id
+
+    def seed_id(self, request_id: str, digest: str) -> str:
+        """Return the seed of a new job's ID, which is the same whenever this call is sent.
+
+        The seed includes the principal, so that no caller can take or probe the ID of another's job. It includes the
+        `digest` of the call, so that a request ID that is reused for another job does not lose that job.
+        """
+        return f"{self.principal}\n{request_id}\n{digest}"
 
     def run_script(self, script: str, *arguments: str) -> Operation[Any]:
         """Run a script that is safe to repeat without a request ID, and return its raw reply."""

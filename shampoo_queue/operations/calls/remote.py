@@ -137,8 +137,9 @@ class RemoteRequest:
 
     def _build_call(self, operation: str, arguments: Mapping[str, Any], reservation: Reservation) -> RemoteCall:
         caller = {"principal": self._caller.client_id, "holder": self._caller.holder, "trace": self._trace}
+        age = {"age_ms": reservation.age_ms} if self.outcome_unknown else {}
         named = {name: _name_fields(value) for name, value in arguments.items()}
-        body = dump_json({**caller, "request_id": reservation.request_id, "arguments": named})
+        body = dump_json({**caller, **age, "request_id": reservation.request_id, "arguments": named})
         if arguments.get("name") in ("job_get", "job_log"):  # the only tools that can wait
             return RemoteCall(operation, body, wait_seconds=30.0)
         # Do not retry these after an error response, such as when Redis is out of memory. Retrying a log append would

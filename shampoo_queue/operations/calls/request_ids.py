@@ -3,6 +3,9 @@
 A generated ID has the form `~series.slot.number`. A slot serves one call at a time, and the server keeps only the
 latest result per slot, so its memory grows with concurrency rather than with traffic. The number always increases,
 which lets the server reject a delayed copy of an older call. IDs chosen by the caller are hashed into buckets instead.
+
+The server forgets a result in the end, but a create must not be applied twice however late it is resent. So a new job's
+ID is derived from a generated request ID, and a resent create tells the server its age (see `job_create.lua`).
 """
 
 from __future__ import annotations
@@ -12,13 +15,14 @@ import itertools
 import os
 import re
 import secrets
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Self
 
 import orjson
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import CallError, InvalidArgument, NotDurable
+from shampoo_queue.util import clock
 
 _REQUEST_ID = re.compile(rf"[\x21-\x7e]{{1,{limit('request_id')}}}")
 _GENERATED_ID = re.compile(r"~(?P<slot>[A-Za-z0-9_-]{12}\.\d{1,9})\.\d{1,15}")
@@ -47,6 +51,12 @@ class Reservation:
     slot: str
     request_id: str
     series: _Series | None = None  # None if a remote client owns the slot
+    reserved_at: float = field(default_factory=clock.now)
+
+    @property
+    def age_ms(self) -> int:
+        """How long ago the call was first sent."""
+        return int((clock.now() - self.reserved_at) * 1000)
 
     def release(self) -> None:
         """Make the slot available to another call."""
@@ -81,11 +91,16 @@ class RequestIds:
 
 
 class ForwardedRequestIds(RequestIds):
-    """The IDs for the script calls of one remote request. Any server derives the same ones from the client's ID."""
+    """The IDs for the script calls of one remote request. Any server derives the same ones from the client's ID.
 
-    def __init__(self, request_id: str) -> None:
-        if not _GENERATED_ID.fullmatch(request_id):
+    `age_ms` is how long ago the client first sent the request.
+    """
+
+    def __init__(self, request_id: str, age_ms: int = 0) -> None:
+        if not is_generated(request_id):
             raise InvalidArgument("request_id must have the form ~series.slot.number")
+        self.request_id = request_id
+        self._sent_at = clock.now() - age_ms / 1000
         self._slot, _, self._number = request_id[1:].rpartition(".")
         self._calls = itertools.count()
 
@@ -93,7 +108,12 @@ class ForwardedRequestIds(RequestIds):
         """Return the client's own ID for the first script call, and a derived ID in a new slot for each later one."""
         call = next(self._calls)
         slot = f"{self._slot}-{call}" if call else self._slot
-        return Reservation(slot, f"~{slot}.{self._number}")
+        return Reservation(slot, f"~{slot}.{self._number}", reserved_at=self._sent_at)
+
+
+def is_generated(request_id: str) -> bool:
+    """Return whether a request ID has the form of those that the library generates."""
+    return _GENERATED_ID.fullmatch(request_id) is not None
 
 
 def is_final(error: BaseException) -> bool:

@@ -21,7 +21,14 @@ from shampoo_queue.contract.errors import (
 from shampoo_queue.operations.calls.arguments import ScriptArgs, check_fence, check_holder
 from shampoo_queue.operations.calls.caller import Caller, CallHeader, settle_call
 from shampoo_queue.operations.calls.remote import CALL_TOOL, RemoteRequest
-from shampoo_queue.operations.calls.request_ids import Reservation, call_digest, check_request_id, is_final, slot_of
+from shampoo_queue.operations.calls.request_ids import (
+    Reservation,
+    call_digest,
+    check_request_id,
+    is_final,
+    is_generated,
+    slot_of,
+)
 from shampoo_queue.storage.steps import Operation, OperationCancelled, ScriptCall, T
 
 R = TypeVar("R", bound=ToolReply)
@@ -38,8 +45,8 @@ class ToolScript(Generic[R]):
     # Whether a call is safe to repeat if it passes the claim's fencing token (`fence`). If so, such a call stores no
     # idempotency record, unless the caller chose the request ID.
     idempotent_with_fence: ClassVar[bool] = False
-    # Whether the tool creates a job. If so, `run` passes any trace context and enqueue hook fields to `encode`, as
-    # the argument `trace`.
+    # Whether the tool creates a job. If so, `run` passes `encode` the arguments `id_seed`, `age_ms` and `trace`, which
+    # is any trace context and the fields of enqueue hooks.
     creates_job: ClassVar[bool] = False
 
     def __init__(self, name: str, result_type: type[R], script: str | None = None) -> None:
@@ -89,6 +96,7 @@ class ToolScript(Generic[R]):
         fence: int | None = None,
         holder: str | None = None,
         extra: Fields | None = None,
+        origin: Reservation | None = None,
     ) -> Operation[R]:
         """Call the tool and return its result. `request_id` and `holder` are as for `Client.call`.
 
@@ -96,6 +104,7 @@ class ToolScript(Generic[R]):
             arguments: The tool's arguments, not yet validated.
             fence: The claim's fencing token. `encode` finds it among the arguments.
             extra: Validated arguments that only the library offers.
+            origin: For a create that is resent, the reservation of its first attempt.
 
         Raises:
             ToolError: The call failed. The error has the call's `request_id`.
@@ -122,8 +131,11 @@ class ToolScript(Generic[R]):
             else:
                 digest = call_digest(self.tool.name, holder, self.identify(fields))
                 header = CallHeader(caller.identity, holder, request_id, slot, digest)
-            if trace:  # not in the digest, so that a retry from another span or request is the same call
-                fields["trace"] = trace
+            if self.creates_job:
+                # These are not in the digest, so that a later retry, from another span or request, is the same call.
+                origin = origin or reservation or _reserve_origin(caller, header)
+                fields.setdefault("id_seed", caller.seed_id(origin.request_id, header.digest))
+                fields.update(age_ms=origin.age_ms, trace=trace)
             call = ScriptCall(self.script, header + self.encode(fields), request_id)
             reply = yield call
             next_arguments = self.continuation(fields, reply)
@@ -144,16 +156,26 @@ class ToolScript(Generic[R]):
             if isinstance(error, NotDurable):
                 error.result = self.build_result(fields, error.result, request_id)
             if isinstance(error, (Unavailable, Internal)):
-                retry_id = None if reservation and is_final(error) else request_id
-                error.resend = partial(
-                    self.run, caller, arguments, request_id=retry_id, fence=fence, holder=holder, extra=extra
-                )
+                error.resend = partial(self.run, caller, arguments, fence=fence, holder=holder, extra=extra)
+                if not (reservation and is_final(error)):
+                    error.resend = partial(error.resend, request_id=request_id, origin=origin)
             if reservation:
                 yield from settle_call(call, reservation, error)
             raise
         if reservation:
             yield from settle_call(call, reservation)
         return self.build_result(fields, reply, request_id)
+
+
+def _reserve_origin(caller: Caller, header: CallHeader) -> Reservation:
+    """Return what identifies a create whose caller gave its request ID.
+
+    That ID does so only if the library generated it. One that the caller chose may be used again after a day.
+    """
+    with caller.request_ids.reserve() as reservation:
+        if is_generated(header.request_id):
+            return Reservation(header.slot, header.request_id, reserved_at=reservation.reserved_at)
+        return reservation
 
 
 def _note_if_untagged(error: Denied, job: Fields) -> None:

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+import itertools
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import copy
-from itertools import chain
 from typing import Any, ClassVar
 
 from shampoo_queue.contract import JobClaimResult, JobCreateResult, JobRenewResult, Meta, limit
 from shampoo_queue.contract.errors import Internal, ShampooError, ToolError, Unavailable, parse_script_error
 from shampoo_queue.operations.calls.arguments import ScriptArgs
 from shampoo_queue.operations.calls.caller import Caller, CallHeader, settle_call
-from shampoo_queue.operations.calls.request_ids import is_final
+from shampoo_queue.operations.calls.request_ids import ForwardedRequestIds, call_digest, is_final
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, decode_meta, gather
 from shampoo_queue.operations.jobs.bulk_base import BulkCall, Item, Request
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
@@ -37,8 +37,12 @@ class ScriptRequest(Request, ABC):
         self._caller = caller
         self._unsettled = False  # whether an earlier attempt may have been applied
 
+    def encode_age(self) -> ScriptArgs:
+        """Return the argument after the `CallHeader`, for a script that needs the age of a resent call."""
+        return ()
+
     def encode_leading(self) -> ScriptArgs:
-        """Return the script arguments between the `CallHeader` and the items."""
+        """Return the other script arguments before the items."""
         return ()
 
     @abstractmethod
@@ -47,20 +51,20 @@ class ScriptRequest(Request, ABC):
 
     def prepare_call(self) -> ScriptCall:
         """Return the script call. It keeps its request ID for as long as an earlier attempt may have been applied."""
-        if self._unsettled:
-            self._call.unanswered = True
-            return self._call
         caller = self._caller
+        if not self._unsettled:
+            self._reservation = caller.request_ids.reserve()
+        reservation = self._reservation
         leading = self.encode_leading()
-        reservation = caller.request_ids.reserve()
         # Use the argument counts as the digest. Hashing the arguments is not needed, because the client reuses a
         # request ID only to resend the same call. If someone forges an ID, the counts still keep the server from
         # replaying the result of a bulk call of another size, which we could not decode.
         digest = f"batch.{len(leading)}.{len(self.items)}"
         header = CallHeader(caller.identity, caller.holder, reservation.request_id, reservation.slot, digest)
-        item_arguments = chain.from_iterable([encoded for _position, encoded in self.items])
-        self._call: ScriptCall = ScriptCall(self.script, (*header, *leading, *item_arguments), header.request_id)
-        self._reservation = reservation
+        item_arguments = itertools.chain.from_iterable([encoded for _position, encoded in self.items])
+        arguments = (*header, *self.encode_age(), *leading, *item_arguments)
+        self._call: ScriptCall = ScriptCall(self.script, arguments, header.request_id)
+        self._call.unanswered = self._unsettled
         self._unsettled = True
         return self._call
 
@@ -99,6 +103,9 @@ class CreateRequest(ScriptRequest):
     """Creates jobs."""
 
     script = "job_create"
+
+    def encode_age(self) -> ScriptArgs:
+        return (str(self._reservation.age_ms),)
 
     def build_results(self, statuses: list[str], meta: Meta) -> list[JobCreateResult]:
         return decode_created(statuses, meta)
@@ -163,7 +170,8 @@ class ScriptBulkCall(BulkCall[ScriptRequest]):
 
     def create(self, jobs: Iterable[Any]) -> Operation[list[Any]]:
         trace = self._caller.enqueue_hooks.export_context()
-        parts = self._split(jobs, lambda job: encode_job(job, trace), _measure_job)
+        seed_id = _seed_forwarded_jobs(self._caller)
+        parts = self._split(jobs, lambda job: encode_job(job, trace, seed_id), _measure_job)
         # Lazy, so that Redis creates the first jobs while the next are encoded.
         return self.send(CreateRequest(self._caller, items) for items in parts)
 
@@ -201,6 +209,18 @@ class ScriptBulkCall(BulkCall[ScriptRequest]):
             for request, reply in zip(sent, replies, strict=True):
                 yield from request.receive(reply)
         return sent
+
+
+def _seed_forwarded_jobs(caller: Caller) -> Callable[[Fields], str] | None:
+    """On a server, return a function that gives a request's jobs the same IDs whenever the client sends it.
+
+    A direct caller needs none, because it resends the jobs that it has encoded.
+    """
+    ids = caller.request_ids
+    if not isinstance(ids, ForwardedRequestIds):
+        return None
+    positions = itertools.count()
+    return lambda job: caller.seed_id(ids.request_id, call_digest(next(positions), job))
 
 
 def _measure_job(item: Item) -> int:

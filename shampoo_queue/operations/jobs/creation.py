@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-import uuid
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Any, Unpack
 
@@ -24,6 +23,7 @@ from shampoo_queue.operations.calls.arguments import (
     check_name,
     encode_job_options,
     encode_payload,
+    format_id,
     new_id,
     pack_options,
 )
@@ -75,17 +75,28 @@ def pop_options(job: dict[str, Any]) -> dict[str, Any]:
     return {name: job.pop(name) for name in JOB_OPTIONS if name in job}
 
 
-def encode_job(job: Any, trace: str = "") -> ScriptArgs:
+def encode_job(job: Any, trace: str = "", seed_id: Callable[[Fields], str] | None = None) -> ScriptArgs:
     """Validate one job of a batch, and return its script arguments.
 
-    This modifies `job`. `trace` is the trace context to store with it.
+    This modifies `job`. `trace` is the trace context to store with it. `seed_id` returns the seed of its ID,
+    which is otherwise random.
     """
     if not isinstance(job, dict):
         raise InvalidArgument("a job must be a mapping of enqueue arguments")
     arguments = validate_job(job)
+    if seed_id:
+        arguments["id_seed"] = seed_id(arguments)
+    return _encode_fields(arguments, trace)
+
+
+def _encode_fields(job: Fields, trace: str) -> ScriptArgs:
+    options = job.get("options", {})
+    if "lane_id" in job:
+        options = options | {"lane_id": encode_id(job["lane_id"])}
     if trace:
-        arguments["trace"] = trace
-    return CREATE.encode(arguments)
+        options = options | {"trace": trace}
+    job_id = derive_id(job["id_seed"]) if "id_seed" in job else new_id()
+    return (job_id, job.get("project", ""), job["kind"], job.get("payload", ""), pack_options(options))
 
 
 def derive_id(seed: str) -> str:
@@ -93,22 +104,14 @@ def derive_id(seed: str) -> str:
 
     A caller cannot simply name the ID, because the reply would tell whether a job of another project has it.
     """
-    digest = hashlib.sha256(seed.encode(errors="replace")).digest()
-    return str(uuid.UUID(bytes=digest[:16], version=4))
+    return format_id(hashlib.sha256(seed.encode(errors="replace")).hexdigest()[:32])
 
 
 class _Create(ToolScript[JobCreateResult]):
     creates_job = True
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        options = arguments.get("options", {})
-        if "lane_id" in arguments:
-            options = options | {"lane_id": encode_id(arguments["lane_id"])}
-        if "trace" in arguments:
-            options = options | {"trace": arguments["trace"]}
-        packed = pack_options(options)
-        job_id = derive_id(arguments["id_seed"]) if "id_seed" in arguments else new_id()
-        return (job_id, arguments.get("project", ""), arguments["kind"], arguments.get("payload", ""), packed)
+        return (str(arguments["age_ms"]), *_encode_fields(arguments, arguments["trace"]))
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobCreateResult:
         _effect, status = reply

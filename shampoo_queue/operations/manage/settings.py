@@ -86,7 +86,7 @@ SETTINGS = {
             "seconds",
             limit("replay_caller") // 1000,
             _DAY,
-            "how long caller-supplied request IDs are deduplicated",
+            "how long caller-supplied request IDs are deduplicated; those of creates always last a day",
             minimum=60,
             bounded=True,
         ),

@@ -28,7 +28,8 @@ def test_records_have_a_ttl(queue: Queue) -> None:
     create_with_id(conductor, "~abcdefghijkl.0.1")
     kept = {key: ttl for key, (_, _, ttl) in queue.snapshot().items() if ":replay:" in key and key.endswith(":c")}
     windows = {key.split(":")[3][:4]: ttl for key, ttl in kept.items()}
-    assert set(windows) == {"ids-", "abcd"}
+    assert set(windows) == {"ids-", "new-", "abcd"}
+    assert 86_390_000 < windows["new-"] <= 86_400_000
     assert 590_000 < windows["ids-"] <= 600_000
     assert 50_000 < windows["abcd"] <= 60_000
 
@@ -41,6 +42,23 @@ def test_full_bucket_evicts_its_oldest_record(queue: Queue, clock: Clock) -> Non
         (job_id, True) for job_id, _ in jobs[1:]
     ]
     assert create_with_id(conductor, ids[0])[1] is False
+
+
+def test_other_calls_do_not_evict_the_record_of_a_create(queue: Queue, clock: Clock) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    first, *others = ids_in_one_bucket(limit("replay_bucket") + 1)
+    job_id, _ = create_with_id(conductor, first)
+    for request_id in others:
+        conductor.quorum_open(PROJECT, request_id=request_id)
+    assert create_with_id(conductor, first) == (job_id, True)
+
+
+def test_create_finds_a_record_that_is_only_in_the_common_bucket(queue: Queue) -> None:
+    """That is where a process of version 1.x on the same queue stores it."""
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    job_id, _ = create_with_id(conductor, "r")
+    assert queue.command("DEL", queue.key("replay", slot_of("r").replace("ids", "new"), "c")) == 1
+    assert create_with_id(conductor, "r") == (job_id, True)
 
 
 def test_bucket_drops_expired_records(queue: Queue, clock: Clock) -> None:

@@ -106,12 +106,11 @@ def test_retry_is_replayed_when_the_quota_is_full(queue: Queue, clock: Clock) ->
 def test_replay_seconds_sets_the_idempotency_window(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     queue.shampoo.ops.change_setting("replay_seconds", 3_600)
-    call = {"kind": "k", "project": PROJECT}
-    first = conductor.call("job_create", call, request_id="r")
+    first = conductor.quorum_open(PROJECT, request_id="r").quorum_id
     clock.advance(3_599)
-    assert conductor.call("job_create", call, request_id="r") == first
+    assert conductor.quorum_open(PROJECT, request_id="r").quorum_id == first
     clock.advance(1)
-    assert conductor.call("job_create", call, request_id="r") != first
+    assert conductor.quorum_open(PROJECT, request_id="r").quorum_id != first
 
 
 @pytest.mark.parametrize("quota", ["max_jobs", "max_bytes"])
