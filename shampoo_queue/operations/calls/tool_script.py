@@ -48,6 +48,8 @@ class ToolScript(Generic[R]):
     # Whether the tool creates a job. If so, `run` passes `encode` the arguments `id_seed`, `age_ms` and `trace`, which
     # is any trace context and the fields of enqueue hooks.
     creates_job: ClassVar[bool] = False
+    # Whether `run` calls `follow_up` after a call has succeeded.
+    follows_up: ClassVar[bool] = False
 
     def __init__(self, name: str, result_type: type[R], script: str | None = None) -> None:
         self.tool = BY_NAME[name]
@@ -82,6 +84,10 @@ class ToolScript(Generic[R]):
         """Return the tool's result with its metadata."""
         meta = decode_meta(reply, request_id) if self.tool.writes else Meta(request_id)
         return self.result_type(meta=meta, **self.decode(arguments, reply))
+
+    def follow_up(self, caller: Caller, reply: Reply) -> Operation[None]:
+        """Run the further scripts that a reply asks for, and add their results to it."""
+        yield from ()
 
     def undo(self, caller: Caller, arguments: Fields, reservation: Reservation) -> Operation[None]:
         """Clean up after a cancelled call, whose generated request ID the caller never learns."""
@@ -164,6 +170,8 @@ class ToolScript(Generic[R]):
             raise
         if reservation:
             yield from settle_call(call, reservation)
+        if self.follows_up:
+            yield from self.follow_up(caller, reply)
         return self.build_result(fields, reply, request_id)
 
 
