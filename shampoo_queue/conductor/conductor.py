@@ -279,6 +279,8 @@ def open_conductor(
         ConfigurationError: The plan does not suit its repository or its lanes, or another conductor is running it.
         Denied: The client is not a conductor with an explicit grant for the project.
     """
+    if commands:
+        plan.require_named_checks(commands)
     # The directory's name does not depend on the queue's URL. If the queue moves to a new address or is reached over
     # HTTP, the plan then continues instead of starting again.
     digest = hashlib.sha256(json.dumps([profile, project, plan.repo]).encode()).hexdigest()

@@ -29,7 +29,10 @@ _NAME = re.compile(r"\w[\w.-]{0,63}", re.ASCII)
 
 @dataclass(frozen=True)
 class Task:
-    """A task, with the job kind of each step. `check` is None if it is skipped, and `review` if it is manual."""
+    """A task, with the job kind of each step. `check` is None if it is skipped, and `review` if it is manual.
+
+    `names_check` says whether the plan's file gives the check's kind, for this task or for all.
+    """
 
     name: str
     prompt: str
@@ -37,6 +40,7 @@ class Task:
     code: str = "code"
     check: str | None = "check"
     review: str | None = "review"
+    names_check: bool = False
 
 
 @dataclass(frozen=True)
@@ -62,6 +66,15 @@ class Plan:
     def branch(self, task: Task) -> str:
         """Return the name of a task's branch."""
         return self.branch_prefix + task.name
+
+    def require_named_checks(self, commands: Commands) -> None:
+        """Raise `ConfigurationError` if a task names a check for which there is no command."""
+        for task in self.tasks:
+            if task.names_check and not (commands.check or "").strip():
+                raise ConfigurationError(
+                    f"task {task.name!r} needs the check {task.check!r}: give its command as --check, or set "
+                    "check = false to merge the task without one"
+                )
 
     def with_commands(self, commands: Commands, quorum_id: str) -> Plan:
         """Return the plan with kinds that no other plan or worker uses, such as `code.search.1a2b3c4d`.
@@ -117,13 +130,13 @@ def _parse_plan(table: dict[str, Any], path: Path) -> Plan:
     tasks = {}
     for name in entries:
         try:
-            tasks[name] = _parse_task(name, entries, kinds)
+            tasks[name] = _parse_task(name, entries, kinds, names_check="check" in table)
         except ConfigurationError as error:
             raise ConfigurationError(f"task {safe_name(name)}: {error}") from None
     return Plan(path.stem, repo, base, target, rounds, _sort_tasks(tasks))
 
 
-def _parse_task(name: str, entries: dict[str, Any], default_kinds: dict[str, Any]) -> Task:
+def _parse_task(name: str, entries: dict[str, Any], default_kinds: dict[str, Any], *, names_check: bool) -> Task:
     _check_name(name, "name")
     if sum(other.lower() == name.lower() for other in entries) > 1:
         raise ConfigurationError("its name must differ from the others in more than case, which Git may ignore")
@@ -140,7 +153,9 @@ def _parse_task(name: str, entries: dict[str, Any], default_kinds: dict[str, Any
     for other in after:
         if not isinstance(other, str) or other not in entries:
             raise ConfigurationError(f"after names {safe_name(other)}, which is not a task of this plan")
-    return Task(name, prompt, tuple(after), **_read_kinds(table, default_kinds))
+    kinds = _read_kinds(table, default_kinds)
+    names_check = (names_check or "check" in table) and kinds["check"] is not None
+    return Task(name, prompt, tuple(after), **kinds, names_check=names_check)
 
 
 def _read_kinds(table: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:

@@ -17,16 +17,27 @@ import shutil
 import stat
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.results import LaneRecord
-from shampoo_queue.shell import drafts, uncommitted
+from shampoo_queue.shell import drafts, imports, uncommitted
+from shampoo_queue.shell.ignored import IgnoreRules, NewFiles
 from shampoo_queue.transport.embedded import default_path
-from shampoo_queue.util.git import Git, GitError, check_branch, check_ref, check_repo, is_commit_id, without_location
+from shampoo_queue.util.git import (
+    CHECKOUT_SETTINGS,
+    Git,
+    GitError,
+    check_branch,
+    check_ref,
+    check_repo,
+    is_commit_id,
+    open_repository,
+    without_location,
+)
 from shampoo_queue.util.jitter import uniform
 from shampoo_queue.util.process_tree import is_running, list_session
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
@@ -47,6 +58,7 @@ KEPT_IN_GIT_DIRECTORY = (
     # the worktree's files. `prepare` removes it once the job's leftovers are saved.
     "worktrees",
 )
+SHARED_INDEX = "sharedindex.*"  # with `core.splitIndex`, these files have most of the index
 BRANCHES_REFSPEC = "+refs/heads/*:refs/remotes/origin/*"
 SHA256_ID_CHARS = 64
 MAX_LISTED_FILES = 10
@@ -84,8 +96,10 @@ class Checkouts:
 
         With the ``label`` of a code job or a check, its only ignored files are installed dependencies.
         A code job also gets the changes of its previous attempt, if that ran in this folder.
+        A check gets an environment in which it imports the clone's code.
 
         Raises:
+            ConfigurationError: The block has ended, and the check has imported other code anyway.
             Fail: The lane lacks a repository or branch, or a name is invalid.
             Defer: This worker may not fetch the repository, or cannot reach it.
             Release: The repository has answered, but the checkout failed.
@@ -106,7 +120,10 @@ class Checkouts:
                     clone.resume()
             except (GitError, OSError) as error:
                 raise use_attempt(job, "CheckoutFailed", "could not check out the lane", error) from None
-            yield clone
+            with ExitStack() as stack:
+                if label == CHECK_LABEL:
+                    clone.environment = stack.enter_context(imports.from_checkout(directory, clone.environment))
+                yield clone
 
     def _find_allowed(self, location: str) -> str:
         if location in self.allowed_repos:
@@ -136,6 +153,7 @@ class Clone:
         self._lane = lane
         # Force the "files" ref format. Git records any other format in `.git/config`, which we delete between jobs.
         self._git = Git(directory, environment=self.environment | {"GIT_DEFAULT_REF_FORMAT": "files"})
+        self._rules = IgnoreRules(self._git, repo)
         self._start = ""
 
     def prepare(self, *, keep_ignored: bool) -> None:
@@ -174,21 +192,26 @@ class Clone:
         """Return the ID of HEAD, after pushing it to a ref of its own if it has moved. Raises `Release`.
 
         With ``commit``, any uncommitted changes are committed first.
-        The second value is empty or, with ``is_for_plan``, names the files that HEAD lacks.
+        With ``is_for_plan``, no pushed commit adds a file that the user's repository ignores, and the second value
+        names the files that HEAD lacks. Otherwise it is empty.
         """
         try:
             self._remove_metadata()
             self._initialize()
+            new_files = NewFiles.find(self._git, self._rules, self._start) if is_for_plan else NewFiles(self._git)
+            new_files.rewrite_commits()
             if commit:
                 # Skip the files that Git cannot add. For a plan's job, they are named in `left_out` below.
                 self._git.call("add", "--all", "--ignore-errors")
+            new_files.unstage()
+            if commit:
                 self._git.run(
                     "commit", "--quiet", "--allow-empty", "--no-gpg-sign", f"--message=Job {self._job.job_id}"
                 )
             left_out = ""
             if is_for_plan:
                 uncommitted.revert_local_submodules(self._git, self._start)
-                left_out = uncommitted.describe(self._git)
+                left_out = uncommitted.describe(self._git, new_files.list_hidden())
             head = self._git.run("rev-parse", "--verify", "HEAD^{commit}")
             if head != self._start:
                 self._push(head)
@@ -207,9 +230,11 @@ class Clone:
         return f"the check has changed files that Git tracks: {names}. It must pass without that, so commit its changes"
 
     def list_new_files(self) -> list[str]:
-        """Return a few of the files and directories that Git neither tracks nor ignores. Raises `GitError`."""
+        """Return a few of the files and directories that a code job would commit. Raises `GitError`."""
+        hidden = NewFiles.find(self._git, self._rules, self._start).list_hidden()
         options = ("--others", "--exclude-standard", "--directory", "--no-empty-directory")
-        return self._git.run("ls-files", *options).splitlines()[:MAX_LISTED_FILES]
+        paths = self._git.run("ls-files", "-z", *options).split("\0")
+        return [path for path in paths if path and path not in hidden][:MAX_LISTED_FILES]
 
     def _remove_metadata(self) -> None:
         """Remove configuration, hooks, unfinished merges and rebases, stale locks, and links to other repositories."""
@@ -219,7 +244,7 @@ class Clone:
                 _remove(path)
                 path.mkdir()
         for path in list(git_directory.iterdir()):
-            if path.is_symlink() or path.name not in KEPT_IN_GIT_DIRECTORY:
+            if path.is_symlink() or not (path.name in KEPT_IN_GIT_DIRECTORY or path.match(SHARED_INDEX)):
                 _remove(path)
         for path in [*git_directory.rglob("*.lock"), git_directory / "objects/info/alternates"]:
             _remove(path)
@@ -259,8 +284,7 @@ class Clone:
         # the fencing token: it could succeed after the job has lost its lease.
         remote = {"url": self._repo, "fetch": BRANCHES_REFSPEC, "pushurl": os.devnull}
         settings = {f"remote.origin.{key}": value for key, value in remote.items()} | self._git.missing_identity()
-        for key, value in settings.items():
-            self._git.run("config", "--file=.git/config", key, value)
+        self._git.configure(settings | CHECKOUT_SETTINGS)
         if self._git.run("rev-parse", "--git-dir") != ".git":
             raise GitError(f"{self.directory} is not a repository of its own")
 
@@ -268,15 +292,16 @@ class Clone:
         git = self._git
         head = git.find_commit("HEAD")
         # Rebuild the index, because flags in the old one, such as assume-unchanged, could hide changed files.
-        _remove(self.directory / ".git/index")
+        for path in [self.directory / ".git/index", *self.directory.glob(f".git/{SHARED_INDEX}")]:
+            _remove(path)
         git.run("read-tree", head or "--empty")
         mount_points = self._list_mount_points() if drafts.is_marked(self.directory) else []
         # Skip what Git cannot add, such as a nested repository without commits.
         git.call("add", "--all", "--ignore-errors")
-        if mount_points:
-            git.run("update-index", "--force-remove", "-z", "--stdin", stdin="\0".join(mount_points))
         if not head:
             return
+        added = git.stream("diff-index", "--cached", "--name-only", "-z", "--diff-filter=A", head, "--")
+        git.unstage([*mount_points, *self._rules.select(added, head)])
         commit = head
         tree = git.run("write-tree")
         if tree != git.run("rev-parse", f"{head}^{{tree}}"):
@@ -327,7 +352,7 @@ class Clone:
         deletions = git.run("for-each-ref", "--format=delete %(refname)", "refs/heads", "refs/replace", "refs/stash")
         if deletions:
             git.run("update-ref", "--no-deref", "--stdin", stdin=f"{deletions}\n")
-        git.run("checkout", "--quiet", "-b", self._lane.branch)
+        git.run("checkout", "--quiet", "--no-track", "-b", self._lane.branch)
         git.run("clean", "--quiet", "--force", "--force", "-d")
         if not keep_ignored:
             self._remove_build_output()
@@ -373,7 +398,7 @@ class Clone:
         # Push the LFS objects ourselves. Git LFS normally does that in a pre-push hook, but we turn hooks off.
         if any(self.directory.glob(".git/lfs/objects/*")):
             self._git.run("lfs", "push", "origin", commit)
-        self._git.run("push", "--quiet", "--", self._repo, f"{commit}:refs/shampoo/{self._lane.lane_id}/{commit}")
+        self._git.push(self._repo, f"{commit}:refs/shampoo/{self._lane.lane_id}/{commit}")
 
     def _try_locally(self, *steps: Callable[[], object]) -> bool:
         """Run steps that fail only in a damaged clone, and return whether they succeeded."""
@@ -404,7 +429,7 @@ def _find_enclosing_repo() -> list[str]:
     for candidate in (directory, *directory.parents):
         if (candidate / ".git").exists() or (candidate / "HEAD").is_file():
             with suppress(GitError):
-                common = Git(candidate).run("rev-parse", "--git-common-dir")
+                common = open_repository(candidate).run("rev-parse", "--git-common-dir")
                 return [str(candidate), str((candidate / common).resolve())]
     raise ConfigurationError(
         f"--checkout: {directory} is not in a Git repository; start the worker in one, or give --allow-repo"

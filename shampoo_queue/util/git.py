@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import re
 import signal
 import subprocess
-from collections.abc import Mapping
+import tempfile
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import IO
 from urllib.parse import unquote
 
 from shampoo_queue.contract.errors import ConfigurationError, ShampooError
@@ -16,11 +19,28 @@ from shampoo_queue.util.process_tree import list_descendants, send_signal
 
 TIMEOUT_SECONDS = 600.0
 MAX_ERROR_CHARS = 2000
+CHUNK_BYTES = 65_536
 PROTOCOLS = ("https", "http", "ssh", "git", "file")
 DEFAULT_IDENTITY = {"user.name": "Shampoo", "user.email": "shampoo@localhost"}
 COMMITTING_COMMANDS = ("commit", "commit-tree", "merge")
+# The hooks that our commands could run. Those of a repository that receives a push still run.
+HOOK_EVENTS = (
+    *("pre-commit", "prepare-commit-msg", "commit-msg", "post-commit", "post-checkout", "post-index-change"),
+    *("pre-push", "pre-auto-gc", "reference-transaction"),
+)
+# Settings that every command in a checkout needs, including those of an agent.
+CHECKOUT_SETTINGS = {
+    "core.ignoreStat": "false",  # would hide edits from `git add`
+    "core.preferSymlinkRefs": "false",  # a worker deletes the links in `.git`
+    "core.safecrlf": "false",  # would reject finished work because of its line endings
+    "core.sparseCheckout": "false",
+    "core.splitIndex": "false",  # together with `index.skipHash`, it makes Git lose the index
+}
+# Settings that override the user's in our own commands. All others apply, such as credentials, filters and signing.
 SETTINGS = {
-    "core.hooksPath": os.devnull,  # disables local hooks; those of a repository that receives a push still run
+    **CHECKOUT_SETTINGS,
+    "core.hooksPath": os.devnull,
+    **{f"hook.{event}.enabled": "false" for event in HOOK_EVENTS},  # for hooks that are defined in a configuration file
     "core.fsmonitor": "false",
     "submodule.recurse": "false",
     "fetch.recurseSubmodules": "false",
@@ -29,6 +49,17 @@ SETTINGS = {
     # Run Git's housekeeping in the foreground. A background process would still hold locks after the call returned.
     "gc.autoDetach": "false",
     "maintenance.autoDetach": "false",
+    # Keep the output that we parse in its default form.
+    "color.ui": "false",
+    "color.diff": "false",
+    "diff.autoRefreshIndex": "true",
+    "diff.orderFile": os.devnull,
+    "i18n.commitEncoding": "UTF-8",
+    "i18n.logOutputEncoding": "UTF-8",
+    "log.follow": "false",
+    "log.showRoot": "true",
+    "log.showSignature": "false",
+    "trailer.separators": ":",
 }
 VARIABLES = {
     "GIT_ALLOW_PROTOCOL": ":".join(PROTOCOLS),
@@ -38,6 +69,8 @@ VARIABLES = {
     "SSH_ASKPASS": "false",
     "SSH_ASKPASS_REQUIRE": "force",
     "GIT_LITERAL_PATHSPECS": "1",
+    "GIT_GLOB_PATHSPECS": "0",
+    "GIT_ICASE_PATHSPECS": "0",
     "GIT_NO_REPLACE_OBJECTS": "1",
     "LC_ALL": "C",
 }
@@ -74,7 +107,7 @@ class Git:
     Arguments are passed on as they are: validate names first, and write a branch as ``refs/heads/NAME``.
 
     Args:
-        directory: The top of a repository, bare or not. Git does not search the directories above it.
+        directory: The top of a working tree. Git does not search the directories above it.
         environment: Defaults to this process's.
         timeout_seconds: The time limit of each call.
     """
@@ -87,6 +120,12 @@ class Git:
         self._environment = without_location(environment) | VARIABLES
         self._environment["GIT_CEILING_DIRECTORIES"] = str(directory.resolve().parent)
 
+    def with_variables(self, variables: Mapping[str, str]) -> Git:
+        """Return a copy whose commands also get these environment variables, which override all others."""
+        other = copy.copy(self)
+        other._environment = {**self._environment, **variables}  # noqa: SLF001 - of the same class
+        return other
+
     def run(self, *arguments: str, stdin: str = "") -> str:
         """Return the command's output without its final newline. Raises `GitError` unless it exits with 0."""
         return self.call(*arguments, stdin=stdin, statuses=(0,)).stdout.removesuffix("\n")
@@ -98,15 +137,68 @@ class Git:
 
         Bytes that are not UTF-8 are replaced in the output, which is not masked.
         """
+        status, stdout, stderr = self._call(arguments, stdin, statuses)
+        return subprocess.CompletedProcess(arguments, status, stdout, stderr)
+
+    def read_start(self, *arguments: str, max_bytes: int) -> str:
+        """Like `run`, but return only the start of an output that may not fit in memory."""
+        with tempfile.TemporaryFile() as output:
+            self._call(arguments, output=output)
+            output.seek(0)
+            return output.read(max_bytes).decode(errors="replace").removesuffix("\n")
+
+    def stream(self, *arguments: str, stdin: str = "", statuses: tuple[int, ...] = (0,)) -> Iterator[str]:
+        """Yield the fields of an output in which each ends with NUL, without holding them all in memory.
+
+        Bytes that are not UTF-8 become surrogates, so that a file's name can be passed back in ``stdin``.
+        """
+        with tempfile.TemporaryFile() as output:
+            self._call(arguments, stdin, statuses, output)
+            output.seek(0)
+            rest = b""
+            while chunk := output.read(CHUNK_BYTES):
+                *fields, rest = (rest + chunk).split(b"\0")
+                yield from (field.decode(errors="surrogateescape") for field in fields)
+
+    def push(self, repo: str, *refspecs: str, options: Sequence[str] = ()) -> None:
+        """Push to a repository, as `check_repo` returns it."""
+        # The user's signed pushes and push options are meant for a server. A local repository rejects both.
+        settings = {"push.gpgSign": "false", "push.pushOption": ""} if os.path.isabs(repo) else {}
+        self._call(("push", "--quiet", *options, "--", repo, *refspecs), settings=settings)
+
+    def configure(self, settings: Mapping[str, str]) -> None:
+        """Add settings to the repository's configuration. `git config` would take one process for each."""
+        lines = []
+        for name, value in settings.items():
+            section, *subsection, key = name.split(".")
+            header = f"{section} {_quote('.'.join(subsection))}" if subsection else section
+            lines.append(f"[{header}]\n\t{key} = {_quote(value)}\n")
+        with open(self.directory / ".git/config", "a", encoding="utf-8", errors="surrogateescape") as file:
+            file.writelines(lines)
+
+    def unstage(self, paths: Collection[str]) -> None:
+        """Remove paths from the index, and keep their files."""
+        if paths:
+            names = "".join(path.rstrip("/") + "\0" for path in paths)
+            self.run("update-index", "--force-remove", "-z", "--stdin", stdin=names)
+
+    def _call(
+        self,
+        arguments: tuple[str, ...],
+        stdin: str = "",
+        statuses: tuple[int, ...] = (0,),
+        output: int | IO[bytes] = subprocess.PIPE,
+        settings: Mapping[str, str] | None = None,
+    ) -> tuple[int, str, str]:
         name = arguments[0]
-        settings = SETTINGS
+        settings = {**SETTINGS, **(settings or {})}
         if name in COMMITTING_COMMANDS:
-            settings = SETTINGS | self.missing_identity()
+            settings |= self.missing_identity()
         command = ["git"]
         for key, value in settings.items():
             command += ["-c", f"{key}={value}"]
         try:
-            status, stdout, stderr = self._execute([*command, *arguments], stdin)
+            status, stdout, stderr = self._execute([*command, *arguments], stdin, output)
         except subprocess.TimeoutExpired:
             raise GitError(f"git {name} did not finish within {self._timeout_seconds:g} seconds") from None
         except OSError as error:
@@ -115,7 +207,7 @@ class Git:
             # Mask credentials before truncating the text, because a truncated URL might no longer be recognized.
             reason = mask_credentials(stderr.strip() or stdout.strip())
             raise GitError(f"git {name} failed with status {status}: {reason[-MAX_ERROR_CHARS:]}")
-        return subprocess.CompletedProcess(arguments, status, stdout, stderr)
+        return status, stdout, stderr
 
     def version(self) -> tuple[int, ...]:
         """Return Git's major and minor version, such as ``(2, 39)``."""
@@ -132,21 +224,37 @@ class Git:
         configured = dict(line.partition(" ")[::2] for line in listing.splitlines())
         return {key: value for key, value in DEFAULT_IDENTITY.items() if not configured.get(key, "").strip()}
 
-    def _execute(self, command: list[str], stdin: str) -> tuple[int, str, str]:
+    def _execute(self, command: list[str], stdin: str, output: int | IO[bytes]) -> tuple[int, str, str]:
         # Leave Git in the caller's process group. When a worker kills a handler's process group, for example because
         # the job was cancelled, Git is then killed too.
         pipe = subprocess.PIPE
         with subprocess.Popen(
-            command, cwd=self.directory, env=self._environment, stdin=pipe, stdout=pipe, stderr=pipe
+            command, cwd=self.directory, env=self._environment, stdin=pipe, stdout=output, stderr=pipe
         ) as process:
             try:
-                stdout, stderr = process.communicate(stdin.encode(), timeout=self._timeout_seconds)
+                stdout, stderr = process.communicate(stdin.encode(errors="surrogateescape"), self._timeout_seconds)
             except BaseException:
                 descendants = list_descendants(process.pid)
                 process.kill()
                 send_signal(descendants, signal.SIGKILL)
                 raise
-        return process.returncode, stdout.decode(errors="replace"), stderr.decode(errors="replace")
+        return process.returncode, (stdout or b"").decode(errors="replace"), stderr.decode(errors="replace")
+
+
+def _quote(text: str) -> str:
+    """Return a value or a subsection's name as a configuration file has it."""
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n") + '"'
+
+
+def find_git_directory(repo: Path) -> Path:
+    """Return the `.git` of a working tree, or else the path itself, which is then a bare repository."""
+    return repo / ".git" if (repo / ".git").exists() else repo
+
+
+def open_repository(repo: Path) -> Git:
+    """Return Git for a repository that the user has named. With `safe.bareRepository`, Git does not find a bare one."""
+    git = Git(repo)
+    return git.with_variables({"GIT_DIR": "."}) if find_git_directory(repo) == repo else git
 
 
 def without_location(environment: Mapping[str, str]) -> dict[str, str]:

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from shampoo_queue import Client
+from shampoo_queue.conductor.agents import Commands
 from shampoo_queue.conductor.conductor import Conductor, Decisions, open_conductor
 from shampoo_queue.conductor.decisions import Write
 from shampoo_queue.conductor.plan import load_plan
@@ -52,10 +53,12 @@ class Scene:
         self.plan.write_text("\n".join(lines))
 
     @contextmanager
-    def open(self, *, restart: bool = False) -> Iterator[Conductor]:
+    def open(self, *, restart: bool = False, commands: Commands | None = None) -> Iterator[Conductor]:
         plan = load_plan(self.plan)
         data = self.folder / "data"
-        with open_conductor(self.client, plan, data, profile="p", project="shop", restart=restart) as conductor:
+        with open_conductor(
+            self.client, plan, data, profile="p", project="shop", restart=restart, commands=commands
+        ) as conductor:
             conductor.start()
             yield conductor
 

@@ -93,6 +93,23 @@ def test_helpers_and_enclosing_repositories_are_not_used(git: Git) -> None:
 
 
 @pytest.mark.integration
+def test_settings_are_written_as_they_are(git: Git) -> None:
+    settings = {"user.name": ' A "B" \\n; #C\nD ', "url.https://a.example/b.insteadof": "b:"}
+    git.configure(settings)
+    assert {name: git.run("config", name) for name in settings} == settings
+
+
+@pytest.mark.integration
+def test_streamed_names_can_be_passed_back(git: Git) -> None:
+    blob = git.run("hash-object", "-w", "--stdin")
+    names = sorted([*(f"{number:0200}" for number in range(1000)), "caf\udce9"])
+    git.run("update-index", "-z", "--index-info", stdin="".join(f"100644 {blob}\t{name}\0" for name in names))
+    assert list(git.stream("ls-files", "-z")) == names
+    git.unstage(names)
+    assert not git.run("ls-files")
+
+
+@pytest.mark.integration
 def test_error_has_no_password(git: Git) -> None:
     with pytest.raises(GitError, match=r"git checkout failed .*https://\*\*\*@host"):
         git.run("checkout", "https://user:hunter2@host/a")

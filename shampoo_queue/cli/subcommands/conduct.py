@@ -20,7 +20,6 @@ from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.conductor.agents import PRESETS, Commands
 from shampoo_queue.conductor.conductor import Conductor, Decisions, open_conductor
-from shampoo_queue.conductor.editable import prefer_checkout
 from shampoo_queue.conductor.own_workers import OwnWorkers
 from shampoo_queue.conductor.plan import load_plan
 from shampoo_queue.shell.inspection import check_command, check_foreground
@@ -72,8 +71,6 @@ def conduct(path: Path, quorum_id: str | None, restart: bool, **options: Any) ->
     """
     commands = _choose_commands(*(options[name] for name in ("agent", "code", "review", "check")))
     plan = load_plan(path)
-    if commands and commands.check:
-        commands = replace(commands, check=prefer_checkout(commands.check, plan.repo))
     queue = connect()
     client = queue.client()
     project = _choose_project(client)

@@ -185,12 +185,6 @@ def test_invalid_options_start_nothing(shell: Shell, options: str, message: str)
     assert not (shell.folder / "data").exists()
 
 
-def test_each_command_that_ends_with_a_filter_gets_one_warning(shell: Shell) -> None:
-    terminal = shell.start(f"{COMMAND} --code 'touch a | cat' --review 'echo APPROVED | cat' --check 'pytest | cat'")
-    assert terminal.process.wait() == 0
-    assert re.findall(r"warning: (\S+) ends with a pipe", terminal.output) == ["--code", "--review", "--check"]
-
-
 def test_check_that_passes_only_by_editing_files_has_failed(shell: Shell) -> None:
     shell.run("echo good > style; git add style; git commit -qm Style")
     (shell.repo / "search.toml").write_text(f"rounds = 1\n{ONE_TASK}")
@@ -224,11 +218,10 @@ def test_check_imports_the_checkout_despite_an_editable_install(shell: Shell) ->
     terminal = shell.start(f"{COMMAND} --code 'echo WORKS=0 > src/shop.py' --check {check}", PYTHONPATH=import_path)
     assert terminal.process.wait() == 1 and "no rounds left: The check failed" in terminal.output
     assert "the check creates report.xml" in terminal.output
-    assert "commit that change on main" in terminal.output
 
 
 @pytest.mark.parametrize("works", [True, False])
-def test_pythonpath_of_the_guide_imports_the_checkout_after_a_cd(shell: Shell, works: bool) -> None:
+def test_check_with_its_own_pythonpath_imports_the_checkout_after_a_cd(shell: Shell, works: bool) -> None:
     shell.run("mkdir -p lib/shop tests; echo 'WORKS = True' > lib/shop/__init__.py")
     shell.run("echo 'import shop; assert shop.WORKS' > tests/check.py; git add lib tests; git commit -qm Shop")
     # Install the package as editable, with a .pth file. The check would overwrite an entry in PYTHONPATH.
@@ -237,13 +230,19 @@ def test_pythonpath_of_the_guide_imports_the_checkout_after_a_cd(shell: Shell, w
     (site_packages,) = venv.glob("lib/*/site-packages")
     (site_packages / "shop.pth").write_text(f"{shell.repo}/lib\n")
     (shell.repo / "search.toml").write_text(f"rounds = 1\n{ONE_TASK}")
-    example = find_block("docs/how-to/agents.md", "sh", heading="Test the checkout, not an editable install")
-    command = example.strip().replace("pytest", f"cd tests && {venv}/bin/python -B check.py")
+    command = f"""{COMMAND} --check 'export PYTHONPATH="$PWD/lib" && cd tests && {venv}/bin/python check.py'"""
 
     terminal = shell.start(f"{command} --code 'echo WORKS = {works} >> lib/shop/__init__.py'")
     assert terminal.process.wait() == (0 if works else 1)
     assert ("no rounds left: The check failed" in terminal.output) != works
     assert shell.run("git rev-list --count main..search") == ("1" if works else "0")
+
+
+def test_check_that_names_the_users_tree_starts_no_agent(shell: Shell) -> None:
+    shell.run("mkdir lib; touch lib/shop.py; git add lib; git commit -qm Shop")
+    terminal = shell.start(f"""{COMMAND} --check "PYTHONPATH=$PWD/lib python3 -c 'import shop'" """)
+    assert terminal.process.wait() == 2 and f"the check imported {shell.repo}/lib/shop.py" in terminal.output
+    assert not shell.run("git branch --list search")
 
 
 def test_checks_run_one_at_a_time_beside_the_agents(shell: Shell) -> None:
