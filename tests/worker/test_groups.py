@@ -122,7 +122,7 @@ def test_timed_out_handler_keeps_its_group_slot_until_it_returns_or_is_abandoned
     slow, waiting = (harness.conductor.enqueue(kind="k", project="p", group="g").job_id for _ in range(2))
     worker, interrupted = Worker(), threading.Event()
 
-    @worker.handles("k", time_limit=60, attempts=attempts, backoff=[0])
+    @worker.handles("k", time_limit=60, attempts=attempts, backoff=[0], lease_seconds=3600)
     def handle(job: Job) -> None:
         if job.job_id == slow and job.attempts == 1:
             gate.arrive()
@@ -140,7 +140,7 @@ def test_timed_out_handler_keeps_its_group_slot_until_it_returns_or_is_abandoned
         if returns:
             gate.open()
         else:
-            worker_clock.advance(3)
+            worker_clock.advance(3 if attempts == 1 else 601)  # a retry waits for the handler
         assert harness.wait(waiting).state == "completed"
         assert [error.type for error in harness.wait(slow).errors] == ["TimeLimitExceeded"]
         assert worker.stats().abandoned == (0 if returns else 1)

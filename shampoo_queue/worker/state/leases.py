@@ -110,7 +110,7 @@ class Lease:
         self.saw_stop = self.was_cut_short = True
 
     def time_out(self, result: HandlerResult, now: float) -> None:
-        """Decide the outcome, but go on renewing the lease until the handler returns or is abandoned.
+        """Decide the outcome, but go on renewing the lease until the handler returns or is given up on.
 
         The lease holds the job's slots in its group and kind, and keeps its retry from starting. If a thread with a
         time limit of 60 s returns after 61 s, its group's next job starts at 61 s.

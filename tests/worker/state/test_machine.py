@@ -174,6 +174,10 @@ def test_time_limit_is_reported_once_the_handler_returns_or_is_abandoned(
         driver.finish(lease)
     else:
         driver.advance(0.6)
+    if not returns and expected == "released":  # the retry waits for the handler, but the slot is free
+        assert not driver.reply().outcomes
+        driver.advance(598)
+        driver.reply()  # the poll that has been waiting
     outcomes = [(outcome.outcome, outcome.reason) for outcome in driver.reply().outcomes]
     assert outcomes == [(expected, "time limit of 1 s exceeded")]
     assert bool(driver.machine.slots.abandoned) is not returns
