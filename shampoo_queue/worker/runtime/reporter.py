@@ -47,11 +47,12 @@ class Reporter:
         self._hook_thread.start()
         self._log_thread.start()
 
-    def close(self, grace_seconds: float, may_linger: Callable[[], bool]) -> None:
-        """Wait for pending hooks and log lines, up to `FLUSH_SECONDS` each.
+    def close(self, grace_seconds: float, find_grace_end: Callable[[], float | None]) -> None:
+        """Wait for pending hooks and log lines.
 
-        While ``may_linger()`` is true, wait for all hooks instead, unless one call takes the whole grace period. That
-        period is meant for jobs, so it is kept between `FLUSH_SECONDS` and `HUNG_HOOK_SECONDS` here.
+        Hooks get the rest of the grace period, which ends at ``find_grace_end()``, but at least `FLUSH_SECONDS`.
+        While that returns None, as at the end of a burst, wait for all hooks, unless one call takes the whole grace
+        period. That period is meant for jobs, so it is kept between `FLUSH_SECONDS` and `HUNG_HOOK_SECONDS` here.
         """
         hooks = self._hook_thread
         hooks.close(POLL_SECONDS)
@@ -59,13 +60,15 @@ class Reporter:
             self.later(lifecycle_log.info, "waiting for %d calls of job hooks", hooks.backlog)
         hung_seconds = max(FLUSH_SECONDS, min(grace_seconds, HUNG_HOOK_SECONDS))
         self._progress_at = now()
-        deadline = now() + FLUSH_SECONDS
+        flush_ends_at = now() + FLUSH_SECONDS
         while hooks.backlog:
             at = now()
-            if may_linger():
-                # Keep extending the deadline while hooks make progress. After a stop request, `may_linger()` is false,
-                # so the hooks have at most `FLUSH_SECONDS` left.
-                deadline = min(at + FLUSH_SECONDS, self._progress_at + hung_seconds)
+            grace_ends_at = find_grace_end()
+            if grace_ends_at is None:
+                flush_ends_at = at + FLUSH_SECONDS
+                deadline = self._progress_at + hung_seconds
+            else:
+                deadline = max(flush_ends_at, grace_ends_at)
             if at >= deadline:
                 break
             hooks.join(POLL_SECONDS)

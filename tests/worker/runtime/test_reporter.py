@@ -9,7 +9,8 @@ from collections.abc import Iterator
 import pytest
 
 from shampoo_queue.util import systemd
-from shampoo_queue.worker.runtime import reporter
+from shampoo_queue.util.clock import now
+from shampoo_queue.worker.runtime import dispatcher, reporter
 from tests.support.servers import wait_until
 from tests.worker.helpers import Harness, make_worker
 
@@ -24,6 +25,7 @@ class SlowHook:
         self.worker.on_done(self._call)
         self.permits = threading.Semaphore(0)
         self.calls = 0
+        self.started_at = float(int(now()))  # a whole number keeps the sums exact
         self.seconds = 0.0
         self._reads = 0
 
@@ -33,7 +35,7 @@ class SlowHook:
 
     def now(self) -> float:
         self._reads += 1
-        return self.seconds
+        return self.started_at + self.seconds
 
     def expect_wait(self, seconds: float) -> None:
         """Let time pass. The worker must go on waiting, which it shows by reading the clock."""
@@ -53,6 +55,7 @@ def hook(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowHook
     harness.create_many(3)
     hook = SlowHook()
     monkeypatch.setattr(reporter, "now", hook.now)
+    monkeypatch.setattr(dispatcher, "now", lambda: hook.started_at + hook.seconds)
     monkeypatch.setattr(reporter, "POLL_SECONDS", 0.001)
     monkeypatch.setattr(reporter, "LAST_LINE_SECONDS", 60)
     yield hook
@@ -94,21 +97,37 @@ def test_hung_hook_holds_a_burst_for_a_limited_time(
 
 
 @pytest.mark.parametrize("burst", [False, True])
-def test_hooks_get_five_seconds_after_a_stop_even_if_they_make_progress(
-    harness: Harness, hook: SlowHook, caplog: pytest.LogCaptureFixture, burst: bool
+@pytest.mark.parametrize("grace_seconds, force, wait_seconds", [(60, False, 60), (0, False, 5), (60, True, 5)])
+def test_hooks_get_the_grace_period_after_a_stop_and_at_least_five_seconds(
+    harness: Harness,
+    hook: SlowHook,
+    caplog: pytest.LogCaptureFixture,
+    burst: bool,
+    grace_seconds: int,
+    force: bool,
+    wait_seconds: int,
 ) -> None:
-    with harness.run(hook.worker, burst=burst) as run:
+    with harness.run(hook.worker, burst=burst, grace_seconds=grace_seconds) as run:
         wait_until(lambda: hook.worker.stats().completed == 3, "the jobs have ended")
         if burst:
             hook.expect_wait(0)
-            hook.expect_wait(20)
-        hook.worker.stop()
+            hook.expect_wait(4)
+        hook.worker.stop(now=force)
         hook.expect_wait(0)
-        hook.expect_wait(4)
+        hook.expect_wait(wait_seconds - 1)
         hook.finish_call()
         hook.seconds += 1
         run.join()
     assert list_errors(caplog) == ["2 calls of job hooks are unfinished, and are dropped when the process exits"]
+
+
+def test_second_stop_ends_the_wait_for_hooks(harness: Harness, hook: SlowHook) -> None:
+    with harness.run(hook.worker, grace_seconds=600) as run:
+        wait_until(lambda: hook.worker.stats().completed == 3, "the jobs have ended")
+        hook.worker.stop()
+        hook.expect_wait(0)
+        hook.expect_wait(100)
+        assert run.stop(now=True).completed == 3
 
 
 def test_dropped_calls_are_reported_although_the_log_is_behind(
