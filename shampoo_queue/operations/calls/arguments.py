@@ -6,7 +6,7 @@ import json
 import math
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, NoReturn, TypeGuard
 
@@ -17,6 +17,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.contract.text import CONTROLS
 from shampoo_queue.contract.validation import advise_on_decimal_point, validate_job_options
+from shampoo_queue.util.masking import mask_for_storage
 from shampoo_queue.util.shortening import cut_middle, shorten_traceback
 from shampoo_queue.util.type_names import advise_on_type, name_type
 
@@ -26,6 +27,7 @@ _UUID_VARIANT = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 _CONTROL_CHARACTER = re.compile(f"[{CONTROLS}]")
 # A payload of this many characters always fits the byte limit, because UTF-8 needs at most four bytes for each.
 _ALWAYS_FITS = limit("payload") // 4
+_MAX_MASKED_BYTES = 65_536  # far more than is stored of an error, and little enough to mask in milliseconds
 
 
 def new_id() -> str:
@@ -175,20 +177,25 @@ def check_name(label: str, value: Any, empty: bool = False, max_length: int = li
 
 
 def encode_error(error: object, *, deferred: bool = False) -> str:
-    """Return an error as JSON of bounded size. A value of the wrong type never prevents recording the outcome."""
+    """Return an error as masked JSON of bounded size. A value of the wrong type never prevents recording it."""
     if not isinstance(error, AttemptError):
         error = AttemptError(type(error).__name__, str(error))
     # Keep "detail" as the last string in the JSON. failures.lua extracts it with a pattern that relies on this order.
     texts = {
-        "type": cut_middle(_to_text(error.type), limit("error_type")),
-        "message": cut_middle(_to_text(error.message), limit("error_message")),
-        "detail": shorten_traceback(_to_text(error.detail), limit("error_detail")),
+        "type": _mask_and_shorten(error.type, cut_middle, limit("error_type")),
+        "message": _mask_and_shorten(error.message, cut_middle, limit("error_message")),
+        "detail": _mask_and_shorten(error.detail, shorten_traceback, limit("error_detail")),
     }
     numbers = {"status": error.status, "duration_ms": error.duration_ms}
     valid = {name: round(value) for name, value in numbers.items() if is_number(value) and abs(value) < 2**53}
     if deferred:
         return orjson.dumps(texts | valid | {"deferred": True}).decode()
     return orjson.dumps(texts | valid).decode()
+
+
+def _mask_and_shorten(value: object, shorten: Callable[[str, int], str], max_bytes: int) -> str:
+    """Mask a text before its final cut, which could leave half of a credential that no longer looks like one."""
+    return shorten(mask_for_storage(shorten(_to_text(value), _MAX_MASKED_BYTES)), max_bytes)
 
 
 def cut_detail(error: AttemptError, max_bytes: int) -> AttemptError:
