@@ -199,5 +199,5 @@ def _describe_change(sent: object, path: str) -> ChangedValue:
         return ChangedValue(path, "a pydantic secret would arrive masked", "pass the name of the secret instead")
     remedy = "pass a value that its validators and serializers leave unchanged, and do not exclude it"
     if isinstance(sent, datetime | time):
-        remedy = "convert it to UTC, with fold=0"
+        remedy = "give it a ZoneInfo, or convert it to UTC with fold=0"
     return ChangedValue(path, f"a different {type(sent).__name__} would arrive", remedy)

@@ -22,6 +22,7 @@ from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, T
 from shampoo_queue.contract.habits import explain_missing
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import encode_job_options, is_number
+from shampoo_queue.operations.jobs.waiting import result_json
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.handlers import ExecutionOptions
 from shampoo_queue.worker.invoke import ensure_current_job, find_running_job
@@ -117,12 +118,12 @@ class JobHandle(Generic[R]):
         return await self._aread_result(timeout)
 
     def _read_result(self, timeout: Duration | None) -> R:
-        value = self._connection.client.result(self.job_id, timeout=to_seconds(timeout))
-        return self._decode(json.dumps(value))
+        client = self._connection.client
+        return self._decode(client.execute(result_json(client.caller, self.job_id, to_seconds(timeout))))
 
     async def _aread_result(self, timeout: Duration | None) -> R:
-        value = await self._connection.async_client.result(self.job_id, timeout=to_seconds(timeout))
-        return self._decode(json.dumps(value))
+        client = self._connection.async_client
+        return self._decode(await client.execute(result_json(client.caller, self.job_id, to_seconds(timeout))))
 
     def info(self) -> JobInfo:
         """Return the job's current `status`, `progress`, `attempts` and `errors`."""

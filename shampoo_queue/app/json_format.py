@@ -16,8 +16,9 @@ from pydantic.fields import FieldInfo
 from pydantic_core import PydanticSerializationError
 from typing_extensions import TypedDict
 
-from shampoo_queue.app import markers
+from shampoo_queue.app import markers, zones
 from shampoo_queue.app.comparison import ChangedValue, Predicate, build_exact_test, check_same
+from shampoo_queue.app.lossy_values import check_lossless
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.habits import OPTION_HINTS
@@ -42,7 +43,8 @@ class _Format:
 
     def __init__(self, hint: Any) -> None:
         self._adapter = markers.build_adapter(hint)
-        self.has_records = markers.has_records(self._adapter.core_schema)
+        self.has_records = markers.has_type(self._adapter.core_schema, "model", "dataclass")
+        self._has_times = markers.has_type(self._adapter.core_schema, "datetime", "time")
 
     def dump(self, value: object, *, exclude_unset: bool = False) -> str:
         """Return a value's JSON, unchecked."""
@@ -52,15 +54,17 @@ class _Format:
         return data.decode()
 
     def decode(self, text: str) -> Any:
-        """Return the value in some JSON. Raises `ValidationError`."""
+        """Return the value in some JSON. Raises `ValidationError` or `zones.UnknownZone`."""
         if self.has_records:
-            return markers.read_with_markers(self._adapter, text)
-        return self._adapter.validate_json(text)
+            value = markers.read_with_markers(self._adapter, text)
+        else:
+            value = self._adapter.validate_json(text)
+        return zones.restore_zones(value, text) if self._has_times else value
 
     def encode(self, value: object, check: Callable[[Any], None]) -> str:
         """Return JSON for a value, after passing what the receiver will read to `check`."""
         if not self.has_records:
-            return self._verify(self.dump(value), check)
+            return self._verify(value, self.dump(value), check)
         try:
             text = self.dump(value)
         except ValueError:
@@ -69,17 +73,19 @@ class _Format:
         *preferred_rules, last_rule = markers.OMIT_RULES
         for omit in preferred_rules:
             with suppress(Exception):
-                return self._verify(markers.add_markers(value, text, omit), check)
-        return self._verify(markers.add_markers(value, text, last_rule), check)
+                return self._verify(value, markers.add_markers(value, text, omit), check)
+        return self._verify(value, markers.add_markers(value, text, last_rule), check)
 
     def encode_exact(self, value: object, check: Callable[[Any], None]) -> str:
         """Like `encode`, for a value that JSON cannot change. Only a key that looks like a marker needs the check."""
         text = self.dump(value)
         if self.has_records and markers.has_markers(text):
-            return self._verify(text, check)
+            return self._verify(value, text, check)
         return text
 
-    def _verify(self, text: str, check: Callable[[Any], None]) -> str:
+    def _verify(self, value: object, text: str, check: Callable[[Any], None]) -> str:
+        if self._has_times:
+            text = zones.append_zones(value, text)
         check(self.decode(text))
         return text
 
@@ -210,6 +216,8 @@ class Codec:
         text = payload or "{}"
         try:
             arguments: dict[str, Any] = self._formats.arguments.decode(text)
+        except zones.UnknownZone as error:
+            raise UnknownArgument(f"this worker cannot run {self._name}(), because {error}") from None
         except ValidationError as error:
             for item in error.errors():
                 if item["type"] in _NOT_AN_OBJECT_ERRORS and not item["loc"]:
@@ -255,7 +263,7 @@ class Codec:
         return None if text == "null" else Result(text)
 
     def _encode_unannotated(self, value: object) -> Result | Unstored:
-        """Encode the result of a function without a return annotation, allowing changes such as a tuple to a list.
+        """Encode the result of a function without a return annotation, in its usual JSON form.
 
         A value that JSON cannot hold does not fail the job: the work is done, and often nobody reads the result.
         """
@@ -268,9 +276,12 @@ class Codec:
             remedy = advise_on_type(cause, "return plain data, or nothing")
             return Unstored(f"{type(value).__name__} cannot be converted to JSON ({cause}): {remedy}")
         try:
-            return Result(check_result(text))
+            check_lossless(value, check_result(text))
         except InvalidArgument as error:
             return Unstored(error.detail)
+        except ChangedValue as error:
+            return Unstored(str(error))
+        return Result(text)
 
     def decode_result(self, text: str) -> Any:
         """Convert a stored result to the return type."""

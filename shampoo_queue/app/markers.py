@@ -37,9 +37,9 @@ def build_adapter(hint: Any) -> TypeAdapter[Any]:
     return TypeAdapter(cast(Any, NewType)("Value", hint), config=_CONFIG)
 
 
-def has_records(schema: object) -> bool:
-    """Return whether a core schema contains a model or a dataclass."""
-    return any(node.get("type") in ("model", "dataclass") for node in _walk_schema(schema))
+def has_type(schema: object, *types: str) -> bool:
+    """Return whether a core schema contains one of these types, such as "model"."""
+    return any(node.get("type") in types for node in _walk_schema(schema))
 
 
 def _walk_schema(schema: object) -> Iterator[dict[str, Any]]:

@@ -1,6 +1,7 @@
 """Jobs that return their argument, and an exact description of a value."""
 
 import dataclasses
+from collections import deque
 from datetime import datetime
 from typing import Any
 
@@ -29,10 +30,10 @@ def describe(value: Any) -> Any:
         content = {(type(key), key): describe(item) for key, item in value.items()}
     elif isinstance(value, set | frozenset):
         content = {(type(item), item) for item in value}
-    elif isinstance(value, list | tuple):
+    elif isinstance(value, list | tuple | deque):
         content = [describe(item) for item in value]
     elif isinstance(value, datetime):
-        content = (value.isoformat(), value.fold)
+        content = (value.isoformat(), value.fold, getattr(value.tzinfo, "key", None))
     else:
         content = repr(value)
     return type(value), content

@@ -32,7 +32,7 @@ from pydantic.alias_generators import to_camel
 from typing_extensions import TypedDict
 
 from shampoo_queue import App, JobFailed
-from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.errors import InvalidArgument, ResultNotStored
 from tests.app.helpers import describe, echo_of
 
 pytestmark = pytest.mark.usefixtures("inline")
@@ -253,7 +253,6 @@ REFUSED: list[tuple[Any, Any, str]] = [
     (str, "\ud800", "cannot be sent as JSON"),
     (Annotated[str, AfterValidator(str.strip)], " a", "validators"),
     (datetime, datetime(2026, 10, 25, 2, 30, fold=1), "UTC"),
-    (datetime, datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN), "UTC"),
     (str | datetime, datetime(2026, 1, 1, tzinfo=UTC), "datetime would arrive as str"),
     (SecretStr, SecretStr("key"), "masked"),
     (Box[float | None], Box[float | None](item=inf), "ser_json_inf_nan"),
@@ -338,14 +337,35 @@ def test_result_may_be_a_subclass_of_float(app: App, text: str) -> None:
     assert repr(average.enqueue().result()) == text
 
 
-def test_unannotated_result_loses_a_secret_and_a_models_nan(app: App) -> None:
-    class Reading(BaseModel):
-        key: SecretStr
-        value: float
+class Reading(BaseModel):
+    key: SecretStr | None = None
+    hidden: SecretStr | None = Field(default=None, exclude=True)
+    value: float = 0.0
 
-    read = app.job(kind="read")(lambda: Reading(key=SecretStr("key"), value=float("nan")))
-    result: object = read.enqueue().result()
-    assert result == {"key": "**********", "value": None}
+
+@pytest.mark.parametrize(
+    ("value", "problem"),
+    [
+        ({"key": SecretStr("key")}, "masked"),
+        ([Reading(key=SecretStr("key"))], "masked"),
+        ({SecretStr("key"): 1}, "masked"),
+        (Reading(value=nan), "NaN"),
+        ({"mean": (1.0, -inf)}, "infinity"),
+        ({"file": b"abc"}, "bytes"),
+        ([{1: "a", "1": "b"}], "two keys"),
+    ],
+)
+def test_unannotated_result_is_not_stored_if_json_would_change_it(app: App, value: object, problem: str) -> None:
+    handle = app.job(kind="loose")(lambda: value).enqueue()
+    with pytest.raises(ResultNotStored, match=problem):
+        handle.result()
+    assert (handle.info().status, handle.info().attempts) == ("completed", 1)
+
+
+def test_unannotated_result_may_look_masked_or_exclude_a_secret(app: App) -> None:
+    value = ["**********", Reading(hidden=SecretStr("key"))]
+    result: object = app.job(kind="loose")(lambda: value).enqueue().result()
+    assert result == ["**********", {"key": None, "value": 0.0}]
 
 
 def test_refused_call_creates_none_of_a_large_batch(app: App) -> None:

@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shampoo_queue import App, Client
+from shampoo_queue import App
 from shampoo_queue.app import functions
 from tests.support.cli import Cli
 from tests.support.queue import Queue
@@ -68,7 +68,7 @@ def test_waits_that_begin_together_warn_once(app: App, caplog: pytest.LogCapture
     def invoice() -> None:
         handle = child.enqueue()
         handle.cancel()
-        with patch.object(Client, "result", find_unfinished), ThreadPoolExecutor(2) as threads:
+        with patch.object(functions, "result_json", find_unfinished), ThreadPoolExecutor(2) as threads:
             for _ in range(2):
                 threads.submit(copy_context().run, handle.result)
 

@@ -192,13 +192,19 @@ def result(caller: Caller, job_id: str, *, timeout: float | None = None) -> Oper
         JobFailed: The job failed, was cancelled, ran out of attempts or was quarantined.
         ResultNotStored: The job completed, but its function returned something that could not be stored.
     """
+    text = yield from result_json(caller, job_id, timeout)
+    return json.loads(text)  # orjson would round large integers
+
+
+def result_json(caller: Caller, job_id: str, timeout: float | None) -> Operation[str]:
+    """Return the value of `result` as JSON text, exactly as it was stored."""
     job = yield from wait(caller, job_id, timeout=timeout)
     if job.status == "completed":
         if job.result:
-            return json.loads(job.result)  # orjson would round large integers
+            return job.result
         if job.reason:
             raise ResultNotStored(f"job {job.job_id} has completed, but {job.reason}")
-        return job.result_ref or None
+        return json.dumps(job.result_ref or None)
     reason = job.reason or job.result_ref or _DEFAULT_REASONS.get(job.status, "no reason was given")
     raise JobFailed(job.job_id, job.status, reason, job.errors[-1] if job.errors else None)
 

@@ -1,0 +1,37 @@
+"""Find what JSON would lose or disguise in a result that has no annotation to convert it back."""
+
+from __future__ import annotations
+
+import json
+import math
+from typing import Any
+
+from shampoo_queue.app.comparison import ChangedValue
+from shampoo_queue.app.nesting import Path, map_leaves
+
+_SUBJECT = "return value"
+
+
+def check_lossless(value: object, text: str) -> None:
+    """Raise `ChangedValue` unless the JSON text shows all of the value.
+
+    A value may take its usual JSON form: a tuple becomes a list, a model an object, and a date its ISO string.
+    """
+
+    def check_leaf(leaf: Any, _path: Path) -> Any:
+        if isinstance(leaf, float) and not math.isfinite(leaf):
+            raise ChangedValue(_SUBJECT, "JSON has no NaN or infinity", "return None instead, or annotate it as float")
+        if isinstance(leaf, bytes | bytearray):
+            raise ChangedValue(_SUBJECT, "JSON has no bytes", "decode them, or annotate the return type")
+        # A secret's `str` is its mask. That is absent from the text if a serializer reveals or omits the secret.
+        if hasattr(leaf, "get_secret_value") and str(leaf) and json.dumps(str(leaf), ensure_ascii=False) in text:
+            raise ChangedValue(_SUBJECT, "a pydantic secret would arrive masked", "return the name of the secret")
+        return leaf
+
+    map_leaves(value, check_leaf)
+    json.loads(text, object_pairs_hook=_check_keys)
+
+
+def _check_keys(pairs: list[tuple[str, Any]]) -> None:
+    if len(dict(pairs)) < len(pairs):
+        raise ChangedValue(_SUBJECT, "two keys of a dict, such as 1 and '1', would become one", "use only text keys")
