@@ -6,13 +6,14 @@ import atexit
 import inspect
 import os
 import re
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, Unpack, overload
 from uuid import UUID
 
 from shampoo_queue.app.connection import LazyConnection
+from shampoo_queue.app.definition import Definition
 from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPolicy
 from shampoo_queue.app.functions import (
     EnqueueOptions,
@@ -161,6 +162,7 @@ class App:
         self._policy = UnknownArgumentPolicy(wait_seconds)
         self._defaults = {} if defaults is None else _parse_defaults(defaults)
         self.jobs: dict[str, JobFunction[..., Any, Any]] = {}
+        self._definitions: dict[str, Definition] = {}
         own_project = Environment.read(project=project).project
         follows_project = projects is None
         if follows_project and own_project is not None:
@@ -176,6 +178,7 @@ class App:
             retry_seconds=retry_seconds,
         )
         self.worker.enqueue_hooks = self.connection.enqueue_hooks
+        self.worker.check_kinds = self._check_decorators
         if follows_project:
             self.worker.bind_projects = partial(self.connection.bind_projects, own_project)
         atexit.register(self.connection.close)
@@ -189,7 +192,8 @@ class App:
     def job(self, function: Any = None, /, **settings: Any) -> Any:
         """Decorate a function, plain or async, as a job: `@app.job` or `@app.job(max_attempts=3, priority=5)`.
 
-        The function becomes a [`JobFunction`][]. The decorator takes these keyword arguments:
+        The function becomes a [`JobFunction`][]. Put any decorator that wraps it below this one, or workers refuse to
+        start. The decorator takes these keyword arguments:
 
         - [`ExecutionOptions`][] say how a worker runs the function, such as `time_limit`, `retry_on` and `backoff`.
         - [`JobOptions`][shampoo_queue.contract.JobOptions] are stored with each job, such as `max_attempts` and
@@ -247,8 +251,18 @@ class App:
         if cron is not None:
             self.worker.schedule(job.kind, cron, timezone=timezone, payload="{}", **options)
         self.jobs[job.kind] = job
+        self._definitions[job.kind] = Definition(function)
         _warn_of_templates(function, options)
         return job
+
+    def _check_decorators(self, kinds: Iterable[str]) -> None:
+        """Refuse to run a job that has a decorator above `@app.job`, such as a permission check."""
+        for kind in kinds:
+            if kind in self._definitions and self._definitions[kind].is_wrapped(self.jobs[kind]):
+                raise ConfigurationError(
+                    f"{_locate(self.jobs[kind])}: a worker would skip the decorator above @app.job: move it below "
+                    "@app.job, or if it is only for direct calls, give the wrapped function another name"
+                )
 
     def _apply_defaults(self, settings: Mapping[str, Any]) -> dict[str, Any]:
         """Return a job's settings, with the defaults that do not contradict them."""
