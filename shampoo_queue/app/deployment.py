@@ -23,6 +23,7 @@ class UnknownArgumentPolicy:
     """Defers a job with an unknown argument for `wait_seconds` from when a worker first saw it, and then fails it."""
 
     wait_seconds: float
+    option: str = "unknown_argument_seconds"  # the setting of `wait_seconds`, for messages
 
     def decide(self, client: Client, job_id: str, problem: str) -> Defer | Fail:
         """Return the exception that ends this claim."""
@@ -37,7 +38,7 @@ class UnknownArgumentPolicy:
             # Measure up to `changed_at`, the time of this claim, so that both times come from the server.
             waited_seconds = (job.changed_at - job.errors[-1].at).total_seconds()
         if waited_seconds >= self.wait_seconds:
-            remedy = "deploy a worker that does and retry the job, or raise unknown_argument_seconds"
+            remedy = f"deploy a worker that does and retry the job, or raise {self.option}"
             return Fail(f"{problem}, and no worker ran the job within {self.wait_seconds:g} s: {remedy}")
         reason = f"{problem}: the job waits up to {self.wait_seconds:g} s for a newer worker"
         if not is_waiting:

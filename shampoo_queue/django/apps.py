@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from django.apps import AppConfig
 from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS, Error
 from django.utils.module_loading import autodiscover_modules
 
 from shampoo_queue.client.environment import LOCAL_SCHEMES, read_url
-from shampoo_queue.django.backend import APP_NAME, ShampooBackend
+from shampoo_queue.django import outbox_table
+from shampoo_queue.django.backend import ShampooBackend
 from shampoo_queue.django.compat import NEWEST_API
 from shampoo_queue.django.discovery import list_tasks
 from shampoo_queue.django.execution import set_up_django
@@ -27,12 +29,13 @@ RETRY_OPTIONS = ("retry_on", "backoff")
 class ShampooConfig(AppConfig):
     """Imports every app's tasks at startup, because a worker looks for a job's task only in loaded modules."""
 
-    name = APP_NAME
+    name = outbox_table.APP_NAME
     label = "shampoo"
     verbose_name = "shampoo_queue"
 
     def ready(self) -> None:
         checks.register(check_backends)
+        checks.register(check_outbox)
         checks.register(check_sqlite)
         checks.register(check_deployment, deploy=True)
         autodiscover_modules("tasks")
@@ -44,19 +47,13 @@ def list_backends() -> list[ShampooBackend]:
 
 
 def check_backends(**kwargs: Any) -> Iterator[checks.CheckMessage]:
-    """Check the settings. This never connects, because it runs before almost every management command."""
+    """Check the settings. This never connects to Redis, because it runs before almost every management command."""
     for backend in list_backends():
         try:
-            _ = backend.config
+            _ = backend.settings
         except ImproperlyConfigured as error:
             yield checks.Error(str(error), id="shampoo.E002")
             continue
-        if backend.options.get("retries") is not None:
-            yield checks.Warning(
-                f"TASKS[{backend.alias!r}] has the option 'retries', which is deprecated.",
-                hint="Use 'max_attempts', which also counts the first run: 'retries': 2 becomes 'max_attempts': 3.",
-                id="shampoo.W004",
-            )
         if not backend.queues:
             yield checks.Warning(
                 f"TASKS[{backend.alias!r}] accepts any queue name, but workers know only those in task declarations.",
@@ -68,8 +65,8 @@ def check_backends(**kwargs: Any) -> Iterator[checks.CheckMessage]:
 
 def _check_retry_options(backend: ShampooBackend) -> Iterator[checks.CheckMessage]:
     """Warn about options that retry nothing, because a task without ``max_attempts`` fails at its first error."""
-    defaults = backend.config.task_defaults
-    if "max_attempts" in defaults or backend.config.retries:
+    defaults = backend.settings.task_defaults
+    if "max_attempts" in defaults:
         return
     set_up_django()  # imports the URLconf, so that tasks that are declared beside views are checked too
     tasks = {task.module_path: get_task_options(task.module_path) for task in list_tasks(backend.alias)}
@@ -89,6 +86,27 @@ def _check_retry_options(backend: ShampooBackend) -> Iterator[checks.CheckMessag
                 hint="Add 'max_attempts' to its OPTIONS, for example 'max_attempts': 3.",
                 id="shampoo.W005",
             )
+
+
+def check_outbox(databases: Sequence[str] | None = None, **kwargs: Any) -> Iterator[checks.CheckMessage]:
+    """Warn about a missing outbox table. Unless the command names databases, only the default one is asked."""
+    if not any(backend.options.get("enqueue_on_commit") is not False for backend in list_backends()):
+        return
+    for alias in outbox_table.list_databases():
+        if alias in ([DEFAULT_DB_ALIAS] if databases is None else databases) and _lacks_outbox(alias):
+            yield checks.Warning(
+                f"DATABASES[{alias!r}] has no outbox table, so a crash or an outage of Redis can lose the tasks that "
+                "are enqueued in its transactions.",
+                hint=f"Run 'manage.py migrate --database {alias}'.",
+                id="shampoo.W006",
+            )
+
+
+def _lacks_outbox(alias: str) -> bool:
+    try:
+        return not outbox_table.has_table(alias)
+    except Error:  # checks also run where the database is out of reach, as in the build of an image
+        return False
 
 
 def check_sqlite(**kwargs: Any) -> Iterator[checks.CheckMessage]:

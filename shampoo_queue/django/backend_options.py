@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
+from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS
 from shampoo_queue.client.connection import check_retry_seconds
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.habits import advise_on_option
-from shampoo_queue.contract.validation import advise_on_decimal_point
+from shampoo_queue.contract.option_types import to_seconds
 from shampoo_queue.django.policies import HANDLER_OPTIONS, JOB_OPTIONS, check_task_options, get_task_options, pick
-from shampoo_queue.operations.calls.arguments import is_integer
+from shampoo_queue.operations.calls.arguments import is_number
 from shampoo_queue.worker.handlers import PROCESS_OPTIONS, check_handler_options
 
 CONNECTION_OPTIONS = ("url", "token", "profile", "principal", "project", "durability")
@@ -22,12 +23,12 @@ ALL_OPTIONS = (
     *CONNECTION_OPTIONS,
     "retry_seconds",
     "enqueue_on_commit",
+    "isolate_tests",
     "setup",
-    "retries",
+    "unknown_task_seconds",
     *QUEUE_OPTIONS,
     *TASK_DEFAULTS,
 )
-MAX_RETRIES = limit("attempts") - 1
 
 
 # Generate no `repr`, because it would show the URL and the token, which are secrets.
@@ -38,16 +39,18 @@ class Options:
     Attributes:
         connection: The arguments of `App`.
         enqueue_on_commit: Whether a task waits for the transactions in which it is enqueued.
+        isolate_tests: Whether the tasks of tests go to a private queue.
         setup: The dotted path of a function that receives a worker's `App`.
-        retries: How often a task without ``max_attempts`` is run again if it raises. Deprecated.
+        unknown_task_seconds: How long a task that a worker does not know waits for a newer worker.
         handler: The options of `Worker.handles` that all tasks of a queue share.
         task_defaults: The defaults of `task_options`.
     """
 
     connection: dict[str, Any]
     enqueue_on_commit: bool
+    isolate_tests: bool
     setup: str | None
-    retries: int
+    unknown_task_seconds: float
     handler: dict[str, Any]
     task_defaults: dict[str, Any]
 
@@ -58,6 +61,10 @@ class Options:
     def job_options(self, path: str) -> dict[str, Any]:
         """Return the `JobOptions` of a task's jobs. A queue's tasks share a kind, so the label tells them apart."""
         return pick(self.for_task(path), JOB_OPTIONS) | {"label": path[-limit("group") :]}
+
+    def for_tests(self, connection: dict[str, Any]) -> Options:
+        """Return the options for a test queue. Tasks run in threads, because a new process uses the real database."""
+        return replace(self, connection=connection, handler=pick(self.handler, ("concurrency", "lease_seconds")))
 
     @classmethod
     def parse(cls, options: Mapping[str, Any]) -> Options:
@@ -74,23 +81,26 @@ class Options:
                 raise ConfigurationError(f"{name} must be a non-empty string, or None")
         if "retry_seconds" in given:
             connection["retry_seconds"] = check_retry_seconds(given["retry_seconds"])
-        enqueue_on_commit = given.get("enqueue_on_commit", True)
-        if not isinstance(enqueue_on_commit, bool):
-            raise ConfigurationError("enqueue_on_commit must be True or False")
+        enqueue_on_commit = _read_flag(given, "enqueue_on_commit")
+        isolate_tests = _read_flag(given, "isolate_tests")
         setup = given.get("setup")
         if not (setup is None or (isinstance(setup, str) and "." in setup)):
             raise ConfigurationError("setup must be the dotted path of a function, such as 'mysite.workers.set_up'")
-        retries = given.get("retries", 0)
-        if not is_integer(retries) or retries < 0:
-            advice = advise_on_decimal_point(retries)
-            raise ConfigurationError(f"retries must be a whole number from 0 to {MAX_RETRIES}{advice}")
-        if retries > MAX_RETRIES:
-            raise ConfigurationError(f"retries must be from 0 to {MAX_RETRIES}: for more, use max_attempts instead")
+        wait_seconds = to_seconds(given.get("unknown_task_seconds", DEFAULT_WAIT_SECONDS))
+        if not (is_number(wait_seconds) and wait_seconds >= 0):
+            raise ConfigurationError("unknown_task_seconds must be a number of seconds, at least 0")
         task_defaults = pick(given, TASK_DEFAULTS)
         check_task_options(task_defaults)
         handler = pick(given, QUEUE_OPTIONS)
         _check_handler(handler)
-        return cls(connection, enqueue_on_commit, setup, retries, handler, task_defaults)
+        return cls(connection, enqueue_on_commit, isolate_tests, setup, wait_seconds, handler, task_defaults)
+
+
+def _read_flag(options: Mapping[str, Any], name: str) -> bool:
+    value = options.get(name, True)
+    if not isinstance(value, bool):
+        raise ConfigurationError(f"{name} must be True or False")
+    return value
 
 
 def _check_handler(options: Mapping[str, Any]) -> None:

@@ -18,14 +18,23 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from shampoo_queue.app import App
+from shampoo_queue.app.deployment import UnknownArgumentPolicy
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment
 from shampoo_queue.contract import AttemptError
-from shampoo_queue.contract.errors import JobFailed, Unavailable
+from shampoo_queue.contract.errors import InvalidArgument, JobFailed, Unavailable
 from shampoo_queue.django.backend import ShampooBackend, log, parse_kind
 from shampoo_queue.django.backend_options import Options
 from shampoo_queue.django.compat import NEWEST_API, Task, TaskResult, api_of, normalize_json
 from shampoo_queue.django.discovery import class_path, find_task, list_queue_names
-from shampoo_queue.django.payloads import UnknownTask, decode_error, decode_result, read_task_path, update_result
+from shampoo_queue.django.payloads import (
+    UndeclaredTask,
+    UnknownTask,
+    check_keys,
+    decode_error,
+    decode_result,
+    read_task_path,
+    update_result,
+)
 from shampoo_queue.django.policies import list_cron_tasks, pick
 from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result, django_connections
 from shampoo_queue.worker.handler_results import trim_traceback
@@ -44,6 +53,7 @@ class Selection(NamedTuple):
     alias: str
     queue_names: list[str]  # empty means all queues, which are listed anew after each reload
     concurrency: int | None
+    burst: bool
 
     def export(self) -> None:
         """Put it in the environment."""
@@ -70,7 +80,7 @@ _endings: dict[Job, _Ending] = {}
 def build_app(backend: ShampooBackend, queue_names: Sequence[str], concurrency: int | None = None) -> App:
     """Return an app that runs these queues, or else all. `concurrency` applies to each, unless the options set it."""
     connection = backend.config.connection
-    # Claim from one project only. Other projects may belong to other sites, whose tasks we would fail as unknown.
+    # Claim from one project only. Other projects may belong to other sites, whose tasks we do not know.
     project = Environment.read(project=connection.get("project")).project or DEFAULT_NAME
     app = App(**connection, projects=[project])
     options = backend.config.handler.copy()
@@ -118,7 +128,7 @@ class _Policies:
     def choose(self, handler: Handler, payload: str) -> Handler:
         path = read_task_path(payload)
         if path is None or (task := find_task(path)) is None:
-            return handler  # `run_task` will fail the job
+            return handler  # `run_task` will defer or fail the job
         path = task.module_path  # the payload may name an alias, but options are recorded under the task's own path
         if path not in self._by_path:
             options = self._config.for_task(path)
@@ -167,6 +177,9 @@ def run_task(job: Job) -> Result:
         result = decode_result(backend.client.job(job.job_id), job.payload, alias, queue_name)
     except Unavailable:
         raise Defer("could not read the job", delay_seconds=UNAVAILABLE_DELAY_SECONDS) from None
+    except UndeclaredTask as error:
+        policy = UnknownArgumentPolicy(backend.config.unknown_task_seconds, "unknown_task_seconds")
+        raise policy.decide(backend.client, job.job_id, str(error)) from None
     except UnknownTask as error:
         raise Fail(str(error), error=AttemptError(class_path(UnknownTask), str(error))) from None
     api = api_of(result.task)
@@ -174,23 +187,46 @@ def run_task(job: Job) -> Result:
         raise Lost("the job was cancelled, or its lease has expired")
     api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
-        value_json = json.dumps(normalize_json(call_unwrapping(_call, result)), ensure_ascii=False, allow_nan=False)
+        value = call_unwrapping(_call, result)
     except (Defer, Fail, Release, Lost):
         raise
     except BaseException as error:
-        cause = _describe(error)
-        reason = f"{type(error).__name__}: {cause.message}"
         options = backend.config.for_task(result.task.module_path)
-        attempts = min(options.get("max_attempts", 1 + backend.config.retries), job.max_attempts)
+        attempts = min(options.get("max_attempts", 1), job.max_attempts)
         if job.attempts < attempts and _build_filter(options).allows(type(error)):
-            delay = backoff_seconds(options.get("backoff", DEFAULT_BACKOFF), job.attempts)
-            raise mark_implicit(Release(reason, delay_seconds=delay, error=cause)) from error
-        update_result(result, status=api.TaskResultStatus.FAILED, errors=[*result.errors, decode_error(cause, api)])
-        _remember(backend, job, _Ending(result, error))
-        raise mark_implicit(Fail(reason, error=cause)) from error
+            raise _retry(error, backoff_seconds(options.get("backoff", DEFAULT_BACKOFF), job.attempts)) from error
+        raise _fail(backend, job, result, error) from error
+    try:
+        value_json = _encode_return_value(result.task, value)
+    except Exception as error:
+        # Never retry, because the task has done its work.
+        raise _fail(backend, job, result, error, "cannot store the task's return value: ") from error
     update_result(result, status=api.TaskResultStatus.SUCCESSFUL, _return_value=json.loads(value_json))
     _remember(backend, job, _Ending(result, None))
     return Result(value_json)
+
+
+def _retry(error: BaseException, delay_seconds: float) -> Release:
+    cause = _describe(error)
+    return mark_implicit(Release(f"{type(error).__name__}: {cause.message}", delay_seconds=delay_seconds, error=cause))
+
+
+def _fail(backend: ShampooBackend, job: Job, result: TaskResult, error: BaseException, context: str = "") -> Fail:
+    """Record that a task has failed, and return the exception that ends its job."""
+    api = api_of(result.task)
+    cause = _describe(error)
+    update_result(result, status=api.TaskResultStatus.FAILED, errors=[*result.errors, decode_error(cause, api)])
+    _remember(backend, job, _Ending(result, error))
+    return mark_implicit(Fail(f"{context}{type(error).__name__}: {cause.message}", error=cause))
+
+
+def _encode_return_value(task: Task, value: object) -> str:
+    value_json = json.dumps(normalize_json(value), ensure_ascii=False, allow_nan=False)
+    try:
+        check_keys(value, f"the return value of {task.module_path}")
+    except InvalidArgument as error:
+        log.warning("%s", error.detail)  # the work is done, and most callers never read the value
+    return value_json
 
 
 def _call(result: TaskResult) -> Any:

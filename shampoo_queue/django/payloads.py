@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
@@ -11,8 +12,10 @@ from django.utils import timezone
 from pydantic import AwareDatetime, BaseModel, Field
 
 from shampoo_queue.contract import AttemptError, JobInfo, safe_name
+from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.django.compat import Task, TaskApi, TaskError, TaskResult, api_of
 from shampoo_queue.django.discovery import find_task, safe_exception_path
+from shampoo_queue.django.pending import PendingJob
 
 MAX_PATH_LENGTH = 1000
 
@@ -21,16 +24,35 @@ class UnknownTask(Exception):
     """A job's payload does not describe a task that this process knows."""
 
 
+class UndeclaredTask(UnknownTask):
+    """The payload is valid, but names a task that this process has not loaded. A newer release may have it."""
+
+
 class Payload(BaseModel):
     """A call of a task. Only `task` is required, so that a schedule's payload can be written by hand."""
 
-    task: str = Field(max_length=MAX_PATH_LENGTH)
+    task: str = Field(min_length=1, max_length=MAX_PATH_LENGTH)
     args: list[Any] = []
     kwargs: dict[str, Any] = {}
     run_after: AwareDatetime | None = None
     # The client's time, stored so that `get_result` reports the same time as `enqueue` did. `enqueue` cannot report the
     # job's `created_at`, because the server does not return it.
     enqueued_at: AwareDatetime | None = None
+
+
+def check_keys(value: object, name: str) -> None:
+    """Raise `InvalidArgument` if a value has a mapping with a key that JSON would turn into a string."""
+    if isinstance(value, Mapping):
+        for key, item in value.items():
+            if not isinstance(key, str):
+                raise InvalidArgument(
+                    f"{name} has a key of type {type(key).__name__}, which JSON would change to a string: "
+                    "use string keys, or a list of pairs"
+                )
+            check_keys(item, name)
+    elif isinstance(value, Sequence) and not isinstance(value, str | bytes):
+        for item in value:
+            check_keys(item, name)
 
 
 def encode_payload(result: TaskResult) -> dict[str, Any]:
@@ -45,18 +67,50 @@ def encode_payload(result: TaskResult) -> dict[str, Any]:
 def read_task_path(payload_json: str) -> str | None:
     """Return the path of the task in a payload, or None if that is invalid."""
     try:
-        return Payload.model_validate(json.loads(payload_json)).task
-    except (ValueError, RecursionError):
+        return _decode_payload(payload_json).task
+    except UnknownTask:
         return None
+
+
+def _decode_payload(payload_json: str) -> Payload:
+    try:
+        return Payload.model_validate(json.loads(payload_json))
+    except (ValueError, RecursionError):
+        # Hide the original error, because its message can quote the payload.
+        raise UnknownTask('the payload must be a JSON object such as {"task": "shop.tasks.report"}') from None
+
+
+def build_result(task: Task, job_id: str, args: Any, kwargs: Any, alias: str, enqueued_at: datetime) -> TaskResult:
+    """Return the result of a task that has not started."""
+    api = api_of(task)
+    result: TaskResult = api.TaskResult(
+        task=task,
+        id=job_id,
+        status=api.TaskResultStatus.READY,
+        enqueued_at=enqueued_at,
+        started_at=None,
+        last_attempted_at=None,
+        finished_at=None,
+        args=args,
+        kwargs=kwargs,
+        backend=alias,
+        errors=[],
+        worker_ids=[],
+    )
+    return result
+
+
+def decode_pending(job: PendingJob, alias: str, queue_name: str) -> TaskResult:
+    """Return the result of a task that waits in the outbox, or raise `UnknownTask`."""
+    payload = _decode_payload(job.payload)
+    task = _decode_task(payload, job.options.get("priority", 0), alias, queue_name)
+    enqueued_at = _to_project_time(payload.enqueued_at or timezone.now())
+    return build_result(task, job.job_id, payload.args, payload.kwargs, alias, enqueued_at)
 
 
 def decode_result(job: JobInfo, payload_json: str, alias: str, queue_name: str) -> TaskResult:
     """Return the result that a job stands for, or raise `UnknownTask`."""
-    try:
-        payload = Payload.model_validate(json.loads(payload_json))
-    except (ValueError, RecursionError):
-        # Hide the original error, because its message can quote the payload.
-        raise UnknownTask('the payload must be a JSON object such as {"task": "shop.tasks.report"}') from None
+    payload = _decode_payload(payload_json)
     starts = [_to_project_time(attempt.started_at) for attempt in job.attempt_log]
     task = _decode_task(payload, job.priority, alias, queue_name)
     api = api_of(task)
@@ -124,7 +178,7 @@ def _list_workers(job: JobInfo) -> list[str]:
 def _decode_task(payload: Payload, priority: int, alias: str, queue_name: str) -> Task:
     task = find_task(payload.task)
     if task is None:
-        raise UnknownTask(
+        raise UndeclaredTask(
             f"unknown task {safe_name(payload.task)}: declare it in the tasks module of an installed app, "
             "or import its module there"
         )

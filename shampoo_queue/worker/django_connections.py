@@ -50,11 +50,9 @@ def close_after_error() -> None:
     """
     if not uses_django():
         return
-    from django import VERSION, db
+    from django import db
 
-    # Before 4.1, Django cannot leave out the databases that this thread has never used.
-    options = {"initialized_only": True} if VERSION >= (4, 1) else {}
-    for connection in db.connections.all(**options):
+    for connection in db.connections.all(initialized_only=True):
         if connection.errors_occurred:
             connection.close_if_unusable_or_obsolete()
 

@@ -5,14 +5,17 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from functools import cache
 
 import django
 import pytest
 from django.conf import settings
+from django.core.management import call_command
 from django.utils.functional import empty
 
-from shampoo_queue.django.backend import _shared_app
+from shampoo_queue import App
+from shampoo_queue.django import backend
 from tests.django.helpers import Site, backends
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
@@ -30,6 +33,8 @@ def _django() -> Iterator[None]:
         TASKS=backends(),
     )
     django.setup()
+    for alias in settings.DATABASES:
+        call_command("migrate", database=alias, verbosity=0)
     yield
     django.db.connections.close_all()
     settings._wrapped = empty
@@ -51,9 +56,14 @@ def site(
             token = queue.shampoo.registry.issue_token("web").token
             connection = {"url": server.url, "token": token, "project": "shop"}
         site = Site(queue, client, sys.modules["tests.django.shop.tasks"], connection)
+        # Give each test its own connections and outboxes.
+        monkeypatch.setattr(
+            backend, "_shared_app", cache(lambda **options: stack.enter_context(closing(App(**options))))
+        )
+        monkeypatch.setattr(backend, "_shared_outbox", cache(site.create_outbox))
         site.tasks.calls.clear()
         site.configure()
         yield site
+        site.stop_sweeping()
         for override in reversed(site.overrides):
             override.disable()
-        _shared_app(**connection).close()

@@ -11,6 +11,8 @@ from django.core.management import call_command
 from django.test import override_settings
 
 from shampoo_queue import Client
+from shampoo_queue.django.backend import _shared_outbox
+from shampoo_queue.django.outbox import Outbox
 from tests.support.cli import restore_process_state
 from tests.support.queue import Queue
 
@@ -36,16 +38,27 @@ class Site:
     tasks: Any
     connection: dict[str, str]
     overrides: list[Any] = field(default_factory=list)
+    outboxes: list[Outbox] = field(default_factory=list)
 
     def configure(self, queues: tuple[str, ...] = ("default", "mail"), **options: Any) -> None:
         """Replace the backends' options, other than the connection's, until the test ends."""
         self.overrides.append(override_settings(TASKS=backends(queues, **self.connection | options)))
         self.overrides[-1].enable()
 
-    def work(self, *arguments: str) -> None:
+    def create_outbox(self, *args: Any, **kwargs: Any) -> Outbox:
+        """Create an outbox as the backend does, and remember it."""
+        self.outboxes.append(_shared_outbox.__wrapped__(*args, **kwargs))
+        return self.outboxes[-1]
+
+    def stop_sweeping(self) -> None:
+        """End the producers' background threads."""
+        for outbox in self.outboxes:
+            outbox.sweeper.stop()
+
+    def work(self, *arguments: str, burst: bool = True) -> None:
         """Run the tasks that are due."""
         with restore_process_state():
-            call_command("shampoo_work", "--burst", *arguments)
+            call_command("shampoo_work", *arguments, burst=burst)
 
     def run(self, task: Any, *args: Any, **kwargs: Any) -> Any:
         """Enqueue a task, run it and return its result."""

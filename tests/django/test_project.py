@@ -27,6 +27,7 @@ pytestmark = [pytest.mark.extras, pytest.mark.integration]
 PAGE = "docs/how-to/django.md"
 CELERY_PAGE = "docs/how-to/celery-in-django.md"
 SAFE_JOBS_PAGE = "docs/how-to/safe-jobs.md"
+TESTING_PAGE = "docs/how-to/testing.md"
 
 
 def find_examples(page: str, heading: str) -> list[str]:
@@ -38,12 +39,11 @@ def find_examples(page: str, heading: str) -> list[str]:
 (TASKS,) = find_examples(PAGE, "Declare a task")
 (ENQUEUE,) = find_examples(PAGE, "Enqueue a task")
 (ON_COMMIT,) = find_examples(PAGE, "Enqueue inside a transaction")
-(TESTING,) = find_examples(PAGE, "Test your tasks")
+(TESTING,) = find_examples(TESTING_PAGE, "Test Django tasks")
 (SQLITE,) = find_examples(PAGE, "Use SQLite")
 (TASK_OPTIONS,) = find_examples(PAGE, "Retries, limits and schedules")
 (OPTIONS,) = find_examples(PAGE, "Configure the backend")
-(SHORT_WAIT,) = find_examples(PAGE, "Prepare for an outage of Redis")
-EAGER_BACKEND, EAGER_SETTINGS, ALWAYS_EAGER = find_examples("docs/how-to/testing.md", "Run Django tasks eagerly")
+EAGER_BACKEND, EAGER_SETTINGS, ALWAYS_EAGER = find_examples(TESTING_PAGE, "Run Django tasks eagerly")
 CONTEXT_TASK, CONTEXT_CALLS = find_examples(CELERY_PAGE, "Call a task that takes a context")
 PROGRESS_TASK, PROGRESS_VIEW = find_examples(CELERY_PAGE, "Show progress in a view")
 (SET_PRICE,) = find_examples(SAFE_JOBS_PAGE, "Enqueue after the commit")
@@ -102,11 +102,14 @@ def _start_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_guide(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHAMPOO_URL", "embedded://")  # the reader has a terminal, and needs no URL
-    append("mysite/settings.py", SHORT_WAIT)
+    (migrate,) = find_commands(PAGE, "python", heading="Set up the project")
+    run(*migrate)
     # Each process starts the embedded server, and stops it when it exits.
     job_id = run("manage.py", "shell", "--command", ENQUEUE + ON_COMMIT).split()[-1]
     (command,) = find_commands(PAGE, "python", heading="Start a worker")
     run(*command, "--burst")
+    (outbox,) = find_commands(PAGE, "python", heading="Prepare for an outage of Redis")
+    assert run(*outbox) == ""
     (schedule,) = find_commands(PAGE, "shampoo", heading="Manage a queue from the command line")
     with Shampoo.connect() as queue, RunningServer(queue.url) as server:
         assert sorted(str(queue.ops.job(job.job_id).result) for job in queue.ops.jobs().entries) == ["5", "9"]
@@ -134,7 +137,7 @@ class Adding(TestCase):
 def test_settings_for_tests_keep_tasks_from_the_real_queue() -> None:
     append("mysite/testing.py", TESTING)
     append("mysite/tests.py", TEST_CASE)
-    (command,) = re.findall(r"`python (manage.py test .*?)`", find_section(PAGE, "Test your tasks"))
+    (command,) = re.findall(r"`python (manage.py test .*?)`", find_section(TESTING_PAGE, "Test Django tasks"))
     with Shampoo.connect() as queue:
         run(*command.split())
         assert not queue.ops.profile_exists()
@@ -181,6 +184,7 @@ def test_safe_jobs_wait_for_the_commit_and_keep_their_decorator(monkeypatch: pyt
 
 
 def test_alias_rescues_the_tasks_that_a_rename_has_failed() -> None:
+    append("mysite/settings.py", 'TASKS["default"]["OPTIONS"] = {"unknown_task_seconds": 0}')
     (retry,) = re.findall(r"`shampoo (job retry .*?)`", find_section(SAFE_JOBS_PAGE, "Rename or move a Django task"))
     with Shampoo.connect() as queue:
         payload = {"task": "mysite.tasks.remind", "args": [7]}

@@ -30,7 +30,8 @@ def _lay_traps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "lazy", lazy)
 
 
-def test_unknown_task_or_bad_payload_fails_at_once(site: Site) -> None:
+def test_unknown_task_or_bad_payload_runs_nothing(site: Site) -> None:
+    site.configure(unknown_task_seconds=0)
     payloads: list[dict[str, str] | str] = [{"task": path} for path in TRAPS]
     payloads += ["secret", '["secret"]', f'{{"task": "{site.tasks.echo.module_path}", "args": "secret"}}']
     ids = [site.client.enqueue(kind="django:default", project="shop", payload=each).job_id for each in payloads]
@@ -42,6 +43,27 @@ def test_unknown_task_or_bad_payload_fails_at_once(site: Site) -> None:
         with pytest.raises(NEWEST_API.TaskResultDoesNotExist, match=r"unknown task|the payload must be"):
             api.default_task_backend.get_result(job_id)
     assert "trap" not in sys.modules
+
+
+def test_unknown_task_waits_for_a_worker_that_knows_it(
+    site: Site, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    payloads = [{"task": "tests.django.shop.tasks.new"}, {"task": "tests.django.shop.tasks.typo"}, {"name": "new"}]
+    ids = [
+        site.client.enqueue(kind="django:default", project="shop", payload=each, max_attempts=1) for each in payloads
+    ]
+
+    def work_after(seconds: int) -> list[str]:
+        clock.advance(seconds)
+        site.work()
+        return [site.client.job(each.job_id).status for each in ids]
+
+    assert work_after(0) == work_after(3000) == ["delayed", "delayed", "failed"]
+    monkeypatch.setattr(site.tasks, "new", site.tasks.echo, raising=False)
+    assert work_after(100) == ["completed", "delayed", "failed"]
+    assert api.default_task_backend.get_result(ids[0].job_id).errors == []
+    assert work_after(600) == ["completed", "failed", "failed"]
+    assert "raise unknown_task_seconds" in str(site.client.job(ids[1].job_id).reason)
 
 
 def test_traceback_names_an_error_whose_detail_is_only_a_stack(site: Site) -> None:

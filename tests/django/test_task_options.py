@@ -40,7 +40,6 @@ def _forget_options() -> Iterator[None]:
         ({}, {"max_attempts": 3}, 3),
         ({"max_attempts": 2}, {}, 2),
         ({"max_attempts": 2}, {"max_attempts": 4}, 4),
-        ({"retries": 3}, {"max_attempts": 2}, 2),
         ({"retry_on": OSError}, {"max_attempts": 3}, 1),
         ({"retry_on": OSError}, {"max_attempts": 3, "retry_on": [LookupError]}, 3),
         ({}, {"max_attempts": 3, "no_retry_on": LookupError}, 1),
@@ -141,21 +140,16 @@ def test_other_backends_ignore_the_options(site: Site) -> None:
     assert task_options(max_attempts=2, time_limit=1)(site.tasks.declared_elsewhere).enqueue().return_value == "here"
 
 
-def test_retries_option_is_deprecated(site: Site) -> None:
-    site.configure(retries=1)
-    assert {"max_attempts" in str(each) for each in checks.run_checks() if each.id == "shampoo.W004"} == {True}
-
-
 @pytest.mark.parametrize(
     ("defaults", "own", "subjects"),
     [
         ({}, {"retry_on": OSError}, ["tasks.fail has the option 'retry_on'"]),
-        ({"retries": 0}, {"backoff": [1]}, ["tasks.fail has the option 'backoff'"]),
+        ({}, {"backoff": [1]}, ["tasks.fail has the option 'backoff'"]),
         ({"backoff": [1]}, {}, ["TASKS['default'] has the option 'backoff'"]),
         ({"backoff": [1]}, {"max_attempts": 2, "backoff": [2]}, ["TASKS['default'] has the option 'backoff'"]),
         ({"backoff": [1], "retry_on": OSError}, {"max_attempts": 2}, []),
         ({"max_attempts": 2}, {"retry_on": OSError}, []),
-        ({"retries": 1, "backoff": [1]}, {"retry_on": OSError}, []),
+        ({"max_attempts": 2, "backoff": [1]}, {"retry_on": OSError}, []),
         ({}, {"retry_on": [], "no_retry_on": OSError}, []),
     ],
 )

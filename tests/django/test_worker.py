@@ -34,9 +34,9 @@ def list_problems(deploy: bool = False) -> set[str]:
         ({"project": 7}, "project must be a non-empty string"),
         ({"enqueue_on_commit": "no"}, "True or False"),
         ({"setup": print}, "dotted path"),
-        ({"retries": True}, "retries must be a whole number"),
-        ({"retries": 3.0}, "without a decimal point"),
-        ({"retries": 5}, "from 0 to 4.*max_attempts"),
+        ({"isolate_tests": 0}, "True or False"),
+        ({"unknown_task_seconds": -1}, "at least 0"),
+        ({"retries": 2}, "unknown option 'retries'.*max_attempts"),
         ({"runs_in": "async"}, "thread or process"),
         ({"max_memory_mb": 100}, "needs runs_in='process'"),
         ({"backoff": 3}, "backoff must be a list"),
@@ -102,7 +102,7 @@ def test_worker_leaves_the_tasks_of_other_projects(site: Site) -> None:
 
 
 def test_retry_waits_for_the_backoff(site: Site, clock: Clock) -> None:
-    site.configure(retries=1, backoff=[100])
+    site.configure(max_attempts=2, backoff=[100])
     result = site.run(site.tasks.succeed_on, 2)
     assert (result.status, len(result.errors), result.finished_at) == ("READY", 1, None)
     clock.advance(120)

@@ -75,6 +75,16 @@ def test_readme_example_runs_without_extras() -> None:
     assert worker.returncode == 0
 
 
+def test_django_migration_is_in_the_wheel() -> None:
+    environment = install("[django]") | {"DJANGO_SETTINGS_MODULE": "settings"}
+    Path("settings.py").write_text(
+        'INSTALLED_APPS = ["shampoo_queue.django"]\n'
+        'DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}}\n'
+    )
+    output = subprocess.check_output(["python", "-m", "django", "migrate"], env=environment, text=True)
+    assert "Applying shampoo.0001_initial... OK" in output
+
+
 @contextmanager
 def running(arguments: list[str], environment: dict[str, str], stderr: int | None = None) -> Iterator[None]:
     with subprocess.Popen(["shampoo", *arguments], env=environment, stderr=stderr) as process:

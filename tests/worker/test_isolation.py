@@ -314,25 +314,11 @@ def test_worker_refuses_to_start_if_a_hook_applies_eventlet(harness: Harness, mo
         harness.burst(worker)
 
 
-AS_DJANGO_3_2 = """
-import django.db
-list_connections = django.db.connections.all
-
-@worker.on_startup
-def downgrade():
-    django.VERSION = (3, 2, 25)
-    django.db.connections.all = lambda: list_connections()
-    django.db.close_old_connections = django.db.reset_queries = lambda: None  # these would pass the new argument
-"""
-
-
-@pytest.mark.parametrize("patch", ["", AS_DJANGO_3_2], ids=["installed", "3.2"])
-def test_job_hook_keeps_its_django_connection_until_that_fails(harness: Harness, tmp_path: Path, patch: str) -> None:
+def test_job_hook_keeps_its_django_connection_until_that_fails(harness: Harness, tmp_path: Path) -> None:
     for action in ("keep", "drop", "meet the error", "keep", "keep"):
         harness.create(action)
-    result = run_app(harness, tmp_path, DJANGO_HOOK_APP + patch)
+    result = run_app(harness, tmp_path, DJANGO_HOOK_APP)
     assert result.stdout.split() == ["connected", "queried", "queried"] * 2
-    assert "TypeError" not in result.stderr
 
 
 def test_djangos_cleanup_passes_on_an_exception_that_cannot_be_changed(harness: Harness, tmp_path: Path) -> None:

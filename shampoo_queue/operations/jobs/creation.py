@@ -190,21 +190,6 @@ def enqueue(
     return caller.with_setup(create(caller, arguments, options, request_id), [project])
 
 
-class PreparedJob:
-    """A job that is validated and has its ID, but is created later. Raises `InvalidArgument` like `enqueue`."""
-
-    def __init__(self, *, kind: str, payload: dict[str, Any], **options: Unpack[JobOptions]) -> None:
-        self._arguments = CREATE.validate({"kind": kind, "payload": encode_payload(payload)})
-        self._options = validate_job_options(options)
-        self._seed = new_id()
-        self.job_id = derive_id(self._seed)
-
-    def create(self, caller: Caller) -> Operation[JobCreateResult]:
-        """Create the job in the caller's project. The errors are those of `job_create`."""
-        arguments = self._arguments | {"project": caller.project}
-        return caller.with_setup(create(caller, arguments, self._options, None, self._seed), [caller.project])
-
-
 @remote("job.create.v1", "job_create", options=simplify_options)
 def create(
     caller: Caller, arguments: Fields, options: Fields, request_id: str | None, id_seed: str = ""

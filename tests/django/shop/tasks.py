@@ -49,6 +49,7 @@ def fail(how: str) -> Any:
     if how == "secret":
         raise OSError("password=s3cret")
     returned = {"object": object(), "nan": float("nan"), "huge": "x" * 2**21}
+    returned |= {"keys": {7: 3}, "bytes": b"\xff", "surrogate": "\ud800"}
     if how in returned:
         return returned[how]
     raise {"plain": OutOfStock, "nested": OutOfStock.Forever, "local": Local, "frozen": Declined}[how]("no soap")

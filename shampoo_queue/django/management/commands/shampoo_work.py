@@ -55,7 +55,8 @@ class Command(BaseCommand):
         concurrency = str(options["concurrency"])
         queue_names = sorted(set(options["queues"] or ()))
         _check_queues(backend, queue_names)
-        Selection(backend.alias, queue_names, int(concurrency) if concurrency.isdecimal() else None).export()
+        limit = int(concurrency) if concurrency.isdecimal() else None
+        Selection(backend.alias, queue_names, limit, bool(options["burst"])).export()
         # Force a new import. After an earlier `call_command`, the cached module would have that call's `Selection`.
         sys.modules.pop(ENTRY_MODULE, None)
         _export_import_path()

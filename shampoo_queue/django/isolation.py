@@ -1,0 +1,50 @@
+"""Keep the tasks of a site's tests away from its real workers."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import tempfile
+from functools import cache
+from multiprocessing.util import Finalize
+from typing import Any
+
+from shampoo_queue.client import Shampoo
+from shampoo_queue.client.environment import DEFAULT_NAME, Environment
+
+TEST_NAME = "test"  # of the profile and the principal
+
+
+def is_under_test() -> bool:
+    """Return whether Django's test runner or pytest-django is running in this process.
+
+    An import of either proves nothing, and neither does `mail.outbox`, which the locmem mail backend creates too.
+    """
+    # Both runners call `setup_test_environment`, also in their parallel processes. pytest imports the tests before it.
+    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    return hasattr(state, "saved_data") or ("pytest_django" in sys.modules and "PYTEST_VERSION" in os.environ)
+
+
+def connect_to_test_queue(project: str | None) -> dict[str, Any]:
+    """Return the `App` arguments for a queue that only this process uses. They override every `SHAMPOO_*` variable."""
+    project = Environment.read(project=project, token="").project or DEFAULT_NAME
+    url = _set_up_project(os.getpid(), project)
+    return {"url": url, "profile": TEST_NAME, "principal": TEST_NAME, "project": project, "durability": "memory"}
+
+
+@cache
+def _set_up_project(pid: int, project: str) -> str:
+    url, queue = _start_server(pid)
+    queue.registry.ensure_principal(TEST_NAME, conductor=True, grants=[project])
+    return url
+
+
+@cache
+def _start_server(pid: int) -> tuple[str, Shampoo]:
+    """Start an embedded server in a temporary folder. ``pid`` gives each process of a parallel run its own."""
+    folder = tempfile.mkdtemp(prefix="shampoo-test-")
+    # Use `Finalize`, because the processes of `manage.py test --parallel` exit without running `atexit`.
+    Finalize(None, shutil.rmtree, (folder,), {"ignore_errors": True}, exitpriority=0)
+    url = f"embedded://{folder}"
+    return url, Shampoo(url, Environment(profile=TEST_NAME))
