@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import starmap
 from typing import Any, NamedTuple, TypedDict
 
-from shampoo_queue.contract.results import JobExplainResult
+from shampoo_queue.contract.results import JobExplainResult, JobInfo
 from shampoo_queue.contract.states import JOB_REASONS
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import check_name
@@ -24,6 +24,12 @@ _MAX_PAIRS = 50
 _UNSERVED = (
     "But no live worker serves its kind in its project, and nobody has claimed such a job in the last five minutes. "
     "Start a worker, or check the workers' kinds, projects and grants."
+)
+_LEASE_EXPIRED = (
+    "The last attempt's lease expired, because its worker stopped renewing it. Most likely the worker was killed, by "
+    "a lack of memory or by a deploy that did not wait for its grace period. It may also have lost its connection, or "
+    "been stalled by CPU-bound code. See why in that worker's log and exit status. For a job that needs much memory or "
+    "CPU, set `runs_in='process'`. If you claim jobs yourself, renew them or raise `lease_seconds`."
 )
 
 CLAIM_REASONS = {
@@ -147,6 +153,11 @@ class _JobReply(NamedTuple):
     unserved_jobs: int
 
 
+def advise_on_expiry(job: JobInfo) -> str:
+    """Return the likely causes and the remedies if the job's last error is ``lease expired``, or an empty string."""
+    return _LEASE_EXPIRED if job.state == "claimed" and job.status in ("expired", "exhausted") else ""
+
+
 def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
     """Explain whether the calling principal, or for an operator any principal, could claim a job now.
 
@@ -166,6 +177,8 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
         message += f" It was deferred: {job.last_error!r}."
     if reply.unserved_jobs:
         message += " " + _UNSERVED
+    if advice := advise_on_expiry(job):
+        message += " " + advice
     return JobExplanation(
         **job.model_dump(include={"job_id", "kind", "project", "attempts", "max_attempts", "priority"}),
         group=job.group or "",

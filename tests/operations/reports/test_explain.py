@@ -355,3 +355,22 @@ def test_live_lease_overrides_a_wrong_index_score(scenario: Scenario, queue: Que
     scenario.check_job("leased", wait=10)
     scenario.check_claim("unindexed")
     scenario.repair()
+
+
+def test_expired_lease_comes_with_causes_and_a_remedy(queue: Queue, clock: Clock) -> None:
+    client = queue.principal("boss", "p", conductor=True)
+    job_id = client.enqueue(kind="k", project="p", max_attempts=3).job_id
+
+    def has_advice() -> bool:
+        message = client.job_explain(job_id=job_id).message
+        return "the worker was killed" in message and "runs_in='process'" in message
+
+    for status in ("expired", "expired", "exhausted"):
+        client.job_claim(lease_seconds=1)
+        assert not has_advice()
+        clock.advance(1)
+        assert not client.job_claim(kind="other")
+        assert (client.job(job_id).status, has_advice()) == (status, True)
+    released = client.enqueue(kind="k", project="p", max_attempts=1).job_id
+    client.job_release(job_id=client.job_claim().job_id)
+    assert "was killed" not in client.job_explain(job_id=released).message
