@@ -67,7 +67,7 @@ class RemoteCall:
     """Ask ``shampoo serve`` to run an operation, which may block for ``wait_seconds``.
 
     The transport sets ``unanswered`` when the outcome of an attempt is unknown. It repeats a ``best_effort``
-    call only if that got no response.
+    call only if that got no response. A call that ``has_outcomes`` is from a worker, which resends what is refused.
     """
 
     operation: str
@@ -75,6 +75,7 @@ class RemoteCall:
     wait_seconds: float = 0.0
     best_effort: bool = False
     unanswered: bool = False
+    has_outcomes: bool = False
 
 
 @dataclass(slots=True)

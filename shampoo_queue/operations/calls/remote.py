@@ -146,6 +146,9 @@ class RemoteRequest:
         # delay the job's outcome, and retrying the schedules would delay a worker's first claim.
         if operation in (APPEND_LOG, FIRE_SCHEDULES):
             return RemoteCall(operation, body, best_effort=True)
+        if operation == "worker.exchange.v1":
+            has_outcomes = bool(arguments["outcomes"])
+            return RemoteCall(operation, body, unanswered=self.outcome_unknown, has_outcomes=has_outcomes)
         return RemoteCall(operation, body, wait_seconds=arguments.get("timeout", 0.0))
 
 
