@@ -362,7 +362,7 @@ def test_expired_lease_comes_with_causes_and_a_remedy(queue: Queue, clock: Clock
     job_id = client.enqueue(kind="k", project="p", max_attempts=3).job_id
 
     def has_advice() -> bool:
-        message = client.job_explain(job_id=job_id).message
+        message = queue.shampoo.ops.explain(job_id).message
         return "the worker was killed" in message and "runs_in='process'" in message
 
     for status in ("expired", "expired", "exhausted"):
@@ -373,4 +373,4 @@ def test_expired_lease_comes_with_causes_and_a_remedy(queue: Queue, clock: Clock
         assert (client.job(job_id).status, has_advice()) == (status, True)
     released = client.enqueue(kind="k", project="p", max_attempts=1).job_id
     client.job_release(job_id=client.job_claim().job_id)
-    assert "was killed" not in client.job_explain(job_id=released).message
+    assert "was killed" not in queue.shampoo.ops.explain(released).message
