@@ -28,6 +28,11 @@ OUTCOMES: dict[str, Any] = {
     "swallows Lost from check": STOPPED,
     "lets Lost propagate": STOPPED,
     "raises its own error": STOPPED,
+    "wraps Lost in Fail": STOPPED,
+    "wraps Lost in Release": STOPPED,
+    "fails after swallowing Lost": STOPPED,
+    "wraps Lost in Defer": {3: ("queued", 0, []), 1: ("queued", 0, [])},
+    "fails without noticing": {3: ("failed", 1, ["Fail"]), 1: ("failed", 1, ["Fail"])},
     "does not notice": {3: ("completed", 1, []), 1: ("completed", 1, [])},
     "raises Fail": {3: ("failed", 1, ["Fail"]), 1: ("failed", 1, ["Fail"])},
     "raises Release": {3: ("queued", 1, ["Release"]), 1: ("failed", 1, ["Release"])},
@@ -67,6 +72,8 @@ def test_outcome_of_an_interrupted_job(
         assert run.result().abandoned == 0
 
     expected = STOPPED if kind == "process" else OUTCOMES[reaction]  # a process is killed before it can react
+    if "async" in kind and reaction in ("raises Fail", "raises Release"):  # in place of the cancellation
+        expected = STOPPED
     job = site.client.job(job_id)
     assert (job.status, job.attempts, [error.type for error in job.errors]) == expected[max_attempts]
     assert not execution._endings
