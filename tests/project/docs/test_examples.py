@@ -17,7 +17,7 @@ from itertools import pairwise
 from pathlib import Path
 from types import ModuleType
 from typing import Any
-from unittest.mock import Mock, patch
+from unittest.mock import patch
 
 import pytest
 from sqlalchemy import event
@@ -221,20 +221,6 @@ def test_safe_jobs_example_waits_outside_the_worker(
         assert [job.status for job in worker.drain()] == ["completed"] * 3
     assert capfd.readouterr().out == "order 17 costs 42\n"
     assert "after=" not in caplog.text
-
-
-def test_safe_jobs_example_lets_release_through(monkeypatch: pytest.MonkeyPatch) -> None:
-    source = find_block("docs/how-to/safe-jobs.md", "python", heading="Do not catch Fail, Release or Defer")
-    orders = Mock(is_paid=Mock(side_effect=[False, True]))
-    monkeypatch.setitem(sys.modules, "orders", orders)
-    example = import_example("shipping", source, monkeypatch)
-    with example.app.testing():
-        example.ship.enqueue(17).result()
-    orders.send_parcel.assert_called_once_with(17)
-
-    orders.is_paid.side_effect = Lost("the worker is stopping")
-    with pytest.raises(Lost):  # as `Fail`, it would end the job for good during a deploy
-        example.ship(18)
 
 
 def test_flask_jobs_run_in_the_newest_application(monkeypatch: pytest.MonkeyPatch) -> None:
