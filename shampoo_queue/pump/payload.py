@@ -1,7 +1,7 @@
 """Parse and validate a delivery job's payload.
 
 A payload is a JSON object with ``uri`` and optional ``method``, ``headers`` and ``body``. Other keys are ignored.
-Without ``body``, the payload itself is sent byte for byte, except for the credentials in its URI.
+Without ``body``, the payload itself is sent byte for byte, except for its ``headers`` and the credentials in its URI.
 
 A `Destination` has a ``uri`` and ``headers`` too, which follow the same rules.
 """
@@ -15,6 +15,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from functools import lru_cache
+from itertools import pairwise
 from typing import Any, NamedTuple
 from urllib.parse import unquote_to_bytes
 
@@ -43,6 +44,7 @@ _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,256}")
 _HEADER_VALUE = re.compile(r"([!-~]([ -~]*[!-~])?)?")
 _SCHEME = re.compile("^(basic|bearer) ", re.IGNORECASE)
 _JSON_STRING = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?')
+_JSON_TOKEN = re.compile(rf"{_JSON_STRING.pattern}|[][{{}},]")  # a string, a bracket or a comma
 # The payload's headers that are dropped when a `Destination` gives the address. This is narrower than `is_secret_name`,
 # which also matches headers that a receiver may need, such as X-Event-Key.
 _CREDENTIAL = re.compile("(authorization|cookie|api-?key)$")
@@ -53,6 +55,8 @@ _RESERVED = re.compile(
     "|proxy-.*|webhook-.*|shampoo-.*",
     re.IGNORECASE,
 )
+
+_DECODER = json.JSONDecoder()
 
 Headers = tuple[tuple[str, str], ...]
 
@@ -132,13 +136,15 @@ def parse(payload: str, *, needs_uri: bool = True) -> Delivery:
     if not isinstance(body, str):
         raise BadPayload("body must be a string")
     headers = _parse_headers(fields.get("headers", {}), _default_content_type(fields))
+    if "headers" in fields and "body" not in fields:
+        body = _remove_member(body, "headers")
     credentials = [(name, value) for name, value in headers if is_secret_name(name)]
     secrets = _order_secrets(_list_header_secrets(credentials))[:MAX_PAYLOAD_SECRETS]
     if userinfo:
         headers = _add_basic(headers, userinfo)
         secrets = _order_secrets({*secrets, *_list_userinfo_secrets(userinfo)})
         if "body" not in fields:
-            body = _remove_userinfo(payload, userinfo)
+            body = _remove_userinfo(body, userinfo)
     try:
         return Delivery(origin, target, method, headers, body.encode(), secrets, has_own_body="body" in fields)
     except UnicodeEncodeError:
@@ -162,7 +168,7 @@ def parse_destination(uri: object, headers: object) -> Delivery:
 
 def readdress(delivery: Delivery, destination: Delivery) -> Delivery:
     """Return a delivery with a destination's address and credentials in place of its own. Raises `BadPayload`."""
-    # Require a body. Without one, the whole payload would be sent as the body, revealing its address and credentials.
+    # Require a body. Without one, the whole payload would be sent as the body, revealing its address.
     if not delivery.has_own_body:
         raise BadPayload('body is missing: a delivery to a Destination needs one, which may be ""')
     replaced = {_fold_name(name) for name, _ in destination.headers}
@@ -243,6 +249,22 @@ def _order_secrets(forms: set[bytes]) -> tuple[bytes, ...]:
     """Return the secrets in the order to mask them: longest first, because one may contain another."""
     forms |= {form.replace(b"/", b"\\/") for form in forms}  # some JSON encoders escape slashes
     return tuple(sorted(forms, key=len, reverse=True))
+
+
+def _remove_member(payload: str, name: str) -> str:
+    """Remove a member from a JSON object, and keep all other bytes. Encoding it again could change its numbers."""
+    separators = []  # the positions of the object's braces, and of the commas between its members
+    depth = 0
+    for token in _JSON_TOKEN.finditer(payload):
+        if token[0] in ("{", "["):
+            depth += 1
+        if depth == 1 and token[0] in ("{", ",", "}"):
+            separators.append(token.start())
+        if token[0] in ("}", "]"):
+            depth -= 1
+    members = [payload[start + 1 : end] for start, end in pairwise(separators)]
+    kept = [member for member in members if _DECODER.raw_decode(member.lstrip())[0] != name]
+    return payload[: separators[0] + 1] + ",".join(kept) + payload[separators[-1] :]
 
 
 def _remove_userinfo(payload: str, userinfo: str) -> str:

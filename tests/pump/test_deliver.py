@@ -28,6 +28,7 @@ from tests.support.programs import require
 from tests.support.servers import wait_until
 
 OK = b"HTTP/1.1 200 OK\r\n"
+BUSY = b"HTTP/1.1 503 Busy\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
 CHUNK = b"10000\r\n" + b"x" * 65_536 + b"\r\n"
 GIB = 1 << 30
@@ -86,18 +87,21 @@ def test_retry_after_date_without_a_zone_is_utc() -> None:
 
 BAD_RESPONSES: dict[str, tuple[Behavior, str]] = {
     "silence": (hang, "timeout: no response within 0.3 s"),
-    "dribble": (endless(OK, b"a", 0.1), "timeout: no response within 0.3 s"),
+    "dribble": (endless(BUSY, b"a", 0.1), "timeout: no response within 0.3 s"),
     "slow 1xx": (endless(b"", b"HTTP/1.1 102 Processing\r\n\r\n", 0.1), "timeout: no response within 0.3 s"),
     "1xx flood": (
         endless(b"", b"HTTP/1.1 100 Continue\r\n\r\n" * 99),
         "network: no response within 262144 bytes",
     ),
     "huge header": (
-        endless(OK + b"A: ", b"a" * 65_536, 0.01, max_bytes=131_072),
+        endless(BUSY + b"A: ", b"a" * 65_536, 0.01, max_bytes=131_072),
         "network: invalid or incomplete HTTP response",
     ),
     "empty": (raw(b""), "network: invalid or incomplete HTTP response"),
-    "half a head": (raw(OK), "network: invalid or incomplete HTTP response"),
+    "half a head": (raw(BUSY), "network: invalid or incomplete HTTP response"),
+    "half a status line": (raw(b"HTTP/1.1 200"), "network: invalid or incomplete HTTP response"),
+    "a longer status": (raw(b"HTTP/1.1 2000 OK\r\n\r\n"), "network: invalid or incomplete HTTP response"),
+    "2xx in a header": (raw(BUSY + b"\x00\r\n\r\n" + OK), "network: invalid or incomplete HTTP response"),
     "another protocol": (raw(b"220 mail ESMTP\r\n"), "network: invalid or incomplete HTTP response"),
     "binary": (raw(bytes(range(256)) * 100), "network: invalid or incomplete HTTP response"),
     "unasked upgrade": (
@@ -125,6 +129,11 @@ SUCCESSFUL_RESPONSES: dict[str, Behavior] = {
     "broken chunks": raw(CHUNKED + b"zz\r\n"),
     "after 1xx": raw(b"HTTP/1.1 102 Processing\r\n\r\n" * 5 + OK + b"\r\n"),
     "long header": status(200, ["Content-Security-Policy: " + "a" * 20_000]),
+    "repeated length": raw(OK + b"Content-Length: 0\r\n" * 2 + b"\r\n"),
+    "space before a colon": raw(OK + b"Expires : 0\r\n\r\n"),
+    "malformed after 1xx": raw(b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + OK + b"no colon\r\n\r\n"),
+    "huge header": endless(OK + b"A: ", b"a" * 65_536, 0.01, max_bytes=131_072),
+    "half a head": raw(OK),
     "old HTTP": raw(b"HTTP/1.0 200 OK\r\n\r\nhello"),
 }
 

@@ -41,6 +41,19 @@ def test_a_body_is_sent_byte_for_byte_as_plain_text(body: str) -> None:
     assert dict(delivery.headers) == ({"Content-Type": "text/plain; charset=utf-8"} if body else {})
 
 
+@pytest.mark.parametrize(
+    "payload, body",
+    [
+        ('{"headers": {"X-Key": "k,}"},"uri":"http://a/"}', '{"uri":"http://a/"}'),
+        ('{"uri":"http://a/", "h\\u0065aders": {}, "n": 1.10} ', '{"uri":"http://a/", "n": 1.10} '),
+        ('{"uri":"http://u:p@a/","own":[{"headers":1},2],"headers":{}}', '{"uri":"http://a/","own":[{"headers":1},2]}'),
+        ('{"uri":"http://a/","headers":{},"body":"{\\"headers\\": 1}"}', '{"headers": 1}'),
+    ],
+)
+def test_payload_is_sent_without_its_headers(payload: str, body: str) -> None:
+    assert parse(payload).body.decode() == body
+
+
 def test_custom_headers_are_kept_and_override_the_content_type() -> None:
     headers = {"content-type": "text/csv", "Authorization": "Bearer x", "X-Empty": ""}
     assert parse(make_payload(headers=headers)).headers == tuple(headers.items())

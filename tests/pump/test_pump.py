@@ -31,7 +31,7 @@ OTHER_SECRET = base64.b64encode(b"another secret as long!!").decode()
     [
         ([202], "completed", "http:202"),
         ([400], "failed", "http:400"),
-        ([429, raw(b"HTTP/1.1 20"), 200], "completed", "http:200"),
+        ([503, raw(b"HTTP/1.1 20"), 200], "completed", "http:200"),
         ([500, 500, 400], "failed", "http:400"),
         ([500] * 5, "failed", "no attempts left: http:500"),
     ],

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from unittest.mock import Mock
 
 import pytest
@@ -48,11 +48,40 @@ def test_delivery_and_its_group_wait_without_using_an_attempt(
     assert producer.client.job(job_id).status == "completed"
 
 
-@pytest.mark.parametrize("code, headers", [(429, []), (429, ["Retry-After: soon"]), (503, ["Retry-After: 60"])])
-def test_other_refusals_use_an_attempt(
-    queue: Queue, producer: Producer, sink: Sink, code: int, headers: list[str]
+@pytest.mark.parametrize("headers", [[], ["Retry-After: soon"]])
+def test_wait_grows_without_retry_after(queue: Queue, producer: Producer, sink: Sink, headers: list[str]) -> None:
+    clock = queue.stop_clock()
+    (job_id,) = enqueue(producer, sink.on("/", status(429, headers)), max_attempts=1)
+    waits = []
+    for _ in range(13):
+        send_due(queue.shampoo)
+        job = producer.client.job(job_id)
+        assert job.attempts == 0
+        assert job.due_at
+        waits.append((job.due_at - job.changed_at).total_seconds())
+        clock.advance(waits[-1])
+    assert waits[1:] == sorted(waits[1:])
+    assert 1 <= waits[0] <= 1.25
+    assert waits[-1] == 600
+
+
+def test_url_that_always_answers_429_holds_up_its_host_for_a_second(
+    queue: Queue, producer: Producer, sink: Sink
 ) -> None:
-    (job_id,) = enqueue(producer, sink.on("/", status(code, headers)), max_attempts=1)
+    clock = queue.stop_clock()
+    job_id = producer.create(sink.on("/limited", 429))
+    send_due(queue.shampoo)
+    clock.advance(600)
+    send_due(queue.shampoo)
+    job = producer.client.job(job_id)
+    assert job.due_at == job.changed_at + timedelta(seconds=600)
+    other_id = producer.client.enqueue(kind="delivery", project=job.project, group=job.group).job_id
+    explanation = queue.shampoo.ops.explain(other_id)
+    assert datetime.fromisoformat(str(explanation.group_delayed_until)) == job.changed_at + timedelta(seconds=1)
+
+
+def test_503_uses_an_attempt(queue: Queue, producer: Producer, sink: Sink) -> None:
+    (job_id,) = enqueue(producer, sink.on("/", status(503, ["Retry-After: 60"])), max_attempts=1)
     send_due(queue.shampoo)
     assert producer.client.job(job_id).status == "failed"
 
