@@ -40,11 +40,11 @@ _CACHE_SIZE = 10_000
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The principal, profile and scope that a credential was issued for."""
+    """The principal, profile and scopes that a credential was issued for. Only a JWT can have several scopes."""
 
     client_id: str
     profile: str
-    scope: str
+    scopes: tuple[str, ...]
 
     @property
     def principal(self) -> Principal:
@@ -106,18 +106,19 @@ class RequestContext:
         return Controls(self.operator, self.identity.profile)
 
     def has_scope(self, scope: str) -> bool:
-        """Return whether the credential's scope includes ``scope``."""
-        return scope in tokens.SCOPES[self.identity.scope]
+        """Return whether one of the credential's scopes includes ``scope``."""
+        return any(scope in tokens.SCOPES[held] for held in self.identity.scopes)
 
     async def require_scope(self, scope: str, hint: str = "") -> None:
         """Raise `Denied` unless the credential has a scope. An invalid credential takes precedence."""
         if not self.has_scope(scope):
             await self.verify()
+            held = " and ".join(self.identity.scopes)
             # Suggest the wider `tools` scope instead of `tools:read`. This check can run before we know which tool is
             # called, and that tool may need to write.
             if scope == "tools:read":
-                hint = f"this needs a token with the tools scope, not {self.identity.scope}; tools:read can only read"
-            raise errors.Denied(hint or f"this needs a token with the {scope} scope, not {self.identity.scope}")
+                hint = f"this needs a token with the tools scope, not {held}; tools:read can only read"
+            raise errors.Denied(hint or f"this needs a token with the {scope} scope, not {held}")
 
     async def run(self, op: Callable[Concatenate[Caller, P], Operation[T]], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Run an operation as the caller.
@@ -231,7 +232,7 @@ class Authenticator:
         profile, _, client_id = rest.partition(" ")
         if scope not in tokens.SCOPES or not keys.PROFILE.fullmatch(profile):
             return None
-        return Identity(client_id, profile, scope)
+        return Identity(client_id, profile, (scope,))
 
     async def _verify_once(self, identity: Identity, token: TokenCredential | None) -> RequestContext:
         context = self.create_context(identity, token)

@@ -57,7 +57,7 @@ class Monitoring:
         checks = {"redis": await _check_redis(self._service.backend)}
         verifier = self._service.auth.verifier
         if verifier:
-            checks["jwt"] = "ok" if await verifier.has_keys() else "cannot load the issuer's keys"
+            checks["jwt"] = "ok" if await verifier.has_keys() else "cannot load a usable key of the issuer"
         return checks
 
     async def _metrics(self, request: Request) -> Response:

@@ -69,10 +69,10 @@ class JwtVerifier:
         self._keys = _KeyCache(str(jwks))
 
     async def has_keys(self) -> bool:
-        """Return whether there is a usable key set, after trying to load one if not."""
-        if not self._keys.usable:
+        """Return whether any token could be verified, after trying to load the key set if not."""
+        if not self._keys.has_key:
             await self._keys.refresh()
-        return self._keys.usable
+        return self._keys.has_key
 
     async def verify(self, credential: str) -> Identity | None:
         """Return a valid token's identity, otherwise None. Raises `Unavailable` without a usable key set."""
@@ -101,7 +101,7 @@ class JwtVerifier:
         return self._parse_identity(claims)
 
     def _parse_identity(self, claims: dict[str, Any]) -> Identity | None:
-        """Read the principal and scope. If a token has several of our scopes, the first in `SCOPES` applies."""
+        """Read the principal, and those of the token's scopes that are ours."""
         client_id = claims.get(self._principal_claim)
         scopes = claims.get("scope")
         if isinstance(scopes, str):
@@ -110,10 +110,8 @@ class JwtVerifier:
             return None
         if not isinstance(claims["exp"], int | float) or claims["exp"] > _MAX_EXPIRY:
             return None
-        for scope in SCOPES:
-            if scope in scopes:
-                return Identity(client_id, self.profile, scope)
-        return None
+        known = tuple(scope for scope in SCOPES if scope in scopes)
+        return Identity(client_id, self.profile, known) if known else None
 
 
 class _KeyCache:
@@ -137,6 +135,11 @@ class _KeyCache:
     def usable(self) -> bool:
         """Whether a key set was loaded recently enough."""
         return now() - self._loaded_at <= _STALE_SECONDS
+
+    @property
+    def has_key(self) -> bool:
+        """Whether the key set is usable, and has a key that we support."""
+        return self.usable and bool(self._keys)
 
     async def get(self, key_id: str | None, algorithm: str) -> jwt.PyJWK | None:
         """Return the matching key, refreshing the set if it is old or has no match."""
@@ -180,4 +183,11 @@ class _KeyCache:
                 strong = key.key_type != "RSA" or key.key.key_size >= _MIN_RSA_BITS
                 if strong and ALGORITHMS[key.algorithm_name] == (key.key_type, entry.get("crv")):
                     usable.append(key)
+        if not usable:
+            log.warning(
+                "none of the %d signing keys in the JWT key set is usable: use %s, and for RSA at least %d bits",
+                len(entries),
+                ", ".join(ALGORITHMS),
+                _MIN_RSA_BITS,
+            )
         return usable

@@ -52,7 +52,12 @@ def continue_trace(headers: Iterable[tuple[bytes, bytes]]) -> AbstractContextMan
     """Return a context manager that continues the trace named in a request's ASGI headers."""
     if find_api() is None:
         return _NO_SPAN
-    return attach_context(urlencode([header for header in headers if header[0] in _TRACE_HEADERS]))
+    lines: dict[bytes, list[bytes]] = {}
+    for name, value in headers:
+        if name in _TRACE_HEADERS:
+            lines.setdefault(name, []).append(value)
+    # Join repeated lines, as W3C Trace Context requires for tracestate. A repeated traceparent thereby becomes invalid.
+    return attach_context(urlencode({name: b",".join(values) for name, values in lines.items()}))
 
 
 def encode_fields(fields: Mapping[str, str]) -> str:

@@ -65,6 +65,13 @@ def test_allowed_origin_can_read_results_and_errors(server: RunningServer, worke
         assert "Shampoo-Fence" in response.headers["access-control-expose-headers"]
 
 
+@pytest.mark.parametrize("header", ["mcp-protocol-version", "mcp-method", "mcp-name", "mcp-session-id", "traceparent"])
+def test_allowed_origin_can_send_the_headers_of_mcp(server: RunningServer, header: str) -> None:
+    preflight = {"Access-Control-Request-Method": "POST", "Access-Control-Request-Headers": header}
+    assert server.request("OPTIONS", "/mcp", headers=preflight | {"Origin": "https://board.example"}).status == 200
+    assert server.request("OPTIONS", "/mcp", headers=preflight | {"Origin": "https://other.example"}).status >= 400
+
+
 def test_header_size_and_count_are_limited(server: RunningServer) -> None:
     for headers in ({f"X-{n}": "x" for n in range(101)}, {"X-Large": "x" * 33_000}):
         assert server.request("GET", "/livez", headers=headers).error == (400, "bad_request")
@@ -140,3 +147,9 @@ def test_traceparent_continues_the_callers_trace(
     assert call["context"]["trace_id"] == f"0x{trace_id}"
     assert script["parent_id"] == call["context"]["span_id"]
     assert not any(secret in repr([script, call]) for secret in ("private-payload", conductor))
+
+
+def test_tracestate_lines_are_joined(server: RunningServer, conductor: str, exporter: InMemorySpanExporter) -> None:
+    lines = {"traceparent": f"00-{'1' * 32}-{'2' * 16}-01", "tracestate": "first=1", "TraceState": "second=2"}
+    server.request("POST", CLAIM, b"{}", token=conductor, headers=lines)
+    assert exporter.get_finished_spans()[-1].context.trace_state.to_header() == "first=1,second=2"

@@ -41,7 +41,7 @@ async def serve_local(
     """
     async with service:
         if token is None:  # trust `client_id` without proof, because this user has direct access to Redis anyway
-            context = service.auth.create_context(Identity(client_id, profile, "tools"), None)
+            context = service.auth.create_context(Identity(client_id, profile, ("tools",)), None)
         else:
             context = await service.auth.identify(token)
         await context.verify()

@@ -54,7 +54,7 @@ def create_verifier(source: Path | str, **options: Any) -> JwtVerifier:
 
 @pytest.mark.parametrize("key", [RSA, EC, ED], ids=lambda key: key.algorithm)
 def test_valid_token_yields_its_identity(jwks_file: Path, key: Key) -> None:
-    assert verify_all(create_verifier(jwks_file, profile="p1"), key.sign()) == [Identity("w", "p1", "tools")]
+    assert verify_all(create_verifier(jwks_file, profile="p1"), key.sign()) == [Identity("w", "p1", ("tools",))]
 
 
 def test_principal_claim_is_configurable(jwks_file: Path) -> None:
@@ -62,16 +62,16 @@ def test_principal_claim_is_configurable(jwks_file: Path) -> None:
     token = RSA.sign(azp="agent-7", scope=["openid", "metrics"])
     (claims,) = verify_all(verifier, token)
     assert claims is not None
-    assert (claims.client_id, claims.scope) == ("agent-7", "metrics")
+    assert (claims.client_id, claims.scopes) == ("agent-7", ("metrics",))
 
 
 @pytest.mark.parametrize(
-    "claim, scope",
+    "claim, scopes",
     [
-        ("tools", "tools"),
-        ("openid tools:read profile", "tools:read"),
-        ("ops:write tools", "tools"),
-        (["ops:read"], "ops:read"),
+        ("tools", ("tools",)),
+        ("openid tools:read profile", ("tools:read",)),
+        ("ops:write tools", ("tools", "ops:write")),
+        (["ops:read"], ("ops:read",)),
         ("openid", None),
         ("toolsx", None),
         ("", None),
@@ -81,9 +81,9 @@ def test_principal_claim_is_configurable(jwks_file: Path) -> None:
         ({"tools": 1}, None),
     ],
 )
-def test_first_known_scope_applies(jwks_file: Path, claim: Any, scope: str | None) -> None:
+def test_every_known_scope_applies(jwks_file: Path, claim: Any, scopes: tuple[str, ...] | None) -> None:
     (claims,) = verify_all(create_verifier(jwks_file), RSA.sign(scope=claim))
-    assert (claims and claims.scope) == scope
+    assert (claims and claims.scopes) == scopes
 
 
 NOW = int(time.time())
@@ -391,8 +391,29 @@ def test_server_accepts_jwts_and_advertises_the_issuer(queue: Queue, jwks_file: 
     assert set(document["scopes_supported"]) == {"tools", "tools:read", "ops:read", "ops:write", "metrics"}
 
 
+def test_each_scope_adds_access(queue: Queue, jwks_file: Path) -> None:
+    queue.principal("w")
+    with RunningServer(queue.engine.url, verifier=create_verifier(jwks_file, profile=queue.profile)) as server:
+        for scope, statuses in {
+            "tools metrics": (200, 200),
+            "tools:read metrics": (403, 200),
+            "tools": (200, 403),
+        }.items():
+            token = RSA.sign(scope=scope)
+            assert (
+                server.call("job_claim", {}, token).status,
+                server.request("GET", "/metrics", token=token).status,
+            ) == statuses
+
+
 def test_server_is_not_ready_without_the_issuers_keys(queue: Queue, jwks_file: Path, tmp_path: Path) -> None:
-    for file, check in ((jwks_file, "ok"), (tmp_path / "missing.json", "cannot load the issuer's keys")):
+    (tmp_path / "unsupported.json").write_bytes(key_set(KEYS["ES384"]))
+    problem = "cannot load a usable key of the issuer"
+    for file, check in (
+        (jwks_file, "ok"),
+        (tmp_path / "missing.json", problem),
+        (tmp_path / "unsupported.json", problem),
+    ):
         with RunningServer(queue.engine.url, verifier=create_verifier(file)) as server:
             assert server.request("GET", "/readyz").json["checks"]["jwt"] == check
 
