@@ -28,7 +28,7 @@ def add_dependencies(names: Collection[str]) -> set[str]:
 
 def test_documented_commands_parse() -> None:
     text = "\n".join(path.read_text("utf-8") for path in DEPLOY.rglob("*") if path.suffix in (".md", ".yml", ".yaml"))
-    lines = set(re.findall(r"(?:^|`|-- |^# +)shampoo ([^`>\n]+)", text, re.MULTILINE))
+    lines = set(re.findall(r"(?:^ *|`|-- |\|\| |^# +)shampoo ([^`>\n]+)", text, re.MULTILINE))
     assert len(lines) > 20
     for line in lines - {"work", "pump"}:  # mentioned in prose without their required arguments
         parse_command(shlex.split(line, comments=True))
@@ -61,6 +61,15 @@ def test_compose_waits_for_exactly_the_services_with_a_health_check() -> None:
     assert stacks
     for names in stacks:
         assert add_dependencies(names.split() or SERVICES) == checked
+
+
+def test_installing_again_keeps_every_secret() -> None:
+    commands = re.sub(r"(\\|\|\|)\n +", r"\1 ", "\n".join(read_shell_blocks())).splitlines()
+    writers = [line for line in commands if re.search(r"openssl|token issue.*>|\.env\.example|redis\.conf$", line)]
+    assert len(writers) > 10
+    for line in writers:
+        guard = re.match(r"test -[es] (\S+) \|\|(.*)", line)
+        assert guard and guard[1] in guard[2], line
 
 
 def test_failed_start_stops_a_script() -> None:

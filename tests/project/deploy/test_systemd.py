@@ -81,6 +81,10 @@ def test_service_is_supervised_and_has_time_to_stop(command: str) -> None:
     assert settings["EnvironmentFile"] == "/etc/shampoo/shampoo.env"
 
 
+def test_job_that_runs_out_of_memory_does_not_stop_the_worker() -> None:
+    assert read_settings(SERVICES["work"])["OOMPolicy"] == "continue"
+
+
 def test_configuration_error_prevents_a_restart(queue: Queue) -> None:
     result = Cli(queue).run(*expand_arguments("work", SHAMPOO_WORKER="no_such_module"))
     assert "no_such_module" in result.err
