@@ -384,7 +384,8 @@ def test_schedule_defaults_to_the_clients_project() -> None:
 def test_commands(queue: Queue, owner: Client) -> None:
     cli = Cli(queue)
     assert cli.done("schedule", "add", "s", "--cron", MINUTELY, "--as", "c", "--project", "p")["changed"]
-    (entry,) = cli.done("schedule", "list")["schedules"]
+    assert "payload" not in cli.done("schedule", "list")["schedules"][0]
+    (entry,) = cli.done("schedule", "list", "--payload")["schedules"]
     assert json.loads(cli.run("export").out.splitlines()[-1]) == {"cursor": "schedules:1", **entry}
     queue.shampoo.registry.revoke("c", "p")
     assert cli.done("schedule", "list", "--as", "c")["count"] == 0

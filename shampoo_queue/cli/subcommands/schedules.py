@@ -17,6 +17,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.options import SCHEDULE_OPTIONS
 from shampoo_queue.operations import schedules
 from shampoo_queue.operations.queries.records import Scope
+from shampoo_queue.operations.schedules import Schedule
 
 _COLUMNS = ("name", "project", "cron", "timezone", "kind", "next_at", "status")
 _PROJECT = SharedOption("--project", metavar="PROJECT", help="Default: SHAMPOO_PROJECT, or 'default'.")
@@ -60,14 +61,17 @@ schedule_add.params += [build_option(_ENQUEUE, name) for name in SCHEDULE_OPTION
 
 
 @schedule.command("list", params=caller_options(default_principal=_AS_OPERATOR))
-def schedule_list() -> None:
+@click.option("--payload", is_flag=True, help="Include the payloads, unmasked.")
+def schedule_list(payload: bool) -> None:
     """List all schedules, or with --as those that a principal can see."""
     queue = inspect()
     entries = queue.execute(schedules.list_schedules(_scope(queue)))
+    columns = [*_COLUMNS] if is_interactive() else [name for name in Schedule.__annotations__ if name != "payload"]
+    if payload:
+        columns.append("payload")
+    emit_list("schedules", [{column: entry.get(column) for column in columns} for entry in entries])
     if not is_interactive():
-        emit_list("schedules", entries)
         return
-    emit_list("schedules", [{column: entry.get(column) for column in _COLUMNS} for entry in entries])
     for status in sorted({entry["status"] for entry in entries} - {"active"}):
         streams.log(f"{status}: {schedules.STOP_REASONS[status]}")
 
