@@ -1,10 +1,24 @@
-"""systemd's notification protocol (sd_notify). Does nothing outside a systemd service."""
+"""systemd's notification protocol (sd_notify) and its journal. Does nothing outside a systemd service."""
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 from contextlib import suppress
+
+_PRIORITIES = ((logging.CRITICAL, "<2>"), (logging.ERROR, "<3>"), (logging.WARNING, "<4>"), (logging.INFO, "<6>"))
+
+
+def is_stderr_the_journal() -> bool:
+    """Return whether ``JOURNAL_STREAM`` names stderr. A process inherits the variable even if stderr is redirected."""
+    status = os.fstat(2)
+    return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
+
+
+def format_priority(level: int) -> str:
+    """Return the prefix that gives a line of the journal the priority of a logging level; see sd-daemon(3)."""
+    return next((prefix for least, prefix in _PRIORITIES if level >= least), "<7>")
 
 
 def notify(state: str) -> bool:

@@ -6,6 +6,7 @@ import json
 import logging
 import sys
 import time
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import TextIO
@@ -13,6 +14,8 @@ from typing import TextIO
 import click
 
 from shampoo_queue.cli import streams
+from shampoo_queue.cli.hosting.library_logs import LibraryFilter
+from shampoo_queue.util import systemd
 
 _STANDARD_FIELDS = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
@@ -40,6 +43,7 @@ class LogHandler(logging.Handler):
     def __init__(self, as_json: bool) -> None:
         super().__init__()
         self._as_json = as_json
+        self._is_journal = systemd.is_stderr_the_journal()
         # None means the current `sys.stderr` at each write. `keep_log_stream` sets a fixed stream.
         self.stream: TextIO | None = None
 
@@ -48,17 +52,18 @@ class LogHandler(logging.Handler):
             traceback = ""
             if record.exc_info:
                 traceback = record.exc_text or logging.Formatter().formatException(record.exc_info)
+            priority = systemd.format_priority(record.levelno) if self._is_journal else ""
             if self._as_json:
-                streams.write_stderr(_format_json(record, traceback), self.stream)
+                streams.write_stderr(priority + _format_json(record, traceback), self.stream)
             else:
-                self._write_text(record, traceback)
+                self._write_text(record, traceback, priority)
         except Exception:
             self.handleError(record)
 
-    def _write_text(self, record: logging.LogRecord, traceback: str) -> None:
+    def _write_text(self, record: logging.LogRecord, traceback: str, priority: str) -> None:
         text = f"{_format_second(int(record.created))} {record.levelname} {record.getMessage()}\n{traceback}"
         first, *rest = streams.redact(text).split("\n")
-        streams.log_redacted(first, *[f"  {line}" for line in rest if line], stream=self.stream)
+        streams.log_redacted(priority + first, *[f"{priority}  {line}" for line in rest if line], stream=self.stream)
 
     def replace_console_handlers(self) -> None:
         """Take over the application's logging to stdout and stderr. Its other handlers stay."""
@@ -89,8 +94,11 @@ def _format_json(record: logging.LogRecord, traceback: str) -> str:
     return json.dumps({name: _redact(value) for name, value in entry.items()}) + "\n"
 
 
-def log_by_default(level: str, log_format: str) -> None:
-    """Show the application's own messages from ``level`` up, unless it has configured the root logger."""
+def log_by_default(level: str, log_format: str, own_modules: Sequence[str]) -> None:
+    """Show the application's own messages from ``level`` up, unless it has configured the root logger.
+
+    ``own_modules`` are modules of the application, by which it is told from its libraries.
+    """
     if all(isinstance(handler, LogHandler) for handler in logging.root.handlers):
         handler = logging.lastResort
         if not isinstance(handler, LogHandler):
@@ -100,6 +108,8 @@ def log_by_default(level: str, log_format: str) -> None:
             logging.root.addHandler(handler)
         if logging.root.level == logging.WARNING:
             logging.root.setLevel(level)
+            for default in logging.root.handlers:
+                default.addFilter(LibraryFilter(own_modules, logging.root.level))
 
 
 def keep_log_stream() -> None:

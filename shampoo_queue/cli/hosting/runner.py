@@ -94,6 +94,9 @@ class Runner:
     # If true, do not set up the root logger. The log level also defaults to WARNING unless stderr is a terminal.
     quiet: bool = False
     reload: bool = False
+    own_modules: Sequence[
+        str
+    ] = ()  # modules of the application, whose INFO messages are logged even if it is installed
     warnings: Sequence[str] = ()  # logged once at start-up, and not by each supervised process
 
     def run(self, load: Loader) -> int:
@@ -120,7 +123,9 @@ class Runner:
                 # Finish the logging setup in startup hooks. They are registered last, so they run after the
                 # application's own hooks, and they also run in handler processes.
                 if not (self.quiet or logging.root.handlers):
-                    hook = partial(log_by_default, (self.log_level or "info").upper(), self.log_format)
+                    hook = partial(
+                        log_by_default, (self.log_level or "info").upper(), self.log_format, self.own_modules
+                    )
                     worker.on_startup(update_wrapper(hook, log_by_default))
                 worker.on_startup(keep_log_stream)
                 default_level = logging.INFO
