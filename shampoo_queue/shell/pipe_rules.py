@@ -9,6 +9,7 @@ from shampoo_queue.shell.syntax import Command, Pipeline, Script
 _TEST_PROGRAMS = ("test", "[")
 _QUESTION = re.compile(r"[ef]?grep\b.*\s(?:-[a-zA-Z]*q|--quiet)")
 _EXITS_WITH_FAILURE = re.compile(r"(?:\{[^|]*[;\n]\s*)?exit(?: +[^0\s]\S*)?[\s;]*\}?")
+_ONLY_CLOSES = re.compile(r"(?:[\s;})]|done|fi|<\s*\S++)++")
 # The next command looks at `$?`, or saves it in a variable.
 _READS_STATUS = re.compile(r"""[\s;]*(?:(?:if|case|test|\[+) [^;\n]*\$\?|(?P<variable>\w+)="?\$\?)""")
 
@@ -28,6 +29,23 @@ def list_tested_calls(script: Script) -> list[Command]:
     tested = _list_tested(script)
     stages = [stage for pipeline in script.pipelines if _is_within(pipeline, tested) for stage in pipeline.stages]
     return [stage for stage in stages if stage.words and _may_call(script, stage.words[0].text)]
+
+
+def list_final_questions(script: Script, pipes: list[Pipeline]) -> list[Pipeline]:
+    """Return the tests that can decide a writer's status, although their "no" is not a failure.
+
+    An example is the ``[`` in ``for f in *; do [ -f $f ] && echo $f; done | sort``.
+    """
+    writers = [stage for pipe in pipes for stage in pipe.stages[:-1]]
+    later = {other.start for pipeline in script.pipelines for _, other in pipeline.following}
+    questions = []
+    for pipeline in script.pipelines:
+        starts_list = pipeline.start not in later and {operator for operator, _ in pipeline.following} == {"&&"}
+        if starts_list and not pipeline.is_condition and _is_tested(script, pipeline):
+            _, final = pipeline.following[-1]
+            if any(_ONLY_CLOSES.fullmatch(script.text, final.end, writer.end) for writer in writers):
+                questions.append(pipeline)
+    return questions
 
 
 def _may_call(script: Script, program: str) -> bool:

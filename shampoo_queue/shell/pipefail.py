@@ -32,27 +32,31 @@ from typing import Any, NamedTuple
 
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.shell.inspection import SHELL, is_valid
-from shampoo_queue.shell.pipe_rules import list_tested_calls, list_untested_pipes
+from shampoo_queue.shell.pipe_rules import list_final_questions, list_tested_calls, list_untested_pipes
 from shampoo_queue.shell.syntax import Command, Script, UnknownSyntax, parse
 
+SILENCE_SECONDS = 10
 _FIRST_REPORT_DESCRIPTOR = 64  # out of the way of those that commands and shells choose
 _MAX_NAME_CHARS = 80
 _PIPE_CHARACTER = re.compile(r"(?<![|>])\|(?!\|)")
 _HANDLES_PIPES_ITSELF = re.compile(r"(?:^|[;&\n])\s*set [^;&\n]*pipefail|\$\{?PIPESTATUS")
 _QUOTED_TEXT = re.compile(r"""'[^']*'|"(?:(?!\$\()[^"`])*\"""")
 _NAME_WORD = re.compile(r"[\w./~+][\w./~+-]*")
-_SHORT_WRITERS = ("echo", "printf")  # the shell's own, which die of SIGPIPE, so that nobody needs to read on
+# Writers that die of SIGPIPE, so that nobody needs to read on. The followers of a log must see their reader leave.
+_PLAIN_WRITER = re.compile(r"(?:echo|printf)\s|.*\b(?:tail|journalctl)\b[^;&|]* -(?:\w*[fF]|-follow)", re.DOTALL)
 
-# Reads for up to a second or 64 KiB, which a writer cannot tell from a slow reader. A shell has no such timeout.
+# Reads for up to a second or 64 KiB, which a writer cannot tell from a slow reader. It waits longer for the first byte,
+# but not forever, because the writer may be waiting for us to leave. A shell has no such timeouts.
 _READ_ON = """
 import posix, select, time
-deadline, size = time.monotonic() + 1, 0
-while size < 65536 and select.select([0], [], [], max(0, deadline - time.monotonic()))[0]:
+deadline, size, timeout = time.monotonic() + 1, 0, SILENCE_SECONDS
+while size < 65536 and timeout > 0 and select.select([0], [], [], timeout)[0]:
     chunk = posix.read(0, 65536)
     if not chunk:
         print("ended")
         break
     size += len(chunk)
+    timeout = deadline - time.monotonic()
 else:
     print("flowing" if size else "")
 """
@@ -199,7 +203,8 @@ def _rewrite(command: str) -> _Rewritten:
     for pipe in pipes:
         first = len(names)
         for index, stage in enumerate(pipe.stages):
-            reads_on = " yes" if index and not _is_short_writer(pipe.stages[index - 1]) else ""
+            writer = pipe.stages[index - 1]
+            reads_on = " yes" if index and not _PLAIN_WRITER.match(command, writer.start, writer.end) else ""
             restore = f" >&{stdout}" if stage is pipe.stages[-1] else ""
             # `&& :` keeps `set -e` from acting on the earlier `$?`, and `2>/dev/null` keeps this from `set -x`.
             watch = f"{{ _shampoo_watch {len(names)}{reads_on} && :; }} 2>/dev/null"
@@ -207,13 +212,16 @@ def _rewrite(command: str) -> _Rewritten:
             names.append(f"`{_name(script, stage)}`, stage {index + 1} of a pipe,")
         judge = f"{{ _shampoo_judge {first} {len(names) - 1}; }} 2>/dev/null"
         enclose(pipe.start, pipe.end, " { { ", f"; }} {records}>&1 | {judge}; }} {stdout}>&1 ")
+    for question in list_final_questions(script, pipes):  # `a && b` becomes `! a || { : && b; }`
+        enclose(question.start, question.end, "! ", " || { :")
+        insertions[question.following[-1][1].end] += "; }"
     text = "".join(inserted + character for inserted, character in zip(insertions, [*command, ""], strict=True))
     return _Rewritten(_define_functions(records) + text, names)
 
 
 def _define_functions(records: str) -> str:
     """Return `_FUNCTIONS` on one line, so that the shell's messages keep the line numbers of the command."""
-    read_on = shlex.join([sys.executable, "-ISc", f"exec({_READ_ON!r})"])
+    read_on = shlex.join([sys.executable, "-ISc", f"SILENCE_SECONDS = {SILENCE_SECONDS}; exec({_READ_ON!r})"])
     return " ".join(_FUNCTIONS.split()).replace("RECORDS", records).replace("READ_ON", read_on) + " "
 
 
@@ -233,10 +241,6 @@ def _reject_evaluated_pipes(script: Script) -> None:
                 literals = [word.text for word in stage.words if _QUOTED_TEXT.fullmatch(word.text)]
                 if any(map(_PIPE_CHARACTER.search, literals)):
                     raise UnknownSyntax("eval")
-
-
-def _is_short_writer(stage: Command) -> bool:
-    return bool(stage.words) and stage.words[0].text in _SHORT_WRITERS
 
 
 def _name(script: Script, stage: Command) -> str:

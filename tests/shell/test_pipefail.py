@@ -48,6 +48,9 @@ FAILING = [
     "{ dump | copy; } > out",
     "{ echo a; dump; } | copy",
     "(exit 3) | copy",
+    "for n in 1 2; do [ $n = 2 ] && dump; done | copy",
+    "{ [ a ] && dump | copy; } | copy",
+    "{ dump && echo more; } | copy",
     "exit 3 | copy",
     f"exec {PYTHON} 'raise SystemExit(3)' | copy",
     f"dump | copy; exec {PYTHON} pass",
@@ -79,6 +82,9 @@ ORDINARY = [
     "dump | grep -q half && echo found",
     "dump | grep -q half || exit 1",
     "{ dump || true; } | copy",
+    "for n in 1 2; do [ $n = 1 ] && echo $n && echo more; done | copy",
+    "while read n; do echo $n | grep -q 1 && echo $n | copy; done < /dev/stdin | copy",
+    "{ true || [ a = b ] && echo a; } | copy",
     "{ dump | copy; echo done; } || true",
     "a=$(dump | copy) || true; echo $a",
     "if dump | copy; then echo yes; else echo no; fi",
@@ -155,7 +161,14 @@ def test_sigpipe_is_a_failure_if_the_reader_has_not_left() -> None:
 
 
 @pytest.mark.integration
-def test_writer_that_waits_for_its_reader_to_leave_is_not_kept_waiting() -> None:
+@pytest.mark.parametrize(("ending", "status"), [("", 3), ("while echo 2; do :; done 2>/dev/null;", 0)])
+def test_slow_writer_is_excused_only_if_it_is_cut_off(ending: str, status: int) -> None:
+    pause = f"{PYTHON} 'import time; time.sleep(1.5)'"
+    assert run(f"{FUNCTIONS}(trap '' PIPE; echo 1; {pause}; {ending} exit 3) | first")[0] == status
+
+
+def test_writer_that_waits_for_its_reader_to_leave_is_not_kept_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shampoo_queue.shell.pipefail.SILENCE_SECONDS", 0.1)
     writer = "import os, select; print(1, flush=True); p = select.poll(); p.register(1, 0); p.poll(); os._exit(141)"
     assert run(f"{FUNCTIONS}{PYTHON} '{writer}' | first") == (0, b"1\n", b"", None)
 
