@@ -111,9 +111,10 @@ def test_retry_waits_for_the_backoff(site: Site, clock: Clock) -> None:
     assert (result.status, result.attempts) == ("SUCCESSFUL", 2)
 
 
-def test_reason_is_masked(site: Site) -> None:
+def test_reason_and_error_are_masked(site: Site) -> None:
     result = site.run(site.tasks.fail, "secret")
     assert site.client.job(result.id).reason == "OSError: password=***"
+    assert result.errors[0].traceback.endswith("OSError: password=***\n")
 
 
 def test_defer_uses_no_attempt(site: Site) -> None:
