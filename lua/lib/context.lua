@@ -34,6 +34,8 @@
 -- queues.lua
 --   queues, last_queue    the queues that this call has used; retention.lua starts a new list
 --   offset, offset_changed   a counter that is added to event numbers to order queued jobs; whether it must be saved
+-- dependencies.lua
+--   retried_parents       the IDs of the parents whose dependents revival.lua is to visit in this call
 -- slot_timers.lua
 --   next_due              no timer is due before this time; 0 while work that takes several calls is unfinished
 -- groups.lua

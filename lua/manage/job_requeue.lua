@@ -1,27 +1,28 @@
--- Queues a failed or exhausted job again, and resets its attempts to 0. Needs the same rights as job_cancel.
+-- Queues a failed or exhausted job again, with 0 attempts and no deadline, and begins to revive its dependents. Needs
+-- the same rights as job_cancel.
 -- Flags:     allow-oom
 -- Arguments: job ID; the job's expected fence ('0' if it was never claimed, '' for any); optionally the expected number
 --            of the job's last event ('0' for any)
--- Reply:     effect (such as 'written')
--- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_RETRYABLE, JOB_CHANGED, UNIQUE_KEY_IN_USE, QUOTA_EXCEEDED
--- Cost:      O(log N), and one step of cascade.lua
+-- Reply:     effect (such as 'written'); the report of revival.lua
+-- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_RETRYABLE, JOB_CHANGED, PARENT_FAILED, UNIQUE_KEY_IN_USE,
+--            QUOTA_EXCEEDED
+-- Cost:      O(log N), one step of revival.lua, and one of cascade.lua
 -- Retry:     returns the first result
 local Auth = require('lib.auth')
 local Cascade = require('engine.lifecycle.cascade')
-local Controls = require('engine.scheduling.controls')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Records = require('engine.store.records')
+local Revival = require('engine.lifecycle.revival')
 local Script = require('entry.script')
 local Transitions = require('engine.lifecycle.transitions')
-local Unique = require('engine.store.unique')
 
 return Script.scoped(Index.buffered(function(ctx, job_id, fence, event)
   if not ctx.conductor then
     return nil, 'DENIED role'
   end
   if ctx.replay then
-    return { 'replayed' }
+    return { 'replayed', ctx.replay }
   end
   local job = Records.read_visible(ctx, job_id)
   if not job then
@@ -30,27 +31,32 @@ return Script.scoped(Index.buffered(function(ctx, job_id, fence, event)
   if not (ctx.operator_action or Auth.granted(ctx, job.project)) then
     return nil, 'DENIED grant'
   end
+  local is_retryable = job.state == 'failed' or Records.is_exhausted(ctx, job)
+  -- A parent's retry has brought the job back already. Its own retry succeeds once, even if it has run since, so that a
+  -- script can retry a parent and then the dependents that it saw fail.
+  if not is_retryable and redis.call('HDEL', job.key, 'revived') == 1 then
+    Transitions.remove_deadline(ctx, job)
+    Idempotency.store(ctx, '')
+    return { 'written', '' }
+  end
   if fence ~= '' and fence ~= (job.fence or '0') then
     return nil, 'LEASE_EXPIRED'
   end
-  if job.state ~= 'failed' and not Records.is_exhausted(ctx, job) then
+  if not is_retryable then
     return nil, 'JOB_NOT_RETRYABLE'
   end
   if event and event ~= '0' and event ~= job.last_event then
     return nil, 'JOB_CHANGED'
   end
-  if Unique.holds_key(job) and Unique.holder(ctx, job.project, job.kind, job.unique_key) then
-    return nil, 'UNIQUE_KEY_IN_USE'
-  end
-  if job.state == 'failed' then -- an exhausted job is unfinished, so it already counts toward the project's quotas
-    local problem = Controls.charge_requeue(ctx, job)
-    if problem then
-      return nil, problem
-    end
+  local problem = Revival.admit(ctx, job)
+  if problem then
+    return nil, problem
   end
 
+  Transitions.remove_deadline(ctx, job)
   Transitions.requeue(ctx, job)
-  Idempotency.store(ctx, '')
+  local report = Revival.step(ctx)
+  Idempotency.store(ctx, report)
   Cascade.step(ctx)
-  return { 'written' }
+  return { 'written', report }
 end))

@@ -16,6 +16,7 @@ from shampoo_queue.contract.results import JobInfo as JobInfo
 from shampoo_queue.contract.results import JobLogResult as JobLogResult
 from shampoo_queue.contract.results import JobReleaseResult as JobReleaseResult
 from shampoo_queue.contract.results import JobRenewResult as JobRenewResult
+from shampoo_queue.contract.results import JobRetryResult as JobRetryResult
 from shampoo_queue.contract.results import LaneCreateResult as LaneCreateResult
 from shampoo_queue.contract.results import LaneEntry as LaneEntry
 from shampoo_queue.contract.results import LaneListResult as LaneListResult

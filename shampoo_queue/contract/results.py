@@ -221,6 +221,21 @@ class JobStateResult(ToolReply):
     idempotent: bool = False
 
 
+class JobRetryResult(ToolReply):
+    """A job that is queued again, and what became of the dependents that had failed because of it.
+
+    Attributes:
+        dependents_retried: How many came back with it, down the whole chain.
+        dependents_held_back: Why each of the others stays failed, by its ID: `parent_failed` (it has another failed
+            parent), `ttl_expired`, `unique_key_in_use` or `quota_exceeded`. Their own dependents are not listed.
+    """
+
+    job_id: str
+    state: Literal["queued"]
+    dependents_retried: int = 0
+    dependents_held_back: dict[str, str] = {}
+
+
 class QuorumResult(ToolReply):
     """A quorum, and whether the call changed it."""
 

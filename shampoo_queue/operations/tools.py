@@ -22,7 +22,7 @@ from shampoo_queue.contract import (
     validate_arguments,
 )
 from shampoo_queue.contract.errors import InvalidArgument, ToolError, UnknownTool
-from shampoo_queue.contract.results import JobEnqueueResult, JobStateResult, QuorumResult
+from shampoo_queue.contract.results import JobEnqueueResult, JobRetryResult, JobStateResult, QuorumResult
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations import lanes
 from shampoo_queue.operations.calls.arguments import ScriptArgs, cut_detail, encode_value, new_id
@@ -30,7 +30,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import CALL_TOOL, AnyOperation, remote
 from shampoo_queue.operations.calls.request_ids import check_request_id
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, convert_result
-from shampoo_queue.operations.jobs import creation, leases, logs, outcomes, waiting
+from shampoo_queue.operations.jobs import creation, leases, logs, outcomes, retries, waiting
 from shampoo_queue.operations.queries import history, records
 from shampoo_queue.operations.reports import explain, stats
 from shampoo_queue.storage.steps import Operation
@@ -85,12 +85,17 @@ class _Cancel(ToolScript[JobStateResult]):
         return {"job_id": arguments["job_id"], "state": "failed"}
 
 
-class _Retry(ToolScript[JobStateResult]):
+class _Retry(ToolScript[JobRetryResult]):
+    follows_up = True
+
     def encode(self, arguments: Fields) -> ScriptArgs:
         return (_AS_PRINCIPAL, encode_id(arguments["job_id"]), "")
 
+    def follow_up(self, caller: Caller, reply: Reply) -> Operation[None]:
+        reply[1] = yield from retries.revive_rest(partial(caller.run_script, "job_revive", _AS_PRINCIPAL), reply[1])
+
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
-        return {"job_id": arguments["job_id"], "state": "queued"}
+        return retries.decode_retry(arguments["job_id"], reply[1])
 
 
 class _OpenQuorum(ToolScript[QuorumResult]):
@@ -123,7 +128,7 @@ ENQUEUE = _Enqueue("job_enqueue", JobEnqueueResult, "job_create")
 FINISH = _Finish("job_finish", JobStateResult, "finish_and_claim")
 DEFER = _Finish("job_defer", JobStateResult, "finish_and_claim")
 CANCEL = _Cancel("job_cancel", JobStateResult)
-RETRY = _Retry("job_retry", JobStateResult, "job_requeue")
+RETRY = _Retry("job_retry", JobRetryResult, "job_requeue")
 OPEN_QUORUM = _OpenQuorum("quorum_open", QuorumResult)
 CLOSE_QUORUM = _CloseQuorum("quorum_close", QuorumResult, "quorum_change")
 SET_PARTICIPANT = _SetParticipant("quorum_set_participant", QuorumResult, "quorum_change")
@@ -143,15 +148,18 @@ def cancel(caller: Caller, job_id: str, *, reason: str = "cancelled") -> Operati
     yield from CANCEL.run(caller, {"job_id": job_id, "reason": reason})
 
 
-def retry(caller: Caller, job_id: str) -> Operation[None]:
+def retry(caller: Caller, job_id: str) -> Operation[JobRetryResult]:
     """Queue a failed, cancelled or exhausted job again, with all its attempts. Rights are as for `cancel`.
+
+    The dependents that failed only because of it come back too.
 
     Raises:
         JobNotRetryable: The job is neither failed nor exhausted.
+        ParentFailed: A parent that the job needs has failed, and must be retried first.
         QuotaExceeded: The job has failed, and its project has no room for another unfinished job.
         UniqueKeyInUse: Another unfinished job now has its unique key.
     """
-    yield from RETRY.run(caller, {"job_id": job_id})
+    return RETRY.run(caller, {"job_id": job_id})
 
 
 def quorum_open(

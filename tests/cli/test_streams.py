@@ -17,8 +17,7 @@ from unittest.mock import DEFAULT, Mock, patch
 import pytest
 
 from shampoo_queue.cli import main, streams
-from shampoo_queue.client import Ops
-from shampoo_queue.operations.manage.controls import BulkResult
+from shampoo_queue.operations.queries.triage import Selection
 from tests.cli.helpers import CREATE, UNKNOWN_ID
 from tests.support.cli import PROGRAM, Cli, CliResult
 
@@ -58,8 +57,7 @@ def test_help_into_a_closed_stdout_is_not_an_error(cli: Cli) -> None:
 
 
 def test_closed_pipe_does_not_hide_a_failure(populated: Cli) -> None:
-    rejection = BulkResult((), ((UNKNOWN_ID, "job_not_found"),))
-    with patch.object(Ops, "retry_many", return_value=rejection):
+    with patch.object(Selection, "batches", return_value=[{UNKNOWN_ID: 0}]):
         assert populated.run("job", "retry", "-y", "--status", "exhausted", stdout_errno=errno.EPIPE) == CliResult(
             1, b"", ""
         )

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from shampoo_queue.contract.errors import ERRORS_BY_CODE, TOOL_ERRORS
+from shampoo_queue.contract.errors import ERRORS_BY_CODE, TOOL_ERRORS, ParentFailed
 from shampoo_queue.contract.states import MergeOutcome
 from tests.contract.helpers import MISSING, PROJECT, create_lane, quorum_with, rejected
 from tests.support.bulk import collect_results
@@ -40,6 +40,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
     registry.revoke_token(revoked)
     clock.advance(1)
     replaced = create_replaced_job(queue)
+    dependent = c.enqueue(kind="k", project=PROJECT, after=[ended]).job_id
     return {
         "unauthenticated": lambda: queue.shampoo.client("nobody").job_claim(),
         "denied": lambda: w.job_create(kind="k", project=PROJECT),
@@ -67,6 +68,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
         "unknown_token": lambda: registry.revoke_token("0" * 12),
         "token_not_live": lambda: registry.rotate_token(revoked),
         "job_not_retryable": lambda: ops.retry(waiting),
+        "parent_failed": lambda: ops.retry(dependent),
         "job_not_delayed": lambda: ops.run_now(replaced),
         "job_changed": lambda: ops.retry(replaced, event=1),
         "unique_key_in_use": lambda: ops.retry(replaced),
@@ -106,7 +108,8 @@ def test_every_error_has_its_message_and_writes_nothing(queue: Queue, clock: Clo
         error = rejected(queue, code, call)
         error_type = ERRORS_BY_CODE[code]
         messages = {f"{error_type.base_message}: {detail}" for detail in error_type.details.values()}
-        assert error.message in (messages or {error_type().message})
+        message = error.message.replace(f"{error.parent_id} ", "") if isinstance(error, ParentFailed) else error.message
+        assert message in (messages or {error_type().message})
 
 
 def test_only_a_fixed_message_may_repeat_its_code(queue: Queue, clock: Clock) -> None:

@@ -141,7 +141,8 @@ def find_empty_kinds(record: Record) -> list[str]:
 
 
 def _decode_create(record: Record, events: Events) -> Iterator[Item]:
-    for (job_id, project, kind, _, encoded), result in _split_batch(record, record.arguments):
+    _age_ms, *jobs = record.arguments
+    for (job_id, project, kind, _, encoded), result in _split_batch(record, jobs):
         delay_ms, options = _parse_options(encoded)
         if result and result.startswith("="):
             yield Item(result[1:], "duplicate", ACCEPTED, (project, kind, options.unique_key))

@@ -19,7 +19,7 @@ from tests.soak.model import ACCEPTED, ACTIONS_WITHOUT_EVENT, UNKNOWN, Call
 from tests.soak.workload import ROLES, SCHEDULE
 
 MIN_RETRY_DELAY_NS = 10_000_000  # the library never resends a call sooner
-IMPLIED_ACTIONS = {"job.created": "create", "job.expedited": "expedite", DELETED: "delete"}
+IMPLIED_ACTIONS = {"job.created": "create", "job.expedited": "expedite", "job.requeued": "requeue", DELETED: "delete"}
 
 
 class ServerClock:
@@ -162,7 +162,7 @@ def _select_lease(call: Call, kind: str) -> Call:
 
 
 def _add_implied_call(job: Entity, event: Event) -> None:
-    """Add a call for a tick, a dependent's failure or a deletion. `scheduling` checks their causes."""
+    """Add a call for a tick, a dependent's failure or revival, or a deletion. `scheduling` checks their causes."""
     action = IMPLIED_ACTIONS.get(event.name, "cancel")
     at_ms = event.at_ms
     job.calls.append(Call(0, inf, event.actor, "system", action, 0, 0, ACCEPTED, at_ms, at_ms, event.version))

@@ -92,6 +92,7 @@ class Job(NamedTuple):
     lease_uncertain: bool = False
     result: str = ""
     error_count: int = 0
+    is_revived: bool = False  # a parent's retry requeued it, so its own retry may succeed without an effect
 
 
 def apply_to_job(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None]:
@@ -100,6 +101,8 @@ def apply_to_job(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None
     if job and new and new is not job and (job.error_count or call.options.error or call.options.result):
         error_count = min(KEPT_ERRORS, job.error_count + bool(call.options.error))
         new = new._replace(result=call.options.result, error_count=error_count)
+    if job and new and new is not job:
+        new = new._replace(is_revived=call.role == "system" if call.action == "requeue" else job.is_revived)
     return expected, new
 
 
@@ -138,8 +141,8 @@ def _is_exhausted(job: Job, call: Call, now: int) -> bool:
 
 def _requeue(job: Job, call: Call, now: int) -> tuple[Any, Job]:
     if job.state != "failed" and not _is_exhausted(job, call, now):
-        return "job_not_retryable", job
-    if call.result == "unique_key_in_use":  # this depends on other jobs
+        return ACCEPTED if job.is_revived and call.result == ACCEPTED else "job_not_retryable", job
+    if call.result in ("unique_key_in_use", "parent_failed"):  # these depend on other jobs
         return call.result, job
     return _enqueue(job, call, now, 0)
 

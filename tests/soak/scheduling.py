@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from itertools import chain
 
@@ -54,6 +54,7 @@ def _check_dependencies(history: History, timeline: list[Phase], counts: Counter
     latest: dict[str, Phase] = {}
     completed: set[str] = set()
     failed: set[str] = set()  # at any time so far, because dependents can fail a few steps later
+    failed_at: dict[str, int] = defaultdict(int)  # by dependent, the event at which a parent last failed it
     for phase in timeline:
         event, job_id, parents = phase.event, phase.event.entity_id, phase.options.after
         for other in (job_id, *parents):
@@ -66,7 +67,11 @@ def _check_dependencies(history: History, timeline: list[Phase], counts: Counter
             counts["claimed_dependents"] += 1
             if not completed.issuperset(parents):
                 yield job_id, "claimed before its parents had completed"
+        elif event.actor == "system" and event.name == "job.requeued":
+            if not any(parent in latest and latest[parent].event.number > failed_at[job_id] for parent in parents):
+                yield job_id, "revived although no parent had changed"
         elif event.actor == "system":
+            failed_at[job_id] = event.number
             counts["failed_dependents"] += 1
             if failed.isdisjoint(parents):
                 yield job_id, "failed although no parent had"

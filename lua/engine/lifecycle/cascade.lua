@@ -10,6 +10,7 @@ local Dependencies = require('engine.store.dependencies')
 local Index = require('engine.lifecycle.index')
 local Queues = require('engine.store.queues')
 local Records = require('engine.store.records')
+local Revival = require('engine.lifecycle.revival')
 local Timers = require('engine.lifecycle.timers')
 local Transitions = require('engine.lifecycle.transitions')
 
@@ -83,7 +84,12 @@ local function visit_dependents(ctx, entry, ended_at, count)
   -- Use pcall, so that a key of the wrong type reads as empty. Claims run this code, so an error would fail them all.
   local job_ids =
     redis.pcall('ZRANGE', key, final and 0 or 1, final and '+inf' or ended_at, 'BYSCORE', 'LIMIT', 0, count)
+  local is_reviving = status == 'completed' and Dependencies.is_reviving(ctx, parent_id)
   for _, job_id in ipairs(job_ids) do
+    local job = is_reviving and Records.read(ctx, job_id)
+    if job then
+      Revival.visit(ctx, job, parent_id)
+    end
     local is_needed = visit(ctx, job_id, parent_id, status)
     if final or not is_needed then
       call('ZREM', key, job_id)

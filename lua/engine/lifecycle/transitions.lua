@@ -283,10 +283,11 @@ end
 
 -- Sets `start_by` to '' instead of deleting it, because it may be the job's only optional field. `shampoo doctor`
 -- reports a job that has the flag `extended` but no optional field.
-local function remove_deadline(job)
+function Transitions.remove_deadline(ctx, job)
   if not job.start_by then
     return
   end
+  call('ZREM', ctx.prefix .. 'deadlines', job.id)
   job.start_by = ''
   call('HSET', job.key, 'start_by', '')
 end
@@ -295,7 +296,7 @@ end
 -- its `start_by` deadline, unless `options.started` says that its work has begun.
 function Transitions.defer(ctx, job, options)
   if options.started then
-    remove_deadline(job)
+    Transitions.remove_deadline(ctx, job)
   end
   -- If the job is deferred to change its group or group limit, its claim did no work, so stop counting that claim
   -- against the kind's rate limit. Any other deferred job may already have used the rate-limited resource.
@@ -312,16 +313,18 @@ function Transitions.expedite(ctx, job)
   return_to_queue(ctx, job, 'job.expedited', job.attempts or '0', NONE)
 end
 
--- Queues a failed or exhausted job again, resets its attempts to 0, and removes its deadline. A job that never ran
--- keeps what is left of its delay.
+-- Queues a failed or exhausted job again, and resets its attempts to 0. A job that never ran keeps what is left of its
+-- delay. The caller then runs `Revival.step` for the job's dependents.
 function Transitions.requeue(ctx, job)
   local options = NONE
   if awaits_first_run(ctx, job) then
     options = { due_at = job.due_at }
   end
-  remove_deadline(job)
   return_to_queue(ctx, job, 'job.requeued', '0', options)
-  call('HDEL', job.key, 'expiries', 'refunded')
+  call('HDEL', job.key, 'expiries', 'refunded', 'revived')
+  if job.has_dependents then
+    Dependencies.parent_retried(ctx, job.id)
+  end
   local queue = Queues.get(ctx, job.project, job.kind)
   if Unique.holds_key(job) then
     Unique.take(ctx, queue, job.id, job.unique_key)

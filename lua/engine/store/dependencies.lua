@@ -9,11 +9,19 @@
 -- A job's `blocked_by` lists the parents that it still waits for. An entry in `dependents:<parent>` is ignored unless
 -- the job's `blocked_by` names that parent. A failed job stays in `dependents:<parent>`, so that its `blocked_by` is
 -- kept up to date. That matters if the job is requeued after a parent has completed and been deleted.
+--
+-- When a parent is retried, revival.lua requeues the dependents that it had failed. Until it has visited them all, the
+-- parent has the field `reviving`, which is '' or `<score> <ID>` of the entry after which the visits continue.
 local Events = require('lib.events')
 local Records = require('engine.store.records')
 
 local call = redis.call
+local FAILURES = { 'failed', 'exhausted', 'damaged' }
 local Dependencies = {}
+
+local function parent_key(ctx, parent_id)
+  return ctx.prefix .. 'job:' .. parent_id
+end
 
 function Dependencies.key(ctx, parent_id)
   return ctx.prefix .. 'dependents:' .. parent_id
@@ -29,11 +37,35 @@ function Dependencies.accepts_failure(job, parent_id)
   return job.after_any and not (job.after or ''):find(parent_id, 1, true)
 end
 
--- Whether a parent has ended, which means that it is completed, failed, exhausted, damaged, missing or unreadable.
-local function has_ended(ctx, parent_id)
-  local state = redis.pcall('HGET', ctx.prefix .. 'job:' .. parent_id, 'state')
+-- Returns how a parent has ended: 'completed', 'failed', 'exhausted', 'damaged' or 'missing'. Returns a false value if
+-- it has not ended.
+local function parent_outcome(ctx, parent_id)
+  local state = redis.pcall('HGET', parent_key(ctx, parent_id), 'state')
+  if state == 'completed' or state == 'failed' then
+    return state
+  end
+  if not state then
+    return 'missing'
+  end
   local parent = (state == 'queued' or state == 'claimed') and Records.read(ctx, parent_id)
-  return not parent or Records.is_exhausted(ctx, parent) or call('ZSCORE', ctx.prefix .. 'damaged', parent_id)
+  if not parent or call('ZSCORE', ctx.prefix .. 'damaged', parent_id) then
+    return 'damaged'
+  end
+  return Records.is_exhausted(ctx, parent) and 'exhausted'
+end
+
+-- Returns the ID and the outcome of a parent that the job needs to complete, but that has ended otherwise.
+function Dependencies.failed_parent(ctx, job)
+  for parent_id in (job.blocked_by or ''):gmatch('%S+') do
+    local outcome = not Dependencies.accepts_failure(job, parent_id) and parent_outcome(ctx, parent_id)
+    -- Retention can delete a completed parent before cascade.lua has visited all its failed dependents.
+    if outcome == 'missing' and call('ZSCORE', ctx.prefix .. 'ended_parents', parent_id .. ' completed') then
+      outcome = 'completed'
+    end
+    if outcome and outcome ~= 'completed' then
+      return parent_id, outcome
+    end
+  end
 end
 
 -- Recomputes `blocked_by` for a job with `after_any`, because a parent that had ended may have been requeued since. The
@@ -46,7 +78,11 @@ function Dependencies.refresh(ctx, job, ended_id)
     end
   end
   for parent_id in job.after_any:gmatch('%S+') do
-    if parent_id ~= ended_id and Dependencies.accepts_failure(job, parent_id) and not has_ended(ctx, parent_id) then
+    if
+      parent_id ~= ended_id
+      and Dependencies.accepts_failure(job, parent_id)
+      and not parent_outcome(ctx, parent_id)
+    then
       pending[#pending + 1] = parent_id
     end
   end
@@ -75,12 +111,56 @@ function Dependencies.parent_ended(ctx, parent_id, status)
   ctx.check_timer_wakeups = true
 end
 
+-- Records that a parent was retried, so that revival.lua will requeue the dependents that it failed. The dependents
+-- that its failure has not reached yet just go on waiting.
+function Dependencies.parent_retried(ctx, parent_id)
+  for _, status in ipairs(FAILURES) do
+    call('ZREM', ctx.prefix .. 'ended_parents', parent_id .. ' ' .. status)
+  end
+  if call('EXISTS', Dependencies.key(ctx, parent_id)) == 0 then
+    return
+  end
+  call('HSET', parent_key(ctx, parent_id), 'reviving', '')
+  ctx.retried_parents = ctx.retried_parents or {}
+  table.insert(ctx.retried_parents, parent_id)
+end
+
+function Dependencies.is_reviving(ctx, parent_id)
+  return redis.pcall('HEXISTS', parent_key(ctx, parent_id), 'reviving') == 1
+end
+
+-- Returns the IDs of the next `count` dependents that revival.lua has to visit. If the entry at which it stopped has
+-- moved or is gone, it starts over, which is harmless.
+function Dependencies.next_to_revive(ctx, parent_id, count)
+  local position = call('HGET', parent_key(ctx, parent_id), 'reviving')
+  if not position then
+    return {}
+  end
+  local key = Dependencies.key(ctx, parent_id)
+  local score, job_id = position:match('^(%S+) (.*)')
+  local first = 0
+  if score and tonumber(call('ZSCORE', key, job_id)) == tonumber(score) then
+    first = call('ZRANK', key, job_id) + 1
+  end
+  return redis.pcall('ZRANGE', key, first, first + count - 1)
+end
+
+-- Records that the visits continue after the dependent `job_id`.
+function Dependencies.save_reviving(ctx, parent_id, job_id)
+  local score = call('ZSCORE', Dependencies.key(ctx, parent_id), job_id)
+  call('HSET', parent_key(ctx, parent_id), 'reviving', score .. ' ' .. job_id)
+end
+
+function Dependencies.end_reviving(ctx, parent_id)
+  call('HDEL', parent_key(ctx, parent_id), 'reviving')
+end
+
 -- Adds a blocked job to the dependents of each parent that it waits for. A parent that no longer exists is reported as
 -- ended. The parents' `has_dependents` is set separately, by `Finished.hold_parents`.
 function Dependencies.link(ctx, job)
   for parent_id in job.blocked_by:gmatch('%S+') do
     call('ZADD', Dependencies.key(ctx, parent_id), job.last_event, job.id)
-    if redis.pcall('HEXISTS', ctx.prefix .. 'job:' .. parent_id, 'state') ~= 1 then
+    if redis.pcall('HEXISTS', parent_key(ctx, parent_id), 'state') ~= 1 then
       Dependencies.parent_ended(ctx, parent_id, 'missing')
     end
   end

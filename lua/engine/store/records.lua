@@ -29,7 +29,7 @@
 --   retrying              a flag: the delay follows a release, and so is a retry's backoff. Deleted with `due_at`
 --   ready_at              the time at which its delay, its lease or its wait for parents last ran out. Absent until a
 --                         script has handled such an end, and deleted when the job returns to the queue
---   start_by              the time at which its `ttl_seconds` end. Absent without that option. It is '' once a requeue,
+--   start_by              the time at which its `ttl_seconds` end. Absent without that option. It is '' once a retry,
 --                         the deferral of started work, or an upgrade has lifted the deadline
 --   blocked_by            the IDs, separated by spaces, of the parents that it still waits for. Absent if none is left
 -- Written by a claim. A finished job keeps them
@@ -59,6 +59,8 @@
 -- Written at any time
 --   changed_at            the time at which it was last claimed, returned to the queue or finished. Absent until then
 --   has_dependents        a flag: another job has named this one in `after` or `after_any`. Never deleted
+--   reviving              present while the job's retry has dependents left to requeue (see dependencies.lua)
+--   revived               a flag: the retry of a parent requeued the job. A retry of the job itself deletes it
 --   watchers              the listener IDs of the clients that wait for its end, each followed by a space. Absent until
 --                         a client waits, and '' once they have been notified
 --   extended              a flag: the job has at least one of OPTIONAL_FIELDS. Never deleted

@@ -26,7 +26,8 @@ from shampoo_queue.contract.errors import InvalidArgument, JobNotRetryable, Sham
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.contract.text import parse_id_prefix
-from shampoo_queue.operations.manage.controls import BulkResult, check_reason
+from shampoo_queue.operations.manage.bulk_actions import BulkResult
+from shampoo_queue.operations.manage.controls import Controls
 from shampoo_queue.operations.queries import triage
 from shampoo_queue.operations.queries.records import STATUSES, Page, read_snippets
 from shampoo_queue.operations.reports.explain import ClaimExplanation, JobExplanation
@@ -35,6 +36,7 @@ PAGE_SIZE = 100
 DEFAULT_LIMIT = 50
 ERROR_PREVIEW_LENGTH = 200
 FULL_ID_LENGTH = 36
+_PAST_TENSE = {"retry": "retried", "run-now": "expedited", "cancel": "cancelled"}
 MAX_NAMED_PROJECTS = 5
 # How long each read of `job log --follow` waits for output. A closed stdout is only noticed between reads.
 LOG_WAIT_SECONDS = 5
@@ -244,7 +246,7 @@ def job_run_now(job_id: str | None, yes: bool, **filters: str | None) -> None:
     where = _parse_filter(job_id, filters)
     queue = connect()
     if job_id is None:
-        _apply_in_bulk("expedited", queue.ops.run_now_many, _confirm(queue, "run-now", where, yes))
+        _apply_in_bulk(queue, "run-now", where, yes)
     else:
         queue.ops.run_now(job_id)
         emit({"job_id": job_id, "state": "queued"}, committed=True)
@@ -257,6 +259,8 @@ def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
     Give a JOB_ID, or filters. Filters search every project unless you add --project, and only --cause selects
     cancelled jobs. With a JOB_ID, a conductor's token also works.
 
+    The dependents that failed only because of a job come back with it. The result lists those that stay failed.
+
     A job that never ran keeps its delay. To end that delay, or to start a job that is waiting for a retry, use
     'shampoo job run-now'.
 
@@ -268,15 +272,14 @@ def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
     where = _parse_filter(job_id, filters)
     queue = connect()
     if job_id is None:
-        _apply_in_bulk("retried", queue.ops.retry_many, _confirm(queue, "retry", where, yes))
+        _apply_in_bulk(queue, "retry", where, yes)
     else:
         jobs = queue.client() if queue.remote else queue.ops
         try:
-            jobs.retry(job_id)
+            result = jobs.retry(job_id).model_dump(exclude_unset=True)
         except JobNotRetryable as error:
             error.message += "; if it is retrying or delayed, use 'shampoo job run-now'"
             raise
-        result = {"job_id": job_id, "state": "queued"}
         with suppress(ShampooError):  # the retry is committed, even if the job cannot be read now
             result["status"] = jobs.job(job_id).status
         emit(result, committed=True)
@@ -294,8 +297,7 @@ def job_cancel(job_id: str | None, reason: str, yes: bool, **filters: str | None
     where = _parse_filter(job_id, filters)
     queue = connect()
     if job_id is None:
-        cancel = partial(queue.ops.cancel_many, reason=check_reason(reason, min_length=1))
-        _apply_in_bulk("cancelled", cancel, _confirm(queue, "cancel", where, yes))
+        _apply_in_bulk(queue, "cancel", where, yes, reason=reason)
     else:
         queue.ops.cancel(job_id, reason)
         emit({"job_id": job_id, "state": "failed", "cancelled": True}, committed=True)
@@ -346,21 +348,29 @@ def _describe_projects(projects: set[str]) -> str:
     return f"{render.pluralize(len(projects), 'project')} ({', '.join(names)})"
 
 
-def _apply_in_bulk(label: str, action: Callable[[dict[str, int]], BulkResult], selection: triage.Selection) -> None:
-    """Apply `action` to the selected jobs. Print the count, and the rejections by error code."""
-    succeeded = 0
-    rejected: Counter[str] = Counter()
+def _apply_in_bulk(queue: Shampoo, action: str, where: triage.JobFilter, yes: bool, **options: str) -> None:
+    """Apply `action` to the jobs that match, once confirmed. Print the count, and the rejections by error code."""
+    bulk = Controls(queue.operator, queue.profile).begin_bulk(action, **options)
+    selection = _confirm(queue, action, where, yes)
+    label = _PAST_TENSE[action]
     try:
         with progress() as report:
-            for batch in selection.batches():
-                result = action(batch)
-                succeeded += len(result.succeeded)
-                rejected.update(code for _, code in result.rejected)
-                report(f"jobs {label}", succeeded, len(selection.events))
+            for chunk in selection.batches():
+                queue.execute(bulk.apply(chunk))
+                report(f"jobs {label}", bulk.count, len(selection.events))
     finally:
-        # Print the counts even after an error or Ctrl-C, because the earlier batches stay committed.
-        if succeeded or rejected or not selection.events:
-            emit({label: succeeded, "rejected": dict(rejected)}, committed=True, failed=bool(rejected))
+        # Print the counts even after an error or Ctrl-C, because the earlier chunks stay committed.
+        result = bulk.result
+        if result.succeeded or result.rejected or not selection.events:
+            _emit_bulk_result(label, result)
+
+
+def _emit_bulk_result(label: str, result: BulkResult) -> None:
+    summary = {label: len(result.succeeded), "rejected": dict(Counter(code for _, code in result.rejected))}
+    if result.dependents_retried or result.dependents_held_back:
+        summary["dependents_retried"] = len(result.dependents_retried)
+        summary["dependents_held_back"] = dict(result.dependents_held_back)
+    emit(summary, committed=True, failed=bool(result.rejected))
 
 
 @click.group(cls=Group)

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Literal, get_args
 
@@ -12,13 +11,14 @@ from typing_extensions import TypedDict
 
 from shampoo_queue import contract
 from shampoo_queue.contract import errors
-from shampoo_queue.contract.results import JobInfo
+from shampoo_queue.contract.results import JobInfo, JobRetryResult
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import check_fence, check_integer, check_name, is_unicode
 from shampoo_queue.operations.calls.caller import Operator
-from shampoo_queue.operations.calls.tool_script import gather
+from shampoo_queue.operations.jobs import retries
+from shampoo_queue.operations.manage.bulk_actions import BulkAction, BulkResult
 from shampoo_queue.operations.queries.records import check_filters, list_claims, run_query
-from shampoo_queue.operations.queries.triage import JobFilter, select_jobs
+from shampoo_queue.operations.queries.triage import CANCEL_REASON, JobFilter, select_jobs
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.keys import build_key
 from shampoo_queue.storage.steps import Command, Operation
@@ -27,17 +27,8 @@ PauseTarget = Literal["kind", "principal", "holder", "project"]
 
 MAX_CONCURRENCY = 1_000_000
 
-_MAX_BULK_SIZE = 1_000
 _RATE = re.compile(r"([1-9][0-9]{0,5})/([1-9][0-9]{0,3})?(s|sec|second|m|min|minute|h|hour|d|day)")
 _PAUSED = "0"  # A paused kind is stored as a concurrency limit of zero.
-
-
-@dataclass(frozen=True, slots=True)
-class BulkResult:
-    """The IDs of the jobs a bulk operation changed, and ``(job_id, error_code)`` for those it rejected."""
-
-    succeeded: tuple[str, ...]
-    rejected: tuple[tuple[str, str], ...]
 
 
 class PausedNames(TypedDict):
@@ -101,22 +92,37 @@ class Controls(ProfileOperations):
 
     # Jobs
 
-    def retry(self, job_id: str, *, fence: int | None = None, event: int = 0) -> Operation[None]:
+    def retry(self, job_id: str, *, fence: int | None = None, event: int = 0) -> Operation[JobRetryResult]:
         """Queue an exhausted or failed job with its attempts reset. With ``fence``, only if not claimed since.
 
+        The dependents that failed only because of it come back too.
         To retry it only if it has not changed since you read it, pass its `JobInfo.last_event` as ``event``.
 
         Raises:
             JobNotFound: The job does not exist.
             JobNotRetryable: The job is neither exhausted nor failed.
+            ParentFailed: A parent that the job needs has failed, and must be retried first.
             UniqueKeyInUse: Another unfinished job now has its unique key.
             QuotaExceeded: The job has failed, and its project has no room for another unfinished job.
             LeaseExpired: The job was claimed again after ``fence``.
             JobChanged: ``event`` is given and is no longer the job's latest.
         """
-        yield from self._operator.run_script(
-            "job_requeue", "operator", encode_id(job_id), check_fence(fence), str(event)
-        )
+        report = yield from self._requeue(job_id, fence, event)
+        return JobRetryResult(**retries.decode_retry(job_id, report))
+
+    def _requeue(self, job_id: str, fence: int | None, event: int) -> Operation[bytes]:
+        run = self._operator.run_script
+        _effect, report = yield from run("job_requeue", "operator", encode_id(job_id), check_fence(fence), str(event))
+        return (yield from retries.revive_rest(partial(run, "job_revive", "operator"), report))
+
+    def _retry_in_bulk(self, job_id: str, *, event: int) -> Operation[dict[str, str]]:
+        return retries.decode_dependents((yield from self._requeue(job_id, None, event)))
+
+    def begin_bulk(self, action: str, reason: str = CANCEL_REASON) -> BulkAction:
+        """Return a bulk action that can ``retry``, ``run-now`` or ``cancel`` any number of jobs, chunk by chunk."""
+        if action == "cancel":
+            return BulkAction(partial(self.cancel, reason=check_reason(reason, min_length=1)))
+        return BulkAction(self._retry_in_bulk if action == "retry" else self.run_now)
 
     def cancel(self, job_id: str, reason: str, *, event: int = 0) -> Operation[None]:
         """Mark an unfinished job as failed, with a reason of 1 to 512 characters.
@@ -142,7 +148,7 @@ class Controls(ProfileOperations):
 
     def run_now_many(self, job_ids: Iterable[str] | Mapping[str, int]) -> Operation[BulkResult]:
         """Run up to 1,000 jobs now independently, in the same way as `retry_many`."""
-        return _run_bulk(self.run_now, job_ids)
+        return self.begin_bulk("run-now").run([job_ids])
 
     def run_retrying_now(
         self, *, cause: str | None = None, kind: str | None = None, project: str | None = None
@@ -162,25 +168,21 @@ class Controls(ProfileOperations):
         check_filters(cause=cause)
         where = JobFilter(cause=cause, kind=kind, project=project)
         selection = yield from select_jobs(self._operator, "run-now", where)
-        succeeded: list[str] = []
-        rejected: list[tuple[str, str]] = []
-        for batch in selection.batches():
-            result = yield from self.run_now_many(batch)
-            succeeded += result.succeeded
-            rejected += result.rejected
-        return BulkResult(tuple(succeeded), tuple(rejected))
+        return (yield from self.begin_bulk("run-now").run(selection.batches()))
 
     def retry_many(self, job_ids: Iterable[str] | Mapping[str, int]) -> Operation[BulkResult]:
         """Retry up to 1,000 jobs independently. A mapping also gives each job's ``event``; see `retry`.
 
+        Parents and their dependents may come in any order.
+
         Raises:
             Unavailable: The server is unreachable. Changes already made are kept, so the call can be repeated.
         """
-        return _run_bulk(self.retry, job_ids)
+        return self.begin_bulk("retry").run([job_ids])
 
     def cancel_many(self, job_ids: Iterable[str] | Mapping[str, int], reason: str) -> Operation[BulkResult]:
         """Cancel up to 1,000 jobs independently, in the same way as `retry_many`."""
-        return _run_bulk(partial(self.cancel, reason=check_reason(reason, min_length=1)), job_ids)
+        return self.begin_bulk("cancel", reason).run([job_ids])
 
     def release(self, job_id: str, fence: int, reason: str = "") -> Operation[bool]:
         """Release a job on its owner's behalf, if ``fence`` still identifies the current claim."""
@@ -278,32 +280,6 @@ class Controls(ProfileOperations):
         while cursor:
             _, cursor = yield from self._operator.run_script("kind_set", kind, field, value, decode_text(cursor))
         return decode_text(effect) != "unchanged"
-
-
-def _run_bulk(change: Callable[..., Operation[None]], jobs: Iterable[str] | Mapping[str, int]) -> Operation[BulkResult]:
-    job_ids = list(jobs)
-    events = jobs if isinstance(jobs, Mapping) else {}
-    if len(job_ids) > _MAX_BULK_SIZE:
-        raise errors.InvalidArgument(f"a bulk operation takes at most {_MAX_BULK_SIZE:,} jobs")
-
-    def attempt(job_id: str) -> Operation[errors.OperatorError | None]:
-        try:
-            yield from change(job_id, event=events.get(job_id, 0))
-        except errors.OperatorError as error:
-            # Return the error as this job's result. `gather` catches only `ToolError`, so raising would abort the rest.
-            return error
-        return None
-
-    succeeded = []
-    rejected = []
-    for job_id, error in zip(job_ids, (yield from gather(map(attempt, job_ids))), strict=True):
-        if isinstance(error, errors.Unavailable):
-            raise error
-        if error is None:
-            succeeded.append(job_id)
-        else:
-            rejected.append((job_id, error.code))
-    return BulkResult(tuple(succeeded), tuple(rejected))
 
 
 def check_reason(reason: object, *, min_length: int = 0) -> str:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from unittest.mock import patch
 
 import pytest
 
 from shampoo_queue import JobOutcome
-from shampoo_queue.client import Ops
 from shampoo_queue.contract import AttemptError, limit
-from shampoo_queue.operations.manage.controls import BulkResult
+from shampoo_queue.operations.queries.triage import Selection
 from shampoo_queue.operations.reports.explain import CLAIM_REASONS
 from tests.cli.helpers import add_exhausted_job, add_jobs, json_lines
 from tests.support.cli import Cli, on_terminal, plain
@@ -349,15 +349,15 @@ def test_cancel_a_kind(populated: Cli) -> None:
 def test_cancel_a_kind_includes_jobs_that_change_during_the_scan(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     conductor, worker = cli.queue.shampoo.client("c"), cli.queue.shampoo.client("w", holder="h")
     conductor.create_many([{"kind": "k", "project": "p"}] * 250)
-    cancel_many = Ops.cancel_many
+    batches = Selection.batches
 
-    def cancel_during_claims(ops: Ops, job_ids: list[str], reason: str) -> BulkResult:
-        done = cancel_many(ops, job_ids, reason)
-        if len(done.succeeded) > 10 and (claim := worker.job_claim()):
-            worker.release(claim)
-        return done
+    def claim_between_chunks(selection: Selection) -> Iterator[dict[str, int]]:
+        for chunk in batches(selection):
+            yield chunk
+            if claim := worker.job_claim():
+                worker.release(claim)
 
-    monkeypatch.setattr(Ops, "cancel_many", cancel_during_claims)
+    monkeypatch.setattr(Selection, "batches", claim_between_chunks)
     assert cli.done("job", "cancel", "-y", "--kind", "k", "--reason", "a bad batch") == {
         "cancelled": 250,
         "rejected": {},
@@ -366,13 +366,13 @@ def test_cancel_a_kind_includes_jobs_that_change_during_the_scan(cli: Cli, monke
 
 def test_bulk_rejections_are_counted_and_fail_the_command(cli: Cli) -> None:
     first, _ = add_jobs(cli, 2)
-    cancel_many = Ops.cancel_many
+    batches = Selection.batches
 
-    def lose_race(ops: Ops, job_ids: list[str], reason: str) -> BulkResult:
-        cancel_many(ops, [first], "another operator")
-        return cancel_many(ops, job_ids, reason)
+    def lose_race(selection: Selection) -> Iterator[dict[str, int]]:
+        cli.queue.shampoo.ops.cancel(first, "another operator")
+        return batches(selection)
 
-    with patch.object(Ops, "cancel_many", lose_race):
+    with patch.object(Selection, "batches", lose_race):
         result = cli.run("job", "cancel", "-y", "--kind", "k", "--reason", "x")
     assert (result.status, result.json) == (1, {"cancelled": 1, "rejected": {"job_already_terminal": 1}})
 

@@ -113,12 +113,14 @@ def test_job_that_is_retried_before_a_failure_reaches_it_is_not_stranded(queue: 
     assert client.job_claim(kind="child").job_id == child
 
 
-def test_claims_continue_the_steps_even_if_the_parent_is_retried_meanwhile(queue: Queue, client: Client) -> None:
+def test_job_that_the_steps_have_not_reached_waits_for_its_retried_parent(queue: Queue, client: Client) -> None:
     parent = enqueue(client)
     hold_up_steps(client, parent)
     child = enqueue(client, "child", after_any=[parent])
     client.cancel(parent)
     queue.shampoo.ops.retry(parent)
+    assert not client.job_claim(kind="child")
+    client.cancel(parent)
     assert client.job_claim(kind="child").job_id == child
     assert not queue.command("EXISTS", queue.key("dependents", parent), queue.key("ended_parents"))
 

@@ -6,7 +6,7 @@ import pytest
 
 from shampoo_queue import Client, JobOutcome, admin
 from shampoo_queue.admin.export import export_pages
-from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
+from shampoo_queue.contract.errors import InvalidArgument, JobNotFound, ParentFailed
 from shampoo_queue.worker import Worker
 from tests.operations.helpers import MISSING_ID
 from tests.operations.waiters import Waiters
@@ -127,24 +127,13 @@ def test_failure_runs_down_a_chain_without_naming_the_caller(queue: Queue, clien
     assert "stranger" not in str(queue.command("XREVRANGE", queue.key("history"), "+", "-", "COUNT", 100))
 
 
-def test_failure_reaches_exactly_the_jobs_that_waited_at_the_time(queue: Queue, client: Client) -> None:
-    parent = enqueue(client)
-    early = fan_out(client, parent)
-    client.fail(client.job_claim())
-    queue.shampoo.ops.retry(parent)
-    late = enqueue(client, parent)
-    assert [complete_all(client) for _ in range(2)] == [[parent], [late]]
-    assert client.job(early).status == "failed"
-
-
 def test_requeued_dependent_waits_again(queue: Queue, client: Client) -> None:
     parent = enqueue(client)
     child = enqueue(client, parent)
     for _ in range(2):
         client.fail(client.job_claim())
-        queue.shampoo.ops.retry(child)
-        assert not client.job_claim()
         queue.shampoo.ops.retry(parent)
+        assert client.job(child).status == "blocked"
     assert [complete_all(client) for _ in range(2)] == [[parent], [child]]
 
 
@@ -191,14 +180,27 @@ def test_pruning_a_failed_parent_fails_requeued_dependents(queue: Queue, client:
     parent, ops = enqueue(client), queue.shampoo.ops
     child = enqueue(client, parent)
     ops.cancel(parent, "unwanted")
+    # Version 1.x, which may share the queue, retries a dependent without looking at its parent.
+    queue.command("HSET", queue.key("job", parent), "state", "queued")
     ops.retry(child)
+    queue.command("HSET", queue.key("job", parent), "state", "failed")
     ops.change_setting("keep_failed_seconds", 60)
     clock.advance(61)
     assert prune_jobs(queue) == 1
     assert not client.job_claim()
     assert client.job(child).reason == f"dependency {parent} is missing"
-    ops.retry(child)
-    assert client.job(child).status == "failed"
+
+
+def test_dependent_of_a_pruned_failed_parent_cannot_be_retried(queue: Queue, client: Client, clock: Clock) -> None:
+    parent, ops = enqueue(client), queue.shampoo.ops
+    ops.cancel(parent, "unwanted")
+    clock.advance(30)
+    child = enqueue(client, parent)
+    ops.change_setting("keep_failed_seconds", 60)
+    clock.advance(31)
+    assert prune_jobs(queue) == 1
+    with pytest.raises(ParentFailed, match=f"{parent} was deleted"):
+        ops.retry(child)
 
 
 def test_queries_show_what_a_job_waits_for(queue: Queue, client: Client) -> None:

@@ -308,10 +308,12 @@ def _operate(shampoo: Shampoo, action: str, args: Sequence[Any]) -> Any:
             return shampoo.ops.rate_limit_kind(kind, count and f"{count}/{RATE_PERIOD_MS // 1000}s")
         case "add_participant" | "remove_participant", (quorum_id, client_id):
             return registry.quorum_set_participant(quorum_id, client_id, participant=action == "add_participant")
+        case "retry", (job_id,):
+            return shampoo.ops.retry(job_id).model_dump(exclude_unset=True)
         case "add_task", (task_id,):
             registry.add_task(task_id)
             return None
-    is_operation = action in ("retry", "cancel", "limit_kind", "change_setting")
+    is_operation = action in ("cancel", "limit_kind", "change_setting")
     return getattr(shampoo.ops if is_operation else registry, action)(*args)
 
 

@@ -79,7 +79,9 @@ class Jobs(Turns):
                     job.blocked_by = job.blocked_by or self._find_unended_parents(job)
                     if job.state == "queued" and not job.blocked_by and job.timer <= self.now:
                         self.make_ready(job)
-                elif job.state == "queued":
+                    continue
+                job.failed_by.add(parent_id)
+                if job.state == "queued":
                     parent = self.jobs.get(parent_id)
                     self.coverage["failure passed down a chain"] += bool(parent and parent.blocked_by)
                     self._fail_dependent(job, parent_id, status)
@@ -244,24 +246,60 @@ class Jobs(Turns):
         self.note_end(job)
         self.note_group_rivals()
 
-    def retry(self, job_id: str) -> None:
+    def retry(self, job_id: str) -> Fields:
         job = self._get_job(job_id)
-        require(job.state == "failed" or job.is_exhausted(), "job_not_retryable")
+        result: Fields = {"job_id": job_id, "state": "queued"}
+        if job.state != "failed" and not job.is_exhausted():
+            require(job.is_revived, "job_not_retryable")
+            job.is_revived, job.start_by = False, 0
+            return result
+        if obstacle := self._find_obstacle(job):
+            raise Rejected(obstacle)
+        job.start_by = 0
+        self._requeue(job, "operator")
+        if statuses := self._revive_dependents(job):
+            held_back = {dependent: status for dependent, status in statuses.items() if status}
+            result |= {"dependents_retried": len(statuses) - len(held_back), "dependents_held_back": held_back}
+        return result
+
+    def _find_obstacle(self, job: Job) -> str:
+        """Return why a job cannot be requeued, or ''."""
+        needed = [self.jobs.get(parent_id) for parent_id in job.blocked_by if parent_id in job.after]
+        if any(parent is None or parent.has_ended() for parent in needed):
+            self.coverage["requeue finds a failed parent"] += 1
+            return "parent_failed"
         if self._find_key_holder(job):
             self.coverage["requeue finds its key taken"] += 1
-            raise Rejected("unique_key_in_use")
-        job.is_held = False
+            return "unique_key_in_use"
+        return ""
+
+    def _revive_dependents(self, root: Job) -> dict[str, str]:
+        """Requeue the jobs that failed only because of a parent, level by level. Return what held each one back."""
+        statuses = {}
+        parents = [root.job_id]
+        for parent_id in parents:
+            failed = [job for job in self.jobs.values() if job.reason.startswith("dependency ")]
+            dependents = [job for job in failed if parent_id in job.blocked_by and parent_id in job.after]
+            dependents.sort(key=lambda job: (0 if parent_id in job.failed_by else job.queued_by + 1, job.job_id))
+            for job in dependents:
+                statuses[job.job_id] = "ttl_expired" if 0 < job.start_by <= self.now else self._find_obstacle(job)
+                if not statuses[job.job_id]:
+                    self.coverage["dependent revived"] += 1
+                    self._requeue(job, "system")
+                    job.is_revived = True
+                    parents.append(job.job_id)
+        return statuses
+
+    def _requeue(self, job: Job, actor: str) -> None:
+        job.is_held, job.is_revived, job.failed_by = False, False, set()
         job.blocked_by = [parent_id for parent_id in job.blocked_by if parent_id in job.after]
         job.blocked_by += self._find_unended_parents(job)
         self.coverage["requeue blocks a dependent again"] += bool(job.blocked_by)
         previous, job.attempts, job.refunded, job.result_ref = job.state, 0, 0, ""
         schedule = {"run_at": job.first_run_at} if job.first_run_at > self.now else {}
-        job.first_run_at = job.start_by = 0
+        job.first_run_at = 0
         self._enqueue(job, schedule)
-        self._record_job_event(job, "job.requeued", previous, "operator")
-        for parent_id in job.blocked_by:
-            if parent_id not in self.jobs:
-                self.note_missing(parent_id)
+        self._record_job_event(job, "job.requeued", previous, actor)
 
     def cancel(self, job_id: str, reason: str, actor: str = "operator") -> None:
         job = self._get_job(job_id)

@@ -195,7 +195,8 @@ def test_parent_and_dependent_under_deletion(harness: Harness, option: str) -> N
         harness.operate("change_setting", setting, 0)
     parent_id = harness.call("conductor", "job_create", JOBS[0])["job_id"]
     harness.call_method("conductor", "job_create", {"kind": "l", "project": "p", option: [parent_id]})
-    assert Explorer(harness, retention_steps, fingerprint_dependencies).explore(depth=10) >= 18
+    states = Explorer(harness, retention_steps, fingerprint_dependencies).explore(depth=10)
+    assert states >= (16 if option == "after" else 18)
 
 
 def lane_steps(harness: Harness) -> Iterator[Step]:

@@ -1,0 +1,116 @@
+-- Revives the dependents of a job that was retried: requeues those that failed only because of it, down the chain.
+--
+-- A retried parent has the field `reviving` until all its dependents have been visited (see dependencies.lua). A script
+-- visits a bounded number, and the client continues with job_revive.lua. If the parent completes first, or the client
+-- dies, cascade.lua revives the rest as it passes on the parent's completion.
+--
+-- A step's report is a list of `<ID> <status>`, separated by commas. A job's last entry counts. A status is:
+--   revived   the job was requeued
+--   more      the job is a parent whose dependents need another step
+--   <code>    the job stays failed: 'parent_failed', 'ttl_expired', 'unique_key_in_use' or 'quota_exceeded'
+local Controls = require('engine.scheduling.controls')
+local Dependencies = require('engine.store.dependencies')
+local Events = require('lib.events')
+local Records = require('engine.store.records')
+local Transitions = require('engine.lifecycle.transitions')
+local Unique = require('engine.store.unique')
+
+local call = redis.call
+local LINKS_PER_STEP = 100
+local Revival = {}
+
+-- Checks that a failed or exhausted job can be requeued, and charges it to its project's quota. Returns the error if
+-- it cannot.
+function Revival.admit(ctx, job)
+  local parent_id, status = Dependencies.failed_parent(ctx, job)
+  if parent_id then
+    return 'PARENT_FAILED ' .. parent_id .. ' ' .. status
+  end
+  if Unique.holds_key(job) and Unique.holder(ctx, job.project, job.kind, job.unique_key) then
+    return 'UNIQUE_KEY_IN_USE'
+  end
+  if job.state == 'failed' then -- an exhausted job is unfinished, so it already counts toward the project's quotas
+    return Controls.charge_requeue(ctx, job)
+  end
+end
+
+-- Whether a job was failed by `Cascade.fail`, and needs this parent to complete. The reason alone does not tell,
+-- because whoever cancels a job can give any text.
+local function failed_as_dependent(job, parent_id)
+  local needs_parent = (job.blocked_by or ''):find(parent_id, 1, true)
+    and not Dependencies.accepts_failure(job, parent_id)
+  if job.state ~= 'failed' or not needs_parent then
+    return false
+  end
+  local reason, cancelled = unpack(call('HMGET', job.key, 'reason', 'cancelled'))
+  return not cancelled and (reason or ''):find('^dependency ')
+end
+
+-- Revives a dependent of a retried parent if it can. Returns its status for the report, or nil if the job did not fail
+-- because of a parent. The event's actor is the system, because any client's call may run this code.
+function Revival.visit(ctx, job, parent_id)
+  if not failed_as_dependent(job, parent_id) then
+    return nil
+  end
+  local problem = Records.is_too_late(job, ctx.now) and 'TTL_EXPIRED' or Revival.admit(ctx, job)
+  if problem then
+    return problem:match('%S+'):lower()
+  end
+  local caller = ctx.caller
+  ctx.caller = Events.SYSTEM_CALLER
+  Transitions.requeue(ctx, job)
+  ctx.caller = caller
+  call('HSET', job.key, 'revived', '1')
+  return 'revived'
+end
+
+local function count_parents(job)
+  local count = 0
+  for _ in Dependencies.parents(job) do
+    count = count + 1
+  end
+  return count
+end
+
+-- Visits a parent's dependents until `step.budget` is used up, and returns whether any may be left. A dependent counts
+-- once for each of its parents, because requeueing it reads them all.
+local function visit_dependents(ctx, step, parent_id)
+  local count = step.budget
+  local job_ids = Dependencies.next_to_revive(ctx, parent_id, count)
+  local last_unmoved
+  local visited = 0
+  while step.budget > 0 and visited < #job_ids do
+    visited = visited + 1
+    local job = Records.read(ctx, job_ids[visited])
+    local status = job and Revival.visit(ctx, job, parent_id)
+    if status then
+      table.insert(step.report, job.id .. ' ' .. status)
+    end
+    if status ~= 'revived' then
+      last_unmoved = job_ids[visited]
+    end
+    step.budget = step.budget - math.max(1, count_parents(job or {}))
+  end
+  if visited == #job_ids and visited < count then
+    Dependencies.end_reviving(ctx, parent_id)
+    return false
+  end
+  if last_unmoved then
+    Dependencies.save_reviving(ctx, parent_id, last_unmoved)
+  end
+  return true
+end
+
+-- Visits a bounded number of the dependents of `ctx.retried_parents`, to which each revived parent is added in turn.
+-- Returns the report.
+function Revival.step(ctx)
+  local step = { budget = LINKS_PER_STEP, report = {} }
+  for _, parent_id in ipairs(ctx.retried_parents or {}) do
+    if step.budget <= 0 or visit_dependents(ctx, step, parent_id) then
+      table.insert(step.report, parent_id .. ' more')
+    end
+  end
+  return table.concat(step.report, ',')
+end
+
+return Revival

@@ -1,0 +1,59 @@
+"""Follow the retry of a job through to its dependents, which the scripts revive in bounded steps."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+from shampoo_queue.contract import limit
+from shampoo_queue.contract.errors import CallError
+from shampoo_queue.operations.calls.tool_script import Fields
+from shampoo_queue.storage.steps import Operation
+
+# The statuses in a report of `revival.lua`, other than the reasons for which a job stays failed.
+REVIVED = "revived"
+_MORE = "more"
+
+
+def revive_rest(run_step: Callable[..., Operation[Any]], report: bytes) -> Operation[bytes]:
+    """Take the further steps that a retry's report asks for, and return the report of all steps.
+
+    `run_step` calls `job_revive` with some parents' IDs. Its errors are ignored, because the retry itself has
+    succeeded, and the queue revives the remaining dependents when their parents complete.
+    """
+    reports = [report]
+    parents = deque(_find_unfinished(report))
+    with suppress(CallError):
+        while parents:
+            chunk = [parents.popleft() for _ in range(min(len(parents), limit("chunk_jobs")))]
+            _effect, report = yield from run_step(*chunk)
+            reports.append(report)
+            parents.extend(_find_unfinished(report))
+    return b",".join(reports)
+
+
+def decode_dependents(report: bytes) -> dict[str, str]:
+    """Return the status of each dependent in a report: `REVIVED`, or why it stays failed."""
+    return {job_id: status for job_id, status in _parse(report) if status != _MORE}
+
+
+def decode_retry(job_id: str, report: bytes) -> Fields:
+    """Return the fields of a `JobRetryResult`."""
+    fields: dict[str, Any] = {"job_id": job_id, "state": "queued"}
+    dependents = decode_dependents(report)
+    if dependents:
+        held_back = {dependent: status for dependent, status in dependents.items() if status != REVIVED}
+        fields |= {"dependents_retried": len(dependents) - len(held_back), "dependents_held_back": held_back}
+    return fields
+
+
+def _parse(report: bytes) -> Iterator[tuple[str, str]]:
+    for entry in filter(None, report.decode().split(",")):
+        job_id, _, status = entry.partition(" ")
+        yield job_id, status
+
+
+def _find_unfinished(report: bytes) -> list[str]:
+    return [job_id for job_id, status in _parse(report) if status == _MORE]
