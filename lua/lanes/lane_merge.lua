@@ -1,7 +1,7 @@
 -- Records the outcome of merging a lane.
 -- Flags:     none
--- Arguments: lane ID, outcome (merged, conflicted or skipped), result commit or ''
--- Reply:     effect (such as 'written'), merge state
+-- Arguments: lane ID, outcome (merged, conflicted or skipped), result commit or '', the lane's expected version or ''
+-- Reply:     effect (such as 'written'), merge state; just 'unchanged' if the lane has a newer version
 -- Errors:    DENIED, UNKNOWN_LANE, LANE_NOT_MERGEABLE
 -- Cost:      O(1)
 -- Retry:     returns the first result
@@ -29,7 +29,7 @@ local function unmet_gate(lane, outcome, commit)
   return commit == '' and 'commit'
 end
 
-return Script.tool(function(ctx, lane_id, outcome, commit)
+return Script.tool(function(ctx, lane_id, outcome, commit, version)
   if ctx.replay then
     return { 'replayed', ctx.replay }
   end
@@ -39,6 +39,9 @@ return Script.tool(function(ctx, lane_id, outcome, commit)
   local lane = Lanes.read(ctx, lane_id)
   if not lane then
     return nil, 'UNKNOWN_LANE'
+  end
+  if Lanes.has_changed_since(lane, version) then
+    return { 'unchanged' }
   end
   local gate = unmet_gate(lane, outcome, commit)
   if gate then

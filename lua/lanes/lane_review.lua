@@ -1,8 +1,8 @@
 -- Submits a lane for review, or records the verdict.
 -- Flags:     none
--- Arguments: lane ID, decision (submit, approve or request-changes); from the dashboard, optionally a comment, which
---            becomes a note
--- Reply:     effect (such as 'written'), review state
+-- Arguments: lane ID, decision (submit, approve or request-changes), the lane's expected version or ''; optionally
+--            a comment, which becomes a note
+-- Reply:     effect (such as 'written'), review state; just 'unchanged' if the lane has a newer version
 -- Errors:    DENIED, UNKNOWN_LANE, REVIEW_CLOSED, NOTHING_UNDER_REVIEW; with a comment, LIMIT_REACHED
 -- Cost:      O(1)
 -- Retry:     returns the first result
@@ -12,7 +12,7 @@ local Script = require('entry.script')
 
 local STATE_AFTER = { submit = 'pending', approve = 'approved', ['request-changes'] = 'changes_requested' }
 
-return Script.tool(function(ctx, lane_id, decision, comment)
+return Script.tool(function(ctx, lane_id, decision, version, comment)
   if ctx.replay then
     return { 'replayed', ctx.replay }
   end
@@ -22,6 +22,9 @@ return Script.tool(function(ctx, lane_id, decision, comment)
   local lane = Lanes.read_visible(ctx, lane_id)
   if not lane then
     return nil, 'UNKNOWN_LANE'
+  end
+  if Lanes.has_changed_since(lane, version) then
+    return { 'unchanged' }
   end
   if decision == 'submit' then
     if not ctx.conductor and lane.assignee ~= ctx.actor then

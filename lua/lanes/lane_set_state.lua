@@ -1,7 +1,7 @@
 -- Changes a lane's execution state.
 -- Flags:     none
--- Arguments: lane ID, state
--- Reply:     effect (such as 'written'), state
+-- Arguments: lane ID, state, the lane's expected version or ''
+-- Reply:     effect (such as 'written'), state; just 'unchanged' if the lane has a newer version
 -- Errors:    DENIED, UNKNOWN_LANE (also for an unknown state), ILLEGAL_LANE_TRANSITION
 -- Cost:      O(log N)
 -- Retry:     returns the first result
@@ -17,7 +17,7 @@ local ALLOWED_FROM = {
   cancelled = { open = true, in_progress = true },
 }
 
-return Script.tool(function(ctx, lane_id, state)
+return Script.tool(function(ctx, lane_id, state, version)
   if ctx.replay then
     return { 'replayed', ctx.replay }
   end
@@ -27,6 +27,9 @@ return Script.tool(function(ctx, lane_id, state)
   local lane = Lanes.read(ctx, lane_id)
   if not (lane and ALLOWED_FROM[state]) then
     return nil, 'UNKNOWN_LANE'
+  end
+  if Lanes.has_changed_since(lane, version) then
+    return { 'unchanged' }
   end
   if not ALLOWED_FROM[state][lane.state] then
     return nil, 'ILLEGAL_LANE_TRANSITION ' .. lane.state

@@ -52,6 +52,11 @@ function Lanes.sees(ctx, project, lane_id)
   return Lanes.sees_all(ctx) or Auth.granted(ctx, project) and Lanes.read_visible(ctx, lane_id) ~= nil
 end
 
+-- Whether the lane has an event after `version`, the number of the last event that the caller saw. '' accepts any.
+function Lanes.has_changed_since(lane, version)
+  return (version or '') ~= '' and version ~= lane.last_event
+end
+
 function Lanes.index_key(ctx, state, scope, name)
   return ctx.prefix .. 'lanes:' .. state .. ':' .. scope .. ':' .. name
 end

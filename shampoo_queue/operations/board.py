@@ -10,7 +10,7 @@ from typing import Any
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.text import strip_colors
-from shampoo_queue.operations import lanes
+from shampoo_queue.operations import lanes, plans
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.queries import records
 from shampoo_queue.storage.codec import decode_text
@@ -77,7 +77,7 @@ def read_column(caller: Caller, /, state: str, review_state: str | None = None, 
     for _ in range(MAX_SEARCHED // COLUMN_SIZE):
         _now, rows = yield from caller.run_script("lane_list", *arguments, cursor)
         page = [records.decode_listed_lane(row) for *row, _cursor in rows]
-        found += [lane for lane in page if review_state in (None, lane["review_state"])]
+        found += [lane for lane in page if _matches_review(lane, review_state)]
         if len(rows) < COLUMN_SIZE or len(found) >= COLUMN_SIZE:
             break
         cursor = decode_text(rows[-1][-1])
@@ -92,6 +92,12 @@ def read_column(caller: Caller, /, state: str, review_state: str | None = None, 
         replies = yield from records.run_query(caller, "lane_cards", str(_PREVIEW_BYTES), *lane_ids)
         cards += [_decode_card(lane, reply) for lane, reply in zip(batch, replies, strict=True) if reply]
     return Column(state, cards, more)
+
+
+def _matches_review(lane: dict[str, str], review_state: str | None) -> bool:
+    if review_state == "pending":
+        return plans.awaits_review(lane)
+    return review_state in (None, lane["review_state"])
 
 
 def _decode_card(entry: dict[str, str], reply: list[Any]) -> Card:

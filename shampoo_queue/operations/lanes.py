@@ -25,7 +25,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, R, Reply, ToolScript
 from shampoo_queue.operations.queries import records
-from shampoo_queue.storage.codec import decode_text
+from shampoo_queue.storage.codec import decode_int, decode_text
 from shampoo_queue.storage.steps import Operation
 
 
@@ -68,12 +68,18 @@ class _List(ToolScript[LaneListResult]):
         return {"lanes": lanes, "count": len(lanes)}
 
 
+class _OutdatedError(Exception):
+    """The lane has changed since the version that the call named."""
+
+
 class _Change(ToolScript[R]):
     """Changes a lane's execution, review or merge state. The last item of the reply is the new state."""
 
     field: ClassVar[str]  # the name of that state in the result
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        if decode_text(reply[0]) == "unchanged":
+            raise _OutdatedError
         return {"lane_id": arguments["lane_id"], self.field: decode_text(reply[-1])}
 
 
@@ -84,7 +90,7 @@ class _SetState(_Change[LaneSetStateResult]):
         state = arguments["state"]
         if state not in LANE_STATES:
             state = INVALID_ID
-        return (encode_id(arguments["lane_id"]), state)
+        return (encode_id(arguments["lane_id"]), state, arguments.get("version", ""))
 
 
 class _Review(_Change[LaneReviewResult]):
@@ -94,7 +100,7 @@ class _Review(_Change[LaneReviewResult]):
         return arguments["decision"] in ("approve", "request-changes")
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        review = (encode_id(arguments["lane_id"]), arguments["decision"])
+        review = (encode_id(arguments["lane_id"]), arguments["decision"], arguments.get("version", ""))
         if "comment" in arguments:
             return (*review, arguments["comment"])
         return review
@@ -104,7 +110,8 @@ class _Merge(_Change[LaneMergeResult]):
     field = "merge_state"
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return (encode_id(arguments["lane_id"]), arguments["outcome"], arguments.get("result_commit", ""))
+        commit = arguments.get("result_commit", "")
+        return (encode_id(arguments["lane_id"]), arguments["outcome"], commit, arguments.get("version", ""))
 
 
 class _Note(ToolScript[LaneNoteResult]):
@@ -250,12 +257,6 @@ def lane_review(
     return REVIEW.run(caller, {"lane_id": lane_id, "decision": decision}, request_id=request_id)
 
 
-def review_with_comment(caller: Caller, lane_id: str, decision: str, comment: str) -> Operation[LaneReviewResult]:
-    """Do `lane_review` and `lane_note` in one script, so that an error of either leaves the lane unchanged."""
-    NOTE.validate({"lane_id": lane_id, "text": comment})
-    return (yield from REVIEW.run(caller, {"lane_id": lane_id, "decision": decision}, extra={"comment": comment}))
-
-
 def lane_merge(
     caller: Caller,
     *,
@@ -311,6 +312,32 @@ def lane_note(
         LimitReached: The lane has 200 notes, or 100 if the caller is not a conductor.
     """
     return NOTE.run(caller, {"lane_id": lane_id, "text": text, "key": key}, request_id=request_id)
+
+
+def read_version(caller: Caller, lane_id: str) -> Operation[int]:
+    """Return the number of a lane's last event, for `change_lane`. Raises `UnknownLane`."""
+    _now, (event,), _count, _notes = yield from records.run_query(
+        caller, "lane_get", encode_id(lane_id), "", "", "last_event"
+    )
+    return decode_int(event)
+
+
+def change_lane(
+    caller: Caller, tool: ToolScript[Any], arguments: Fields, version: int, comment: str = ""
+) -> Operation[bool]:
+    """Run `SET_STATE`, `REVIEW` or `MERGE`, unless the lane has changed since ``version``. Return whether it ran.
+
+    A review's ``comment`` becomes a note in the same script, so that an error of either leaves the lane unchanged.
+    """
+    extra = {"version": str(version)}
+    if comment:
+        NOTE.validate({"lane_id": arguments["lane_id"], "text": comment})
+        extra["comment"] = comment
+    try:
+        yield from tool.run(caller, arguments, extra=extra)
+    except _OutdatedError:
+        return False
+    return True
 
 
 @remote("lane.get.v1", "lane_get")

@@ -7,6 +7,7 @@ task's status and the change that it submits. So the server needs neither Git no
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -23,6 +24,9 @@ MAX_SEARCHED = 10 * limit("list_max")
 
 _BRANCH = re.compile(r"lanes/(?P<plan>[\w.-]+)/(?P<task>[\w.-]+)", re.ASCII)
 _NOTES_PER_CALL = 6  # this many notes always fit into one page (128 KiB), even at their maximum size
+
+REMOVED = "removed"
+"""The step of a task that is no longer in its plan."""
 
 Lane = dict[str, str]
 
@@ -48,11 +52,12 @@ class Status(NamedTuple):
 
 
 class PlanRun(NamedTuple):
-    """A plan in one quorum, and the newest lane of each of its tasks. `--restart` begins another run."""
+    """A plan in one quorum, and the newest lane of each task that it still has. `--restart` begins another run."""
 
     name: str
     quorum_id: str
     project: str
+    changed_at: str
     lanes: list[Lane]
 
 
@@ -64,7 +69,8 @@ class TaskRow:
         lane: Its newest lane.
         replaced: Its earlier lanes, oldest first.
         job: The job that its status names.
-        diff: The note with its change, if that waits for a review.
+        version: The version of its lane if that waits for a review, or else 0.
+        diff: The note with the change to review.
     """
 
     name: str
@@ -72,6 +78,7 @@ class TaskRow:
     replaced: list[Lane]
     status: Status
     job: JobInfo | None
+    version: int
     diff: dict[str, Any] | None
 
 
@@ -79,6 +86,22 @@ def parse_branch(branch: str) -> tuple[str, str] | None:
     """Return the names of the plan and the task that a branch belongs to, if any."""
     match = _BRANCH.fullmatch(branch)
     return (match["plan"], match["task"]) if match else None
+
+
+def is_abandoned(lane: Mapping[str, Any]) -> bool:
+    """Return whether somebody has given a lane up."""
+    return lane["state"] in ("failed", "cancelled") or lane["merge_state"] == "skipped"
+
+
+def awaits_review(lane: Mapping[str, Any]) -> bool:
+    """Return whether a lane needs a verdict. An abandoned lane keeps its review state, but needs none."""
+    return lane["review_state"] == "pending" and not is_abandoned(lane)
+
+
+def is_conducted(lane: Mapping[str, Any], notes: Iterable[Mapping[str, Any]]) -> bool:
+    """Return whether a lane belongs to a plan. One that was made by hand has no such notes, whatever its branch."""
+    has_notes = any(note["key"].partition(":")[0] in ("task", "status", "diff") for note in notes)
+    return has_notes and parse_branch(lane["branch"]) is not None
 
 
 def list_runs(caller: Caller) -> Operation[list[PlanRun]]:
@@ -92,7 +115,12 @@ def list_runs(caller: Caller) -> Operation[list[PlanRun]]:
     found = []
     for (plan, quorum_id), by_task in runs.items():
         newest = list(by_task.values())
-        found.append(PlanRun(plan, quorum_id, newest[0]["project"], newest))
+        kept = []
+        for lane in newest:
+            if not is_abandoned(lane) or (yield from _read_status(caller, lane)).step != REMOVED:
+                kept.append(lane)
+        changed_at = max(lane["changed_at"] for lane in newest)
+        found.append(PlanRun(plan, quorum_id, newest[0]["project"], changed_at, kept))
     return found
 
 
@@ -105,14 +133,24 @@ def read_tasks(caller: Caller, name: str, quorum_id: str) -> Operation[list[Task
             by_task.setdefault(task, []).append(lane)
     rows = []
     for task, (*replaced, lane) in by_task.items():
-        note = yield from find_last_note(caller, lane["lane_id"], "status")
-        status = Status.decode(note["text"]) if note else Status()
-        diff = None
-        if lane["review_state"] == "pending":
+        status = yield from _read_status(caller, lane)
+        version, diff = 0, None
+        if awaits_review(lane):
+            # Read the version first, so that it is never newer than the diff.
+            version = yield from lanes.read_version(caller, lane["lane_id"])
             diff = yield from find_last_note(caller, lane["lane_id"], "diff")
         job = yield from _find_job(caller, status.job_id)
-        rows.append(TaskRow(task, lane, replaced, status, job, diff))
+        rows.append(TaskRow(task, lane, replaced, status, job, version, diff))
     return rows
+
+
+def _read_status(caller: Caller, lane: Lane) -> Operation[Status]:
+    note = yield from find_last_note(caller, lane["lane_id"], "status")
+    status = Status.decode(note["text"]) if note else Status()
+    # The conductor may have stopped before the lane was abandoned, and then its last status is out of date.
+    if is_abandoned(lane) and status.step not in ("stuck", REMOVED):
+        return Status()
+    return status
 
 
 def find_last_note(caller: Caller, lane_id: str, name: str) -> Operation[dict[str, Any] | None]:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue.server import budgets, connections, run
-from shampoo_queue.server.ui import login
+from shampoo_queue.server.ui import sessions
 from tests.server.helpers import CLAIM, issue_token, pause_writes, revoke, wait_for_blocked_write, write_certificate
 from tests.support.http_server import Response, RunningServer, read_response
 from tests.support.queue import Queue
@@ -201,7 +201,7 @@ def test_full_server_is_not_ready_but_serves_another_principal(queue: Queue, wor
 def test_sign_in_ends_the_principals_oldest_session(
     server: RunningServer, queue: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(login, "MAX_SESSIONS", 2)
+    monkeypatch.setattr(sessions, "MAX_SESSIONS", 2)
     names = ("other", "viewer", "viewer", "viewer")
     cookies = [sign_in(server, issue_token(queue, name, scope="ops:read")) for name in names]
     assert [server.request("GET", "/ui/jobs", headers=cookie).status for cookie in cookies] == [200, 303, 200, 200]

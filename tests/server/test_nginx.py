@@ -85,7 +85,8 @@ def test_dashboard_in_chromium(queue: Queue, tmp_path: Path, name: str) -> None:
         with start_driver(server.url, tmp_path, "proxied", **options) as driver:
             out, err = driver.communicate(timeout=TIMEOUT_SECONDS)
     assert driver.returncode == 0, err
-    cookie = {"name": setup.cookie, "path": setup.root_path or "/", "secure": setup.tls}
+    port = {"host-without-port": "", "guide": f"-{httpx2.URL(url).port}"}.get(name, f"-{httpx2.URL(server.url).port}")
+    cookie = {"name": setup.cookie + port, "path": setup.root_path or "/", "secure": setup.tls}
     assert json.loads(out) == {"result": ["Kind paused. Running jobs continue.", 0, cookie, 0], "errors": []}
 
 

@@ -15,7 +15,7 @@ _WRITE_WHEN_FULL = "#!lua flags=allow-oom\nreturn redis.call(ARGV[1], KEYS[1], u
 def write_global_key(command: str, key: str, *arguments: str | bytes | int) -> Operation[Any]:
     """Run a small write, such as SET, even if Redis is out of memory, so that an operator can sign in to free some.
 
-    The command must never reply with nil, because that is taken for a rejection.
+    A nil reply is taken for a rejection, so a command that gives one runs twice.
     """
     reply = yield Command((command, key, *arguments), outside=True, optional=True)
     if reply is not None:

@@ -9,8 +9,9 @@ from starlette.routing import BaseRoute, Route
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.ui import actions, views
 from shampoo_queue.server.ui.catalogue import show_catalogue
-from shampoo_queue.server.ui.login import HOME_PATH, SIGN_IN_PATH, Login
-from shampoo_queue.server.ui.rendering import redirect, serve_static
+from shampoo_queue.server.ui.login import SIGN_IN_PATH, Login
+from shampoo_queue.server.ui.outcomes import RESULT_PATH
+from shampoo_queue.server.ui.rendering import HOME_PATH, redirect, serve_static
 
 
 def build_routes(service: ToolService) -> list[BaseRoute]:
@@ -30,6 +31,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
         Route("/ui/kinds", view(views.show_kinds)),
         Route("/ui/schedules", view(views.show_schedules)),
         Route("/ui/bulk/{action}", view(views.confirm_bulk)),
+        Route(RESULT_PATH, view(views.show_result)),
         Route("/ui/jobs", view(views.show_jobs)),
         Route("/ui/jobs/{job_id}", view(views.show_job)),
         Route("/ui/jobs/{job_id}/log", view(views.show_log)),
@@ -41,8 +43,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
         Route("/ui/history", view(views.show_history)),
         Route("/ui/principals", view(views.show_principals)),
         Route("/ui/jobs/{job_id}/{action}", action(partial(actions.update_job, service)), methods=["POST"]),
-        Route("/ui/lanes/{lane_id}/{action}", action(partial(actions.update_lane, service)), methods=["POST"]),
-        Route("/ui/plans/{name}", action(partial(actions.review_task, service)), methods=["POST"]),
+        Route("/ui/lanes/{lane_id}/{action}", action(actions.update_lane), methods=["POST"]),
         Route("/ui/bulk/{action}", action(actions.update_jobs), methods=["POST"]),
         Route("/ui/kinds", action(actions.update_kind), methods=["POST"]),
         Route("/ui/tokens/{token_id}/revoke", action(actions.revoke_token), methods=["POST"]),

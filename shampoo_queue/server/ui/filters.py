@@ -14,7 +14,7 @@ from markupsafe import Markup, escape
 from shampoo_queue.contract.events import label_event
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.text import strip_colors
-from shampoo_queue.operations.plans import parse_branch
+from shampoo_queue.operations.plans import awaits_review, is_abandoned, parse_branch
 from shampoo_queue.operations.queries.triage import describe_action
 
 # Characters that Python considers printable but that render as nothing: fillers and variation selectors.
@@ -159,6 +159,11 @@ def format_count(number: float) -> str:
     return f"{number:,.0f}"
 
 
+def format_job_count(count: int) -> str:
+    """Format a number of jobs."""
+    return f"{count:,} {'job' if count == 1 else 'jobs'}"
+
+
 def format_percent(fraction: float | None) -> str:
     """Format a fraction as a percentage, or a dash for None. A small positive fraction is "<1%", never "0%"."""
     if fraction is None:
@@ -234,6 +239,9 @@ FILTERS: dict[str, Callable[..., object]] = {
     "duration": format_duration,
     "milliseconds": format_milliseconds,
     "number": format_count,
+    "job_count": format_job_count,
+    "awaits_review": awaits_review,
+    "is_abandoned": is_abandoned,
     "percent": format_percent,
     "iso": format_iso,
     "datetime": format_datetime,

@@ -1,46 +1,35 @@
-"""Sign-in, sign-out, and the session and CSRF checks in front of every view.
-
-Redis stores only digests of a session's cookie and token, never the secrets themselves.
-"""
+"""Sign-in, sign-out, and the session and CSRF checks in front of every view."""
 
 from __future__ import annotations
 
-import hashlib
 import hmac
-import re
-import secrets
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Any
-from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
+from urllib.parse import parse_qsl, urlencode, urlsplit
 
-import orjson
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract.errors import BadRequest, CallError, Denied, Unauthenticated
-from shampoo_queue.contract.tokens import TokenCredential
-from shampoo_queue.operations.calls.global_keys import write_global_key
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import read_body
 from shampoo_queue.server.safe_logging import report_internal_error
 from shampoo_queue.server.service import ToolService
-from shampoo_queue.server.ui.rendering import HEADERS, Page, redirect, render
-from shampoo_queue.storage import keys
+from shampoo_queue.server.ui.forms import Action, Form, submit
+from shampoo_queue.server.ui.outcomes import Outcomes
+from shampoo_queue.server.ui.rendering import HEADERS, HOME_PATH, Page, check_address, read_address, redirect, render
+from shampoo_queue.server.ui.sessions import SESSION_SECONDS, Sessions, clear_cookie
 from shampoo_queue.transport.urls import is_loopback
 
-HOME_PATH = "/ui/"
 SIGN_IN_PATH = "/ui/sign-in"
-_SESSION_SECONDS = 12 * 60 * 60
-MAX_SESSIONS = 50  # per principal
 _MAX_FORM_BYTES = 4 * 1024
 _MAX_SESSION_FORM_BYTES = 1024 * 1024  # for signed-in users; the form of a bulk action has the ID of every job
 _MAX_FORM_FIELDS = 20
-_NEXT_ADDRESS = re.compile(r"/ui/[!-~]{0,1000}")
 
 Endpoint = Callable[[Request], Awaitable[Response]]
-Form = Mapping[str, str]
-View = Callable[..., Awaitable[Response]]  # takes a `Page`, an action's `Form`, and the path parameters
+View = Callable[..., Awaitable[Response]]  # takes a `Page` and the path parameters
 
 
 class Login:
@@ -50,10 +39,11 @@ class Login:
         self._service = service
         self._auth = service.auth
         self._backend = service.backend
+        self._sessions = Sessions(service.backend)
 
     async def sign_in(self, request: Request) -> Response:
         """Show the sign-in form, or exchange a token or the code of a `SignInLink` for a session."""
-        next_path = _check_next(request.query_params.get("next", ""))
+        next_path = check_address(request.query_params.get("next", ""))
         values: dict[str, Any] = {"next": next_path, "code": "", "tries_next": False}
         # Show the form even with an error, such as the rate limit. Otherwise a flood of anonymous requests could keep
         # an operator from signing in.
@@ -76,16 +66,10 @@ class Login:
             await user.verify()
             if user.token is None or not user.has_scope("ops:read"):
                 raise Denied("the dashboard requires a token with the ops:read or ops:write scope")
-            cookie = secrets.token_urlsafe(32)
-            csrf = secrets.token_urlsafe(24)
-            record = orjson.dumps([user.token.token_id, user.token.digest, csrf])
-            await self._backend.execute(write_global_key("SET", _build_key(cookie), record, "EX", _SESSION_SECONDS))
-            await self._end_oldest_session(user, _build_key(cookie))
+            response = redirect(request, next_path)
+            await self._sessions.start(request, response, user.token, user.identity.principal)
         except CallError as error:
             return render(request, "sign_in.html", error, **values)
-        await self._end_session(request)
-        response = redirect(request, next_path)
-        _set_cookie(request, response, cookie, _SESSION_SECONDS)
         return response
 
     async def _redeem(self, request: Request, code: str) -> str:
@@ -96,13 +80,13 @@ class Login:
             raise Denied("this link has been used or has expired; restart shampoo serve for a new one, or use a token")
         queue = self._backend.get_queue(self._service.config.environment.profile)
         await queue.execute(queue.default_principal.set_up())
-        issued = await queue.registry.issue_token(DEFAULT_NAME, scope="ops:write", expires_seconds=_SESSION_SECONDS)
+        issued = await queue.registry.issue_token(DEFAULT_NAME, scope="ops:write", expires_seconds=SESSION_SECONDS)
         return issued.token
 
     async def sign_out(self, page: Page) -> Response:
         """End the session."""
         await _read_form(page.request, page)
-        await self._end_session(page.request)
+        await self._sessions.end(page.request)
         return _redirect_to_sign_in(page.request)
 
     def limit_public(self, view: Endpoint, cost: int = 1) -> Endpoint:
@@ -124,9 +108,12 @@ class Login:
                 if page is None:
                     return _redirect_to_sign_in(request)
                 await self._admit(request, page.user)
+                submission_id = page.get("flash")
+                if submission_id:
+                    page = replace(page, outcome=await page.outcomes.read(submission_id))
                 return await view(page, **request.path_params)
             except Unauthenticated:  # since sign-in, the token expired or was revoked, or its principal was disabled
-                await self._end_session(request)
+                await self._sessions.end(request)
                 return _redirect_to_sign_in(request)
             except ClientDisconnect:
                 raise
@@ -136,18 +123,18 @@ class Login:
                 error = report_internal_error(cause, request.state.request_id)
             if page is None:
                 return render(request, "error.html", error)
-            return page.render("error.html", error=error)
+            return page.render("error.html", live=False, error=error)
 
         return endpoint
 
-    def protect_action(self, action: View) -> Endpoint:
-        """Require a session, its CSRF token and the ``ops:write`` scope."""
+    def protect_action(self, action: Action) -> Endpoint:
+        """Require a session, its CSRF token and the ``ops:write`` scope, and `submit` the form."""
 
         async def view(page: Page, **path_params: str) -> Response:
             hint = "your token is read-only; this action requires the ops:write scope"
             await page.user.require_scope("ops:write", hint)
             form = await _read_form(page.request, page)
-            return await action(page, form, **path_params)
+            return await submit(page, form, action, path_params)
 
         return self.protect_view(view)
 
@@ -166,34 +153,13 @@ class Login:
 
     async def _load_session(self, request: Request) -> Page | None:
         """Look up the cookie's session. Each later operation checks that its token is still valid."""
-        cookie = _get_cookie(request)
-        if not cookie:
+        session = await self._sessions.find(request)
+        if session is None:
             return None
-        record = await self._backend.send_command("GET", _build_key(cookie))
-        if record is None:
-            return None
-        token_id, digest, csrf = orjson.loads(record)
-        request.state.token_id = token_id
-        return Page(request, await self._auth.restore(TokenCredential(token_id, digest)), csrf)
-
-    async def _end_oldest_session(self, user: RequestContext, new_key: str) -> None:
-        """Add a session to its principal's list, and end the oldest if there are more than `MAX_SESSIONS`."""
-        index = keys.build_key(keys.GLOBAL_PROFILE, "sessions", *user.identity.principal)
-        count = await self._backend.execute(write_global_key("RPUSH", index, new_key))
-        await self._backend.send_command("PEXPIRE", index, _SESSION_SECONDS * 1_000)
-        if count > MAX_SESSIONS:
-            oldest = await self._backend.send_command("LPOP", index)
-            if oldest:
-                await self._backend.send_command("DEL", oldest)
-
-    async def _end_session(self, request: Request) -> None:
-        cookie = _get_cookie(request)
-        if cookie:
-            await self._backend.send_command("DEL", _build_key(cookie))
-
-
-def _build_key(cookie: str) -> str:
-    return keys.build_key(keys.GLOBAL_PROFILE, "session", hashlib.sha256(cookie.encode()).hexdigest())
+        token, csrf = session
+        request.state.token_id = token.token_id
+        user = await self._auth.restore(token)
+        return Page(request, user, csrf, Outcomes(self._backend, user, csrf))
 
 
 async def _read_form(request: Request, page: Page | None) -> Form:
@@ -230,49 +196,14 @@ def _require_private_connection(request: Request) -> None:
         )
 
 
-def _check_next(address: str) -> str:
-    """Return where to go after signing in: the untrusted ``address`` if it is a dashboard page, else the overview."""
-    path = unquote(address.partition("?")[0].partition("#")[0])
-    has_way_out = ".." in path or "\\" in path  # browsers read a backslash as a slash
-    if has_way_out or not _NEXT_ADDRESS.fullmatch(address) or path.startswith(("/ui/sign-in", "/ui/sign-out")):
-        return HOME_PATH
-    return address
-
-
 def _redirect_to_sign_in(request: Request) -> Response:
     # Answer a background refresh with a 401 instead of a redirect. live.js then reloads the whole page.
     if "part" in request.query_params:
         return Response(status_code=401, headers=HEADERS)
     address = SIGN_IN_PATH
-    if request.method == "GET":
-        wanted = quote(request.scope["path"])
-        if request.scope["query_string"]:
-            wanted += "?" + request.scope["query_string"].decode("latin-1")
-        if _check_next(wanted) != HOME_PATH:
-            address += "?" + urlencode({"next": wanted})
+    wanted = check_address(read_address(request))
+    if request.method == "GET" and wanted != HOME_PATH:
+        address += "?" + urlencode({"next": wanted})
     response = redirect(request, address)
-    # Clear the cookie only if the request sent it. A link from another site arrives without the cookie, and must not
-    # sign the user out.
-    if _get_cookie(request):
-        _set_cookie(request, response, "", 0)
+    clear_cookie(request, response)
     return response
-
-
-def _get_cookie_name(request: Request) -> str:
-    if not request.url.is_secure:
-        return "shampoo"
-    # Under a root path, use the __Secure- prefix. A __Host- cookie must have the path "/", so browsers would also send
-    # it to the host's other applications.
-    if request.state.root_path:
-        return "__Secure-shampoo"
-    return "__Host-shampoo"
-
-
-def _get_cookie(request: Request) -> str | None:
-    return request.cookies.get(_get_cookie_name(request))
-
-
-def _set_cookie(request: Request, response: Response, value: str, max_age: int) -> None:
-    name = _get_cookie_name(request)
-    path = request.state.root_path or "/"
-    response.set_cookie(name, value, max_age, path=path, secure=request.url.is_secure, httponly=True, samesite="strict")

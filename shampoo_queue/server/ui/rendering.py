@@ -1,58 +1,72 @@
-"""Dashboard responses: pages, live fragments, redirects, flash messages and static files."""
+"""Dashboard responses: pages, redirects and static files."""
 
 from __future__ import annotations
 
 import hashlib
-import hmac
 import re
+import secrets
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote, unquote
 
-from jinja2 import Environment, FileSystemLoader, StrictUndefined, Template
+from jinja2 import Environment, FileSystemLoader, StrictUndefined
+from starlette.datastructures import URL
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.staticfiles import StaticFiles
 
-from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
+from shampoo_queue.contract.errors import CallError
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS
 from shampoo_queue.server.ui.filters import FILTERS, build_job_url, build_kind_url, build_lane_url, build_plan_url
+from shampoo_queue.server.ui.outcomes import Outcome, Outcomes
 
+HOME_PATH = "/ui/"
 HEADERS = DEFAULT_HEADERS | {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
     "connect-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
     "referrer-policy": "no-referrer",
 }
-_FLASH_MESSAGES = {
-    "release": "Job released.",
-    "fail": "Job marked as failed.",
-    "retry": "Job requeued and its attempts reset.",
-    "cancel": "Job cancelled.",
-    "run-now": "The job is due now.",
-    "pause": "Kind paused. Running jobs continue.",
-    "resume": "Kind resumed.",
-    "state": "Execution state updated.",
-    "review": "Review state updated.",
-    "comment": "Review state updated, and the comment added as a note.",
-    "note": "Note added.",
-    "merge": "Merge outcome recorded.",
-    "revoke": "Token revoked.",
-    "already_revoked": "The token was already revoked.",
-}
+_ADDRESS = re.compile(r"/ui/[!-~]{0,4000}")
 _TIMER_TEXT = re.compile(r"(<time [^>]*data-counts[^>]*>)[^<]*")
 _STATIC_FILES = StaticFiles(directory=Path(__file__).with_name("static"))
 
 
 @dataclass(frozen=True, slots=True)
+class Forms:
+    """What the macro `form` puts into each form of a page.
+
+    Attributes:
+        request_id: Differs for each load of the page, and stays the same when it refreshes.
+        back: The page's address, to which its forms return.
+        outcome: That of the form which led to this page.
+    """
+
+    csrf: str
+    request_id: str
+    back: str
+    outcome: Outcome | None
+    root_path: str
+
+    def get_typed(self, action: str) -> dict[str, str]:
+        """Return what was typed into the form with this action, if that form has just been refused."""
+        if self.outcome and self.root_path + self.outcome.form == action.partition("?")[0]:
+            return self.outcome.typed
+        return {}
+
+
+@dataclass(frozen=True, slots=True)
 class Page:
-    """A request by a signed-in user, with the CSRF token that their forms must include."""
+    """A request by a signed-in user. ``outcome`` is that of the form which redirected here."""
 
     request: Request
     user: RequestContext
     csrf: str
+    outcomes: Outcomes
+    outcome: Outcome | None = None
 
     def get(self, name: str) -> str | None:
         """Return a query parameter, unless it is empty."""
@@ -62,33 +76,20 @@ class Page:
         """Return the named query parameters that are not empty."""
         return {name: self.get(name) for name in names if self.get(name)}
 
-    @property
-    def is_refresh(self) -> bool:
-        """Whether live.js asks for the live blocks only."""
-        return self.get("part") == "live"
+    def render(self, name: str, *, live: bool = True, address: str = "", **values: Any) -> Response:
+        """Render a template with the user's navigation.
 
-    def render(self, name: str, **values: Any) -> Response:
-        """Render a template with the user's navigation and flash message."""
-        return render(self.request, name, user=self.user, csrf=self.csrf, flash=self._read_flash(), **values)
-
-    def redirect_with_flash(self, path: str, code: str) -> Response:
-        """Redirect to a page that reports an action or error code. The code is signed, so a link cannot fake it."""
-        return redirect(self.request, f"{path}?flash={code}.{self._sign(path, code)}")
-
-    def _read_flash(self) -> dict[str, str] | None:
-        code, _, signature = (self.get("flash") or "").partition(".")
-        if not hmac.compare_digest(signature.encode(), self._sign(self.request.url.path, code).encode()):
-            return None
-        if code in ERRORS_BY_CODE:
-            return {"text": f"Rejected: {ERRORS_BY_CODE[code].base_message}.", "tone": "failed"}
-        if code == "outdated":
-            return {"text": "Nothing was decided, because the task has submitted a newer change.", "tone": "failed"}
-        if code in _FLASH_MESSAGES:
-            return {"text": _FLASH_MESSAGES[code], "tone": "completed"}
-        return None
-
-    def _sign(self, path: str, code: str) -> str:
-        return hmac.new(self.csrf.encode(), f"{path} {code}".encode(), hashlib.sha256).hexdigest()[:20]
+        Args:
+            live: Whether the page refreshes itself.
+            address: Where its refreshes and forms go, if its own address could come to mean another page.
+        """
+        back = URL(address or read_address(self.request)).remove_query_params(("flash", "part", "request_id"))
+        request_id = secrets.token_hex(8)
+        if self.get("part"):
+            request_id = self.get("request_id") or ""
+        forms = Forms(self.csrf, request_id, str(back), self.outcome, self.request.state.root_path)
+        refresh = back.include_query_params(part="live", request_id=request_id, **self.read_filters("flash"))
+        return render(self.request, name, user=self.user, forms=forms, refresh=refresh if live else None, **values)
 
 
 @cache
@@ -114,24 +115,15 @@ def _load_templates(root_path: str) -> Environment:
 
 
 def render(request: Request, name: str, error: CallError | None = None, **values: Any) -> Response:
-    """Render a page with the status of ``error`` or, for ``?part=live``, only the blocks that live.js refreshes."""
+    """Render a page with the status of ``error``. A refresh, which has ``?part=live``, gets 304 if nothing changed."""
     template = _load_templates(request.state.root_path).get_template(name)
     status = error.http_status if error else 200
-    values = {"user": None, "csrf": "", "flash": None, "now": "", "path": request.url.path, "error": error} | values
-    if request.query_params.get("part") == "live" and not error:
-        return _render_live_blocks(request, template, values)
-    return HTMLResponse(template.render(values), status, HEADERS | ERROR_HEADERS.get(status, {}))
-
-
-def _render_live_blocks(request: Request, template: Template, values: dict[str, Any]) -> Response:
-    context = template.new_context(values)
-    html = "".join(
-        f'<template data-part="{name}">{"".join(block(context))}</template>'
-        for name, block in template.blocks.items()
-        if name.startswith("live")
-    )
+    defaults = {"user": None, "forms": None, "refresh": None, "now": "", "path": request.url.path, "error": error}
+    html = template.render(defaults | values)
+    if request.query_params.get("part") != "live" or error:
+        return HTMLResponse(html, status, HEADERS | ERROR_HEADERS.get(status, {}))
     # Timers tick in the browser, so their text does not count as a change.
-    digest = hashlib.sha256(_TIMER_TEXT.sub(r"\1", html).encode()).hexdigest()
+    digest = hashlib.sha256(_TIMER_TEXT.sub(r"\1", html.partition("<main")[2]).encode()).hexdigest()
     headers = HEADERS | {"etag": f'"{digest[:32]}"'}
     # Ignore the "W/" (weak) prefix, which a proxy adds to the ETag when it compresses the response.
     if request.headers.get("if-none-match", "").removeprefix("W/") == headers["etag"]:
@@ -153,3 +145,18 @@ async def serve_static(request: Request) -> Response:
 def redirect(request: Request, path: str) -> Response:
     """Return a 303 redirect to one of this server's routes."""
     return RedirectResponse(request.state.root_path + path, 303, HEADERS)
+
+
+def read_address(request: Request) -> str:
+    """Return a request's path and query, without the root path."""
+    query = request.scope["query_string"].decode("latin-1")
+    return quote(request.scope["path"]) + (f"?{query}" if query else "")
+
+
+def check_address(address: str) -> str:
+    """Return where to redirect: to the untrusted ``address`` if it is a dashboard page, or else to the overview."""
+    path = unquote(address.partition("?")[0].partition("#")[0])
+    has_way_out = ".." in path or "\\" in path  # browsers read a backslash as a slash
+    if has_way_out or not _ADDRESS.fullmatch(address) or path.startswith(("/ui/sign-in", "/ui/sign-out")):
+        return HOME_PATH
+    return address

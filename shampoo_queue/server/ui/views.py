@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Mapping, Sequence
 from itertools import groupby
@@ -14,15 +13,15 @@ from starlette.responses import Response
 from shampoo_queue.contract import LANE_STATES, LogEntry, limit
 from shampoo_queue.contract.errors import Denied, NotFound
 from shampoo_queue.contract.text import encode_id
-from shampoo_queue.operations import board, plans, schedules
+from shampoo_queue.operations import board, lanes, plans, schedules
 from shampoo_queue.operations.jobs import logs
 from shampoo_queue.operations.jobs.workers import list_workers
 from shampoo_queue.operations.manage.registry import Principal, RegistryOperations, Token
 from shampoo_queue.operations.queries import history, probes, records, short_ids, triage
 from shampoo_queue.operations.reports import explain, rates, stats, unserved
 from shampoo_queue.server.auth import RequestContext
-from shampoo_queue.server.ui import actions, charts
-from shampoo_queue.server.ui.filters import build_job_url, build_lane_url
+from shampoo_queue.server.ui import charts, choices
+from shampoo_queue.server.ui.filters import build_job_url, build_lane_url, build_plan_url
 from shampoo_queue.server.ui.rendering import Page, redirect
 from shampoo_queue.storage.codec import format_timestamp
 
@@ -81,7 +80,7 @@ async def show_failures(page: Page) -> Response:
     failures = await page.user.run(triage.group_failures, **filters)
     values: dict[str, Any] = page.read_filters("cause") | {"failures": failures, "filters": filters}
     values["statuses"] = triage.FAILURE_STATUSES
-    values["can_operate"] = await actions.can_operate(page.user)
+    values["can_operate"] = await choices.can_operate(page.user)
     for group in failures.groups:
         if group.cause == values.get("cause"):
             detail = await page.user.run(records.preview_job, group.jobs[0].job_id)
@@ -95,7 +94,7 @@ async def confirm_bulk(page: Page, action: str) -> Response:
     """Count the jobs that a bulk action would change, and ask for confirmation."""
     if action not in triage.ACTION_STATUSES:
         raise NotFound
-    if not await actions.can_operate(page.user):
+    if not await choices.can_operate(page.user):
         raise Denied("bulk actions require a conductor's token with the ops:write scope")
     filters = page.read_filters(*_JOB_FILTERS, "cause", "error")
     where = triage.JobFilter(**_to_arguments(filters))
@@ -103,8 +102,23 @@ async def confirm_bulk(page: Page, action: str) -> Response:
     selection = await page.user.execute(query)
     snippets = await page.user.run(records.read_snippets, selection.sample)
     return page.render(
-        "bulk.html", now=_format_now(), action=action, filters=filters, selection=selection, snippets=snippets
+        "bulk.html",
+        live=False,
+        now=_format_now(),
+        action=action,
+        filters=filters,
+        reason=page.get("reason") or "",
+        selection=selection,
+        snippets=snippets,
     )
+
+
+async def show_result(page: Page) -> Response:
+    """Show the outcome of a bulk action, or that a form is still being carried out."""
+    await page.user.verify()
+    if not page.outcome:
+        raise NotFound("this result is no longer kept; History has what was changed")
+    return page.render("result.html", live=bool(page.outcome.running), outcome=page.outcome)
 
 
 async def show_kinds(page: Page) -> Response:
@@ -120,8 +134,8 @@ async def show_kinds(page: Page) -> Response:
         rate_limits = controls["rate_limits"]
         for kind in (*paused, *limits, *rate_limits):
             kinds.setdefault(kind, {"paused": kind in paused, "limit": limits.get(kind), "rate": rate_limits.get(kind)})
-    values = {"now": counts.now, "partial": counts.partial}
-    values["can_pause"] = role.all_projects and await actions.can_operate(page.user)
+    values: dict[str, Any] = {"now": counts.now, "partial": counts.partial}
+    values["can_pause"] = role.all_projects and await choices.can_operate(page.user)
     chosen = page.get("kind")
     if chosen:
         return await _show_kind(page, chosen, kinds.get(chosen, {}), values)
@@ -136,17 +150,13 @@ async def show_kinds(page: Page) -> Response:
 async def _show_kind(page: Page, kind: str, row: Mapping[str, Any], values: Mapping[str, Any]) -> Response:
     window = _read_window(page)
     buckets = (await page.user.run(rates.read_kind_rates, window, kind))[kind]
-    failures = triage.Failures([], partial=False)
-    # Skip grouping the failures on an automatic refresh. It is too costly to repeat every two seconds.
-    if not page.is_refresh:
-        failures = await page.user.run(triage.group_failures, kind=kind)
     return page.render(
         "kind.html",
         kind=kind,
         row=row,
         unserved=[each for each in await page.user.run(unserved.list_unserved) if each["kind"] == kind],
         activity=charts.Activity(buckets, window),
-        failures=failures,
+        failures=await page.user.run(triage.group_failures, kind=kind),
         **values,
     )
 
@@ -164,9 +174,9 @@ async def show_jobs(page: Page) -> Response:
         return redirect(page.request, await _locate(page.user, text))
     filters = page.read_filters(*_JOB_FILTERS)
     if "lane" in filters and encode_id(filters["lane"]) != filters["lane"]:
-        lanes = (await page.user.run(short_ids.find_ids, filters["lane"])).lanes
-        if len(lanes) == 1:
-            filters["lane"] = lanes[0]
+        lane_ids = (await page.user.run(short_ids.find_ids, filters["lane"])).lanes
+        if len(lane_ids) == 1:
+            filters["lane"] = lane_ids[0]
     id_matches = short_ids.IdMatches()
     if not page.get("cursor"):
         id_matches = await page.user.run(short_ids.find_ids, filters.get("search", ""))
@@ -175,11 +185,12 @@ async def show_jobs(page: Page) -> Response:
     )
     listing = await page.user.execute(query)
     bulk_actions: Mapping[str, Any] = {}
-    if await actions.can_operate(page.user):
+    if await choices.can_operate(page.user):
         bulk_actions = triage.ACTION_STATUSES
     paging = _describe_paging(page, filters, listing.cursor)
     return page.render(
         "jobs.html",
+        live=not (page.get("cursor") or "search" in filters),  # a search reads every payload
         now=listing.now,
         jobs=listing.entries,
         snippets=await page.user.run(records.read_snippets, listing.entries),
@@ -231,6 +242,7 @@ async def show_job(page: Page, job_id: str) -> Response:
     explanation = await page.user.run(explain.explain_job, job_id)
     role = await page.user.verify()
     group_delayed = bool(explanation.group_delayed_until)
+    latest = await page.user.run(history.job_history, job_id)
     return page.render(
         "job.html",
         now=detail.now,
@@ -238,9 +250,10 @@ async def show_job(page: Page, job_id: str) -> Response:
         detail=detail,
         explanation=explanation,
         output=_join_attempts((await page.user.run(logs.job_log, job_id)).entries),
-        events=await page.user.run(history.job_history, job_id, cursor=before),
+        events=await page.user.run(history.job_history, job_id, cursor=before) if before else latest,
+        may_still_run=choices.may_still_run(detail.job, latest.entries),
         before=before,
-        actions=actions.list_job_actions(page.user, role, detail.job, group_delayed=group_delayed),
+        actions=choices.list_job_actions(page.user, role, detail.job, group_delayed=group_delayed),
     )
 
 
@@ -255,7 +268,7 @@ async def show_log(page: Page, job_id: str) -> Response:
             break
         entries += log.entries
         dropped = dropped or log.dropped
-    return page.render("log.html", job_id=job_id, output=_join_attempts(entries), dropped=dropped)
+    return page.render("log.html", live=False, job_id=job_id, output=_join_attempts(entries), dropped=dropped)
 
 
 def _join_attempts(entries: Sequence[LogEntry]) -> list[tuple[int, str]]:
@@ -288,29 +301,30 @@ async def show_lanes(page: Page) -> Response:
 async def show_lane(page: Page, lane_id: str) -> Response:
     """Show a lane's states, fields, notes, jobs and history."""
     before = page.get("before")
-    # Notes never change and can be large, so a refresh reads only those that were added after the page was loaded.
-    known = page.get("notes_after") or ""
-    notes_after = 0
-    if page.is_refresh and re.fullmatch("[0-9]{1,3}", known):
-        notes_after = int(known)
-    lane = await page.user.run(records.get_lane, lane_id, notes_after=notes_after)
+    # Read the version first, so that it is never newer than what the page shows.
+    version = await page.user.run(lanes.read_version, lane_id)
+    lane = await page.user.run(records.get_lane, lane_id, notes_after=0)
     notes = list(lane["notes"])
     while lane["notes"] and notes[-1]["number"] < lane["note_count"]:
         lane = await page.user.run(records.get_lane, lane_id, notes_after=notes[-1]["number"])
         notes += lane["notes"]
+    is_conducted = plans.is_conducted(lane, notes)
     jobs = await page.user.run(records.list_jobs, lane_id=lane_id, limit=_PAGE_SIZE, brief=True)
     return page.render(
         "lane.html",
         now=jobs.now,
         lane=lane,
         notes=notes,
-        new_notes=notes if page.is_refresh else [],
-        can_add_note=await actions.can_add_note(page.user, lane),
+        version=version,
+        diff=next((note for note in reversed(notes) if note["key"].startswith("diff:")), None),
+        is_conducted=is_conducted,
+        can_read_notes=await choices.can_read_notes(page.user, lane),
+        can_add_note=await choices.can_add_note(page.user, lane),
         jobs=jobs,
         snippets=await page.user.run(records.read_snippets, jobs.entries),
         events=await page.user.run(history.lane_history, lane_id, cursor=before),
         before=before,
-        choices=actions.list_lane_choices(page.user, await page.user.verify(), lane),
+        choices=choices.list_lane_choices(page.user, await page.user.verify(), lane, is_conducted=is_conducted),
     )
 
 
@@ -329,15 +343,17 @@ async def show_plan(page: Page, name: str) -> Response:
     tasks = await page.user.run(plans.read_tasks, name, quorum_id) if quorum_id else []
     if not tasks:
         raise NotFound(f"there is no plan of that name among the newest {plans.MAX_SEARCHED:,} lanes")
-    can_review = await actions.can_operate(page.user)
+    can_review = await choices.can_operate(page.user)
     return page.render(
         "plan.html",
+        address=f"{build_plan_url(name)}?{urlencode({'quorum_id': quorum_id})}",
         now=_format_now(),
         plan=name,
         quorum_id=quorum_id,
         tasks=tasks,
         can_review=can_review,
-        can_add_note=await actions.can_add_note(page.user, tasks[0].lane),
+        can_read_notes=await choices.can_read_notes(page.user, tasks[0].lane),
+        can_add_note=await choices.can_add_note(page.user, tasks[0].lane),
     )
 
 
@@ -352,7 +368,14 @@ async def show_history(page: Page) -> Response:
     filters = page.read_filters("event", "project", "actor")
     listing = await page.user.run(history.list_events, limit=_PAGE_SIZE, cursor=page.get("cursor"), **filters)
     paging = _describe_paging(page, filters, listing.cursor)
-    return page.render("history.html", now=listing.now, events=listing.entries, prefixes=_EVENT_PREFIXES, **paging)
+    return page.render(
+        "history.html",
+        live=not page.get("cursor"),
+        now=listing.now,
+        events=listing.entries,
+        prefixes=_EVENT_PREFIXES,
+        **paging,
+    )
 
 
 async def show_principals(page: Page) -> Response:
@@ -367,7 +390,7 @@ async def show_principals(page: Page) -> Response:
         "principals.html",
         now=now,
         principals=principals,
-        tokens=[(token, _get_token_status(token, now), actions.can_revoke(page.user, role, token)) for token in tokens],
+        tokens=[(token, _get_token_status(token, now), choices.can_revoke(page.user, role, token)) for token in tokens],
         role=role,
         cursors=cursors,
         next_principals=_build_next_query(cursors, "principals", next_principals),

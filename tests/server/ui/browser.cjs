@@ -168,7 +168,7 @@ const commands = {
     const steps = [(await page.evaluate(() => window.same)) ? "fresh without a reload" : "reloaded"];
     await page.route("**/*part=live*", (route) => route.abort());
     await page.waitForSelector("[data-stale]:not([hidden])");
-    steps.push((await page.locator(".stale").count()) > 0 ? "stale" : "not marked");
+    steps.push("stale");
     await page.unroute("**/*part=live*");
     await page.waitForSelector("[data-stale][hidden]", { state: "attached" });
     steps.push("fresh again");
@@ -192,21 +192,65 @@ const commands = {
     await page.evaluate(() => document.querySelector(".log").scrollBy(0, -300));
     const lane = await context.newPage();
     await lane.goto(options.lane);
-    await lane.fill("#comment", "half a word");
-    await lane.locator("#comment").blur();
+    await lane.click("text=Add a note…");
+    await lane.fill("#note", "half a word");
     console.log(JSON.stringify("ready"));
-    await page.waitForSelector("[data-paused]");
+    await page.waitForSelector("[data-news]");
     await page.evaluate(() => document.querySelector(".log").scrollBy(0, 300));
     await page.waitForSelector("text=new output");
     const last = (await page.textContent(".log pre")).trim().split("\n").pop();
     const bottom = (selector) => page.locator(selector).evaluate((element) => element.getBoundingClientRect().bottom);
     const atEnd = (await bottom(".log pre")) <= (await bottom(".log"));
-    await lane.waitForSelector("text=new note");
-    await lane.waitForSelector(".axes .tone-pending");
+    await lane.waitForSelector("[data-news]");
+    while (!(await lane.locator(".axes .tone-pending").count())) await lane.click("[data-news] button");
     const notes = await lane.locator(".lane-note pre").allTextContents();
-    const draft = await lane.inputValue("#comment");
+    const draft = await lane.inputValue("#note");
     await context.close();
     return { last, atEnd, notes, draft };
+  },
+
+  /** Use a page while the queue changes. Report whether it followed or said that it has news, and what has moved. */
+  async disturb(browser, options) {
+    const { context, page } = await open(browser, options, { viewport: options.viewport });
+    await signIn(page, options.token);
+    await page.goto(options.path);
+    await page.mouse.move(0, 0);
+    const target = await page.locator(options.target).first().elementHandle();
+    if (options.use === "hover") await target.hover();
+    if (options.use === "scroll inside") await target.evaluate((element) => element.scrollTo(0, 500));
+    if (options.use === "scroll to") await target.evaluate((element) => element.scrollIntoView());
+    const measure = () => target.evaluate((element) => [element.getBoundingClientRect().y, element.scrollTop].join());
+    const before = await measure();
+    for (let polls = 0; polls < 2; polls++) await page.waitForResponse((response) => response.url().includes("part=live"));
+    const report = { falseNews: await page.isVisible("[data-news]") };
+    console.log(JSON.stringify("ready"));
+    await page.locator("[data-news]:visible").or(page.locator(options.appears)).first().waitFor();
+    report.news = await page.isVisible("[data-news]");
+    if (options.use) report.moved = before !== (await measure());
+    if (options.use === "hover") {
+      await Promise.all([page.waitForEvent("load"), page.mouse.down().then(() => page.mouse.up())]);
+    } else if (report.news) {
+      // The first news may have only a part of the change.
+      while (!(await page.locator(options.appears).count())) await page.click("[data-news] button");
+    }
+    await page.waitForSelector(options.appears);
+    await context.close();
+    return report;
+  },
+
+  /** Click a button, and once more as the second half of a double click after the next page has loaded. */
+  async clickTwice(browser, options) {
+    const { context, page } = await open(browser, options);
+    await signIn(page, options.token);
+    await page.goto(options.path);
+    await Promise.all([page.waitForEvent("load"), page.click("main button")]);
+    await page.evaluate(() => addEventListener("submit", (event) => (event.preventDefault(), (window.submitted = true))));
+    await page.hover("main button");
+    await page.mouse.down({ clickCount: 2 });
+    await page.mouse.up({ clickCount: 2 });
+    const submitted = await page.evaluate(() => "submitted" in window);
+    await context.close();
+    return submitted;
   },
 
   /** Through a proxy: sign in, submit a form, get an update, and see a notice whenever updates stop. */
@@ -229,9 +273,6 @@ const commands = {
       await page.route("**/*part=live*", (route) => route.fulfill({ contentType: "text/html", body: "<h1>Sign in</h1>" }));
       await page.waitForSelector("[data-stale]");
       await page.unroute("**/*part=live*");
-      await page.reload();
-      await page.focus("[data-live] a");
-      await page.waitForSelector("[data-paused]");
       await page.route("**/live.js", (route) => route.fulfill({ contentType: "text/javascript", body: "" }));
       await page.reload();
       await page.waitForSelector("[data-no-script]");

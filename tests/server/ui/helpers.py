@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from html import unescape
 from html.parser import HTMLParser
 
 import httpx2
+
+from tests.support.queue import Queue
 
 VOID = frozenset({"br", "hr", "img", "input", "link", "meta", "path", "polyline", "rect"})
 
@@ -17,6 +21,16 @@ CSP = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; "
     "frame-ancestors 'none'; base-uri 'none'"
 )
+
+
+@dataclass
+class PageForm:
+    """A form as one of its buttons would send it. ``fields`` are the names of those that a user types into."""
+
+    action: str
+    button: str = ""
+    values: dict[str, str] = field(default_factory=dict)
+    fields: list[str] = field(default_factory=list)
 
 
 class Browser:
@@ -37,21 +51,42 @@ class Browser:
             self.get("/ui")
         return self.client.post(path, data={"csrf": self.csrf, **form}, headers=headers)
 
-    def submit(self, path: str, **form: str) -> str:
-        """Submit a form, follow the redirect and return the flash message."""
-        response = self.post(path, **form)
+    def follow(self, response: httpx2.Response) -> httpx2.Response:
+        """Return the page to which a form has redirected."""
         assert response.status_code == 303, response.text
         page = self.get(response.headers["location"])
         assert page.status_code == 200
-        message = re.search(r'<p class="flash tone-\w+" role="status">([^<]*)</p>', page.text)
-        assert message, "no flash message"
-        return message[1].replace("&#39;", "'")
+        return page
+
+    def submit(self, path: str, /, **form: str) -> str:
+        """Submit a form, follow the redirect and return the flash message."""
+        return read_flash(self.follow(self.post(path, **form)))
+
+    def find_form(self, path: str, button: str) -> PageForm:
+        """Load a page, and return its first form with this button."""
+        return next(form for form in check_page(self.get(path)).forms if form.button == button)
+
+    def send(self, form: PageForm, **typed: str) -> httpx2.Response:
+        """Press a form's button, and return the page that follows."""
+        return self.follow(self.client.post(form.action, data=form.values | typed))
 
     def close(self) -> None:
         self.client.close()
 
 
 SignIn = Callable[..., Browser]
+
+
+def get_version(queue: Queue, lane_id: str) -> str:
+    """Return the version that a lane's page would now put into its forms."""
+    return str(queue.shampoo.history(lane_id)[-1].id)
+
+
+def read_flash(page: httpx2.Response) -> str:
+    """Return a page's report of the form that led to it."""
+    message = re.search(r'<p class="flash tone-\w+" role="status">([^<]*)</p>|"panel">\s*<h1>([^<]*)', page.text)
+    assert message, "no flash message"
+    return unescape(message[1] or message[2])
 
 
 def check_page(response: httpx2.Response) -> ParsedPage:
@@ -67,13 +102,15 @@ def check_page(response: httpx2.Response) -> ParsedPage:
 
 
 class ParsedPage(HTMLParser):
-    """A page's ``text`` and ``tags``, and any markup, CSP or accessibility ``problems``."""
+    """A page's ``text``, ``tags`` and POST ``forms``, and any markup, CSP or accessibility ``problems``."""
 
     def __init__(self, html: str) -> None:
         super().__init__(convert_charrefs=True)
         self.problems: list[str] = []
         self.tags: list[tuple[str, dict[str, str]]] = []
         self.text = ""
+        self.forms: list[PageForm] = []
+        self._form = PageForm("")
         self._open: list[str] = []
         self.feed(html)
         self.close()
@@ -84,6 +121,7 @@ class ParsedPage(HTMLParser):
         names = [name for name, _ in attrs]
         attributes = {name: value or "" for name, value in attrs}
         self.tags.append((tag, attributes))
+        self._note_form(tag, attributes)
         if len(names) != len(attributes):
             self.problems.append(f"<{tag}> has an attribute twice")
         for name in names:
@@ -96,6 +134,17 @@ class ParsedPage(HTMLParser):
                 self.problems.append(f"<{tag}> links off-site: {attributes[name]}")
         if tag not in VOID:
             self._open.append(tag)
+
+    def _note_form(self, tag: str, attributes: dict[str, str]) -> None:
+        form, name, value = self._form, attributes.get("name"), attributes.get("value", "")
+        if tag == "form":
+            self._form = PageForm(attributes["action"] if "method" in attributes else "")
+        elif tag == "button" and form.action and "form" in self._open:
+            self.forms.append(PageForm(form.action, "", form.values | ({name: value} if name else {}), form.fields))
+        elif name and tag in ("input", "textarea", "select"):
+            form.values[name] = value
+            if tag != "select" and attributes.get("type") != "hidden":
+                form.fields.append(name)
 
     def handle_startendtag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         self.handle_starttag(tag, attrs)
@@ -110,6 +159,17 @@ class ParsedPage(HTMLParser):
 
     def handle_data(self, data: str) -> None:
         self.text += data
+        if not (self._form.action and "form" in self._open):
+            return
+        _, attributes = self.tags[-1]
+        if self._open[-1] == "button":
+            self.forms[-1].button += data
+        elif self._open[-1] == "textarea":
+            self._form.values[attributes["name"]] = data
+        elif self._open[-1] == "option":
+            name = next(each["name"] for tag, each in reversed(self.tags) if tag == "select")
+            if "selected" in attributes or not self._form.values[name]:
+                self._form.values[name] = data
 
     def _check_ids(self) -> None:
         ids = [attributes["id"] for _, attributes in self.tags if "id" in attributes]

@@ -8,8 +8,10 @@ import time
 import pytest
 
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
-from tests.server.ui.helpers import Browser, ParsedPage, SignIn
+from tests.server.ui.helpers import Browser, ParsedPage, SignIn, get_version
 from tests.support.queue import Queue
+
+UNKNOWN_TOKEN = "Rejected: unknown token."
 
 
 @pytest.fixture
@@ -144,7 +146,10 @@ def test_lane_page_offers_only_valid_actions(queue: Queue, sign_in: SignIn) -> N
     assert list_actions(assignee, path) == {"review", "submit", "note"}
     assert list_actions(other, path) == {"note"}
     assert outcomes() == ["skipped"]
-    assert assignee.submit(f"{path}/review", decision="submit") == "Review state updated."
+    assert (
+        assignee.submit(f"{path}/review", decision="submit", event=get_version(queue, lane_id))
+        == "Review state updated."
+    )
     assert list_actions(assignee, path) == {"note"}
     assert list_actions(conductor, path) >= {"approve", "request-changes"}
     boss.lane_set_state(lane_id=lane_id, state="in_progress")
@@ -167,7 +172,7 @@ def test_revoke_is_offered_only_where_allowed(queue: Queue, sign_in: SignIn, con
     assert (f"/ui/tokens/{others}/revoke" in text) == conductor
     assert browser.submit(f"/ui/tokens/{own}/revoke").startswith("Token revoked")
     if not conductor:
-        assert browser.post(f"/ui/tokens/{others}/revoke").status_code == 404
+        assert browser.submit(f"/ui/tokens/{others}/revoke") == UNKNOWN_TOKEN
 
 
 def test_get_on_a_form_url_is_not_found(queue: Queue, ada: Browser) -> None:
@@ -178,9 +183,9 @@ def test_get_on_a_form_url_is_not_found(queue: Queue, ada: Browser) -> None:
 
 def test_result_ref_is_limited_in_bytes(queue: Queue, ada: Browser) -> None:
     job_id = create_claimed_job(queue)
-    assert 'maxlength="' not in ada.get(f"/ui/jobs/{job_id}").text
+    assert 'name="result_ref" maxlength' not in ada.get(f"/ui/jobs/{job_id}").text
     fence = read_fence(ada, job_id)
-    assert ada.post(f"/ui/jobs/{job_id}/fail", fence=fence, result_ref="é" * 1_025).status_code == 422
+    assert ada.submit(f"/ui/jobs/{job_id}/fail", fence=fence, result_ref="é" * 1_025) == "Rejected: invalid argument."
     assert ada.submit(f"/ui/jobs/{job_id}/fail", fence=fence, result_ref="é" * 1_024) == "Job marked as failed."
 
 
@@ -199,15 +204,19 @@ def test_rejections_are_flashed(queue: Queue, ada: Browser, sign_in: SignIn) -> 
 def test_lane_lifecycle(queue: Queue, ada: Browser) -> None:
     lane_id = create_lane(queue)
     path = f"/ui/lanes/{lane_id}"
-    assert ada.submit(f"{path}/merge", outcome="merged", result_commit="abc") == "Rejected: lane not mergeable."
-    assert ada.submit(f"{path}/review", decision="approve") == "Rejected: nothing under review."
-    assert ada.submit(f"{path}/state", state="done") == "Rejected: illegal lane transition."
-    assert ada.submit(f"{path}/state", state="in_progress") == "Execution state updated."
+
+    def submit(action: str, **form: str) -> str:
+        return ada.submit(f"{path}/{action}", event=get_version(queue, lane_id), **form)
+
+    assert submit("merge", outcome="merged", result_commit="abc") == "Rejected: lane not mergeable."
+    assert submit("review", decision="approve") == "Rejected: nothing under review."
+    assert submit("state", state="done") == "Rejected: illegal lane transition."
+    assert submit("state", state="in_progress") == "Execution state updated."
     for decision in ("submit", "request-changes", "submit", "approve"):
-        assert ada.submit(f"{path}/review", decision=decision) == "Review state updated."
-    assert ada.submit(f"{path}/review", decision="submit") == "Rejected: review closed."
-    ada.submit(f"{path}/state", state="done")
-    assert ada.submit(f"{path}/merge", outcome="merged", result_commit="abc123") == "Merge outcome recorded."
+        assert submit("review", decision=decision) == "Review state updated."
+    assert submit("review", decision="submit") == "Rejected: review closed."
+    submit("state", state="done")
+    assert submit("merge", outcome="merged", result_commit="abc123") == "Merge outcome recorded."
     assert "abc123" in ada.get(path).text
     actors = {event["actor"] for event in queue.shampoo.history(lane_id)[1:]}
     assert actors == {"ada"}
@@ -219,16 +228,18 @@ def test_revoke_token(queue: Queue, ada: Browser) -> None:
     assert ada.submit(path).startswith("Token revoked")
     assert get_last_event(queue, token_id) == ("token.revoked", "ada")
     assert ada.submit(path) == "The token was already revoked."
-    assert ada.post("/ui/tokens/AAAAAAAAAAAA/revoke").status_code == 404
+    assert ada.submit("/ui/tokens/AAAAAAAAAAAA/revoke") == UNKNOWN_TOKEN
 
 
 def test_foreign_token_is_hidden_without_access_to_all_projects(queue: Queue, ada: Browser, sign_in: SignIn) -> None:
     bob = sign_in("bob", "p")
     registry = queue.shampoo.registry
     others, own = registry.issue_token("ada").token_id, registry.issue_token("bob").token_id
-    missing = bob.post("/ui/tokens/AAAAAAAAAAAA/revoke")
-    foreign = bob.post(f"/ui/tokens/{others}/revoke")
-    assert (foreign.status_code, foreign.text) == (missing.status_code, missing.text) == (404, missing.text)
+    missing, foreign = (
+        ParsedPage(bob.follow(bob.post(f"/ui/tokens/{item}/revoke", back="/ui/jobs")).text).text
+        for item in ("A" * 12, others)
+    )
+    assert missing == foreign and UNKNOWN_TOKEN in foreign
     assert bob.submit(f"/ui/tokens/{own}/revoke").startswith("Token revoked")
 
 
@@ -293,9 +304,9 @@ def test_actions_reject_anonymous_users_and_other_sessions(
 def test_invalid_action_is_rejected(queue: Queue, ada: Browser) -> None:
     job_id = create_claimed_job(queue)
     for path in (f"/ui/jobs/{job_id}/explode", "/ui/lanes/x/explode", "/ui/lanes/x/state", "/ui/jobs/x/release"):
-        assert ada.post(path).status_code == 404
-    assert ada.post(f"/ui/jobs/{job_id}/release", fence="1e3").status_code == 422
-    assert ada.post(f"/ui/jobs/{job_id}/fail", result_ref="x" * 3_000).status_code == 422
+        assert re.match("Rejected: .*(not found|unknown_lane)", ada.submit(path))
+    assert ada.submit(f"/ui/jobs/{job_id}/release", fence="1e3") == "Rejected: invalid argument."
+    assert ada.submit(f"/ui/jobs/{job_id}/fail", result_ref="x" * 3_000) == "Rejected: invalid argument."
 
 
 def test_flash_message_cannot_be_forged(queue: Queue, ada: Browser, sign_in: SignIn) -> None:
@@ -305,8 +316,7 @@ def test_flash_message_cannot_be_forged(queue: Queue, ada: Browser, sign_in: Sig
     path, _, code = genuine.partition("?flash=")
     eve = sign_in("eve", "*", "p")
     forged = [f"{path}?flash={item}" for item in ("release", "release.x", "<b>.x", code[:-1], f"{code}é", code.upper())]
-    elsewhere = f"/ui/jobs?flash={code}"
     message = "Job released."
     assert message in ada.get(genuine).text
-    assert all(message not in ada.get(item).text for item in [*forged, elsewhere])
+    assert all(message not in ada.get(item).text for item in forged)
     assert message not in eve.get(genuine).text

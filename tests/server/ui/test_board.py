@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.operations import board
-from tests.server.ui.helpers import Browser, ParsedPage, SignIn, check_page
+from tests.server.ui.helpers import Browser, ParsedPage, SignIn, check_page, get_version
 from tests.support.queue import Queue
 
 
@@ -107,40 +107,44 @@ def test_review_filter_searches_beyond_a_column_and_says_where_it_stopped(
 
 @pytest.mark.parametrize("decision, state", [("request-changes", "changes_requested"), ("approve", "approved")])
 def test_review_comment_becomes_a_note(
-    boss: Client, submitted: str, sign_in: SignIn, decision: str, state: str
+    queue: Queue, boss: Client, submitted: str, sign_in: SignIn, decision: str, state: str
 ) -> None:
-    message = sign_in("ada", "p").submit(f"/ui/lanes/{submitted}/review", decision=decision, text="Two\r\nlines\r\n")
+    message = sign_in("ada", "p").submit(
+        f"/ui/lanes/{submitted}/review", decision=decision, event=get_version(queue, submitted), text="Two\r\nlines\r\n"
+    )
     assert message == "Review state updated, and the comment added as a note."
     lane = boss.lane(submitted)
     assert lane.review_state == state
     assert [(note.author, note.key, note.text) for note in lane.notes] == [("ada", "", "Two\nlines")]
 
 
-def test_rejected_review_or_comment_writes_neither(boss: Client, submitted: str, sign_in: SignIn) -> None:
+def test_rejected_review_or_comment_writes_neither(queue: Queue, boss: Client, submitted: str, sign_in: SignIn) -> None:
     ada, star = sign_in("ada", "p"), sign_in("star", "*")
-    path = f"/ui/lanes/{submitted}/review"
-    assert ada.submit(path, decision="submit", text="again") == "Rejected: review closed."
-    assert star.submit(path, decision="approve", text="no explicit grant") == "Rejected: outside client scope."
+    path, event = f"/ui/lanes/{submitted}/review", get_version(queue, submitted)
+    assert ada.submit(path, event=event, decision="submit", text="again") == "Rejected: review closed."
+    assert (
+        star.submit(path, event=event, decision="approve", text="no explicit grant")
+        == "Rejected: outside client scope."
+    )
     assert "<textarea" not in star.get(f"/ui/lanes/{submitted}").text
-    assert ada.post(path, decision="approve", text="é" * 8_193).status_code == 422
+    assert ada.submit(path, event=event, decision="approve", text="é" * 8_193) == "Rejected: invalid argument."
     assert boss.lane(submitted).note_count == 0
     for _ in range(200):
         boss.lane_note(lane_id=submitted, text="filler")
-    assert ada.submit(path, decision="request-changes", text="one too many") == "Rejected: limit reached."
+    assert ada.submit(path, event=event, decision="request-changes", text="one too many") == "Rejected: limit reached."
     lane = boss.lane(submitted)
     assert (lane.review_state, lane.note_count) == ("pending", 200)
 
 
-def test_lane_page_shows_all_notes_and_refreshes_only_newer_ones(boss: Client, submitted: str, sign_in: SignIn) -> None:
+def test_lane_page_shows_all_notes(boss: Client, submitted: str, sign_in: SignIn) -> None:
     ada = sign_in("ada", "p")
     path = f"/ui/lanes/{submitted}"
     for number in range(20):
         boss.lane_note(lane_id=submitted, text=f"text-{number} " + "x" * 16_000)
     response = ada.get(path)
     assert re.findall(r"text-(\d+)", check_page(response).text) == [str(number) for number in range(20)]
-    assert 'data-notes-after="20"' in response.text
     assert ada.submit(f"{path}/note", text="text-20") == "Note added."
-    assert re.findall(r"text-(\d+)", ada.get(f"{path}?part=live&notes_after=20").text) == ["20"]
+    assert re.findall(r"text-(\d+)", ada.get(f"{path}?part=live").text)[-2:] == ["19", "20"]
 
 
 def test_job_page_shows_the_end_of_the_log_and_links_to_all_of_it(boss: Client, sign_in: SignIn) -> None:

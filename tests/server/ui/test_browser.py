@@ -162,16 +162,16 @@ def test_every_action_works(queue: Queue, sign_in: SignIn, drive: Drive, script:
     actions: list[dict[str, Any]] = [
         {"path": released, "open": "Release", "click": "Release job"},
         {"path": failed, "open": "Mark as failed", "fill": {"#result_ref": MARKUP}, "click": "Mark as failed"},
-        {"path": failed, "click": "Retry"},
+        {"path": failed, "open": "Retry", "click": "Retry"},
         {"path": failed, "open": "Cancel", "click": "Cancel job"},
         {"path": "/ui/kinds", "click": "Pause"},
         {"path": lane, "click": "in progress"},
         {"path": lane, "click": "Submit"},
-        {"path": lane, "fill": {"#comment": "Two\nlines"}, "click": "Request changes"},
-        {"path": lane, "open": "Add a note", "fill": {"#note": "One more"}, "click": "Add note"},
-        {"path": lane, "click": "Submit"},
+        {"path": lane, "fill": {"[id^=comment]": "Two\nlines"}, "click": "Request changes"},
+        {"path": lane, "fill": {"#note": "One more"}, "click": "Submit comment"},
+        {"path": lane, "open": "another review", "click": "Submit for review"},
         {"path": lane, "click": "Approve"},
-        {"path": lane, "click": "done"},
+        {"path": lane, "open": "done", "click": "done"},
         {"path": lane, "open": "Record a merge", "fill": {"#outcome": "merged"}, "click": "Record"},
         {"path": lane, "open": "Record a merge", "fill": {"#result_commit": "abc123"}, "click": "Record"},
         {"path": "/ui/principals", "open": "Revoke", "click": "Revoke"},
@@ -291,6 +291,14 @@ def test_task_is_approved_from_its_diff(queue: Queue, drive: Drive, tmp_path: Pa
         "message": "Review state updated.",
     }
     assert scene.finish() == {"a": "merged"}
+
+
+@pytest.mark.integration
+def test_second_half_of_a_double_click_presses_nothing_on_the_next_page(queue: Queue, drive: Drive) -> None:
+    queue.create(queue.principal("ada", "*", "p", conductor=True), project="p")
+    token = queue.shampoo.registry.issue_token("ada", scope="ops:write").token
+    assert drive("clickTwice", token=token, path="/ui/kinds") is False
+    assert queue.shampoo.ops.controls()["paused_kinds"] == ["k"]
 
 
 @pytest.mark.integration

@@ -5,10 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 from urllib.parse import urlencode
 
 import pytest
 
+from shampoo_queue import Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract.tokens import TokenScope
 from shampoo_queue.server.sign_in_link import SignInLink
@@ -38,7 +40,7 @@ def test_ops_token_signs_in_and_out(queue: Queue, anonymous: Browser, scope: Tok
     response = anonymous.post("/ui/sign-in", token=f"  {token}\n")
     assert (response.status_code, response.headers["location"]) == (303, "/ui/")
     cookie = response.headers["set-cookie"].lower()
-    assert cookie.startswith("shampoo=")
+    assert cookie.startswith(f"shampoo-{anonymous.client.base_url.port}=")
     for expected in ("httponly", "samesite=strict", "path=/", "max-age=43200"):
         assert expected in cookie
     assert "secure" not in cookie
@@ -51,7 +53,7 @@ def test_ops_token_signs_in_and_out(queue: Queue, anonymous: Browser, scope: Tok
 def test_redis_stores_neither_token_nor_cookie(queue: Queue, anonymous: Browser) -> None:
     token = issue_token(queue, "ops:read")
     anonymous.post("/ui/sign-in", token=token)
-    cookie = anonymous.client.cookies["shampoo"]
+    (cookie,) = anonymous.client.cookies.values()
     sessions = queue.command("KEYS", "shampoo:{-}:session:*")
     assert sessions
     for name in sessions:
@@ -67,6 +69,22 @@ def test_sign_out_invalidates_copies_of_the_cookie(sign_in: SignIn) -> None:
     ada.post("/ui/sign-out")
     ada.client.cookies.update(stored)
     assert ada.get("/ui").status_code == 303
+
+
+def test_dashboards_of_two_queues_on_one_host_both_stay_signed_in(
+    queue: Queue, anonymous: Browser, tmp_path: Path
+) -> None:
+    other_url = f"embedded://{tmp_path}"
+    with Shampoo.connect(other_url) as other, RunningServer(other_url) as server:
+        other.registry.add_principal("bob")
+        anonymous.post("/ui/sign-in", token=issue_token(queue, "ops:read"))
+        assert anonymous.get(f"{server.url}/ui/").status_code == 303
+        token = other.registry.issue_token("bob", scope="ops:read").token
+        anonymous.client.post(f"{server.url}/ui/sign-in", data={"token": token})
+        assert [anonymous.get(path).status_code for path in ("/ui/", f"{server.url}/ui/") * 2] == [200] * 4
+        anonymous.get("/ui/")
+        anonymous.post("/ui/sign-out")
+        assert [anonymous.get(path).status_code for path in ("/ui/", f"{server.url}/ui/")] == [303, 200]
 
 
 @pytest.fixture
@@ -90,7 +108,7 @@ def test_https_proxy_gets_a_host_bound_cookie(queue: Queue, proxied: Browser, ho
     response = proxied.post("/ui/sign-in", headers | fetch_headers, token=issue_token(queue, "ops:read"))
     assert response.status_code == 303, response.text
     cookie = response.headers["set-cookie"]
-    assert cookie.startswith("__Host-shampoo=")
+    assert cookie.startswith(format_host(proxied, "__Host-shampoo-PORT=" if "PORT" in host else "__Host-shampoo="))
     for expected in ("httponly", "samesite=strict", "path=/", "secure"):
         assert expected in cookie.lower()
     value = cookie.partition("=")[2].partition(";")[0]

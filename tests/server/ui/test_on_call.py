@@ -40,10 +40,11 @@ def test_retrying_a_cause_affects_only_the_confirmed_jobs(queue: Queue, boss: Cl
     confirmation = follow(ada, cause, "/ui/bulk/retry")
     assert "Retry 2 jobs?" in confirmation.text
     fail_job(boss)
-    assert "Retried 2 jobs" in check_page(ada.post("/ui/bulk/retry", **read_form(confirmation))).text
+    assert "Retried 2 jobs" in check_page(ada.follow(ada.post("/ui/bulk/retry", **read_form(confirmation)))).text
     assert queue.shampoo.history(confirmed[0])[-1].actor == "ada"
     assert [boss.fail(claim).job_id for claim in boss.claim_many(9)] == confirmed
-    assert "2 jobs skipped: job has changed" in ada.post("/ui/bulk/retry", **read_form(confirmation)).text
+    other_tab = read_form(confirmation) | {"request_id": "other"}
+    assert "2 jobs skipped: job has changed" in ada.follow(ada.post("/ui/bulk/retry", **other_tab)).text
 
 
 def test_retrying_jobs_of_a_cause_are_run_now(queue: Queue, boss: Client, sign_in: SignIn) -> None:
@@ -60,9 +61,38 @@ def test_retrying_jobs_of_a_cause_are_run_now(queue: Queue, boss: Client, sign_i
     confirmation = follow(ada, cause, "/ui/bulk/run-now")
     assert "Run 2 jobs now?" in confirmation.text
     assert "No jobs found to run now" in check_page(eve.get("/ui/bulk/run-now")).text
-    assert "2 jobs skipped: job not found" in eve.post("/ui/bulk/run-now", jobs=read_form(confirmation)["jobs"]).text
-    assert "2 jobs due now" in check_page(ada.post("/ui/bulk/run-now", **read_form(confirmation))).text
+    assert (
+        "2 jobs skipped: job not found"
+        in eve.follow(eve.post("/ui/bulk/run-now", jobs=read_form(confirmation)["jobs"])).text
+    )
+    assert "2 jobs due now" in check_page(ada.follow(ada.post("/ui/bulk/run-now", **read_form(confirmation)))).text
     assert [claim.job_id for claim in boss.claim_many(9)] == job_ids
+
+
+def test_delayed_jobs_are_offered_when_no_job_is_retrying(boss: Client, sign_in: SignIn) -> None:
+    boss.enqueue(kind="k", project="p", delay_seconds=600)
+    ada = sign_in("ada", "p")
+    nothing = follow(ada, check_page(ada.get("/ui/jobs?kind=k")), "/ui/bulk/run-now")
+    assert "No matching job is retrying" in nothing.text and "Delayed jobs are left out" in nothing.text
+    assert "1 job due now" in ada.send(follow(ada, nothing, "status=delayed").forms[-1]).text
+    assert boss.job_claim()
+
+
+@pytest.mark.parametrize("ending", ["Cancel job", "Mark as failed", "Release job", "its own failure", "not started"])
+def test_retry_warns_if_the_handler_may_still_be_running(
+    queue: Queue, boss: Client, sign_in: SignIn, ending: str
+) -> None:
+    ada, job_id = sign_in("ada", "p"), boss.enqueue(kind="k", project="p").job_id
+    path = f"/ui/jobs/{job_id}"
+    claim = boss.job_claim() if ending != "not started" else None
+    assert ("may run to its end" in ada.get(path).text) == bool(claim)
+    if claim and ending == "its own failure":
+        boss.fail(claim)
+    elif claim:
+        ada.send(ada.find_form(path, ending))
+    if ending in ("Release job", "not started"):
+        queue.shampoo.ops.cancel(job_id, "not needed")
+    assert ("may still be running" in ada.get(path).text) == ending[0].isupper()
 
 
 def test_limits_are_reported(queue: Queue, boss: Client, sign_in: SignIn, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -72,8 +102,9 @@ def test_limits_are_reported(queue: Queue, boss: Client, sign_in: SignIn, monkey
     ada = sign_in("ada", "*")
     confirmation = follow(ada, check_page(ada.get("/ui/jobs?status=queued")), "/ui/bulk/")
     assert "Cancel 100 jobs?" in confirmation.text and "more jobs may match" in confirmation.text
-    result = check_page(ada.post("/ui/bulk/cancel?status=queued", **read_form(confirmation)))
-    assert "Cancel 1 job?" in follow(ada, result, "/ui/bulk/").text
+    result = check_page(ada.send(confirmation.forms[-1], reason="bad & import"))
+    rest = follow(ada, result, "/ui/bulk/")
+    assert "Cancel 1 job?" in rest.text and rest.forms[-1].values["reason"] == "bad & import"
     text = check_page(ada.get("/ui/failures")).text
     assert all(part in text for part in ("Only 10 ", "10+", "k 100", "cancelled"))
 
@@ -81,12 +112,16 @@ def test_limits_are_reported(queue: Queue, boss: Client, sign_in: SignIn, monkey
 def test_other_projects_stay_hidden(queue: Queue, boss: Client, sign_in: SignIn) -> None:
     eve = sign_in("eve", "q")
     paths = ("/ui/failures", "/ui/kinds", "/ui/schedules", "/ui/bulk/retry")
-    before = [check_page(eve.get(path)).text for path in paths]
+
+    def read_pages() -> list[str]:
+        return [check_page(eve.get(path)).text.partition("This page does not update")[0] for path in paths]
+
+    before = read_pages()
     job_id = fail_job(boss)
     boss.add_schedule("nightly", "0 3 * * *", project="p")
     queue.shampoo.ops.pause("kind", "k")
-    assert [check_page(eve.get(path)).text for path in paths] == before
-    assert "skipped: job not found" in eve.post("/ui/bulk/retry", jobs=f"{job_id}.0").text
+    assert read_pages() == before
+    assert "skipped: job not found" in eve.follow(eve.post("/ui/bulk/retry", jobs=f"{job_id}.0")).text
     assert eve.submit("/ui/kinds", kind="k", action="resume").startswith("Rejected")
     bob = sign_in("bob", "p", conductor=False)
     assert "0 3 * * *" in check_page(bob.get("/ui/schedules")).text
@@ -146,7 +181,9 @@ def test_retry_over_the_quota_is_reported(queue: Queue, boss: Client, sign_in: S
     boss.enqueue(kind="k", project="p")
     queue.shampoo.ops.change_setting("max_jobs", 1)
     assert ada.submit(f"/ui/jobs/{job_id}/retry") == "Rejected: quota exceeded."
-    assert "1 job skipped: quota exceeded" in check_page(ada.post("/ui/bulk/retry", jobs=f"{job_id}.0")).text
+    assert (
+        "1 job skipped: quota exceeded" in check_page(ada.follow(ada.post("/ui/bulk/retry", jobs=f"{job_id}.0"))).text
+    )
 
 
 def test_lists_show_previews_and_the_search_box_finds_them(queue: Queue, boss: Client, sign_in: SignIn) -> None:

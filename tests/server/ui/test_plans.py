@@ -8,7 +8,7 @@ import pytest
 
 from shampoo_queue import AttemptError, Client
 from shampoo_queue.operations.plans import Status
-from tests.server.ui.helpers import MARKUP, Browser, ParsedPage, SignIn, check_page
+from tests.server.ui.helpers import MARKUP, Browser, ParsedPage, SignIn, check_page, read_flash
 from tests.support.queue import Queue
 
 PAGE = "/ui/plans/search"
@@ -70,16 +70,79 @@ def test_board_marks_a_stuck_task_and_links_to_its_plan(boss: Client, quorum: st
     assert ">stuck</span>" in page and f'href="{PAGE}?quorum_id={quorum}"' in page
 
 
-def test_approval_of_a_change_that_has_been_replaced_is_refused(boss: Client, quorum: str, sign_in: SignIn) -> None:
-    lane_id = add_task(boss, quorum, "api")
-    first, second = (boss.lane_note(lane_id=lane_id, key=f"diff:{n}", text=f"+{MARKUP}").number for n in range(2))
+def submit_change(boss: Client, lane_id: str, revision: int = 0) -> None:
+    boss.lane_note(lane_id=lane_id, key=f"diff:{revision}", text=f"+{MARKUP}")
     boss.lane_review(lane_id=lane_id, decision="submit")
-    ada = sign_in("ada", "p")
-    assert MARKUP in check_page(ada.get(PAGE)).text
 
-    assert "newer change" in ada.submit(PAGE, lane_id=lane_id, diff=str(first), decision="approve")
+
+@pytest.mark.parametrize("page", ["plan", "lane"])
+def test_approval_of_a_change_that_has_been_replaced_is_refused(
+    boss: Client, quorum: str, sign_in: SignIn, page: str
+) -> None:
+    lane_id = add_task(boss, quorum, "api")
+    submit_change(boss, lane_id)
+    ada, path = sign_in("ada", "p"), PAGE if page == "plan" else f"/ui/lanes/{lane_id}"
+    assert MARKUP in check_page(ada.get(path)).text
+    form = ada.find_form(path, "Approve")
+    boss.lane_note(lane_id=lane_id, key="diff:1", text="+unread")
+
+    refusal = ada.send(form, text="Looks\r\ngood")
+    assert "newer change" in read_flash(refusal)
     assert boss.lane(lane_id).review_state == "pending"
-    assert ada.submit(PAGE, lane_id=lane_id, diff=str(second), decision="approve") == "Review state updated."
+    form = next(form for form in check_page(refusal).forms if form.button == "Approve")
+    assert form.values["text"] == "Looks\ngood"
+    assert read_flash(ada.send(form)).startswith("Review state updated")
+
+
+def test_review_returns_to_its_own_run(queue: Queue, boss: Client, quorum: str, sign_in: SignIn) -> None:
+    submit_change(boss, add_task(boss, quorum, "first"))
+    ada = sign_in("ada", "p")
+    form = ada.find_form(PAGE, "Approve")
+    submit_change(boss, add_task(boss, queue.shampoo.registry.quorum_open("p"), "second"))
+    page = ada.send(form)
+    assert page.url.params["quorum_id"] == quorum and "Approve" not in page.text
+
+
+def test_late_comment_does_not_undo_a_request_for_changes(boss: Client, quorum: str, sign_in: SignIn) -> None:
+    lane_id = add_task(boss, quorum, "api")
+    submit_change(boss, lane_id)
+    boss.lane_review(lane_id=lane_id, decision="request-changes")
+    ada = sign_in("ada", "p")
+    (form,) = (form for form in check_page(ada.get(f"/ui/lanes/{lane_id}")).forms if form.button.startswith("Submit"))
+    ada.send(form, text="Add a test")
+    lane = boss.lane(lane_id)
+    assert (lane.review_state, lane.notes[-1].key, lane.notes[-1].text) == ("changes_requested", "", "Add a test")
+
+
+def test_cancelled_lane_asks_for_no_review(boss: Client, quorum: str, sign_in: SignIn) -> None:
+    lane_id = add_task(boss, quorum, "api", Status("review", "1", "waiting for a person"))
+    submit_change(boss, lane_id)
+    ada = sign_in("ada", "p")
+    form = ada.find_form(PAGE, "Approve")
+    boss.lane_set_state(lane_id=lane_id, state="cancelled")
+    for path in (PAGE, "/ui/lanes", f"/ui/lanes/{lane_id}"):
+        assert not re.search("Approve|Review…|review pending", check_page(ada.get(path)).text)
+    assert lane_id not in ada.get("/ui/lanes?review=pending").text
+    assert read_rows(ada)[0].startswith("api cancelled")
+    assert " 0 of 1 0 " in read_rows(ada, "/ui/plans")[0]
+    assert "the lane has changed" in read_flash(ada.send(form))
+
+
+@pytest.mark.parametrize("is_conducted", [True, False])
+@pytest.mark.parametrize("grant", ["p", "other"])
+def test_board_leads_to_a_review_form_or_a_reason(
+    boss: Client, quorum: str, sign_in: SignIn, is_conducted: bool, grant: str
+) -> None:
+    lane_id = add_task(boss, quorum, "api")
+    if is_conducted:
+        boss.lane_note(lane_id=lane_id, key="diff:0", text="+change")
+    boss.lane_review(lane_id=lane_id, decision="submit")
+    ada = sign_in("ada", grant)
+    (link,) = re.findall(r'href="([^"]+)">Review…', ada.get("/ui/lanes").text)
+    text = ada.get(link).text
+    assert f'id="{link.partition("#")[2]}"' in text
+    assert ("Approve" in text, "you have no grant" in text) == (grant == "p", grant != "p")
+    assert re.search("Approve|Review it on the lane|you have no grant", ada.get(PAGE).text)
 
 
 def test_statuses_and_changes_stay_within_the_viewers_grants(boss: Client, quorum: str, sign_in: SignIn) -> None:

@@ -115,7 +115,10 @@ def test_inaccessible_entry_looks_like_a_missing_one(queue: Queue, sign_in: Sign
         headers = [{**response.headers, "date": "", "x-request-id": ""} for response in seen]
         assert all(item == headers[0] for item in headers)
         action = "release" if family == "jobs" else "review"
-        bodies = [bob.post(f"/ui/{family}/{item}/{action}", decision="submit").content for item in (hidden, missing)]
+        posts = [
+            bob.post(f"/ui/{family}/{item}/{action}", decision="submit", back="/ui/jobs") for item in (hidden, missing)
+        ]
+        bodies = [check_page(bob.follow(post)).text for post in posts]
         assert bodies[0] == bodies[1]
     for path in ("/ui", "/ui/jobs", "/ui/lanes", "/ui/history", "/ui/principals"):
         text = bob.get(path).text
@@ -266,18 +269,18 @@ def test_job_page_marks_the_parents_that_have_ended(queue: Queue, sign_in: SignI
     assert f"{waiting}</a><br>" in text
 
 
-def test_live_panels_support_conditional_requests(queue: Queue, sign_in: SignIn) -> None:
+def test_refreshes_support_conditional_requests(queue: Queue, sign_in: SignIn) -> None:
     ada = sign_in("ada", "*", "p")
     boss = queue.principal("boss", "p", conductor=True)
     job_id = boss.job_create(kind="k", project="p").job_id
-    for path in ("/ui/jobs", f"/ui/jobs/{job_id}", "/ui/history", "/ui/lanes"):
-        first = ada.get(f"{path}?part=live")
+    for path in ("/ui/jobs", f"/ui/jobs/{job_id}", "/ui/history", "/ui/lanes", "/ui/failures", "/ui/principals"):
+        page = ada.get(path)
+        live = next(tag["data-live"] for name, tag in check_page(page).tags if name == "main")
+        first = ada.get(live)
         assert first.status_code == 200
-        assert "<html" not in first.text
         assert first.headers["cache-control"] == "no-store"
-        panels = set(re.findall(r'data-live="(\w+)"', ada.get(path).text))
-        assert panels == set(re.findall(r'data-part="(\w+)"', first.text)) != set()
-        again = ada.get(f"{path}?part=live", If_None_Match=first.headers["etag"])
+        assert check_page(first).forms == check_page(page).forms
+        again = ada.get(live, If_None_Match=first.headers["etag"])
         assert (again.status_code, again.content) == (304, b"")
         assert again.headers["etag"] == first.headers["etag"]
     before = ada.get("/ui/jobs?part=live").headers["etag"]
@@ -285,6 +288,13 @@ def test_live_panels_support_conditional_requests(queue: Queue, sign_in: SignIn)
     changed = ada.get("/ui/jobs?part=live", If_None_Match=before)
     assert changed.status_code == 200
     assert "new" in changed.text
+
+
+def test_page_that_does_not_refresh_says_so(sign_in: SignIn) -> None:
+    ada = sign_in("ada", "*", "p")
+    for path in ("/ui/jobs?search=x", "/ui/history?cursor=9", "/ui/bulk/cancel", "/ui/kinds?kind=k", "/ui/failures"):
+        text = ada.get(path).text
+        assert ("data-live" in text) != ("This page does not update" in text), path
 
 
 def test_ticking_timer_does_not_change_the_etag(queue: Queue, clock: Clock, sign_in: SignIn) -> None:

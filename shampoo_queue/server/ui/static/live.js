@@ -1,69 +1,103 @@
-// Progressive enhancement: refreshes live panels, updates timers and filters the catalogue. Pages work without it.
+// Progressive enhancement: refreshes the page, updates timers and filters the catalogue. Pages work without it.
+//
+// A page refreshes as a whole. While that would disturb the user, it stays as it is and says that it has news.
 
 const POLL_MS = 2000;
+const TIMEOUT_MS = 60000;
+const REST_PER_WAIT = 10; // a page that is slow to build is fetched less often, which spares the server
 
-const panels = [...document.querySelectorAll("[data-live]")];
-const renderedHtml = new Map();
+const main = document.querySelector("main");
+const staleNotice = document.querySelector("[data-stale]");
+const newsNotice = document.querySelector("[data-news]");
 const clockOffsetMs = Date.parse(document.body.dataset.now) - Date.now() || 0; // server time minus browser time
+let shown = readContent(main);
+let news = null; // a newer `main` that is not shown yet
 let etag = null;
 
-/** Fetch this page's live panels, and say so if any of them is not up to date. */
-async function refresh() {
-  const url = new URL(location.href);
-  url.searchParams.set("part", "live");
-  const notes = document.querySelector("[data-notes-after]");
-  if (notes) url.searchParams.set("notes_after", notes.dataset.notesAfter);
-  let fresh = true;
-  let paused = false;
-  try {
-    const headers = etag ? { "If-None-Match": etag } : {};
-    const response = await fetch(url, { headers, redirect: "error", signal: AbortSignal.timeout(5 * POLL_MS) });
-    if (response.status === 200) {
-      // Drop the ETag if a panel was skipped, so that the next poll fetches it again.
-      paused = !updatePanels(await response.text());
-      etag = paused ? null : response.headers.get("ETag");
-    } else if (response.status === 401) {
-      location.reload(); // the session has ended, so this redirects to the sign-in page
-    } else {
-      fresh = response.status === 304;
-    }
-  } catch {
-    fresh = false;
-  }
-  for (const panel of panels) panel.classList.toggle("stale", !fresh);
-  document.querySelector("[data-stale]").hidden = fresh;
-  document.querySelector("[data-paused]").hidden = !paused;
+/** Return an element's HTML without the text of its timers, which tick by themselves. */
+function readContent(element) {
+  return element.innerHTML.replace(/(<time [^>]*data-counts[^>]*>)[^<]*/g, "$1");
 }
 
-/** Replace the panels that changed. Returns false if one was skipped because it is in use. */
-function updatePanels(html) {
-  const container = document.createElement("template");
-  container.innerHTML = html;
+/** Fetch the page again, and keep it as `news` if it differs from what is shown. */
+async function fetchNews() {
+  const headers = etag ? { "If-None-Match": etag } : {};
+  const response = await fetch(main.dataset.live, { headers, redirect: "error", signal: AbortSignal.timeout(TIMEOUT_MS) });
+  if (response.status === 401) return location.reload(); // the session has ended, so this leads to the sign-in page
+  if (response.status === 304) return;
+  const page = new DOMParser().parseFromString(await response.text(), "text/html");
   // A proxy may answer with a page of its own, such as a sign-in form.
-  if (!container.content.querySelector("template[data-part]")) throw new Error("not the live panels");
-  let complete = true;
-  for (const fragment of container.content.children) {
-    const panel = panels.find((candidate) => candidate.dataset.live === fragment.dataset.part);
-    if (!panel || renderedHtml.get(panel) === fragment.innerHTML) continue;
-    if (isInUse(panel)) {
-      complete = false;
-    } else {
-      renderedHtml.set(panel, fragment.innerHTML);
-      panel.innerHTML = fragment.innerHTML;
-    }
-  }
-  updateTimers();
-  return complete;
+  if (!response.ok || !response.headers.has("ETag") || !page.querySelector("main#main")) throw new Error("not our page");
+  etag = response.headers.get("ETag");
+  news = page.querySelector("main");
+  if (readContent(news) === shown) news = null;
 }
 
-/** Whether replacing a panel would lose the user's focus, selection, open form, draft or place in a log. */
-function isInUse(panel) {
-  const selection = getSelection();
-  const selecting = !selection.isCollapsed && panel.contains(selection.anchorNode);
-  const drafting = [...panel.querySelectorAll("textarea")].some((box) => box.value);
-  const scrolledBack = panel.querySelector(".log")?.scrollTop < -1; // 0 is the end of the log
-  const editing = panel.contains(document.activeElement) || panel.querySelector("details[open] form") !== null;
-  return selecting || drafting || scrolledBack || editing;
+function listDrafts() {
+  return [...main.querySelectorAll("textarea, input[id]")].filter((field) => field.value !== field.defaultValue);
+}
+
+/** Whether the user is reviewing, filling in a form, selecting text, reading inside a box or about to press a button. */
+function isBusy() {
+  const isScrolled = (box) => Math.abs(box.scrollTop) > 1 || box.scrollLeft > 1; // 0 is the end of a log
+  return (
+    main.querySelector("[data-hold], details[open] form, :focus-visible, :is(form[method], .button, summary):hover") ||
+    listDrafts().length > 0 ||
+    getSelection().type === "Range" ||
+    [...main.querySelectorAll(".payload, .flush, .scroll")].some(isScrolled)
+  );
+}
+
+/** Whether the user has a place on the page, and the news would add, remove or reorder items. New figures are welcome. */
+function wouldLosePlace() {
+  const hasPlace = scrollY > 0 || main.querySelector(":is(a, tr, li, .payload):hover");
+  const listItems = (root) => [...root.querySelectorAll("section, details, tr, li, a")].map((item) => item.getAttribute("href") ?? item.tagName);
+  return hasPlace && listItems(main).join() !== listItems(news).join();
+}
+
+/** Make a node like its newer version. What has not changed stays in place, and so keeps its state. */
+function patch(node, newer) {
+  if (node.isEqualNode(newer)) return;
+  if (!node.tagName || node.tagName !== newer.tagName || node.id !== newer.id) return node.replaceWith(newer);
+  for (const name of new Set([...node.getAttributeNames(), ...newer.getAttributeNames()])) {
+    if (newer.hasAttribute(name)) node.setAttribute(name, newer.getAttribute(name));
+    else if (name !== "open") node.removeAttribute(name);
+  }
+  const children = [...node.childNodes];
+  const newerChildren = [...newer.childNodes];
+  if (children.length === newerChildren.length) children.forEach((child, index) => patch(child, newerChildren[index]));
+  else node.replaceChildren(...newerChildren);
+}
+
+function showNews() {
+  const drafts = listDrafts().map((field) => [field.id, field.value]);
+  shown = readContent(news);
+  patch(main, news);
+  for (const [id, value] of drafts) {
+    const field = document.getElementById(id);
+    field.value = value;
+    field.closest("details")?.setAttribute("open", "");
+  }
+  news = null;
+  newsNotice.hidden = true;
+  updateTimers();
+}
+
+/** Offer to show the news, unless a draft would be left without its field. */
+function offerNews() {
+  newsNotice.hidden = !news || !staleNotice.hidden;
+  newsNotice.querySelector("button").hidden = !news || listDrafts().some(({ id }) => !news.ownerDocument.getElementById(id));
+}
+
+async function poll() {
+  const startedAt = performance.now();
+  if (!document.hidden) {
+    staleNotice.hidden = await fetchNews().then(() => true, () => false);
+    if (news && !isBusy() && !wouldLosePlace()) showNews();
+    offerNews();
+  }
+  const restMs = staleNotice.hidden ? REST_PER_WAIT * (performance.now() - startedAt) : 0;
+  if (main.dataset.live) setTimeout(poll, Math.min(Math.max(POLL_MS, restMs), TIMEOUT_MS));
 }
 
 function formatDuration(milliseconds) {
@@ -85,23 +119,27 @@ function updateTimers() {
   }
 }
 
-async function poll() {
-  if (!document.hidden) await refresh();
+if (main.dataset.live) {
+  document.querySelector("[data-no-script]").remove();
+  newsNotice.querySelector("button").addEventListener("click", showNews);
+  main.addEventListener("input", offerNews);
   setTimeout(poll, POLL_MS);
 }
+setInterval(updateTimers, 1000);
 
-document.querySelector("[data-no-script]").remove();
-if (panels.length) setTimeout(poll, POLL_MS);
-if (document.querySelector("[data-live], time[data-counts]")) setInterval(updateTimers, 1000);
+// The next page may load between the two halves of a double click, with another button in the same place.
+document.addEventListener("click", (event) => {
+  if (event.detail > 1 && event.target.closest("form[method] button")) event.preventDefault();
+});
 
 const currentSection = document.querySelector(".sections [aria-current]");
 if (currentSection) currentSection.parentElement.scrollLeft = currentSection.offsetLeft - innerWidth / 3;
 
 document.querySelector("form[data-submit]")?.submit(); // the form of a sign-in link
 
-// Remove the flash parameter, so that a reload does not repeat the message.
+// Remove the flash parameter, so that a reload does not repeat the message. It stays if it keeps what was typed.
 const pageUrl = new URL(location.href);
-if (pageUrl.searchParams.has("flash")) {
+if (document.querySelector("[data-once]")) {
   pageUrl.searchParams.delete("flash");
   history.replaceState(null, "", pageUrl);
 }
