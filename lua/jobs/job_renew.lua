@@ -1,12 +1,14 @@
 -- Renews a live lease, so that it ends the given number of ms from now. Writes no event.
 -- Flags:     allow-oom
--- Arguments: job ID; fence or ''; lease length in ms, or '' to reuse the current length; optionally progress, as
---            '<fraction> <message>'. If the fraction is empty, the job keeps the fraction last reported in this attempt
+-- Arguments: job ID; fence (see fences.lua) or ''; lease length in ms, or '' to reuse the current length; optionally
+--            progress, as '<fraction> <message>'. If the fraction is empty, the job keeps the fraction last reported
+--            in this attempt
 -- Reply:     effect (such as 'written'), lease_until
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
 -- Cost:      O(log N)
 -- Retry:     with a request ID, returns the live lease's end without renewing; without a request ID, renews again.
 --            Either way, fails if the lease has ended since the first call
+local Fences = require('engine.store.fences')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
@@ -46,7 +48,7 @@ return Script.tool(Index.buffered(function(ctx, job_id, fence, lease_ms, progres
   if not job then
     return nil, 'JOB_NOT_FOUND'
   end
-  local problem = Records.check_lease(ctx, job, fence)
+  local problem = Records.check_lease(ctx, job, Fences.resolve(ctx, job, fence, false))
   if problem then
     return nil, problem
   end

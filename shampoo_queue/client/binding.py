@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, overload
 
 from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.calls.remote import AnyOperation
 from shampoo_queue.storage.steps import Operation, T
 
 P = ParamSpec("P")
@@ -51,14 +52,18 @@ class Method(Generic[P, T]):
     Args:
         operation: Its first argument is the instance's `_identity`, a `Caller` or an `Operator`.
         group: The class of an operation that is itself a method. The first argument is then an instance of it.
+        wrap: A decorator for the operation, which applies only when it is called as this method.
     """
 
     def __init__(
         self,
         operation: Callable[Concatenate[Any, P], Operation[T]],
         group: Callable[[Operator, str], object] | None = None,
+        *,
+        wrap: Callable[[AnyOperation], AnyOperation] | None = None,
     ) -> None:
         self._operation = operation
+        self._wrap = wrap
         self._group = group
 
     # At runtime, `_define_methods` replaces this object with a function. The overloads give type checkers that
@@ -77,11 +82,12 @@ class Method(Generic[P, T]):
     def build(self, is_async: bool) -> Any:
         """Return the function, with the signature that `help()` should show."""
         operation = self._operation
+        wrapped = self._wrap(operation) if self._wrap else operation
         group = self._group
 
         def run(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Any:
             first = group(self._identity, self.profile) if group else self._identity
-            return self.execute(operation(first, *args, **kwargs))
+            return self.execute(wrapped(first, *args, **kwargs))
 
         async def run_async(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Any:
             return await run(self, *args, **kwargs)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Generic, TypeVar, cast
 
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
+from shampoo_queue.client.claim_tracking import track_claims, track_tool_claims
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations import lanes, schedules, tools
 from shampoo_queue.operations.calls.caller import Caller, Operator
@@ -45,15 +46,15 @@ class _ClientMethods(Generic[Execute]):
         """The project that `enqueue` and `create_many` use for a job with neither a project nor a lane."""
         return self.caller.project
 
-    call = Method(tools.call_tool)
-    resend = Method(tools.resend)
+    call = Method(tools.call_tool, wrap=track_tool_claims)
+    resend = Method(tools.resend, wrap=track_claims)
     grants = Method(records.list_grants)
 
     # The nine core tools (see docs/reference/tools.md)
     job_create = Method(creation.job_create)
-    job_claim = Method(claims.job_claim)
-    job_complete = Method(claims.job_complete)
-    job_release = Method(claims.job_release)
+    job_claim = Method(claims.job_claim, wrap=track_claims)
+    job_complete = Method(claims.job_complete, wrap=track_claims)
+    job_release = Method(claims.job_release, wrap=track_claims)
     lane_create = Method(lanes.lane_create)
     lane_list = Method(lanes.lane_list)
     lane_set_state = Method(lanes.lane_set_state)
@@ -77,21 +78,21 @@ class _ClientMethods(Generic[Execute]):
     quorum_set_participant = Method(tools.quorum_set_participant)
 
     # Claims
-    claim_wait = Method(waiting.claim_wait)
+    claim_wait = Method(waiting.claim_wait, wrap=track_claims)
     renew = Method(claims.renew)
     progress = Method(claims.progress)
     append_log = Method(logs.append_log)
-    complete = Method(claims.complete)
-    fail = Method(claims.fail)
-    release = Method(claims.release)
-    defer = Method(claims.defer)
+    complete = Method(claims.complete, wrap=track_claims)
+    fail = Method(claims.fail, wrap=track_claims)
+    release = Method(claims.release, wrap=track_claims)
+    defer = Method(claims.defer, wrap=track_claims)
 
     # Bulk calls
     create_many = Method(bulk.create_many)
-    claim_many = Method(bulk.claim_many)
+    claim_many = Method(bulk.claim_many, wrap=track_claims)
     renew_many = Method(bulk.renew_many)
-    finish_many = Method(bulk.finish_many)
-    finish_and_claim = Method(bulk.finish_and_claim)
+    finish_many = Method(bulk.finish_many, wrap=track_claims)
+    finish_and_claim = Method(bulk.finish_and_claim, wrap=track_claims)
 
     # Schedules
     add_schedule = Method(schedules.add_schedule)
@@ -108,6 +109,9 @@ class Client(_ClientMethods[SyncExecute], Blocking):
     Tools that write accept a `request_id`, an idempotency key of up to 128 visible ASCII characters that is generated
     if omitted. Repeating a call with the same ID returns the original result; using it for a different call raises
     `RequestIdReused`. If an error has `outcome_unknown` set, pass it to `resend` instead of making a new call.
+
+    A client remembers the fences of its latest 10,000 open claims. A call without a `fence` that would end or renew
+    a later claim of such a job raises `LeaseExpired`.
 
     Attributes:
         caller: The identity to pass to low-level operations.

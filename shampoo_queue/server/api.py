@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache, partial
-from typing import Any, get_type_hints
+from typing import Annotated, Any, get_type_hints
 from urllib.parse import urlsplit
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, create_model
@@ -191,6 +191,8 @@ class _Envelope(BaseModel):
     trace: str = Field("", max_length=1024)
     request_id: str
     age_ms: int = Field(0, ge=0, lt=2**53)  # how long ago the client first sent this request
+    # The fence of the client's own claim of the job that a tool call names; see `OwnClaims`.
+    own_claims: dict[str, Annotated[int, Field(gt=0, lt=10**18)]] = Field({}, max_length=1)
     arguments: dict[str, Any]
 
 
@@ -210,6 +212,8 @@ async def run_operation(service: ToolService, request: Request) -> Response:
             raise Unauthenticated(f"the token belongs to {safe_name(context.identity.client_id)}")
         ids = ForwardedRequestIds(envelope.request_id, envelope.age_ms)
         context.caller = Caller(context.caller.client_id, envelope.holder, ids, principal=context.identity.client_id)
+        for job_id, fence in envelope.own_claims.items():
+            context.caller.own_claims.remember(job_id, fence)
     except CallError:
         await context.verify()  # an invalid token takes precedence
         await service.limit_rate(context)

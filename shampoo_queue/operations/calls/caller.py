@@ -14,6 +14,7 @@ from shampoo_queue.contract.errors import CallError, Denied, Unauthenticated
 from shampoo_queue.contract.tokens import TokenCredential
 from shampoo_queue.operations.calls.arguments import check_holder, check_name, is_unicode
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
+from shampoo_queue.operations.calls.own_claims import OwnClaims
 from shampoo_queue.operations.calls.request_ids import RequestIds, Reservation, call_digest, is_final
 from shampoo_queue.storage.steps import Operation, ScriptCall, T
 
@@ -60,6 +61,7 @@ class Caller:
         # client uses it to grant itself those projects on a local queue, and to explain missing rights.
         self.with_setup = _without_setup
         self.enqueue_hooks = EnqueueHooks()
+        self.own_claims = OwnClaims()
         self.client_id = client_id
         self.principal = principal or client_id
         self.request_ids = ids or RequestIds()

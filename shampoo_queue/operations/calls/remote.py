@@ -89,6 +89,7 @@ class RemoteRequest:
         self._trace = ""
         if operation in _CREATING or (operation == CALL_TOOL and arguments["name"] in _CREATING):
             self._trace = caller.enqueue_hooks.export_context()
+        self._own_claims = _find_own_claims(caller, arguments.get("arguments")) if operation == CALL_TOOL else {}
         self._reservation: Reservation | None = None
         self.done = False
         self._reply: Any = None
@@ -137,6 +138,8 @@ class RemoteRequest:
 
     def _build_call(self, operation: str, arguments: Mapping[str, Any], reservation: Reservation) -> RemoteCall:
         caller = {"principal": self._caller.client_id, "holder": self._caller.holder, "trace": self._trace}
+        if self._own_claims:  # outside the arguments, so that a server that does not know it ignores it
+            caller["own_claims"] = self._own_claims
         age = {"age_ms": reservation.age_ms} if self.outcome_unknown else {}
         named = {name: _name_fields(value) for name, value in arguments.items()}
         body = dump_json({**caller, **age, "request_id": reservation.request_id, "arguments": named})
@@ -150,6 +153,13 @@ class RemoteRequest:
             has_outcomes = bool(arguments["outcomes"])
             return RemoteCall(operation, body, unanswered=self.outcome_unknown, has_outcomes=has_outcomes)
         return RemoteCall(operation, body, wait_seconds=arguments.get("timeout", 0.0))
+
+
+def _find_own_claims(caller: Caller, tool_arguments: object) -> dict[str, int]:
+    """Return the fence that the caller remembers for the job of a tool call, by job ID."""
+    job_id = tool_arguments.get("job_id") if isinstance(tool_arguments, Mapping) else None
+    fence = caller.own_claims.find_fence(job_id)
+    return {str(job_id): fence} if fence else {}
 
 
 @remote(_CLOSE_REQUEST, "job_claim")

@@ -45,6 +45,8 @@ class ToolScript(Generic[R]):
     # Whether a call is safe to repeat if it passes the claim's fencing token (`fence`). If so, such a call stores no
     # idempotency record, unless the caller chose the request ID.
     idempotent_with_fence: ClassVar[bool] = False
+    # Whether the tool ends or renews a claim. If so, a call without a fence sends the one that the caller remembers.
+    acts_on_claim: ClassVar[bool] = False
     # Whether the tool creates a job. If so, `run` passes `encode` the arguments `id_seed`, `age_ms` and `trace`, which
     # is any trace context and the fields of enqueue hooks.
     creates_job: ClassVar[bool] = False
@@ -137,6 +139,10 @@ class ToolScript(Generic[R]):
             else:
                 digest = call_digest(self.tool.name, holder, self.identify(fields))
                 header = CallHeader(caller.identity, holder, request_id, slot, digest)
+            if self.acts_on_claim and "fence" not in fields:
+                # This is not in the digest, so that a retry is the same call after the fence has been forgotten.
+                own_fence = caller.own_claims.find_fence(fields["job_id"])
+                fields["fence"] = f"~{own_fence}" if own_fence else ""  # see lua/engine/store/fences.lua
             if self.creates_job:
                 # These are not in the digest, so that a later retry, from another span or request, is the same call.
                 origin = origin or reservation or _reserve_origin(caller, header)

@@ -152,6 +152,7 @@ class _Claim(ToolScript[JobClaimResult]):
 
 
 class _Renew(ToolScript[JobRenewResult]):
+    acts_on_claim = True
     idempotent_with_fence = True
 
     def encode(self, arguments: Fields) -> ScriptArgs:

@@ -200,6 +200,8 @@ def _pack_outcome(job_id: str, outcome: str, fence: str, result_ref: str, option
 class FinishScript(ToolScript[Any]):
     """A tool that records the outcome of one claim."""
 
+    acts_on_claim = True
+
     def encode(self, arguments: Fields) -> ScriptArgs:
         get = arguments.get
         return NO_CLAIM + _pack_outcome(

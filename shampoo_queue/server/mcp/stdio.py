@@ -20,6 +20,7 @@ from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.connection import MAX_RETRY_SECONDS
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract import ALL_TOOLS, TOOLS, Tool
+from shampoo_queue.operations import tools
 from shampoo_queue.operations.calls.caller import default_holder
 from shampoo_queue.server.auth import Identity
 from shampoo_queue.server.mcp.tools import CallTool, MalformedMessage, create_server, parse_message
@@ -61,7 +62,13 @@ async def serve_remote(url: str, token: str, *, extensions: bool, holder: str | 
     """Forward calls to a remote ``shampoo serve``. Errors are as for `serve_local`."""
     # As in `serve_local`, the token determines the profile, whatever SHAMPOO_PROFILE says.
     async with AsyncShampoo.connect(url, token=token, profile=DEFAULT_NAME, retry_seconds=MAX_RETRY_SECONDS) as queue:
-        await _serve(extensions, queue.client().call, holder)
+        client = queue.client()
+
+        # `Client.call` would add the fences of earlier claims. A bridge must answer as the server itself does.
+        async def forward(*arguments: Any, **options: Any) -> Any:
+            return await client.execute(tools.call_tool(client.caller, *arguments, **options))
+
+        await _serve(extensions, forward, holder)
 
 
 async def _serve(extensions: bool, call_tool: CallTool, holder: str | None) -> None:

@@ -126,6 +126,15 @@ async def test_session_preserves_options_and_payloads(
         completed, _ = await call(client, "job_complete", completion, fence=meta["shampoo/fence"])
         assert completed["state"] == "completed"
 
+        # Without a fence, a call acts on the principal's current claim, even if this session made an earlier one.
+        job, _ = await call(client, "job_create", {"kind": "k"})
+        await call(client, "job_claim", {})
+        other = queue.shampoo.client(queue.shampoo.ops.job(job["job_id"]).owner or "")
+        other.job_release(job_id=job["job_id"])
+        assert other.job_claim()
+        completed, _ = await call(client, "job_complete", {"job_id": job["job_id"], "outcome": "completed"})
+        assert completed["state"] == "completed"
+
         payloads = ["null", '{"a":1}', "[1,2]", "\0\x7f\n\r\t", "😀 שלום \u2028", " padded ", "\\ud800"]
         jobs = [{"kind": str(index), "payload": payload} for index, payload in enumerate(payloads)]
         await asyncio.gather(*(call(client, "job_create", job) for job in jobs))
