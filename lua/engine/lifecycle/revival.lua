@@ -72,31 +72,45 @@ local function count_parents(job)
   return count
 end
 
--- Visits a parent's dependents until `step.budget` is used up, and returns whether any may be left. A dependent counts
--- once for each of its parents, because requeueing it reads them all.
+-- Reads the first jobs of a list until `step.budget` is used up. A job counts once for each of its parents, because
+-- requeueing it reads them all. Returns the readable jobs in the order in which they failed, and how many IDs it took.
+local function read_jobs(ctx, step, job_ids)
+  local jobs = {}
+  local taken = 0
+  while step.budget > 0 and taken < #job_ids do
+    taken = taken + 1
+    local job = Records.read(ctx, job_ids[taken])
+    jobs[#jobs + 1] = job
+    step.budget = step.budget - math.max(1, count_parents(job or {}))
+  end
+  table.sort(jobs, function(a, b)
+    return (tonumber(a.last_event) or 0) < (tonumber(b.last_event) or 0)
+  end)
+  return jobs, taken
+end
+
+-- Visits as many of a parent's dependents as `step.budget` allows, and returns whether any may be left.
 local function visit_dependents(ctx, step, parent_id)
   local count = step.budget
   local job_ids = Dependencies.next_to_revive(ctx, parent_id, count)
-  local last_unmoved
-  local visited = 0
-  while step.budget > 0 and visited < #job_ids do
-    visited = visited + 1
-    local job = Records.read(ctx, job_ids[visited])
-    local status = job and Revival.visit(ctx, job, parent_id)
-    if status then
-      table.insert(step.report, job.id .. ' ' .. status)
+  local jobs, taken = read_jobs(ctx, step, job_ids)
+  local statuses = {}
+  for _, job in ipairs(jobs) do
+    statuses[job.id] = Revival.visit(ctx, job, parent_id)
+    if statuses[job.id] then
+      table.insert(step.report, job.id .. ' ' .. statuses[job.id])
     end
-    if status ~= 'revived' then
-      last_unmoved = job_ids[visited]
-    end
-    step.budget = step.budget - math.max(1, count_parents(job or {}))
   end
-  if visited == #job_ids and visited < count then
+  if taken == #job_ids and taken < count then
     Dependencies.end_reviving(ctx, parent_id)
     return false
   end
-  if last_unmoved then
-    Dependencies.save_reviving(ctx, parent_id, last_unmoved)
+  -- A revived job has moved to the end of the parent's dependents, so continue after the last job that has not.
+  for n = taken, 1, -1 do
+    if statuses[job_ids[n]] ~= 'revived' then
+      Dependencies.save_reviving(ctx, parent_id, job_ids[n])
+      break
+    end
   end
   return true
 end

@@ -73,6 +73,14 @@ def test_retry_reaches_more_dependents_than_one_script_visits(
     assert queue.shampoo.ops.status().jobs["blocked"] == MANY
 
 
+def test_dependents_keep_their_order(client: Client) -> None:
+    root = enqueue(client)
+    children = [enqueue(client, root) for _ in range(20)]
+    client.fail(client.job_claim())
+    client.retry(root)
+    assert drain(client) == [root, *children]
+
+
 def test_steps_get_past_any_number_of_jobs_that_stay_failed(queue: Queue, client: Client, ops: Ops) -> None:
     root, other = enqueue(client), enqueue(client)
     held = [job.job_id for job in client.create_many([{"kind": "k", "after": [root, other]}] * MANY)]

@@ -79,9 +79,7 @@ class Jobs(Turns):
                     job.blocked_by = job.blocked_by or self._find_unended_parents(job)
                     if job.state == "queued" and not job.blocked_by and job.timer <= self.now:
                         self.make_ready(job)
-                    continue
-                job.failed_by.add(parent_id)
-                if job.state == "queued":
+                elif job.state == "queued":
                     parent = self.jobs.get(parent_id)
                     self.coverage["failure passed down a chain"] += bool(parent and parent.blocked_by)
                     self._fail_dependent(job, parent_id, status)
@@ -280,8 +278,7 @@ class Jobs(Turns):
         for parent_id in parents:
             failed = [job for job in self.jobs.values() if job.reason.startswith("dependency ")]
             dependents = [job for job in failed if parent_id in job.blocked_by and parent_id in job.after]
-            dependents.sort(key=lambda job: (0 if parent_id in job.failed_by else job.queued_by + 1, job.job_id))
-            for job in dependents:
+            for job in sorted(dependents, key=lambda job: job.finished_by):
                 statuses[job.job_id] = "ttl_expired" if 0 < job.start_by <= self.now else self._find_obstacle(job)
                 if not statuses[job.job_id]:
                     self.coverage["dependent revived"] += 1
@@ -291,7 +288,7 @@ class Jobs(Turns):
         return statuses
 
     def _requeue(self, job: Job, actor: str) -> None:
-        job.is_held, job.is_revived, job.failed_by = False, False, set()
+        job.is_held = job.is_revived = False
         job.blocked_by = [parent_id for parent_id in job.blocked_by if parent_id in job.after]
         job.blocked_by += self._find_unended_parents(job)
         self.coverage["requeue blocks a dependent again"] += bool(job.blocked_by)

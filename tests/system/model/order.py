@@ -30,7 +30,6 @@ class Job:
     blocked_by: list[str] = field(default_factory=list)
     queued_by: int = 0  # the position of the event that last queued it
     finished_by: int = 0  # the position of the event that last finished it
-    failed_by: set[str] = field(default_factory=set)  # the parents whose failure has reached it since then
     is_revived: bool = False  # whether a parent's retry requeued it, and it was not retried itself since
     is_held: bool = False  # whether it is kept only for its unfinished dependents
     state: str = "queued"
