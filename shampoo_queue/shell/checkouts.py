@@ -25,7 +25,7 @@ from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.shell import drafts, imports, uncommitted
-from shampoo_queue.shell.ignored import IgnoreRules, NewFiles
+from shampoo_queue.shell.ignored import IgnoreRules, NewFiles, remove_paths
 from shampoo_queue.transport.embedded import default_path
 from shampoo_queue.util.git import (
     CHECKOUT_SETTINGS,
@@ -300,11 +300,13 @@ class Clone:
         git.call("add", "--all", "--ignore-errors")
         if not head:
             return
-        added = git.stream("diff-index", "--cached", "--name-only", "-z", "--diff-filter=A", head, "--")
-        git.unstage([*mount_points, *self._rules.select(added, head)])
+        git.unstage(mount_points)
         commit = head
         tree = git.run("write-tree")
         if tree != git.run("rev-parse", f"{head}^{{tree}}"):
+            added = git.stream("diff-tree", "-r", "-z", "--name-only", "--diff-filter=A", head, tree)
+            if ignored := self._rules.select(added, head):
+                tree = remove_paths(git, tree, ignored)
             commit = git.run("commit-tree", "-p", head, "-m", "Save the leftovers of an earlier job", tree)
         drafts.save(git, commit)
         if commit != git.find_commit(PUBLISHED_REF):

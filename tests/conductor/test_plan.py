@@ -35,7 +35,7 @@ def test_tasks_follow_their_dependencies_and_override_the_kinds_of_the_plan(tmp_
     """
     assert load(tmp_path, REPO + text).tasks == (
         Task("a", "A", (), "code.gpu", None, "review"),
-        Task("b", "B", ("a",), "code.gpu", "lint", None),
+        Task("b", "B", ("a",), "code.gpu", "lint", None, names_check=True),
     )
 
 

@@ -97,6 +97,19 @@ def test_odd_names_are_matched(project: Project) -> None:
     assert code(project, r"""touch feature ':!a.env' '*.env' "$(printf 'a\nb.env')" Müller.env""")[0] == ["feature"]
 
 
+def test_ignored_nested_repository_is_reported_as_ignored(project: Project) -> None:
+    project.run("echo tools/ > .git/info/exclude")
+    script = "touch feature; git init -q tools; git -C tools commit -q --allow-empty -m Tools"
+    assert code(project, script) == (["feature"], {"tools/": True})
+
+
+def test_job_outside_a_plan_may_commit_it(project: Project) -> None:
+    project.run(EXCLUDE)
+    with project.open("deploy") as clone:
+        head = project.run(f"{WORK}; git add -A; git commit -qm Work; git rev-parse HEAD", clone)
+        assert clone.publish(commit=False, is_for_plan=False) == (head, "")
+
+
 def test_draft_is_saved_without_it(project: Project) -> None:
     project.run(EXCLUDE)
     with project.open("code") as clone:

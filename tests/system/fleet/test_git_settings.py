@@ -78,4 +78,6 @@ def test_plan_continues_after_the_default_ref_format_has_changed(shell: Shell, b
         plan += f'{ref_format} = {{ prompt = "Do it." }}\n'
         (shell.folder / "search.toml").write_text(plan)
         assert shell.start(command, GIT_DEFAULT_REF_FORMAT=ref_format).process.wait() == 0
+        (clone,) = shell.folder.glob("data/*/plans/*/clone")
+        (clone / ".git/reftable").mkdir(exist_ok=True)  # as a failed `git init` leaves it
     assert shell.run("git rev-list --count main..search") == "2"
