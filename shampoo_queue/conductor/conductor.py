@@ -23,8 +23,10 @@ from shampoo_queue.conductor.plan import Plan, Task
 from shampoo_queue.conductor.reader import RESTORE_TARGET, Reader, log
 from shampoo_queue.conductor.repository import Repository
 from shampoo_queue.conductor.rules import decide
+from shampoo_queue.conductor.state import Lane
 from shampoo_queue.contract import errors, limit
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable, UnknownLane
+from shampoo_queue.operations.plans import REMOVED, Status
 from shampoo_queue.util import clock
 from shampoo_queue.util.git import GitError
 
@@ -161,16 +163,19 @@ class Conductor:
         for task in self.plan.tasks:
             decision = decided[task.name]
             lanes = self._reader.lanes_of(task)
-            if not lanes or (decision.writes and not decision.remedy):
-                continue
-            lane = lanes[-1]
-            text = texts.format_status(decision)
-            is_known = [note.text for note in lane.list_notes("status")[-1:]] == [text]
-            if is_known or (len(lane.notes) >= MAX_NOTES_FOR_STATUS and decision.step not in ("stuck", "merged")):
-                continue
-            self._reader.invalidate(task)
-            with suppress(*REJECTIONS):
-                self._client.lane_note(lane_id=lane.lane_id, key=f"status:{len(lane.notes) + 1}", text=text)
+            if lanes and (decision.remedy or not decision.writes):
+                self._note_status(lanes[-1], decision.step, texts.format_status(decision))
+        for lane in self._reader.list_removed():
+            remedy = "" if lane.is_abandoned else "cancel its lane and its jobs"
+            self._note_status(lane, REMOVED, Status(REMOVED, detail="no longer in the plan", remedy=remedy).encode())
+
+    def _note_status(self, lane: Lane, step: str, text: str) -> None:
+        is_known = [note.text for note in lane.list_notes("status")[-1:]] == [text]
+        if is_known or (len(lane.notes) >= MAX_NOTES_FOR_STATUS and step not in ("stuck", "merged", REMOVED)):
+            return
+        self._reader.invalidate_lane(lane)
+        with suppress(*REJECTIONS):
+            self._client.lane_note(lane_id=lane.lane_id, key=f"status:{len(lane.notes) + 1}", text=text)
 
     def apply(self, decided: Decisions) -> bool:
         """Make the writes of each task, up to one that is rejected. Return whether any task has moved."""

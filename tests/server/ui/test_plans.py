@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 import pytest
 
 from shampoo_queue import AttemptError, Client
 from shampoo_queue.operations.plans import Status
+from tests.conductor.helpers import Scene
 from tests.server.ui.helpers import MARKUP, Browser, ParsedPage, SignIn, check_page, read_flash
 from tests.support.queue import Queue
 
@@ -153,3 +155,26 @@ def test_statuses_and_changes_stay_within_the_viewers_grants(boss: Client, quoru
     assert page.status_code == 200 and "hush" not in page.text
     assert sign_in("bob", "p", conductor=False).get(f"{PAGE}?quorum_id={quorum}").status_code == 404
     assert "Approve" not in sign_in("ann", "p", scope="ops:read").get(PAGE).text
+
+
+@pytest.mark.integration
+def test_removed_task_is_marked_and_not_counted(queue: Queue, sign_in: SignIn, tmp_path: Path) -> None:
+    scene = Scene(queue.principal("boss", "shop", conductor=True), queue.principal("box", "shop"), tmp_path)
+    scene.set_plan("a", "b", settings='review = "manual"')
+    scene.finish()
+    a, b = (lane.lane_id for lane in scene.lanes())
+    scene.client.lane_set_state(lane_id=b, state="cancelled")
+    scene.client.lane_review(lane_id=a, decision="approve")
+    assert scene.finish() == {"a": "merged", "b": "stuck"}
+    ada = sign_in("ada", "shop")
+    assert " 1 of 2 0 " in read_rows(ada, "/ui/plans")[0]
+
+    scene.set_plan("a", settings='review = "manual"')
+    assert scene.finish() == {"a": "merged"}
+    assert read_rows(ada, "/ui/plans/plan")[1].startswith("b removed no longer in the plan")
+    assert " 1 of 1 0 " in read_rows(ada, "/ui/plans")[0]
+    assert "stuck" not in ada.get("/ui/lanes").text
+
+    scene.set_plan("a", "b", settings='review = "manual"')
+    scene.finish()
+    assert read_rows(ada, "/ui/plans/plan")[1].startswith("b stuck")
