@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from collections.abc import Mapping
+from dataclasses import replace
+from itertools import islice
 from typing import Any
 
 from starlette.datastructures import URL
@@ -26,6 +29,13 @@ _LANE_CHANGES: dict[str, tuple[ToolScript[Any], list[str], str]] = {
     "merge": (lanes.MERGE, ["outcome", "result_commit"], "Merge outcome recorded."),
 }
 _BULK_MESSAGES = {"retry": "Retried {}", "run-now": "{} due now", "cancel": "Cancelled {}"}
+_HELD_BACK_REASONS = {
+    "parent_failed": "another of its parents has failed",
+    "ttl_expired": "it is too late to start it",
+    "unique_key_in_use": "another job has its unique key",
+    "quota_exceeded": "its project is at its quota",
+}
+_MAX_LISTED_JOBS = 20
 
 
 async def update_job(service: ToolService, page: Page, form: Form, job_id: str, action: str) -> Outcome:
@@ -41,8 +51,9 @@ async def update_job(service: ToolService, page: Page, form: Form, job_id: str, 
         await service.call(user, "job_complete", arguments, fence=fence, interface="ui")
         return Outcome("Job marked as failed.")
     if action == "retry":
-        await user.execute(user.controls.retry(job_id, fence=fence, event=event))
-        return Outcome("Job requeued and its attempts reset.")
+        result = await user.execute(user.controls.retry(job_id, fence=fence, event=event))
+        outcome = Outcome("Job requeued and its attempts reset.")
+        return _add_dependents(outcome, result.dependents_retried, result.dependents_held_back)
     if action == "cancel":
         await user.execute(user.controls.cancel(job_id, form.get("reason") or CANCEL_REASON, event=event))
         return Outcome("Job cancelled.")
@@ -50,6 +61,18 @@ async def update_job(service: ToolService, page: Page, form: Form, job_id: str, 
         await user.execute(user.controls.run_now(job_id, event=event))
         return Outcome("The job is due now.")
     raise NotFound
+
+
+def _add_dependents(outcome: Outcome, retried: int, held_back: Mapping[str, str]) -> Outcome:
+    """Add what a retry did to the jobs that had failed with their parents."""
+    details = list(outcome.details)
+    if retried:
+        details.append(f"Also retried: {format_job_count(retried)} that had failed with a parent.")
+    if held_back:
+        details.append(f"Not retried: {format_job_count(len(held_back))} that had failed with a parent.")
+    listed = islice(held_back.items(), _MAX_LISTED_JOBS)
+    jobs = {job_id: f"stays failed, because {_HELD_BACK_REASONS.get(code, code)}" for job_id, code in listed}
+    return replace(outcome, details=details, jobs=jobs)
 
 
 def _read_number(form: Form, name: str) -> int | None:
@@ -60,37 +83,29 @@ def _read_number(form: Form, name: str) -> int | None:
 
 async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
     """Act on the jobs that the confirmation page counted. Its form lists them as ``job_id.event``."""
-    controls = page.user.controls
     if action not in _BULK_MESSAGES:
         raise NotFound
     await page.user.verify()
     pairs = re.findall(r"([0-9a-f-]{36})\.([0-9]{1,18})", form.get("jobs", ""))
     reason = form.get("reason") or CANCEL_REASON
-    succeeded = 0
-    rejected = Counter[str]()
+    bulk = page.user.controls.begin_bulk(action, reason)
     details = []
-    for batch in Selection({job_id: int(event) for job_id, event in pairs}).batches():
-        if action == "retry":
-            operation = controls.retry_many(batch)
-        elif action == "run-now":
-            operation = controls.run_now_many(batch)
-        else:
-            operation = controls.cancel_many(batch, reason)
-        try:
-            result = await page.user.execute(operation)
-        except Unavailable as error:
-            if not succeeded:
-                raise
-            details.append(f"Stopped early, and a few more jobs may have been changed: {error.message}.")
-            break
-        succeeded += len(result.succeeded)
-        rejected.update(ERRORS_BY_CODE[code].base_message for _, code in result.rejected)
+    try:
+        await page.user.execute(bulk.run(Selection({job_id: int(event) for job_id, event in pairs}).batches()))
+    except Unavailable as error:
+        if not bulk.count:
+            raise
+        details.append(f"Stopped early, and a few more jobs may have been changed: {error.message}.")
+    result = bulk.result
+    rejected = Counter(ERRORS_BY_CODE[code].base_message for _, code in result.rejected)
     details += [f"{format_job_count(count)} skipped: {message}." for message, count in rejected.items()]
     search = URL(f"/ui/bulk/{action}?{page.request.url.query}")
     if form.get("reason"):
         search = search.include_query_params(reason=reason)
-    text = _BULK_MESSAGES[action].format(format_job_count(succeeded))
-    return Outcome(text, details, address=RESULT_PATH, search_again=str(search) if "partial" in form or details else "")
+    text = _BULK_MESSAGES[action].format(format_job_count(bulk.count))
+    search_again = str(search) if "partial" in form or details else ""
+    outcome = Outcome(text, details, address=RESULT_PATH, search_again=search_again)
+    return _add_dependents(outcome, len(result.dependents_retried), dict(result.dependents_held_back))
 
 
 async def update_kind(page: Page, form: Form) -> Outcome:

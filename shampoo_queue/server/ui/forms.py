@@ -9,7 +9,7 @@ from starlette.datastructures import URL
 from starlette.responses import Response
 
 from shampoo_queue.contract import limit
-from shampoo_queue.contract.errors import CallError, JobChanged, Unauthenticated
+from shampoo_queue.contract.errors import CallError, JobChanged, ParentFailed, Unauthenticated
 from shampoo_queue.server.safe_logging import report_internal_error
 from shampoo_queue.server.ui.outcomes import Outcome, identify_submission
 from shampoo_queue.server.ui.rendering import Page, check_address, redirect
@@ -53,6 +53,9 @@ def describe_error(error: CallError) -> Outcome:
     """Return the outcome of an action that raised an error."""
     if isinstance(error, JobChanged):
         return refuse_outdated("the job has changed")
+    if isinstance(error, ParentFailed):
+        jobs = {error.parent_id: error.message.partition(f"{error.parent_id} ")[2]}
+        return Outcome(f"Rejected: {error.base_message}.", jobs=jobs, is_refusal=True)
     detail = error.message.removeprefix(error.base_message).lstrip(":; ")
     details = [detail] if detail else []
     if error.outcome_unknown:

@@ -32,6 +32,7 @@ class Outcome:
 
     Attributes:
         details: More sentences, such as how many jobs were skipped.
+        jobs: Other jobs that need attention, each with a remark.
         address: The page that reports it. By default, that is the page that had the form.
         search_again: The address that confirms a bulk action for the jobs that it left.
         form: The path that a refused form was sent to.
@@ -41,6 +42,7 @@ class Outcome:
 
     text: str
     details: list[str] = field(default_factory=list)
+    jobs: dict[str, str] = field(default_factory=dict)
     is_refusal: bool = False
     address: str = ""
     search_again: str = ""

@@ -85,6 +85,7 @@ async def show_failures(page: Page) -> Response:
         if group.cause == values.get("cause"):
             detail = await page.user.run(records.preview_job, group.jobs[0].job_id)
             values["snippets"] = await page.user.run(records.read_snippets, group.jobs)
+            values["advice"] = explain.advise_on_expiry(group.jobs[0])
             return page.render("cause.html", now=detail.now, group=group, detail=detail, **values)
     counts = await page.user.run(stats.count_jobs)
     return page.render("failures.html", now=counts.now, counts=counts, **values)

@@ -95,6 +95,22 @@ def test_retry_warns_if_the_handler_may_still_be_running(
     assert ("may still be running" in ada.get(path).text) == ending[0].isupper()
 
 
+@pytest.mark.parametrize("in_bulk", [False, True])
+def test_retry_reports_the_dependents(boss: Client, sign_in: SignIn, in_bulk: bool) -> None:
+    parent, other = (boss.enqueue(kind=kind, project="p").job_id for kind in ("parent", "other"))
+    _, held = (boss.enqueue(kind="child", project="p", after=after).job_id for after in ([parent], [parent, other]))
+    for claim in boss.claim_many(2):
+        boss.fail(claim)
+    ada = sign_in("ada", "p")
+    form = ada.find_form(
+        *(("/ui/bulk/retry?kind=parent", "Retry 1 job") if in_bulk else (f"/ui/jobs/{parent}", "Retry"))
+    )
+    text = check_page(ada.send(form)).text
+    assert "Also retried: 1 job" in text and f"Job {held[:8]} stays failed, because another of its parents" in text
+    refusal = check_page(ada.send(ada.find_form(f"/ui/jobs/{held}", "Retry"))).text
+    assert f"Job {other[:8]} has failed or was cancelled; retry that job first." in refusal
+
+
 def test_limits_are_reported(queue: Queue, boss: Client, sign_in: SignIn, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.server.ui.views._BULK_JOBS", 100)
     monkeypatch.setattr(triage, "group_failures", partial(triage.group_failures, limit=10))
