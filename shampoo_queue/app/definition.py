@@ -1,4 +1,4 @@
-"""Find a decorator above `@app.job`. A worker calls the function that `@app.job` received, and so would skip it."""
+"""Find a decorator above `@app.job` or Django's `@task`. A worker calls the inner function, and so would skip it."""
 
 from __future__ import annotations
 

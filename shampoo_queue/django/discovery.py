@@ -10,10 +10,12 @@ import sys
 from inspect import getattr_static
 from typing import Any
 
-from shampoo_queue.contract.errors import JobFailed
+from shampoo_queue.app.definition import Definition
+from shampoo_queue.contract.errors import ConfigurationError, JobFailed
 from shampoo_queue.django.compat import Task, list_apis
 
 _declared: dict[str, Task] = {}
+_definitions: dict[str, Definition] = {}
 
 
 def record_task(task: Task) -> None:
@@ -21,6 +23,13 @@ def record_task(task: Task) -> None:
     known = _declared.get(task.module_path)
     if known is None or known.func is not task.func:
         _declared[task.module_path] = task
+        _definitions[task.module_path] = Definition(task.func)
+
+
+def check_decorators(task: Task) -> None:
+    """Raise `ConfigurationError` if a declared task has a wrapper above `@task`, which a worker would skip."""
+    if _definitions[task.module_path].is_wrapped(task):
+        raise ConfigurationError(f"{task.module_path}: a worker would skip the decorator above @task: move it below")
 
 
 def list_tasks(alias: str) -> list[Task]:

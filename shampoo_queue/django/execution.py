@@ -25,7 +25,7 @@ from shampoo_queue.contract.errors import InvalidArgument, JobFailed, Unavailabl
 from shampoo_queue.django.backend import ShampooBackend, log, parse_kind
 from shampoo_queue.django.backend_options import Options
 from shampoo_queue.django.compat import NEWEST_API, Task, TaskResult, api_of, normalize_json
-from shampoo_queue.django.discovery import class_path, find_task, list_queue_names
+from shampoo_queue.django.discovery import check_decorators, class_path, find_task, list_queue_names, list_tasks
 from shampoo_queue.django.payloads import (
     UndeclaredTask,
     UnknownTask,
@@ -90,6 +90,9 @@ def build_app(backend: ShampooBackend, queue_names: Sequence[str], concurrency: 
     for name in queue_names:
         app.worker.handles(backend.kind(name), **options)(run_task)
         app.worker._vary(backend.kind(name), _Policies(backend.config).choose)  # noqa: SLF001
+    for task in list_tasks(backend.alias):
+        if task.queue_name in queue_names:
+            check_decorators(task)
     for task in list_cron_tasks():
         if task.backend == backend.alias and task.queue_name in queue_names:
             _schedule(app, backend, task, project)

@@ -48,7 +48,6 @@ CONTEXT_TASK, CONTEXT_CALLS = find_examples(CELERY_PAGE, "Call a task that takes
 PROGRESS_TASK, PROGRESS_VIEW = find_examples(CELERY_PAGE, "Show progress in a view")
 (SET_PRICE,) = find_examples(SAFE_JOBS_PAGE, "Enqueue after the commit")
 (LOCKED_TASK,) = find_examples(SAFE_JOBS_PAGE, "Give locks a timeout")
-(DECORATED_JOB,) = find_examples(SAFE_JOBS_PAGE, "Put other decorators below the job's")
 (ALIAS,) = find_examples(SAFE_JOBS_PAGE, "Rename or move a Django task")
 (RENAMED_CRON_TASK,) = find_examples(SAFE_JOBS_PAGE, "Rename a scheduled Django task")
 
@@ -168,6 +167,14 @@ with app.testing() as worker:
 """
 
 RUN_CRON_JOB = """
+from django.db import transaction
+from jobs import app
+
+@app.job(cron="0 3 * * *")
+@transaction.atomic
+def close_accounts() -> bool:
+    return transaction.get_connection().in_atomic_block
+
 with app.testing() as worker:
     assert {job.result for job in worker.drain(86_400)} == {"true"}
 """
@@ -177,10 +184,24 @@ def test_safe_jobs_wait_for_the_commit_and_keep_their_decorator(monkeypatch: pyt
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "mysite.settings")
     append("jobs.py", JOBS)
     run("-c", SET_PRICE + SET_TWO_PRICES)
-    run(
-        "-c",
-        DECORATED_JOB.replace("None: ...", "bool: return transaction.get_connection().in_atomic_block") + RUN_CRON_JOB,
-    )
+    run("-c", RUN_CRON_JOB)
+
+
+WRAPPED_TASK = """
+from django.db import transaction
+
+@transaction.atomic
+@task_options(cron="0 3 * * *")
+@task
+def close_accounts(): ...
+"""
+
+
+def test_worker_refuses_a_decorator_above_a_task(capfd: pytest.CaptureFixture[str]) -> None:
+    append("mysite/tasks.py", WRAPPED_TASK)
+    with pytest.raises(subprocess.CalledProcessError):
+        run("manage.py", "shampoo_work", "--burst")
+    assert "mysite.tasks.close_accounts: a worker would skip the decorator" in capfd.readouterr().err
 
 
 def test_alias_rescues_the_tasks_that_a_rename_has_failed() -> None:
