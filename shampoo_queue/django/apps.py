@@ -18,6 +18,7 @@ from shampoo_queue.django.backend import ShampooBackend
 from shampoo_queue.django.compat import NEWEST_API
 from shampoo_queue.django.discovery import list_tasks
 from shampoo_queue.django.execution import set_up_django
+from shampoo_queue.django.isolation import is_under_test
 from shampoo_queue.django.policies import get_task_options, list_task_options
 
 # SQLite transaction modes that take the write lock at BEGIN, and wait if it is held. In the default mode, a transaction
@@ -89,7 +90,9 @@ def _check_retry_options(backend: ShampooBackend) -> Iterator[checks.CheckMessag
 
 
 def check_outbox(databases: Sequence[str] | None = None, **kwargs: Any) -> Iterator[checks.CheckMessage]:
-    """Warn about a missing outbox table. Unless the command names databases, only the default one is asked."""
+    """Warn about a missing outbox table. If Django names no databases, only the default one is asked."""
+    if is_under_test():  # tests do not use the outbox, and may forbid queries
+        return
     if not any(backend.options.get("enqueue_on_commit") is not False for backend in list_backends()):
         return
     for alias in outbox_table.list_databases():

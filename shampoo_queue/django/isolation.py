@@ -44,7 +44,13 @@ def _set_up_project(pid: int, project: str) -> str:
 def _start_server(pid: int) -> tuple[str, Shampoo]:
     """Start an embedded server in a temporary folder. ``pid`` gives each process of a parallel run its own."""
     folder = tempfile.mkdtemp(prefix="shampoo-test-")
-    # Use `Finalize`, because the processes of `manage.py test --parallel` exit without running `atexit`.
-    Finalize(None, shutil.rmtree, (folder,), {"ignore_errors": True}, exitpriority=0)
     url = f"embedded://{folder}"
-    return url, Shampoo(url, Environment(profile=TEST_NAME))
+    queue = Shampoo(url, Environment(profile=TEST_NAME))
+    # Use `Finalize`, because the processes of `manage.py test --parallel` exit without running `atexit`.
+    Finalize(None, _remove_server, (queue, folder), exitpriority=0)
+    return url, queue
+
+
+def _remove_server(queue: Shampoo, folder: str) -> None:
+    queue.close()
+    shutil.rmtree(folder, ignore_errors=True)

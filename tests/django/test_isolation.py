@@ -7,12 +7,15 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
+from django.core import checks
 from django.db import transaction
 from django.test.utils import CaptureQueriesContext, setup_test_environment, teardown_test_environment
 
 from scripts.generate import ROOT
+from shampoo_queue.django import outbox_table
 from tests.django.helpers import API_NAME, Site
 from tests.project.docs.pages import find_block
 from tests.support.queue import Queue
@@ -56,6 +59,12 @@ def test_task_runs_only_in_the_tests_own_worker(site: Site, monkeypatch: pytest.
     result.refresh()
     assert (result.status, sorted(site.tasks.calls)) == ("SUCCESSFUL", [("in a transaction",), ("outside",)])
     assert not site.queue.shampoo.ops.jobs().entries
+
+
+@pytest.mark.usefixtures("_under_test")
+def test_checks_make_no_query() -> None:
+    with patch.object(outbox_table, "has_table", side_effect=AssertionError("this test forbids queries")):
+        assert not checks.run_checks()
 
 
 @pytest.mark.usefixtures("_under_test")

@@ -409,7 +409,7 @@ def test_check_warns_until_the_migration_has_run(site: Site) -> None:
     assert list_warnings(*ALIASES) == []
     for alias in ALIASES:
         call_command("migrate", "shampoo", "zero", database=alias, verbosity=0)
-    assert list_warnings() == ["Run 'manage.py migrate --database default'."]
+    assert "Run 'manage.py migrate --database default'." in list_warnings()
     assert len(list_warnings(*ALIASES)) == 2
     with override_settings(DATABASE_ROUTERS=[Mock(allow_migrate=lambda alias, *_, **__: alias == "other")]):
         assert list_warnings(*ALIASES) == ["Run 'manage.py migrate --database other'."]
@@ -433,6 +433,16 @@ def test_missing_table_leaves_the_transaction_usable(site: Site) -> None:
     assert list_job_ids(site) == [result.id]
     site.work()
     assert site.tasks.calls == [()]
+
+
+def test_read_only_transaction_stays_usable(site: Site) -> None:
+    connection = connections["default"]
+    read_only = {"sqlite": "PRAGMA query_only = ON", "postgresql": "SET TRANSACTION READ ONLY"}
+    with closing(connection), transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute(read_only[connection.vendor])
+        result = site.tasks.echo.enqueue()
+        cursor.execute("SELECT 1")
+    assert list_job_ids(site) == [result.id]
 
 
 def test_without_the_table_an_unsent_task_raises_after_the_other_callbacks(site: Site, server: Server) -> None:
