@@ -122,9 +122,18 @@ def test_defer_uses_no_attempt(site: Site) -> None:
     assert (result.status, result.attempts, result.errors) == ("READY", 0, [])
 
 
-def test_task_waits_if_its_job_cannot_be_read(site: Site, clock: Clock) -> None:
+@pytest.mark.parametrize("name", ["swallow", "swallow_async"])
+def test_swallowed_decision_decides_the_outcome(site: Site, name: str) -> None:
+    results = [getattr(site.tasks, name).enqueue(decision) for decision in ("defer", "release", "fail")]
+    site.work()
+    jobs = [site.client.job(result.id) for result in results]
+    assert [(job.status, job.attempts) for job in jobs] == [("delayed", 0), ("retrying", 1), ("failed", 1)]
+
+
+@pytest.mark.parametrize("error", [Unavailable])
+def test_task_waits_if_its_job_cannot_be_read(site: Site, clock: Clock, error: type[Exception]) -> None:
     result = site.tasks.echo.enqueue()
-    with patch.object(Client, "job", side_effect=Unavailable()):
+    with patch.object(Client, "job", side_effect=error()):
         site.work()
     job = site.client.job(result.id)
     assert (job.status, job.attempts, site.tasks.calls) == ("delayed", 0, [])

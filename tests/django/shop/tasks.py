@@ -4,15 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
-from shampoo_queue import Defer, current_job
+from shampoo_queue import Defer, Fail, Release, current_job
 from shampoo_queue.django.compat import NEWEST_API
 from tests.django.helpers import api
 from tests.worker import reactions
+
+DECISIONS: dict[str, Any] = {
+    "defer": partial(Defer, delay_seconds=3600),
+    "release": partial(Release, delay_seconds=3600),
+    "fail": Fail,
+}
 
 calls: list[Any] = []
 
@@ -71,6 +79,20 @@ def succeed_on(context: Any, attempt: int) -> Any:
 @api.task
 def postpone() -> None:
     raise Defer("later", delay_seconds=3600)
+
+
+@api.task
+def swallow(decision: str) -> str:
+    with suppress(Exception):
+        raise DECISIONS[decision]()
+    return "half done"
+
+
+@api.task
+async def swallow_async(decision: str) -> str:
+    with suppress(Exception):
+        raise DECISIONS[decision]()
+    return "half done"
 
 
 @api.task
