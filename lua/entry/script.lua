@@ -6,9 +6,10 @@
 -- stored. The reply of a script that writes starts with its effect: 'written', 'replayed' or 'unchanged'.
 --
 -- A call that fails stores no result, so its retry runs again. A script's header omits the errors that these wrappers
--- return: UNAUTHENTICATED and, for a script that writes, SCHEMA, PAUSED and REQUEST_ID_REUSED.
+-- return: UNAUTHENTICATED and, for a script that writes, SCHEMA, PAUSED, EVICTING and REQUEST_ID_REUSED.
 local Auth = require('lib.auth')
 local Context = require('lib.context')
+local Eviction = require('lib.eviction')
 local Idempotency = require('lib.idempotency')
 local reject = require('lib.codec').reject
 
@@ -28,8 +29,9 @@ local function writer(authenticate, body, options)
     if ctx.controls and ctx.controls.paused and not options.while_paused then
       return reject('PAUSED')
     end
+    local refusal = options.creates and Eviction.check(ctx, keys)
     if not authenticate(ctx, project_position and args[project_position]) then
-      return reject('UNAUTHENTICATED')
+      return reject(refusal or 'UNAUTHENTICATED') -- a probe has no identity, and must see the refusal
     end
     local replay, reused = Idempotency.lookup(ctx, options.creates)
     if reused then
@@ -37,10 +39,15 @@ local function writer(authenticate, body, options)
     end
     if replay then
       ctx.replay = replay
+    elseif refusal then
+      return reject(refusal)
     end
     local reply, problem = run(ctx, args, FIRST)
     if not reply then
       return reject(problem)
+    end
+    if options.creates and reply[1] == 'written' then
+      Eviction.record_check(ctx, keys)
     end
     local is_profile_paused = ctx.controls and ctx.controls.paused
     if ctx.controls and not is_profile_paused then
@@ -55,7 +62,8 @@ end
 
 -- Wraps `body` as a script that writes on behalf of a principal. Options:
 --   bulk               call `body(ctx, args, first)` instead of unpacking the arguments, which start at `args[first]`
---   creates            the script creates jobs or a lane, so a request ID that the caller chose is kept for a day
+--   creates            the script creates jobs or a lane, so a request ID that the caller chose is kept for a day.
+--                      It is refused on a server that may evict what it creates
 --   project_argument   the position of the argument that names a project. Authentication then reads the caller's grant
 --                      for that project instead of the wildcard grant, which saves a command later
 function Script.tool(body, options)
@@ -78,12 +86,13 @@ end
 -- Wraps `body` as a script that writes. The caller acts as an operator if the first argument is 'operator', and as a
 -- principal otherwise. A caller with a token, such as the dashboard, may pass 'operator' too. That sets
 -- ctx.operator_action, but the caller keeps the role and grants of the token's principal.
-function Script.scoped(body, guard_key)
+function Script.scoped(body, options)
+  options = options or {}
   local function run(ctx, _, ...)
     return body(ctx, ...)
   end
-  local as_operator = Script.operator(run, { guard_key = guard_key, tokens = true })
-  local as_principal = Script.tool(run)
+  local as_operator = Script.operator(run, { guard_key = options.guard_key, creates = options.creates, tokens = true })
+  local as_principal = Script.tool(run, options)
   return function(keys, args)
     return (args[FIRST] == 'operator' and as_operator or as_principal)(keys, args)
   end

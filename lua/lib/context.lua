@@ -29,6 +29,8 @@
 -- events.lua
 --   caller                the `caller` field of events; it is SYSTEM_CALLER while an automatic change is recorded
 --   newest_event          the number of the newest event, as text
+-- eviction.lua
+--   eviction_checked_at   when a call last found that the server keeps its keys
 -- memory.lua
 --   memory                the server's `maxmemory`, and how much of it is used
 -- queues.lua
@@ -121,7 +123,8 @@ function Context.open(keys, args)
     'controls',
     'schema',
     'next_deadline',
-    'group_waits_until'
+    'group_waits_until',
+    'eviction_checked_at'
   )
   local schema = NUMBER[profile[5]] or 0 -- 0 until the profile's first event
   local mismatch
@@ -146,6 +149,7 @@ function Context.open(keys, args)
     next_deadline = profile[6] and NUMBER[profile[6]] or NEVER, -- see deadlines.lua
     has_idle_workers = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see idle_workers.lua
     group_waits_until = profile[7] and NUMBER[profile[7]], -- see groups.lua
+    eviction_checked_at = tonumber(profile[8]) or 0, -- see eviction.lua
     controls = profile[4] and read_controls(profile_key),
     conductor = false,
     granted_project = false,

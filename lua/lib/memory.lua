@@ -5,17 +5,18 @@ local Limits = require('limits')
 local EMPTY_SERVER_BYTES = 2 ^ 20
 local Memory = {}
 
-local function parse(info, field)
+local function read_field(info, field)
   -- Find the field with a plain-text search, which is much faster than a Lua pattern.
   local _, colon = info:find('\n' .. field .. ':', 1, true)
-  if not colon then
-    return 0
-  end
-  return tonumber(info:match('^%d+', colon + 1)) or 0
+  return colon and info:match('^[%w-]+', colon + 1) or ''
 end
 
--- Returns a table with `maximum` (`maxmemory`, or 0 for no limit) and `used` (the bytes that count against the limit).
--- The table is cached in `ctx`, so this runs INFO only once per script call.
+local function parse(info, field)
+  return tonumber(read_field(info, field)) or 0
+end
+
+-- Returns a table with `maximum` (`maxmemory`, or 0 for no limit), `used` (the bytes that count against the limit) and
+-- `policy`. The table is cached in `ctx`, so this runs INFO only once per script call.
 function Memory.read(ctx)
   if not ctx.memory then
     local info = redis.pcall('INFO', 'memory')
@@ -25,6 +26,7 @@ function Memory.read(ctx)
     ctx.memory = {
       maximum = parse(info, 'maxmemory'),
       used = parse(info, 'used_memory') - parse(info, 'mem_not_counted_for_evict'),
+      policy = read_field(info, 'maxmemory_policy'),
     }
   end
   return ctx.memory

@@ -77,5 +77,5 @@ return Script.scoped(
     redis.call('HSET', schedule.key, 'next_at', int(tonumber(next_tick)), 'last_at', ctx.now_text)
     return { 'written', created and job_id or nil }
   end),
-  'maintenance'
+  { guard_key = 'maintenance', creates = true }
 )

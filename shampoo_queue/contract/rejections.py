@@ -23,6 +23,12 @@ REJECTIONS = {
         "`shampoo job cancel --kind KIND --status queued` (or retrying), and run `shampoo prune` again; "
         "only if that is not enough, delete failures with `shampoo settings keep_failed=N` and `shampoo prune`",
     ),
+    "EVICTING": Rejection(
+        "eviction",
+        "it may evict any key when it is full",
+        "run CONFIG SET maxmemory-policy noeviction, and put that setting in the server's configuration or the "
+        "provider's settings; to accept that jobs can vanish, set SHAMPOO_ALLOW_EVICTION=1",
+    ),
     "MISCONF": Rejection(
         "disk",
         "it cannot save to disk and takes no writes",

@@ -17,6 +17,7 @@ from shampoo_queue.contract.errors import (
     ToolError,
     Unavailable,
 )
+from shampoo_queue.contract.rejections import REJECTIONS
 from shampoo_queue.contract.results import Meta, ToolReply, ToolResult
 
 # The results that operations return, by their name on the wire.
@@ -92,6 +93,8 @@ def _decode_error(code: str, message: str, document: dict[str, Any]) -> CallErro
     error.message = message
     error.args = (message,)
     error.outcome_unknown = document.get("outcome_unknown", error.http_status >= 500)
+    if isinstance(error, Unavailable):
+        error.retryable = REJECTIONS["EVICTING"].reason not in message
     if isinstance(error, ToolError) and "result" in document:
         error.result = decode_reply(document["result"])
     return error

@@ -362,7 +362,7 @@ def _find_newest_tick(record: Record, now_ms: int) -> int:
 def _run_each(operations: Mapping[tuple[str, str], Operation[Any]], result: FireResult) -> Operation[None]:
     """Run one operation per schedule. Only an outage is raised, so that a bad schedule does not block the others."""
     for (project, name), error in zip(operations, (yield from gather(operations.values())), strict=True):
-        if isinstance(error, Unavailable) and not isinstance(error, NotDurable):
+        if isinstance(error, Unavailable) and error.retryable and not isinstance(error, NotDurable):
             raise error
         if isinstance(error, ToolError):
             cause = error.message

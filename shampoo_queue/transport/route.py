@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import ipaddress
 import re
+import socket
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from typing import Any
 
@@ -34,6 +36,8 @@ Node = Address | None
 # A value of the option `ssl_check_hostname`. `create_pool` turns it into true for a host name, and false for an IP
 # address.
 CHECK_NAMES_ONLY = object()
+GREETING_SECONDS = 0.5
+_PROTECTED_MODE = "running in protected mode"  # as Redis and Valkey word it
 DEFAULT_OPTIONS = {
     "socket_timeout": 5.0,
     "socket_connect_timeout": 5.0,
@@ -96,7 +100,10 @@ def start_thread(function: Callable[..., None], *arguments: Any, may_block: bool
 
 
 class Route:
-    """The way to a profile's server, by default at a fixed address. Only `start`, `recover` and `close` may block."""
+    """The way to a profile's server, by default at a fixed address.
+
+    Only `start`, `recover`, `close` and `read_greeting` may block.
+    """
 
     connect_retries = 0
     in_cluster = False
@@ -153,6 +160,17 @@ class Route:
     def recover(self, error: Exception) -> None:
         """Try to locate or restart the server after a failed attempt."""
 
+    def read_greeting(self, error: Exception) -> Exception:
+        """Connect once more and only read. Return the refusal of protected mode, or else ``error``.
+
+        A server in that mode sends its reason and hangs up. redis-py loses the reason if it has written meanwhile.
+        """
+        if self.node and not self._options.get("ssl"):
+            with suppress(OSError), socket.create_connection(self.node, GREETING_SECONDS) as connection:
+                if connection.recv(1024).startswith(b"-DENIED"):
+                    return redis.ConnectionError(_PROTECTED_MODE)
+        return error
+
     def explain(self, error: Exception) -> EngineError | Unavailable:
         """Describe a failure to connect in one line, without secrets."""
         text = remove_secrets(str(error), self.url)
@@ -160,6 +178,11 @@ class Route:
             return EngineError(f"{self.name}: the Redis user lacks a permission ({text}); {ACL_ADVICE}")
         if isinstance(error, AuthenticationError) or re.search(r"NOAUTH|WRONGPASS|invalid username", text):
             return EngineError(f"{self.name} rejected the user name or password ({text}): correct it in the URL")
+        if _PROTECTED_MODE in text:
+            return EngineError(
+                f"{self.name} is in protected mode, so it accepts only clients on its own machine: "
+                "give it a password, and put that in the URL"
+            )
         if "client-side caching" in text:
             return MismatchError(f"{self.name}: remove cache_config and cache from this redis-py client ({text})")
         if re.search("DB index|SELECT is not allowed", text):

@@ -11,6 +11,8 @@ from __future__ import annotations
 import math
 import os
 
+from pydantic import TypeAdapter
+
 from shampoo_queue.contract.errors import ConfigurationError, log_internal_error
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.steps import ScriptCall
@@ -48,6 +50,10 @@ class Scripting:
         self._keys: tuple[str, ...] = ("1", key)
         if route.in_cluster:
             self._keys = ("2", key, keys.build_key(profile, "job", "-"))
+        # Tell every script that the risk of eviction is accepted, by declaring the profile's key once more. Unlike an
+        # argument, that costs other clients nothing, and unlike a key of its own, every ACL allows it.
+        if _allows_eviction():
+            self._keys = (str(len(self._keys)), *self._keys[1:], key)
 
     @property
     def uses_functions(self) -> bool:
@@ -111,3 +117,10 @@ class Scripting:
     def _request_cli(self, as_function: bool) -> None:
         if not self._route.in_memory and (as_function or self._profile != keys.GLOBAL_PROFILE):
             self.cli_install = scripts.cli_install_command(self._profile, as_function)
+
+
+def _allows_eviction() -> bool:
+    try:
+        return TypeAdapter(bool).validate_python(os.environ.get("SHAMPOO_ALLOW_EVICTION") or "0")
+    except ValueError:
+        raise ConfigurationError("SHAMPOO_ALLOW_EVICTION must be 1 or 0") from None

@@ -35,6 +35,7 @@ UNVERIFIABLE_FIELDS = {
     "result_ref",
     "result_commit",
     "expires_at",
+    "eviction_checked_at",
     "group_limit",
     "group_waits_until",
     *audit.LANE_LINKS,

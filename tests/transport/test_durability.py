@@ -7,12 +7,13 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import EngineError, JobOutcome, Shampoo
+from shampoo_queue import Denied, EngineError, JobOutcome, Shampoo
 from shampoo_queue.contract.errors import JobNotFound, NotDurable
 from tests.support.bulk import collect_results
 from tests.support.client_modes import ClientMode
+from tests.support.programs import require
 from tests.support.queue import Queue
-from tests.support.servers import Server
+from tests.support.servers import Server, wait_until
 from tests.transport.helpers import (
     StartServer,
     count_commands,
@@ -64,6 +65,31 @@ def test_fsynced_writes_survive_a_crash(private_queue: Queue, server: Server, mo
     server.kill()
     server.start()
     assert private_queue.events().count("job.completed") == 31
+
+
+@pytest.mark.parametrize("variant", ["waitaof", "info", "redis7"])
+def test_fsynced_waits_for_the_first_file_but_not_for_a_later_rewrite(start_server: StartServer, variant: str) -> None:
+    binary = require("redis-server") if variant == "redis7" else None
+    server = start_server("--appendonly", "no", "--appendfsync", "always", binary=binary)
+    if variant == "info":
+        server.call("ACL", "SETUSER", "default", "-waitaof")
+    with Shampoo.connect(server.url) as shampoo:
+        shampoo.registry.add_principal("c", conductor=True, grants=[""])
+
+    server.call("CONFIG", "SET", "rdb-key-save-delay", 10_000_000, "appendonly", "yes")
+    with (
+        Shampoo.connect(server.url, durability="fsynced", durability_seconds=0.1) as shampoo,
+        pytest.raises(NotDurable, match="first append-only file"),
+    ):
+        shampoo.client("c").job_create(kind="k")
+    server.call("CONFIG", "SET", "appendonly", "no")
+    server.call("CONFIG", "SET", "rdb-key-save-delay", 0, "appendonly", "yes")
+    wait_until(lambda: not server.call("INFO", "persistence")["aof_rewrite_in_progress"], "the file is written")
+    server.call("CONFIG", "SET", "rdb-key-save-delay", 10_000_000)
+    server.call("BGREWRITEAOF")
+    with Shampoo.connect(server.url, durability="fsynced") as shampoo:
+        assert shampoo.client("c").job_create(kind="k").meta.durability == "fsynced"
+    server.call("CONFIG", "SET", "appendonly", "no")  # ends the rewriting process
 
 
 @pytest.mark.parametrize("setting", WEAK_SETTINGS)
@@ -133,7 +159,8 @@ def test_calls_that_change_nothing_do_not_wait(unreplicated: Shampoo, server: Se
     client.job_claim()
     client.claim_many(2)
     client.claim_wait(timeout=0.05)
-    client.create_many([{"kind": "k", "project": "not granted"}])
+    with pytest.raises(Denied):
+        client.create_many([{"kind": "k", "project": "not granted"}])
     with pytest.raises(JobNotFound):
         client.job_release(job_id="none")
     assert count_commands(server, "wait") == before
