@@ -21,7 +21,7 @@ from shampoo_queue.app import App
 from shampoo_queue.app.deployment import UnknownArgumentPolicy
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment
 from shampoo_queue.contract import AttemptError
-from shampoo_queue.contract.errors import InvalidArgument, JobFailed, Unavailable
+from shampoo_queue.contract.errors import InvalidArgument, JobFailed, RequestRejected, Unavailable
 from shampoo_queue.django.backend import ShampooBackend, log, parse_kind
 from shampoo_queue.django.backend_options import Options
 from shampoo_queue.django.compat import NEWEST_API, Task, TaskResult, api_of, normalize_json
@@ -178,7 +178,7 @@ def run_task(job: Job) -> Result:
     backend = NEWEST_API.backends[alias]
     try:
         result = decode_result(backend.client.job(job.job_id), job.payload, alias, queue_name)
-    except Unavailable:
+    except (Unavailable, RequestRejected):
         raise Defer("could not read the job", delay_seconds=UNAVAILABLE_DELAY_SECONDS) from None
     except UndeclaredTask as error:
         policy = UnknownArgumentPolicy(backend.config.unknown_task_seconds, "unknown_task_seconds")

@@ -184,6 +184,15 @@ def test_producer_sends_its_tasks_in_order_after_an_outage(site: Site, server: S
     assert site.tasks.calls == [(0,)] * was_connected + [(1,), (2,), (3,)]
 
 
+def test_closed_idle_connection_delays_no_task(site: Site, server: Server) -> None:
+    with patch.object(api.default_task_backend.outbox(), "sweeper"):
+        for _ in range(2):
+            with transaction.atomic():
+                site.tasks.echo.enqueue()
+            assert list_outbox() == []
+            server.call("CLIENT", "KILL", "TYPE", "normal")
+
+
 def test_one_request_at_most_waits_for_an_unreachable_queue(site: Site) -> None:
     with (
         patch.object(PendingJob, "create", side_effect=Unavailable()) as create,

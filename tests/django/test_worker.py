@@ -14,6 +14,7 @@ from django.core.management import CommandError
 from django.test import override_settings
 
 from shampoo_queue import App, Client, Unavailable
+from shampoo_queue.contract.errors import RequestRejected
 from shampoo_queue.django import execution
 from shampoo_queue.django.compat import NEWEST_API
 from tests.django.helpers import BACKEND, IMMEDIATE, Site, api
@@ -130,7 +131,7 @@ def test_swallowed_decision_decides_the_outcome(site: Site, name: str) -> None:
     assert [(job.status, job.attempts) for job in jobs] == [("delayed", 0), ("retrying", 1), ("failed", 1)]
 
 
-@pytest.mark.parametrize("error", [Unavailable])
+@pytest.mark.parametrize("error", [Unavailable, RequestRejected])
 def test_task_waits_if_its_job_cannot_be_read(site: Site, clock: Clock, error: type[Exception]) -> None:
     result = site.tasks.echo.enqueue()
     with patch.object(Client, "job", side_effect=error()):
