@@ -9,6 +9,7 @@
 --
 -- The oldest jobs are deleted first, but failed jobs that never ran are deleted before other failed jobs. Suppose that
 -- `keep_failed` is 10,000, and a job fails along with its 10,500 dependents. That job stays, and 501 dependents go.
+-- A tenth of the limits is reserved for the newest jobs that never ran, so that old failures cannot leave them no room.
 --
 -- Retention uses these fields of the profile's hash, besides the settings and the byte totals (see finished.lua):
 --   <index>_pruned    the last event of the newest job deleted from `finished:<index>`; it tells `shampoo doctor` which
@@ -44,6 +45,9 @@ local MAX_JOBS_PER_CALL = 600
 local MAX_FAILED_PER_CALL = 500
 -- The most events that one call trims from the history because of their age.
 local EVENTS_BY_AGE = 1000
+local RESERVED_DIVISOR = 10
+-- While failed jobs exceed their limit on size, the most jobs that are reserved, because a step must read their sizes.
+local MAX_RESERVED_BY_SIZE = 200
 local MAX_ERROR_BYTES = 300
 local SETTINGS = {
   'keep_jobs',
@@ -146,7 +150,8 @@ local function select_job(ctx, selection, excess, job_id)
     return true
   end
   local is_too_old = (tonumber(changed_at) or 0) <= excess.before
-  if excess.jobs <= 0 and excess.bytes <= 0 and not is_too_old then
+  local is_reserved = selection.count >= selection.unreserved
+  if (is_reserved or excess.jobs <= 0 and excess.bytes <= 0) and not is_too_old then
     return false
   end
   bytes = NUMBER[bytes] or 0
@@ -168,10 +173,32 @@ local function select_job(ctx, selection, excess, job_id)
   return true
 end
 
+-- Returns how many of the jobs that never ran, counted from the oldest, are outside their reserved share.
+local function count_unreserved(ctx, profile, excess)
+  local key = Finished.key(ctx, 'never_ran')
+  local reserved = math.floor(profile.keep_failed / RESERVED_DIVISOR)
+  if excess.bytes > 0 and reserved > 0 then
+    local room = profile.keep_failed_bytes / RESERVED_DIVISOR
+    local newest = call('ZRANGE', key, '0', int(min(reserved, MAX_RESERVED_BY_SIZE) - 1), 'REV')
+    reserved = 0
+    for _, job_id in ipairs(newest) do
+      room = room - (tonumber(try_call('HGET', ctx.prefix .. 'job:' .. job_id, 'bytes')) or 0)
+      if room < 0 then
+        break
+      end
+      reserved = reserved + 1
+    end
+  end
+  return call('ZCARD', key) - reserved
+end
+
 -- Selects up to `budget` of an index's oldest jobs, without writing. The result's `count` is the number of entries to
 -- remove from the index. Also subtracts the selected jobs from `excess`, the amount by which the limits are exceeded.
-local function select_oldest(ctx, state, index, excess, budget)
-  local selection = { state = state, count = 0, to_delete = {}, to_hold = {} }
+local function select_oldest(ctx, profile, state, index, excess, budget)
+  local selection = { state = state, count = 0, unreserved = math.huge, to_delete = {}, to_hold = {} }
+  if index == 'never_ran' and (excess.jobs > 0 or excess.bytes > 0) then
+    selection.unreserved = count_unreserved(ctx, profile, excess)
+  end
   repeat
     -- Read at least as many jobs as exceed the count limit, if `budget` allows. We cannot tell in advance how many
     -- exceed the size or age limit, so each further read about doubles the total.
@@ -263,7 +290,7 @@ local function apply_limits(ctx, profile, state, budget)
   local seen = 0
   local deleted = 0
   for _, index in ipairs(Retention.INDEXES[state]) do
-    local selection = select_oldest(ctx, state, index, excess, budget - seen)
+    local selection = select_oldest(ctx, profile, state, index, excess, budget - seen)
     remove_selected(ctx, profile, index, selection)
     seen = seen + selection.count
     deleted = deleted + #selection.to_delete

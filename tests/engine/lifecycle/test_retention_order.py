@@ -1,4 +1,4 @@
-"""Failed jobs that never ran are deleted before those that did."""
+"""Failed jobs that never ran are deleted before those that did, except for the newest."""
 
 from collections.abc import Callable
 
@@ -79,6 +79,36 @@ def test_jobs_that_never_ran_do_not_push_out_a_failure(
     set_retention(queue, **{setting: value})
     prune_jobs(queue)
     assert failed_ids(queue) == {failure, *never_ran[-2:]}
+
+
+@pytest.mark.parametrize(("setting", "value"), [("keep_failed", 20), ("keep_failed_bytes", 20_500)])
+@pytest.mark.parametrize("count", [1, 30])
+def test_a_tenth_of_the_limit_is_reserved_for_the_newest_jobs_that_never_ran(
+    queue: Queue, client: Client, setting: str, value: int, count: int
+) -> None:
+    failures = [add_failure(client) for _ in range(20)]
+    kept = [add_cancelled(client) for _ in range(count)][-2:]
+    set_retention(queue, **{setting: value})
+    prune_jobs(queue)
+    assert failed_ids(queue) == {*failures[len(kept) :], *kept}
+
+
+def test_large_jobs_that_never_ran_take_no_more_than_their_share(queue: Queue, client: Client) -> None:
+    failures = [add_failure(client) for _ in range(20)]
+    add_cancelled(client, payload="small")
+    add_cancelled(client, payload=PAYLOAD * 10)
+    set_retention(queue, keep_failed_bytes=20_500)
+    prune_jobs(queue)
+    assert failed_ids(queue) == set(failures)
+
+
+def test_reserved_job_is_deleted_when_it_is_too_old(queue: Queue, clock: Clock, client: Client) -> None:
+    add_cancelled(client)
+    clock.advance(2 * DAY)
+    failures = [add_failure(client) for _ in range(10)]
+    set_retention(queue, keep_failed=10, keep_failed_seconds=DAY)
+    prune_jobs(queue)
+    assert failed_ids(queue) == set(failures)
 
 
 def test_root_of_a_chain_outlasts_it_although_its_links_are_deleted_as_they_fail(queue: Queue, client: Client) -> None:

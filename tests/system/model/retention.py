@@ -42,7 +42,9 @@ class Retention(Schedules):
 
     def _find_excess(self, state: str, limit: int) -> list[Job]:
         jobs = [job for job in self.jobs.values() if job.state == state and not job.is_held]
-        jobs.sort(key=lambda job: (_is_kept_longer(job), job.finished_by), reverse=True)
+        jobs.sort(key=lambda job: job.finished_by, reverse=True)
+        reserved = [job.job_id for job in jobs if not _is_kept_longer(job)][: limit // 10]
+        jobs.sort(key=lambda job: (job.job_id in reserved, _is_kept_longer(job)), reverse=True)
         return jobs[limit:]
 
     def _delete(self, job: Job) -> None:
