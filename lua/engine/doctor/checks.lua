@@ -270,10 +270,16 @@ function Checks.unique(ctx, project, kind, unique_key)
 end
 
 -- Reports the key `<family>:<job ID>` if its job no longer exists. `family` is 'payload', 'errors', 'result' or 'log'.
+--
+-- A payload without a job is the last trace of lost work, so it has no fix. The job's errors and result stay with it,
+-- because the job's record is valid only with them, if it is restored.
 function Checks.job_data(ctx, family, job_id)
   local key = ctx.prefix .. family .. ':' .. job_id
   if exists(ctx.prefix .. 'job:' .. job_id) or not exists(key) then
     return
+  end
+  if family ~= 'log' and exists(ctx.prefix .. 'payload:' .. job_id) then
+    return report(ctx, 'orphan_' .. family, key, 'has no job')
   end
   report(ctx, 'orphan_' .. family, key, 'has no job', 'UNLINK')
 end

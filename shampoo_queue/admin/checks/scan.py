@@ -208,11 +208,13 @@ class Scanner:
 
     def _parse_finding(self, check: IndexCheck, code: str, key: str, message: str, *fix: str) -> Finding:
         # Withhold the fix if it is based on a record that was edited or lost. Repairing to match an edited record could
-        # give a job a second owner, and repairing to match a lost one would delete the job's payload.
+        # give a job a second owner, and repairing to match a lost one would delete what is left of the job.
         if check.record in self.state.untrusted_records:
             return Finding(code, key, message, advice=f"restore {check.record} from a backup, then repair again")
         if not is_unicode("".join((key, *check.request, *fix))):
             return Finding(code, key, message, advice="fix it by hand: a name is not valid UTF-8")
+        if not fix and code.startswith("orphan_"):
+            return Finding(code, key, message, advice=f"restore {check.record} from a backup, or UNLINK its payload")
         if not fix:
             return Finding(code, key, message, advice=RESTORE)
         return Finding(code, key, message, fix)
