@@ -194,9 +194,9 @@ def _read_log(job_id: str, follow: bool) -> Iterator[contract.LogEntry]:
 def failures(status: JobStatus | None, kind: str | None, project: str | None, everything: bool) -> None:
     """Group retrying, exhausted and failed jobs by kind and error.
 
-    Errors that differ only in IDs or numbers are one cause, unless their jobs have different labels, as Django's
-    tasks do. Read a traceback with 'shampoo job show JOB_ID'. Start a group's retrying jobs with 'shampoo job run-now
-    --cause CAUSE', and the others with 'shampoo job retry --cause CAUSE'.
+    Errors that differ only in IDs, numbers or quoted values are one cause, unless they name different hosts or their
+    jobs have different labels, as Django's tasks do. Read a traceback with 'shampoo job show JOB_ID'. Start a group's
+    retrying jobs with 'shampoo job run-now --cause CAUSE', and the others with 'shampoo job retry --cause CAUSE'.
     """
     queue = inspect()
     with progress() as report:
@@ -287,9 +287,10 @@ def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
 
 @job.command("cancel", params=[_status_option(triage.ACTION_STATUSES["cancel"]), *_FILTERS, *_BULK])
 @click.option(
-    "--reason", default=triage.CANCEL_REASON, show_default=True, help="Reason to record (1 to 512 characters)."
+    "--reason",
+    help=f"Reason to record (1 to 512 characters). Default: '{triage.CANCEL_REASON}', with the time if by filters.",
 )
-def job_cancel(job_id: str | None, reason: str, yes: bool, **filters: str | None) -> None:
+def job_cancel(job_id: str | None, reason: str | None, yes: bool, **filters: str | None) -> None:
     """Mark unfinished jobs as failed, even if they are claimed.
 
     Give a JOB_ID, or filters. Filters search every project unless you add --project.
@@ -297,9 +298,9 @@ def job_cancel(job_id: str | None, reason: str, yes: bool, **filters: str | None
     where = _parse_filter(job_id, filters)
     queue = connect()
     if job_id is None:
-        _apply_in_bulk(queue, "cancel", where, yes, reason=reason)
+        _apply_in_bulk(queue, "cancel", where, yes, reason=triage.date_cancel_reason() if reason is None else reason)
     else:
-        queue.ops.cancel(job_id, reason)
+        queue.ops.cancel(job_id, triage.CANCEL_REASON if reason is None else reason)
         emit({"job_id": job_id, "state": "failed", "cancelled": True}, committed=True)
 
 

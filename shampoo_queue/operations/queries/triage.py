@@ -5,9 +5,8 @@ Causes are computed when they are read, so workers pay nothing for them.
 
 from __future__ import annotations
 
-import hashlib
 import math
-import re
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -16,7 +15,9 @@ from datetime import datetime
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
 from shampoo_queue.contract.results import JobInfo
 from shampoo_queue.contract.states import JobStatus
+from shampoo_queue.operations.queries.causes import generalize, identify_cause
 from shampoo_queue.operations.queries.records import STATUSES, Scope, list_jobs, preview_job
+from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util import clock
 
@@ -35,20 +36,6 @@ MAX_GROUPED = 5_000
 _GROUP_SECONDS = 5
 _SAMPLE_SIZE = 20
 _MAX_TRACED_GROUPS = 100
-_VARIABLE_TEXT = re.compile(
-    r"""
-    (?P<keep> \b (?:
-        (?i: http/[\d.]+ | http[a-z]* | error | \w*(?:status|response|api)error | returned | responded | response
-            | with | got ) \W{0,3} [45]\d\d                      # an HTTP status
-        | (?i: status | \w*code | errno | exit | exited\ with | signal ) \W{1,3} \d{1,3}
-        | [A-Z]\w*(?:Error|Exception)                            # S3Error is not an ID
-    ) \b )
-    | (?<![\w.+-]) [\w.+-]+ @ [\w.-]* \w                         # an email address
-    | (?<![\w-]) [\w-]* \d [\w-]* (?: [.,:+] \d [\w-]* )*        # a number, a time, or a word with a digit
-    | \b (?: [a-f]{6,} | [a-z]+_[a-z]*[A-Z][A-Za-z]* ) \b        # a random ID that happens to have no digit
-    """,
-    re.VERBOSE,
-)
 
 
 @dataclass(slots=True)
@@ -105,18 +92,9 @@ def describe_action(action: str, jobs: str) -> str:
     return f"{action} {jobs}"
 
 
-def identify_cause(job: JobInfo) -> str:
-    """Return a short ID for a job's kind, label and error.
-
-    It ignores the IDs and numbers in the error, other than status and exit codes.
-    """
-    pattern = _generalize(job.last_error or "")
-    origin = f"{job.kind}\t{job.label}" if job.label else job.kind
-    return hashlib.sha256(f"{origin}\n{job.cancelled}\n{pattern}".encode()).hexdigest()[:12]
-
-
-def _generalize(error: str) -> str:
-    return _VARIABLE_TEXT.sub(lambda match: match["keep"] or "#", error)
+def date_cancel_reason() -> str:
+    """Return the default reason of a bulk cancellation. It has the time, so that the cancellation is its own cause."""
+    return f"{CANCEL_REASON} at {format_timestamp(time.time_ns() // 1_000_000)}"
 
 
 def group_failures(
@@ -183,7 +161,7 @@ def _trace_beginning(scope: Scope, group: FailureGroup, oldest: JobInfo) -> Oper
     with suppress(JobNotFound):
         errors = (yield from preview_job(scope, oldest.job_id)).job.errors
         for error in reversed(errors):
-            if (error.type, _generalize(error.message)) != (errors[-1].type, _generalize(errors[-1].message)):
+            if (error.type, generalize(error.message)) != (errors[-1].type, generalize(errors[-1].message)):
                 break
             group.began_at = min(group.began_at or error.at, error.at)
 

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -11,10 +10,11 @@ from shampoo_queue import Client
 from shampoo_queue.client import BulkResult
 from shampoo_queue.contract import AttemptError, tokens
 from shampoo_queue.contract.errors import Denied, InvalidArgument, JobNotDelayed, JobNotFound
-from shampoo_queue.contract.results import JobInfo
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.manage.controls import Controls
-from shampoo_queue.operations.queries.triage import JobFilter, group_failures, identify_cause, select_jobs
+from shampoo_queue.operations.queries.causes import identify_cause
+from shampoo_queue.operations.queries.triage import JobFilter, group_failures, select_jobs
+from tests.support.cli import Cli
 from tests.support.queue import Clock, Queue
 
 
@@ -26,45 +26,6 @@ def boss(queue: Queue) -> Client:
 def fail_job(client: Client, kind: str = "k", project: str = "p", **outcome: Any) -> str:
     client.enqueue(kind=kind, project=project)
     return client.fail(client.job_claim(kind=kind), **outcome).job_id
-
-
-def count_causes(*errors: str) -> int:
-    jobs = (cast(JobInfo, SimpleNamespace(kind="k", label=None, cancelled=False, last_error=error)) for error in errors)
-    return len(set(map(identify_cause, jobs)))
-
-
-@pytest.mark.parametrize(
-    ("template", "values"),
-    [
-        ("order {} not found", "7 404 500 -3 1,200"),
-        ("KeyError: {}", "7 404 500"),
-        ("timed out after {}s", "30 1.5"),
-        ("no user {}.", "0b9c6f1e-aaaa-4bcd-8def-0123456789ab 3fa9c1d2 deadbeef cus_Nf4x cus_NfAx ann@example.org"),
-        ("HTTP 404 from http://{}/items", "10.0.0.1:80 10.0.3.17:8080"),
-        ("<Job at {}> is stale", "0x7f3a 2026-01-02T03:04:05.6+00:00"),
-    ],
-)
-def test_ids_and_numbers_do_not_split_a_cause(template: str, values: str) -> None:
-    assert count_causes(*map(template.format, values.split())) == 1
-
-
-@pytest.mark.parametrize(
-    "template",
-    ["HTTP {}", "http:{}", "HTTP/1.1 {}", "HTTP Error {}", "HTTPError: {}", "status_code={}", "it returned {}"],
-)
-def test_http_statuses_are_separate_causes(template: str) -> None:
-    assert count_causes(template.format(404), template.format(500)) == 2
-
-
-@pytest.mark.parametrize("unit", ["a", "A", "a.", "a-", "a@", "a_", "1.", "http/1.", "Error", " "])
-def test_finding_a_cause_takes_linear_time(unit: str) -> None:
-    """Quadratic time would exceed the test's timeout."""
-    text = unit * (200_000 // len(unit))
-    assert count_causes(f"{text}é order 1", f"{text}é order 2") == 1
-
-
-def test_types_names_and_exit_codes_are_separate_causes() -> None:
-    assert count_causes("S3Error", "EC2Error", "KeyError: 'a'", "KeyError: 'b'", "exit status 1", "exit status 2") == 6
 
 
 def test_last_error_describes_the_latest_attempt(queue: Queue, boss: Client, clock: Clock) -> None:
@@ -109,6 +70,17 @@ def test_cancelled_jobs_are_retried_only_by_their_cause(queue: Queue, boss: Clie
     where = JobFilter(cause=identify_cause(ops.jobs().entries[0]))
     ops.retry_many(execute(select_jobs(boss.caller, "retry", where)).events)
     assert [(job.status, job.cancelled) for job in ops.jobs().entries] == [("queued", False)]
+
+
+@pytest.mark.parametrize("reasons", [(["--reason", "ticket 41"], ["--reason", "ticket 42"]), ([], [])])
+def test_undoing_one_cancellation_leaves_another(queue: Queue, boss: Client, reasons: tuple[list[str], ...]) -> None:
+    cli = Cli(queue)
+    job_ids = []
+    for reason in reasons:
+        job_ids += queue.create(boss, 2, project="p")
+        cli.done("job", "cancel", "--kind", "k", "--yes", *reason)
+    cli.done("job", "retry", "--cause", identify_cause(boss.job(job_ids[-1])), "--yes")
+    assert [boss.job(job_id).status for job_id in job_ids] == ["failed", "failed", "queued", "queued"]
 
 
 def test_jobs_that_changed_after_their_selection_are_left_alone(queue: Queue, boss: Client) -> None:

@@ -1,0 +1,70 @@
+"""Decide which failures have the same cause.
+
+Two errors do if they differ only in what varies from job to job: IDs, numbers and quoted values. What tells one outage
+from another still counts, even if it is a number or is quoted: hosts, ports, statuses and exit codes.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+
+from shampoo_queue.contract.results import JobInfo
+
+_CODES = re.compile(
+    r"""
+    \b (?:
+        (?i: http/[\d.]+ | http[a-z]* | error | \w*(?:status|response|api)error | returned | responded | response
+            | with | got ) \W{0,3} [45]\d\d                      # an HTTP status
+        | (?i: status | \w*code | errno | exit | exited\ with | signal ) \W{1,3} \d{1,3}
+        | [A-Z]\w*(?:Error|Exception)                            # S3Error is not an ID
+    ) \b
+    """,
+    re.VERBOSE,
+)
+# Only the group that matches is kept. A name alone is a host only after a word that says so, because `user:4711` and
+# `report2.csv` look just like `db:5432` and `db2.lan`.
+_HOSTS = re.compile(
+    r"""
+    (?<![\w.-]) [\d.]{7,15} :\d+ ->                              # a connection's own end, whose port is random
+    | :// (?: [^\s/@]{0,256} @ )? ( [\w.:\[\]-]* [\w\]] )        # in a URL
+    | (?<![\w.-]) ( \d{1,3} (?:\.\d{1,3}){3} ) (?: (?: : | ['"],\ ) (\d{1,5}) )? \b          # IPv4, also in a tuple
+    | ( \[ [\da-f]* : [\da-f:]+ \] :\d{1,5} )                    # IPv6
+    | \b (?: reach | resolve | connect(?:ing|ion)?\ (?:refused\ )?to | dial\ tcp | lookup | host(?:\ ?name)? | server )
+        (?: \ (?:host(?:\ ?name)?|server|at|on) ){0,2} [\s:='"]{1,3}
+        ( [a-z] [\w.-]*+ (?<!\.) (?::\d{1,5})? | [a-z] [\w.-]* \w (?=\.(?!\w)) ) (?!@)
+    | \b port [\s:='"]{1,3} (\d{1,5}) \b
+    | (?<![\w.-]) ( (?: localhost | [a-z][a-z_-]*+[\d.][\w.-]*+ ) :\d{2,5} ) (?![\w:])       # db1:5432
+    | (?<![\w.@-]) ( [\w.-]{1,253} \.(?:com|net|org|io|dev|cloud|internal|local|svc) ) (?![\w@-])
+    """,
+    re.VERBOSE | re.IGNORECASE,
+)
+_VARIABLE_TEXT = re.compile(
+    r"""
+    # The opening quote of a whole message, such as that of a repr or a JSON body. Its text is no value, so it stays.
+    (?: (?<=Error)\( | (?<=Exception)\( | \(\d+,\  | ['"] (?:error|message|msg|detail|reason|code|type) ['"] :\ ? ) ['"]
+    | (?<!\w) b? (?P<quote>['"`]) .{0,500}? (?P=quote) (?!\w)    # a quoted value
+    | [\u2018\u201c\u00ab] .{0,500}? [\u2019\u201d\u00bb] (?!\w)
+    | (?<![\w.+-]) [\w.+-]+ @ [\w.-]* \w                         # an email address
+    | (?<![\w-]) [\w-]* \d [\w-]* (?: [.,:+] \d [\w-]* )*        # a number, a time, or a word with a digit
+    | \b (?: [a-f]{6,} | [a-z]+_[a-z]*[A-Z][A-Za-z]* ) \b        # a random ID that happens to have no digit
+    """,
+    re.VERBOSE,
+)
+
+
+def identify_cause(job: JobInfo) -> str:
+    """Return a short ID for a job's kind, label and error.
+
+    The reason of a cancellation counts exactly as it is, so that undoing one cancellation cannot undo another.
+    """
+    error = job.last_error or ""
+    pattern = error if job.cancelled else generalize(error)
+    origin = f"{job.kind}\t{job.label}" if job.label else job.kind
+    return hashlib.sha256(f"{origin}\n{job.cancelled}\n{pattern}".encode()).hexdigest()[:12]
+
+
+def generalize(error: str) -> str:
+    """Return text that is equal for errors with the same cause."""
+    hosts = [part for groups in _HOSTS.findall(error) for part in groups if part]
+    return "\n".join([_VARIABLE_TEXT.sub("#", error), *_CODES.findall(error), *hosts])
