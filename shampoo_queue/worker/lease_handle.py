@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from shampoo_queue.client import Client
 from shampoo_queue.contract import Progress
-from shampoo_queue.contract.errors import Internal, NotDurable, ToolError, Unavailable
+from shampoo_queue.contract.errors import Internal, NotDurable, RequestRejected, ToolError, Unavailable
 from shampoo_queue.util.clock import now
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.job import Job, LeaseHandle, Lost
@@ -107,6 +107,8 @@ class WorkerLeaseHandle(LeaseHandle):
                 self._client.renew(lease.claim)
         except (Unavailable, Internal):
             raise
+        except RequestRejected as error:  # this says nothing about who owns the job
+            raise Unavailable(error.detail) from None
         except ToolError as error:
             self._lose(lease.explain_rejection(error, now()))
         else:

@@ -19,8 +19,9 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.pump.deliver import DeliveryResult, Sender, parse_retry_after
+from shampoo_queue.pump.deliver import DeliveryResult, Sender
 from shampoo_queue.pump.payload import parse
+from shampoo_queue.util.retry_after import parse_retry_after
 from shampoo_queue.version import __version__
 from tests.pump.helpers import LOOPBACK, resolve_to_loopback, send, send_with
 from tests.pump.sink import Behavior, Request, Sink, after, closed_port, endless, hang, raw, status

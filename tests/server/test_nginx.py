@@ -90,7 +90,10 @@ def test_dashboard_in_chromium(queue: Queue, tmp_path: Path, name: str) -> None:
     assert json.loads(out) == {"result": ["Kind paused. Running jobs continue.", 0, cookie, 0], "errors": []}
 
 
-def test_default_body_limit_affects_only_large_jobs(queue: Queue, tmp_path: Path) -> None:
+def test_default_body_limit_affects_only_large_jobs(
+    queue: Queue, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shampoo_queue.worker.state.refusals.PATIENCE_SECONDS", 0)
     token = issue_token(queue, "boss", conductor=True)
     large = "\n" * 400_000  # over nginx's limit once a result's escapes are escaped again
     worker = Worker()
@@ -104,7 +107,7 @@ def test_default_body_limit_affects_only_large_jobs(queue: Queue, tmp_path: Path
             client.create_many, [{"kind": "k", "payload": text} for text in (large * 2, "large", "")]
         )
         worker.run(remote, burst=True, signals=False)
-        failed, completed = (client.job(job.job_id) for job in created if not isinstance(job, Exception))
+        bare, whole = (client.job(job.job_id) for job in created if not isinstance(job, Exception))
     assert "too large (status 413)" in str(rejected)
-    assert (failed.status, completed.status) == ("failed", "completed")
-    assert "too large (status 413)" in str(failed.reason)
+    assert [(job.status, bool(job.result)) for job in (bare, whole)] == [("completed", False), ("completed", True)]
+    assert "too large (status 413)" in str(bare.reason)

@@ -12,7 +12,7 @@ from typing import Protocol, cast
 
 from shampoo_queue.client import Client
 from shampoo_queue.contract import JobClaimResult, Progress, limit
-from shampoo_queue.contract.errors import CallError, Internal, NotDurable, RequestRejected, ToolError, Unavailable
+from shampoo_queue.contract.errors import CallError, NotDurable, RequestRejected, ToolError
 from shampoo_queue.operations.jobs.bulk import FinishAndClaimReply, worker_finish_and_claim
 from shampoo_queue.operations.jobs.leases import report_progress
 from shampoo_queue.operations.jobs.waiting import POLL_SECONDS, unregister_waiter, wait_for_wakeup
@@ -33,6 +33,7 @@ from shampoo_queue.worker.state.commands import (
 )
 from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.state.machine import WorkerStateMachine
+from shampoo_queue.worker.state.refusals import is_outage
 from shampoo_queue.worker.telemetry import lifecycle_log, log
 
 WAIT_RETRY_SECONDS = 1.0
@@ -142,7 +143,7 @@ class QueueCalls:
             reply = self._send_finish_and_claim(command)
         except ToolError as error:
             retry_seconds = 0.0
-            if isinstance(error, Unavailable | Internal):
+            if is_outage(error, has_outcomes=bool(command.outcomes)):
                 retry_seconds = self.outage.record_failure(error, sent_at)
             self._post(self._machine.call_failed, command, error, retry_seconds)
             return
@@ -231,7 +232,7 @@ class QueueCalls:
             if isinstance(reply, NotDurable):
                 self._warn_of_durability(reply)
         last = replies[-1]
-        if isinstance(last, Unavailable | Internal) and not isinstance(last, NotDurable):
+        if is_outage(last) and isinstance(last, ToolError) and not isinstance(last, NotDurable):
             self.outage.record_failure(last, sent_at)
         else:
             self.outage.record_success()

@@ -69,7 +69,6 @@ class Lease:
         self.interrupted_by_shutdown = False
         self.saw_stop = False  # whether the handler has learned that it must stop
         self.outcome_unknown = False  # whether the result was sent, but no reply arrived
-        self.rejections = 0  # how often a proxy has rejected a request that carried the outcome
         # Whether the outcome needs a call of its own, because a proxy or the queue has rejected a call that carried it.
         self.goes_alone = False
         # The runtime and the pools use the attributes below. The state machine does not.

@@ -46,6 +46,8 @@ def serve(driver: Driver, find_error: Callable[[FinishAndClaim], ToolError | Non
             driver.advance()
         else:
             driver.answer(call)
+        if driver.machine.jobs.outbox.refused:
+            driver.advance(0.25)
         calls.extend(driver.take(FinishAndClaim))
     return calls
 
