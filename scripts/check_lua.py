@@ -24,13 +24,18 @@ LAYERS = (
     ("engine/views",),
     ("engine/doctor",),
     ("entry",),
-    ("jobs", "lanes", "schedules", "registry", "queries", "manage"),
+    ("jobs", "batches", "lanes", "schedules", "registry", "queries", "manage"),
     ("cli",),
 )
 LEVELS = {folder: level for level, folders in enumerate(LAYERS) for folder in folders}
 
 # The variable that holds each shared table, and the file that lists its fields.
-SHARED_TABLES = {"ctx": "lib/context.lua", "queue": "engine/store/queues.lua", "chunk": "engine/claim/claims.lua"}
+SHARED_TABLES = {
+    "ctx": "lib/context.lua",
+    "queue": "engine/store/queues.lua",
+    "chunk": "engine/claim/claims.lua",
+    "batch": "engine/store/batches.lua",
+}
 
 
 def check_layers(name: str, code: str) -> Iterator[str]:

@@ -7,9 +7,9 @@ from shampoo_queue.version import __version__
 
 if TYPE_CHECKING:
     from shampoo_queue import contract
-    from shampoo_queue.app import App, JobDefaults, JobFunction, JobHandle
+    from shampoo_queue.app import App, Batch, JobDefaults, JobFunction, JobHandle
     from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
-    from shampoo_queue.contract import AttemptError, JobInfo, Meta, ToolResult, errors
+    from shampoo_queue.contract import AttemptError, BatchInfo, JobInfo, Meta, ToolResult, errors
     from shampoo_queue.contract.errors import (
         CallError,
         ConfigurationError,
@@ -33,6 +33,8 @@ else:
         "AsyncClient": "client",
         "AsyncShampoo": "client",
         "AttemptError": "contract",
+        "Batch": "app",
+        "BatchInfo": "contract",
         "CallError": "contract.errors",
         "Client": "client",
         "ConfigurationError": "contract.errors",
@@ -81,6 +83,8 @@ __all__ = [
     "AsyncClient",
     "AsyncShampoo",
     "AttemptError",
+    "Batch",
+    "BatchInfo",
     "CallError",
     "Client",
     "ConfigurationError",

@@ -6,13 +6,16 @@
 --              <ID>       the job's ID
 --              =<ID>      the ID of another job that already holds the unique key
 --              !<error>   why the job was rejected. If the chunk has only one job, the call fails with this error
--- Errors:    INVALID_ARGUMENT, DENIED, LANE_NOT_FOUND, PROJECT_MISMATCH, JOB_NOT_FOUND, QUOTA_EXCEEDED
+-- Errors:    INVALID_ARGUMENT, DENIED, LANE_NOT_FOUND, PROJECT_MISMATCH, JOB_NOT_FOUND, BATCH_NOT_FOUND, BATCH_ENDED,
+--            QUOTA_EXCEEDED
 -- Cost:      O(log N) per job and parent, for at most Limits.chunk_jobs jobs and Limits.chunk_bytes of payloads;
 --            one step of cascade.lua if the `ttl_seconds` of some jobs have ended
 -- Retry:     returns the first result if that call replied 'written'; otherwise runs again. The client chooses the IDs,
 --            so even after the stored result has expired, a resent call does not duplicate a job that still exists.
 --            If retention may have deleted the job by then, the job is rejected.
 local Auth = require('lib.auth')
+local BatchAdmission = require('engine.lifecycle.batch_admission')
+local Batches = require('engine.store.batches')
 local Cascade = require('engine.lifecycle.cascade')
 local Controls = require('engine.scheduling.controls')
 local Dependencies = require('engine.store.dependencies')
@@ -20,6 +23,7 @@ local Finished = require('engine.store.finished')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
+local Memo = require('lib.memo')
 local Options = require('engine.store.options')
 local Records = require('engine.store.records')
 local Script = require('entry.script')
@@ -32,6 +36,11 @@ local unpack = unpack
 local ARGUMENTS_PER_JOB = 5
 local PAYLOAD_OFFSET = 3
 local FAILS_DEPENDENTS = { failed = true, exhausted = true, damaged = true }
+local ONLY_BATCH_BYTES = #'{"batch_id":"00000000-0000-0000-0000-000000000000"}'
+-- The batch's ID, if that is a job's only option. This spares the jobs of a large batch the decoding of their options.
+local ONLY_BATCH_ID = Memo.new(function(encoded_options)
+  return encoded_options:match('^{"batch_id":"([%x-]+)"}$') or false
+end)
 
 local function is_within_limits(args, first)
   if not Options.in_range((#args - first + 1) / ARGUMENTS_PER_JOB, 1, Limits.chunk_jobs) then
@@ -48,19 +57,19 @@ local function is_within_limits(args, first)
   return bytes <= Limits.chunk_bytes and option_bytes <= Limits.chunk_options
 end
 
--- Checks the new job's parents (the jobs it depends on). Returns an error if a parent is not found or is in another
--- project. Sets `options.blocked_by` to the IDs of the parents that block the job, and `options.failed_parent` to the
--- first of those parents that has failed.
-local function check_parents(ctx, project, options)
+-- Checks the new job's parents (the jobs and batches it depends on). Returns an error if a parent is not found, is in
+-- another project, or waits for the job's own `batch`. Sets `options.blocked_by` to the IDs of the parents that block
+-- the job, and `options.failed_parent` to the first of those parents that has failed.
+local function check_parents(ctx, project, options, batch)
   -- Read the wildcard grant, which `Views.job` needs to decide whether the caller may see a parent. Authentication
   -- skipped it, because a job without parents does not need it.
   ctx.has_wildcard = Auth.granted(ctx, '*')
   local pending = {}
   local seen = {}
   for parent_id in Dependencies.parents(options) do
-    local parent = Views.job(ctx, parent_id)
+    local parent = Views.job(ctx, parent_id) or ctx.batches_due < math.huge and Batches.get_visible(ctx, parent_id)
     if not parent then
-      return 'JOB_NOT_FOUND'
+      return ctx.batches_denied and Batches.DENIED or 'JOB_NOT_FOUND'
     end
     local accepts_failure = Dependencies.accepts_failure(options, parent_id)
     if parent.project ~= project then
@@ -74,10 +83,13 @@ local function check_parents(ctx, project, options)
     seen[parent_id] = true
   end
   options.blocked_by = pending[1] and table.concat(pending, ' ')
+  if batch and pending[1] and BatchAdmission.would_deadlock(ctx, batch, options.blocked_by) then
+    return 'INVALID_ARGUMENT own_batch'
+  end
 end
 
--- Checks that the caller may create the job. Returns the job's project, or nil and an error.
-local function authorize(ctx, project, lane_id)
+-- Checks that the caller may create the job. Returns the job's project, nil and its batch; or nil and an error.
+local function authorize(ctx, project, lane_id, batch_id)
   if not ctx.conductor then
     return nil, 'DENIED role'
   end
@@ -91,10 +103,21 @@ local function authorize(ctx, project, lane_id)
     end
     project = lane_project
   end
+  local batch, problem
+  if batch_id then
+    batch, problem = BatchAdmission.find(ctx, batch_id)
+    if not batch then
+      return nil, problem
+    end
+    if project ~= batch.project and (project ~= '' or lane_id) then
+      return nil, 'INVALID_ARGUMENT batch_id'
+    end
+    project = batch.project
+  end
   if not Auth.granted(ctx, project) then
     return nil, 'DENIED grant'
   end
-  return project
+  return project, nil, batch
 end
 
 local function exists(ctx, job_id)
@@ -111,9 +134,13 @@ end
 -- Creates one job. Returns the effect ('written' or 'replayed') and the job's ID, or nil and an error. If another job
 -- holds the unique key, the second value is `=<that job's ID>`.
 local function create(ctx, job_id, project, kind, payload, encoded_options)
-  local options, problem
+  local options, problem, batch_id, batch
   if encoded_options ~= '' then
-    options, problem = Options.decode(ctx, encoded_options)
+    batch_id = #encoded_options == ONLY_BATCH_BYTES and ONLY_BATCH_ID[encoded_options]
+    if not batch_id then
+      options, problem = Options.decode(ctx, encoded_options)
+      batch_id = options and options.batch_id
+    end
   end
   if problem then
     return nil, problem
@@ -121,11 +148,11 @@ local function create(ctx, job_id, project, kind, payload, encoded_options)
   if kind == '' or project == '*' then
     return nil, 'INVALID_ARGUMENT job'
   end
-  project, problem = authorize(ctx, project, options and options.lane_id)
+  project, problem, batch = authorize(ctx, project, options and options.lane_id, batch_id)
   if project and ctx.is_too_late then
     problem = 'INVALID_ARGUMENT late'
   elseif project and options and (options.after or options.after_any) then
-    problem = check_parents(ctx, project, options)
+    problem = check_parents(ctx, project, options, batch)
   end
   local holder = options
     and options.unique_key
@@ -134,10 +161,13 @@ local function create(ctx, job_id, project, kind, payload, encoded_options)
   -- If another job holds the unique key, return that job's ID. Report 'written' although nothing was created, so that
   -- the result is stored for a retry. A durability check of that write then also covers the other job's creation.
   if holder and not exists(ctx, job_id) then
+    if batch then
+      Batches.set(batch, { skipped = batch.skipped + 1 })
+    end
     return 'written', '=' .. holder
   end
   problem = problem or ctx.controls and Controls.charge_quota(ctx, project, #payload)
-  if not problem and Transitions.create(ctx, job_id, project, kind, payload, options) then
+  if not problem and Transitions.create(ctx, job_id, project, kind, payload, options, batch) then
     local parent = options and options.failed_parent
     if parent then
       Cascade.fail(ctx, Records.read(ctx, job_id), parent.id, parent.status)

@@ -18,13 +18,12 @@ local Timers = require('engine.lifecycle.timers')
 local Views = require('engine.views.views')
 
 local ENDED = { completed = true, failed = true, exhausted = true, damaged = true }
-local MAX_LISTENER_LENGTH = 32
 local UNREGISTERED_POLL_MS = 500
 local BLOCKED_POLL_MS = 3000
 
 return Script.tool(
   Index.buffered(function(ctx, job_id, listener)
-    if #listener > MAX_LISTENER_LENGTH or not listener:find('^%S+$') then
+    if not ResultWaiters.is_listener(listener) then
       return nil, 'INVALID_ARGUMENT waiter'
     end
     local view = Views.job(ctx, job_id)
@@ -45,7 +44,8 @@ return Script.tool(
       return { 'unchanged', 0 }
     end
 
-    local poll_ms = ResultWaiters.add(Records.read(ctx, job_id), listener) and Limits.wait_poll or UNREGISTERED_POLL_MS
+    local is_registered = ResultWaiters.add(Records.read(ctx, job_id), listener, 'extended', '1')
+    local poll_ms = is_registered and Limits.wait_poll or UNREGISTERED_POLL_MS
     if view.status == 'blocked' then
       -- Fail or unblock the jobs whose parents have ended. Claims normally do this, but there may be no worker left.
       Cascade.advance(ctx)

@@ -38,6 +38,12 @@
 --   offset, offset_changed   a counter that is added to event numbers to order queued jobs; whether it must be saved
 -- dependencies.lua
 --   retried_parents       the IDs of the parents whose dependents revival.lua is to visit in this call
+-- batches.lua
+--   batches               the batches that this call has used, as a list and by ID
+--   batches_due           when the next step of batch_upkeep.lua is due; infinite if the profile has no batch
+--   batches_denied        whether the caller's ACL denies the keys of batches; nil until one is read
+-- batch_counts.lua, batch_admission.lua
+--   failures_verified, links_followed   how much of their budgets for reading jobs this call has used
 -- slot_timers.lua
 --   next_due              no timer is due before this time; 0 while work that takes several calls is unfinished
 -- groups.lua
@@ -124,7 +130,8 @@ function Context.open(keys, args)
     'schema',
     'next_deadline',
     'group_waits_until',
-    'eviction_checked_at'
+    'eviction_checked_at',
+    'batches_due'
   )
   local schema = NUMBER[profile[5]] or 0 -- 0 until the profile's first event
   local mismatch
@@ -150,6 +157,7 @@ function Context.open(keys, args)
     has_idle_workers = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see idle_workers.lua
     group_waits_until = profile[7] and NUMBER[profile[7]], -- see groups.lua
     eviction_checked_at = tonumber(profile[8]) or 0, -- see eviction.lua
+    batches_due = profile[9] and NUMBER[profile[9]] or NEVER, -- see batch_upkeep.lua
     controls = profile[4] and read_controls(profile_key),
     conductor = false,
     granted_project = false,

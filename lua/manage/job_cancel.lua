@@ -9,7 +9,6 @@
 -- Retry:     returns the first result
 local Auth = require('lib.auth')
 local Cascade = require('engine.lifecycle.cascade')
-local Groups = require('engine.scheduling.groups')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Records = require('engine.store.records')
@@ -37,11 +36,7 @@ return Script.scoped(Index.buffered(function(ctx, job_id, reason, event)
     return nil, 'JOB_CHANGED'
   end
 
-  if job.group and Records.has_live_lease(ctx, job) then
-    Groups.begin_stopping(ctx, job)
-  end
-  Transitions.finish(ctx, job, 'failed', '', { reason = reason ~= '' and reason or nil, cancelled = true })
-  redis.call('HSET', job.key, 'cancelled', '1')
+  Transitions.cancel(ctx, job, reason ~= '' and reason or nil)
   Idempotency.store(ctx, '')
   Cascade.step(ctx)
   return { 'written' }

@@ -6,6 +6,7 @@
 -- Cost:      one step of revival.lua, and one of cascade.lua
 -- Retry:     returns the first result if the call has a request ID; otherwise does the next step
 local Auth = require('lib.auth')
+local Batches = require('engine.store.batches')
 local Cascade = require('engine.lifecycle.cascade')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
@@ -26,7 +27,7 @@ return Script.scoped(Index.buffered(function(ctx, ...)
   end
   ctx.retried_parents = {}
   for _, parent_id in ipairs({ ... }) do
-    local parent = Records.read_visible(ctx, parent_id)
+    local parent = Records.read_visible(ctx, parent_id) or Batches.get_visible(ctx, parent_id)
     if parent and (ctx.operator_action or Auth.granted(ctx, parent.project)) then
       table.insert(ctx.retried_parents, parent_id)
     end

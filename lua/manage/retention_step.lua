@@ -4,8 +4,9 @@
 -- Arguments: none
 -- Reply:     'unchanged' (a step need not be durable, as it can be redone); the numbers of jobs and events deleted;
 --            'more', 'done', 'suspended' (by `shampoo doctor`) or 'failed'; the error of a failed step
--- Cost:      one step of retention.lua, and one of cascade.lua if jobs are overdue
+-- Cost:      one step each of retention.lua and batch_upkeep.lua, and one of cascade.lua if jobs are overdue
 -- Retry:     runs again, and does the next chunk of work
+local BatchUpkeep = require('engine.lifecycle.batch_upkeep')
 local Cascade = require('engine.lifecycle.cascade')
 local Index = require('engine.lifecycle.index')
 local Retention = require('engine.lifecycle.retention')
@@ -26,7 +27,9 @@ return Script.operator(
     if ctx.next_deadline <= ctx.now then
       Cascade.step(ctx)
     end
+    local has_upkeep_left = BatchUpkeep.step(ctx)
     local result = Retention.step(ctx, 1)
+    result.more = result.more or has_upkeep_left
     return { 'unchanged', result.jobs, result.events, describe(ctx, result), result.error or '' }
   end),
   { guard_key = 'maintenance' }

@@ -3,17 +3,24 @@
 -- Arguments: cursor (an event number, or ''); count; filters, as a JSON object of job fields and their required values
 --            (see views.lua); 'details' or ''
 -- Reply:     time, next cursor ('' at the end); per job: its cursor, its row and, if asked for, its details
+-- Errors:    with the filter `batch_id`: DENIED, BATCH_NOT_FOUND
 -- Cost:      O(log N + MAX_READ); stops after Limits.chunk_bytes of details
 local Auth = require('lib.auth')
+local Batches = require('engine.store.batches')
 local Script = require('entry.script')
 local Views = require('engine.views.views')
+local int = require('lib.codec').int
 
 local MAX_READ = 200
+-- An exhausted job is in either of a batch's sets, depending on whether timers.lua has handled its last lease.
+local UNINDEXED = { completed = true, exhausted = true, damaged = true }
 
--- Lists the matching jobs of a sorted set that is scored by creation event. Returns whether there may be more.
-local function scan_index(ctx, page, key)
+-- Lists the matching jobs of a sorted set that is scored by creation event, down to the score `oldest`, if that is
+-- given. Returns whether there may be more.
+local function scan_index(ctx, page, key, oldest)
   local from = page.cursor == '' and '+inf' or '(' .. page.cursor
-  local entries = redis.call('ZRANGE', key, from, '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, MAX_READ, 'WITHSCORES')
+  local entries =
+    redis.call('ZRANGE', key, from, oldest or '-inf', 'BYSCORE', 'REV', 'LIMIT', 0, MAX_READ, 'WITHSCORES')
   for n = 1, #entries, 2 do
     page.cursor = entries[n + 1]
     Views.add_to_page(ctx, page, page.cursor, entries[n])
@@ -24,12 +31,29 @@ local function scan_index(ctx, page, key)
   return #entries == 2 * MAX_READ
 end
 
+-- Lists a batch's jobs from the smallest index that has them all. Its completed jobs have no index of their own, so
+-- they are found among the jobs that were created while it was filled.
+local function scan_batch(ctx, page, batch)
+  local status = page.filters.status
+  if status and not UNINDEXED[status] then
+    return scan_index(ctx, page, Batches.jobs_key(ctx, batch, status == 'failed' and 'failed' or 'pending'))
+  end
+  page.cursor = int(math.min(tonumber(page.cursor) or math.huge, batch.last_event + 1))
+  return scan_index(ctx, page, ctx.prefix .. 'jobs', batch.first_event)
+end
+
 return Script.query(function(ctx, cursor, count, filters, details)
   local page = Views.new_page(count, filters, details)
   page.cursor = cursor
   filters = page.filters
   local more
-  if filters.lane_id then
+  if filters.batch_id then
+    local batch, problem = Batches.get_visible(ctx, filters.batch_id)
+    if not batch then
+      return nil, problem
+    end
+    more = scan_batch(ctx, page, batch)
+  elseif filters.lane_id then
     local project = redis.call('HGET', ctx.prefix .. 'lane:' .. filters.lane_id, 'project')
     more = Auth.covers(ctx, project or '') and scan_index(ctx, page, ctx.prefix .. 'jobs_of:' .. filters.lane_id)
   else

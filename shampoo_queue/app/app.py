@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, Unpack, overload
 from uuid import UUID
 
+from shampoo_queue.app.batches import Batch
 from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.definition import Definition
 from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPolicy
@@ -198,7 +199,7 @@ class App:
         - [`ExecutionOptions`][] say how a worker runs the function, such as `time_limit`, `retry_on` and `backoff`.
         - [`JobOptions`][shampoo_queue.contract.JobOptions] are stored with each job, such as `max_attempts` and
           `priority`. `JobFunction.options` can override them.
-        - [`EnqueueOptions`][] are `project` and `lane_id`.
+        - [`EnqueueOptions`][] are `project`, `lane_id` and `batch`.
         - [`JobSettings`][] are `kind`, `cron` and `timezone`.
 
         Args:
@@ -280,7 +281,7 @@ class App:
         """Register `hook()`, which returns a dict of strings to store with new jobs, outside their payload.
 
         Middleware and handlers read it as `Job.context`. The hook runs in the thread or task that enqueues, and one
-        result may serve many jobs of a batch. The results of all hooks are merged in order, without values of None.
+        result may serve many jobs of a bulk call. The results of all hooks are merged in order, without values of None.
 
         If a hook raises, so does the enqueue, and nothing is created. It raises `InvalidArgument` if a value is not a
         string, or the context takes more than 512 bytes when URL-encoded.
@@ -303,6 +304,28 @@ class App:
     def handle(self, job_id: str | UUID) -> JobHandle[Any]:
         """Return a handle for a job of any kind. Its result is plain JSON; `JobFunction.handle` gives a typed one."""
         return JobHandle(str(job_id), self.connection)
+
+    def batch(self, name: str, *, project: str | None = None) -> Batch:
+        """Start a new batch, for a `with` or `async with` block that closes it unless it raises.
+
+        Add jobs with `.options(batch=batch)`. To run a job at the end, put the batch in its `after` or `after_any`.
+
+        Args:
+            name: A label of up to 128 characters. It need not be unique.
+            project: The project of its jobs. Defaults to the app's.
+
+        Examples:
+            >>> with app.batch("sums") as batch:
+            ...     handles = add.options(batch=batch).enqueue_many([(1, 2), (3, 4)])
+            >>> stats = app.run(burst=True)  # or run `shampoo work MODULE:app`
+            >>> batch.wait(timeout=10).completed
+            2
+        """
+        return Batch(self.connection, name=name, project=project)
+
+    def batch_handle(self, batch_id: str | UUID) -> Batch:
+        """Return the handle of an existing batch, for example to read its counts in the job that follows it."""
+        return Batch(self.connection, batch_id=str(batch_id))
 
     def run(self, *, kinds: Sequence[str] = (), **options: Unpack[RunSettings]) -> Stats:
         """Run a worker in this process, for some `kinds` or all. [`Worker.run`][] describes the options."""

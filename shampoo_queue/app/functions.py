@@ -14,6 +14,7 @@ from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 from uuid import UUID
 
+from shampoo_queue.app.batches import Batch, resolve_batch
 from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.deployment import UnknownArgumentPolicy
 from shampoo_queue.app.json_format import Codec, UnknownArgument
@@ -56,12 +57,14 @@ class EnqueueOptions(JobOptions, total=False):
     """The options of `JobFunction.options`: all [`JobOptions`][], and the following.
 
     Attributes:
-        project: The job's project. Defaults to the lane's project, or else the app's.
+        project: The job's project. Defaults to the project of its lane or batch, or else the app's.
         lane_id: The lane that the job belongs to. By default it has none.
+        batch: The batch that the job joins: one from `App.batch`, or an ID such as `current_job().batch_id`.
     """
 
     project: str
     lane_id: str
+    batch: Batch | str | None
 
 
 @dataclass(frozen=True)
@@ -222,6 +225,8 @@ class JobFunction(Generic[P, T, R]):
         if options.keys() & {"delay_seconds", "run_at"}:
             merged.update(delay_seconds=None, run_at=None)
         merged.update(options)
+        if "batch" in merged:
+            merged["batch_id"] = resolve_batch(merged.pop("batch"))
         job = copy(self)
         job._options = merged  # noqa: SLF001
         encode_job_options({name: merged[name] for name in merged.keys() - {"project", "lane_id"}})

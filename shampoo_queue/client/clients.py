@@ -8,7 +8,7 @@ from typing import Generic, TypeVar, cast
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
 from shampoo_queue.client.claim_tracking import track_claims, track_tool_claims
 from shampoo_queue.contract.states import JobStatus
-from shampoo_queue.operations import lanes, schedules, tools
+from shampoo_queue.operations import batches, lanes, schedules, tools
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.jobs import bulk, claims, creation, logs, waiting
 from shampoo_queue.operations.jobs.workers import list_workers
@@ -69,6 +69,14 @@ class _ClientMethods(Generic[Execute]):
     result = Method(waiting.result)
     cancel = Method(tools.cancel)
     retry = Method(tools.retry)
+
+    # Batches
+    batch_create = Method(batches.create_batch)
+    batch_close = Method(batches.close_batch)
+    batch_cancel = Method(batches.cancel_batch)
+    batch_wait = Method(batches.wait_for_batch)
+    batch = Method(batches.get_batch)
+    batches = Method(batches.list_batches)
 
     # Lanes and quorums
     lane = Method(lanes.get_lane)
@@ -139,7 +147,12 @@ class _Queries(ProfileOperations):
         return cast(records.LaneDetails, lane)
 
     def failures(
-        self, *, status: JobStatus | None = None, kind: str | None = None, project: str | None = None
+        self,
+        *,
+        status: JobStatus | None = None,
+        kind: str | None = None,
+        project: str | None = None,
+        batch_id: str | None = None,
     ) -> Operation[triage.Failures]:
         """Group retrying, exhausted and failed jobs by kind and error, reading up to 5,000 of each status.
 
@@ -147,8 +160,9 @@ class _Queries(ProfileOperations):
             status: Only `retrying`, `exhausted` or `failed` jobs.
             kind: Only jobs of this kind.
             project: Only jobs of this project; `""` selects untagged jobs.
+            batch_id: Only jobs of this batch.
         """
-        return triage.group_failures(self._operator, status=status, kind=kind, project=project)
+        return triage.group_failures(self._operator, status=status, kind=kind, project=project, batch_id=batch_id)
 
     def profile_exists(self) -> Operation[bool]:
         """Return whether the profile has ever recorded an event."""
@@ -199,6 +213,7 @@ class _OpsMethods(Namespace[Execute]):
     job_log = Method(logs.job_log)
     lane = Method(_Queries.lane, _Queries)
     jobs = Method(records.list_jobs)
+    batch = Method(batches.get_batch)
     lanes = Method(records.list_lanes)
     failures = Method(_Queries.failures, _Queries)
     workers = Method(list_workers)
@@ -217,6 +232,10 @@ class _OpsMethods(Namespace[Execute]):
     cancel_many = Method(Controls.cancel_many, Controls)
     run_now_many = Method(Controls.run_now_many, Controls)
     run_retrying_now = Method(Controls.run_retrying_now, Controls)
+
+    batch_close = Method(batches.close_batch)
+    batch_cancel = Method(batches.cancel_batch)
+    batches = Method(batches.list_batches)
 
     limit_kind = Method(Controls.limit_kind, Controls)
     controls = Method(Controls.controls, Controls)

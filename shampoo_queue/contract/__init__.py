@@ -8,6 +8,8 @@ from shampoo_queue.contract.limits import limit as limit
 from shampoo_queue.contract.options import JobOptions as JobOptions
 from shampoo_queue.contract.results import Attempt as Attempt
 from shampoo_queue.contract.results import AttemptError as AttemptError
+from shampoo_queue.contract.results import BatchInfo as BatchInfo
+from shampoo_queue.contract.results import BatchListResult as BatchListResult
 from shampoo_queue.contract.results import FailedAttempt as FailedAttempt
 from shampoo_queue.contract.results import JobClaimResult as JobClaimResult
 from shampoo_queue.contract.results import JobCompleteResult as JobCompleteResult

@@ -162,9 +162,24 @@ class Time(OptionType):
         raise ValueError("must be a time with a time zone, such as 2027-01-01T09:00:00Z or datetime.now(UTC)")
 
 
+class Id(OptionType):
+    """The ID of an entry. Any other text names nothing."""
+
+    @property
+    def annotation(self) -> Any:
+        return Text
+
+    @property
+    def script_rule(self) -> ScriptRule:
+        return ScriptRule("ids", 1, 1)
+
+    def encode(self, value: str) -> str:
+        return encode_id(value)
+
+
 @dataclass(frozen=True)
 class JobIds(OptionType):
-    """A list of job IDs, or of objects that have a `job_id`. Scripts get the distinct IDs, separated by spaces."""
+    """A list of IDs of jobs or batches, or of their handles. Scripts get the distinct IDs, separated by spaces."""
 
     maximum: int
 
@@ -180,11 +195,11 @@ class JobIds(OptionType):
         return " ".join(map(encode_id, dict.fromkeys(value)))
 
     def _parse(self, value: object) -> list[Any]:
-        rule = f"must be a list of at most {self.maximum} job IDs"
+        rule = f"must be a list of at most {self.maximum} job IDs or batch IDs"
         if isinstance(value, Collection) and not isinstance(value, (str, Mapping)):
             if len(value) > self.maximum:
-                raise ValueError(f"{rule}; to wait for more, join them in stages, with one job for each {self.maximum}")
-            job_ids = [getattr(job, "job_id", job) for job in value]
+                raise ValueError(f"{rule}; to wait for more jobs, put them in a batch, and wait for that")
+            job_ids = [getattr(job, "job_id", None) or getattr(job, "batch_id", job) for job in value]
             if all(isinstance(job_id, str) for job_id in job_ids):
                 return job_ids
         raise ValueError(rule)

@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import Any, Literal, Protocol, TypedDict
 
 from shampoo_queue.contract.limits import limit
-from shampoo_queue.contract.option_types import Choice, Duration, Integer, JobIds, Name, OptionType, Seconds, Time
+from shampoo_queue.contract.option_types import Choice, Duration, Id, Integer, JobIds, Name, OptionType, Seconds, Time
 
 
 @dataclass(frozen=True)
@@ -90,16 +90,24 @@ _TABLE = (
     JobOption(
         "after",
         JobIds(limit("after")),
-        'jobs that must complete first, as an array such as ["JOB_ID"]',
+        'jobs or batches that must complete first, as an array such as ["JOB_ID"]',
         in_schedules=False,
         default=[],
     ),
     JobOption(
         "after_any",
         JobIds(limit("after")),
-        'jobs that must all end first, whether they complete or fail, as an array such as ["JOB_ID"]',
+        'jobs or batches that must all end first, whether they complete or fail, as an array such as ["JOB_ID"]',
         in_schedules=False,
         default=[],
+    ),
+    # A job's hash has this field too. It is not `stored`, because the scripts read it without the other options.
+    JobOption(
+        "batch_id",
+        Id(),
+        "the batch that the job joins, from batch_create; its project is inherited",
+        stored=False,
+        in_schedules=False,
     ),
 )
 
@@ -113,6 +121,13 @@ class JobReference(Protocol):
 
     @property
     def job_id(self) -> str: ...
+
+
+class BatchReference(Protocol):
+    """A `Batch` or a `BatchInfo`."""
+
+    @property
+    def batch_id(self) -> str: ...
 
 
 class JobOptions(TypedDict, total=False):
@@ -136,10 +151,11 @@ class JobOptions(TypedDict, total=False):
             during the run then gets one more run.
         label: Up to 300 characters that say what the job does, if its kind has many uses, such as the path of a Django
             task. Jobs with different labels never share a row of failures.
-        after: The IDs or handles of up to 100 jobs of the same project that must complete first. If one fails or is
-            exhausted, this job fails. A missing or hidden one raises `JobNotFound`.
+        after: The IDs or handles of up to 100 jobs or batches of the same project that must complete first. If one
+            fails or is exhausted, this job fails. A missing or hidden one raises `JobNotFound`.
         after_any: Like `after`, but this job runs once they have all ended, however they ended. They are kept until it
             has finished, so it can read their outcomes. A job that is also in `after` must complete.
+        batch_id: The batch that the job joins, which must not have ended. The job's project defaults to the batch's.
     """
 
     priority: int | None
@@ -152,5 +168,6 @@ class JobOptions(TypedDict, total=False):
     unique_key: str | None
     unique_until: Literal["finished", "started"] | None
     label: str | None
-    after: Sequence[str | JobReference] | None
-    after_any: Sequence[str | JobReference] | None
+    after: Sequence[str | JobReference | BatchReference] | None
+    after_any: Sequence[str | JobReference | BatchReference] | None
+    batch_id: str | None

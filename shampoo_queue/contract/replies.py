@@ -22,6 +22,8 @@ from shampoo_queue.contract.results import Meta, ToolReply, ToolResult
 
 # The results that operations return, by their name on the wire.
 RESULT_TYPES: dict[str, type[ToolReply]] = {
+    "batch": results.BatchInfo,
+    "batches": results.BatchListResult,
     "claim": results.JobClaimResult,
     "completion": results.JobCompleteResult,
     "creation": results.JobCreateResult,

@@ -11,7 +11,15 @@ from pydantic.json_schema import SkipJsonSchema
 from typing_extensions import TypedDict  # pydantic rejects typing.TypedDict before Python 3.12
 
 from shampoo_queue.contract.limits import limit
-from shampoo_queue.contract.states import JOB_REASONS, CompletionOutcome, JobState, JobStatus, LaneState, MergeOutcome
+from shampoo_queue.contract.states import (
+    JOB_REASONS,
+    BatchStatus,
+    CompletionOutcome,
+    JobState,
+    JobStatus,
+    LaneState,
+    MergeOutcome,
+)
 
 
 def format_time(moment: datetime) -> str:
@@ -44,6 +52,7 @@ class Meta(NamedTuple):
         poll_seconds: After an empty claim that registered a waiter, how long it may wait before it claims again.
         refunded: If the claimed job's `max_attempts` is over 5, how many of its attempts have ended with a reported
             error. The claim's `attempts` leaves them out.
+        batch_id: The claimed job's batch, if it has one.
     """
 
     request_id: str | None = None
@@ -61,6 +70,7 @@ class Meta(NamedTuple):
     expiries: int = 0
     poll_seconds: float = 0.0
     refunded: int = 0
+    batch_id: str | None = None
 
 
 class ToolResult(dict[str, Any]):
@@ -228,12 +238,14 @@ class JobRetryResult(ToolReply):
         dependents_retried: How many came back with it, down the whole chain.
         dependents_held_back: Why each of the others stays failed, by its ID: `parent_failed` (it has another failed
             parent), `ttl_expired`, `unique_key_in_use` or `quota_exceeded`. Their own dependents are not listed.
+        warnings: A sentence for each batch of the retried jobs that still cannot complete.
     """
 
     job_id: str
     state: Literal["queued"]
     dependents_retried: int = 0
     dependents_held_back: dict[str, str] = {}
+    warnings: list[str] = []
 
 
 class QuorumResult(ToolReply):
@@ -380,8 +392,8 @@ class JobInfo(ToolReply):
         cancelled: The job has the status `failed` because it was cancelled.
         unique_until: `started` if its first claim frees its `unique_key`.
         label: What the job does, if its creator has said so.
-        after: The jobs that must complete before it runs.
-        after_any: The jobs that must end, in any way, before it runs.
+        after: The jobs and batches that must complete before it runs.
+        after_any: The jobs and batches that must end, in any way, before it runs.
         blocked_by: Those of both lists that it still waits for.
         attempts: How many of its `max_attempts` it has used.
         owner: The principal that holds the job, or held it when it finished.
@@ -409,6 +421,7 @@ class JobInfo(ToolReply):
     cancelled: bool
 
     lane_id: str | None
+    batch_id: str | None = None
     priority: int
     max_attempts: int
     group: str | None
@@ -485,6 +498,55 @@ class JobLogResult(ToolReply):
     def ended(self) -> bool:
         """Whether the job has ended, as for `JobInfo.ended`. Its log may still have further pages."""
         return self.status in _ENDED
+
+
+class BatchInfo(ToolReply):
+    """A batch. Its counts include the jobs that retention has deleted, and `total` is the sum of the next three.
+
+    Attributes:
+        status: `open`, then `running` once it is closed, and `completed` or `failed` once no job is pending.
+        total: How many jobs have joined it.
+        pending: Those that have not ended.
+        failed: Those that have failed, were cancelled, or are exhausted or damaged.
+        skipped: How many jobs did not join, because another job held their `unique_key`.
+        deleted_failures: How many of its failed jobs retention has deleted. If any, no retry can make it complete.
+        cancelled: It was cancelled, and none of its jobs has been retried since.
+        rate: How many of its jobs ended per second, in about the last minute, or in its whole life if it has ended.
+        seconds_left: How long its pending jobs take at that rate. None if there is no estimate.
+        created_by: The principal that created it.
+        changed_at: When it last got a job or changed its status.
+    """
+
+    batch_id: str
+    name: str
+    project: str
+    status: BatchStatus
+    total: int
+    pending: int
+    completed: int
+    failed: int
+    skipped: int
+    deleted_failures: int
+    cancelled: bool
+    rate: float
+    seconds_left: float | None
+    created_by: str
+    created_at: Timestamp
+    changed_at: Timestamp
+    ended_at: Timestamp | None
+
+    @property
+    def ended(self) -> bool:
+        """Whether the batch has completed or failed. Retrying one of its jobs makes a failed batch run again."""
+        return self.status in _ENDED
+
+
+class BatchListResult(ToolReply):
+    """A page of batches, newest first. `cursor` is empty on the last page."""
+
+    batches: list[BatchInfo]
+    cursor: str
+    now: str
 
 
 class EventEntry(_Model):

@@ -1,15 +1,17 @@
-"""The states of jobs and lanes."""
+"""The states of jobs, batches and lanes."""
 
 from typing import Literal, get_args
 
 JobState = Literal["queued", "claimed", "completed", "failed"]
 LaneState = Literal["open", "in_progress", "done", "failed", "cancelled"]
+BatchStatus = Literal["open", "running", "completed", "failed"]
 CompletionOutcome = Literal["completed", "failed"]
 ReviewDecision = Literal["submit", "approve", "request-changes"]
 MergeOutcome = Literal["merged", "conflicted", "skipped"]
 
 JOB_STATES: tuple[JobState, ...] = get_args(JobState)
 LANE_STATES: tuple[LaneState, ...] = get_args(LaneState)
+BATCH_STATUSES: tuple[BatchStatus, ...] = get_args(BatchStatus)
 FINISHED_STATES = ("completed", "failed")
 LANE_TRANSITIONS = {"open": ("in_progress", "cancelled"), "in_progress": ("done", "failed", "cancelled")}
 
@@ -25,7 +27,7 @@ JOB_REASONS = {
     "leased": "The job is claimed. It can be claimed again if the lease expires.",
     "delayed": "The job is not due yet. An operator can run it now.",
     "retrying": "An attempt failed, and the next one is not due yet. An operator can run it now.",
-    "blocked": "The job is waiting for other jobs to end.",
+    "blocked": "The job is waiting for other jobs or batches to end.",
     "exhausted": "The job has no attempts left. Unlike a failed job it is unfinished, because its last attempt was "
     "released or its lease expired. Five attempts that end without a reported error have this effect, even if its "
     "`max_attempts` is higher. An operator can retry or cancel it.",

@@ -24,7 +24,7 @@ from shampoo_queue.contract import (
 from shampoo_queue.contract.errors import InvalidArgument, ToolError, UnknownTool
 from shampoo_queue.contract.results import JobEnqueueResult, JobRetryResult, JobStateResult, QuorumResult
 from shampoo_queue.contract.text import encode_id
-from shampoo_queue.operations import lanes
+from shampoo_queue.operations import batches, lanes
 from shampoo_queue.operations.calls.arguments import ScriptArgs, cut_detail, encode_value, new_id
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import CALL_TOOL, AnyOperation, remote
@@ -134,7 +134,7 @@ CLOSE_QUORUM = _CloseQuorum("quorum_close", QuorumResult, "quorum_change")
 SET_PARTICIPANT = _SetParticipant("quorum_set_participant", QuorumResult, "quorum_change")
 SCRIPTS: list[ToolScript[Any]] = [ENQUEUE, FINISH, DEFER, CANCEL, RETRY, OPEN_QUORUM, CLOSE_QUORUM, SET_PARTICIPANT]
 _JOB_SCRIPTS: list[ToolScript[Any]] = [creation.CREATE, leases.CLAIM, leases.RENEW, outcomes.COMPLETE, outcomes.RELEASE]
-_SCRIPTS_BY_TOOL = {script.tool.name: script for script in (*_JOB_SCRIPTS, *lanes.SCRIPTS, *SCRIPTS)}
+_SCRIPTS_BY_TOOL = {script.tool.name: script for script in (*_JOB_SCRIPTS, *batches.SCRIPTS, *lanes.SCRIPTS, *SCRIPTS)}
 
 
 def cancel(caller: Caller, job_id: str, *, reason: str = "cancelled") -> Operation[None]:
@@ -202,6 +202,10 @@ def _get_job(caller: Caller, job_id: str, wait_seconds: float = 0, payload: bool
     return (yield from records.get_job(caller, job_id, payload=payload))
 
 
+def _get_batch(caller: Caller, batch_id: str, wait_seconds: float = 0) -> Operation[ToolReply]:
+    return (yield from batches.watch_batch(caller, batch_id, wait_seconds))
+
+
 def _list_jobs(caller: Caller, **arguments: Any) -> Operation[Fields]:
     page = yield from _read_page("jobs", records.list_jobs, caller, brief=True, **arguments)
     return {**page, "jobs": [job.model_dump(mode="json", exclude_unset=True) for job in page["jobs"]]}
@@ -210,6 +214,8 @@ def _list_jobs(caller: Caller, **arguments: Any) -> Operation[Fields]:
 # A query takes the caller and the validated arguments as keywords, and returns the result or its fields.
 QUERIES: dict[str, Callable[..., Operation[ToolReply | Fields]]] = {
     "job_get": _get_job,
+    "batch_get": _get_batch,
+    "batch_list": batches.list_batches,
     "lane_get": lanes.get_lane,
     "job_log": logs.job_log,
     "job_list": _list_jobs,
@@ -271,14 +277,14 @@ def call_tool(
 def resend(caller: Caller, error: ToolError) -> Operation[Any]:
     """Continue a call that failed with `Unavailable`, without applying anything twice.
 
-    This works for single calls and batches that create, claim or finish jobs, and for the lane tools. A create
+    This works for single and bulk calls that create, claim or finish jobs, and for the lane tools. A create
     can be resent at any time. Resend other calls within 60 seconds, while the server still has their request ID.
 
     Args:
-        error: The error that the call raised, or any `Unavailable` among a batch's results.
+        error: The error that the call raised, or any `Unavailable` among a bulk call's results.
 
     Returns:
-        What the original method returns: for a batch, the results of all its items, including earlier ones.
+        What the original method returns: for a bulk call, the results of all its items, including earlier ones.
         It can also fail in the same way, and the new error can be passed to `resend` in turn.
 
     Raises:
@@ -292,6 +298,6 @@ def resend(caller: Caller, error: ToolError) -> Operation[Any]:
 
 def to_tool_result(model: ToolReply) -> ToolResult:
     """Return a result as the JSON object that the tool specifies."""
-    result = ToolResult(model.model_dump(exclude_unset=True))
+    result = ToolResult(model.model_dump(mode="json", exclude_unset=True))
     result.meta = model.meta
     return result

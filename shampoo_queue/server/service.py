@@ -14,6 +14,7 @@ from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import BY_NAME, ToolReply, ToolResult, validate_arguments
 from shampoo_queue.contract.errors import CallError, InvalidArgument, RateLimited, Unavailable
+from shampoo_queue.operations.batches import watch_batch
 from shampoo_queue.operations.calls.remote import APPEND_LOG, IDENTIFY, AnyOperation, RemoteOperation, find_all
 from shampoo_queue.operations.jobs.leases import CLAIM
 from shampoo_queue.operations.jobs.logs import watch_log
@@ -44,6 +45,7 @@ _OPTIONAL_AUTH_SECONDS = 1.0
 _WORKER_OPERATIONS = ("worker.", "waiter.", "schedule.fire.", "grant.list.")
 # For each tool that has `wait_seconds`: the operation that does the waiting, and which of the tool's arguments it gets.
 _WATCHES: dict[str, tuple[AnyOperation, tuple[str, ...]]] = {
+    "batch_get": (watch_batch, ("batch_id",)),
     "job_get": (watch_job, ("job_id",)),
     "job_log": (watch_log, ("job_id", "cursor")),
 }

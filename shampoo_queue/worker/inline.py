@@ -18,7 +18,7 @@ from typing import Any
 
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobInfo, limit
-from shampoo_queue.contract.errors import ToolError
+from shampoo_queue.contract.errors import BatchNotFound, ToolError
 from shampoo_queue.contract.results import Progress
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
@@ -82,7 +82,7 @@ class InlineWorker:
         Args:
             seconds: How far the queue's clock advances. By default, as far as delays and retries require.
                 Schedules fire only if it is given, because they never end.
-            until: Stop once the job with this ID has ended.
+            until: Stop once the job or batch with this ID has ended.
 
         Returns:
             The state of each job that ran, in the order of first attempts. A failed job does not raise here.
@@ -140,8 +140,13 @@ class InlineWorker:
         finally:
             self._waiting.discard(_running_job_id.get())
 
-    def _has_ended(self, job_id: str | None) -> bool:
-        return job_id is not None and self._client.job(job_id).ended
+    def _has_ended(self, entry_id: str | None) -> bool:
+        if entry_id is None:
+            return False
+        try:
+            return self._client.batch(entry_id).ended
+        except BatchNotFound:
+            return self._client.job(entry_id).ended
 
     def _fire_schedules(self) -> float:
         """Create the jobs that are due, and return how far the clock must be ahead for the next tick."""

@@ -84,6 +84,7 @@ def run_scenario(shampoo: Any, clock: Clock) -> list[Any]:
     _repeat_calls(recorder.record, shampoo, clock)
     _manage_lanes(recorder.record, shampoo, clock)
     _requeue_and_cancel(recorder.record, shampoo, clock)
+    _run_batches(recorder.record, shampoo, clock)
     _pause_and_resume(recorder.record, shampoo, clock)
     _use_helpers(recorder.record, shampoo, clock)
     recorder.record(shampoo.history, limit=1000)
@@ -241,6 +242,23 @@ def _requeue_and_cancel(record: Callable[..., Any], shampoo: Any, clock: Clock) 
     record(c.retry, unique.job_id)
     record(shampoo.history, exhausted.job_id)
     record(shampoo.history, after=3, limit=5)
+
+
+def _run_batches(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None:
+    c = shampoo.client("c", holder="h")
+    batch_id = record(c.batch_create, "b/é", project="p").batch_id
+    for _ in range(3):
+        record(c.enqueue, kind="batched", batch_id=batch_id)
+    follow_up = record(c.enqueue, kind="follow-up", project="p", after=[batch_id])
+    record(c.batch_close, batch_id)
+    clock.advance(1)
+    record(c.complete, record(c.job_claim, kind="batched"))
+    for method in (c.batch, c.batch_cancel, c.batch_wait):
+        record(method, batch_id)
+    record(c.retry, follow_up.job_id)
+    record(c.batches, status="failed")
+    record(c.enqueue, kind="batched", batch_id=batch_id)
+    record(c.batch, "x")
 
 
 def _pause_and_resume(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None:

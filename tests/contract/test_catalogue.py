@@ -230,8 +230,12 @@ def test_every_argument_is_described() -> None:
 
 @pytest.mark.parametrize("engine", ["embedded"], indirect=True)
 def test_cancel_and_retry_list_only_the_keys_that_they_return(queue: Queue) -> None:
-    job_id = queue.principal("c", "p", conductor=True).enqueue(kind="k", project="p").job_id
-    queue.shampoo.client("c").enqueue(kind="k", project="p", after=[job_id])
+    client = queue.principal("c", "p", conductor=True)
+    batch_id = client.batch_create("cannot complete", project="p").batch_id
+    job_id = client.enqueue(kind="k", batch_id=batch_id).job_id
+    client.batch_cancel(batch_id)
+    client.retry(job_id)
+    client.enqueue(kind="k", project="p", after=[job_id])
     for name in ("job_cancel", "job_retry"):
         (tool,) = (tool for tool in EXTENSIONS if tool.name == name)
         call = ("call", name, "--as", "c", "--job-id", job_id)

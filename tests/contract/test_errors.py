@@ -41,6 +41,8 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
     clock.advance(1)
     replaced = create_replaced_job(queue)
     dependent = c.enqueue(kind="k", project=PROJECT, after=[ended]).job_id
+    ended_batch = c.batch_close(c.batch_create("b", project=PROJECT).batch_id).batch_id
+    c.execute(c.caller.run_script("worker_heartbeat", "old", "1", "0", '{"kinds": []}'))
     return {
         "unauthenticated": lambda: queue.shampoo.client("nobody").job_claim(),
         "denied": lambda: w.job_create(kind="k", project=PROJECT),
@@ -72,6 +74,9 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
         "job_not_delayed": lambda: ops.run_now(replaced),
         "job_changed": lambda: ops.retry(replaced, event=1),
         "unique_key_in_use": lambda: ops.retry(replaced),
+        "batch_not_found": lambda: c.batch(MISSING),
+        "batch_ended": lambda: c.enqueue(kind="k", batch_id=ended_batch),
+        "upgrade_pending": lambda: c.batch_create("b", project=PROJECT),
         "limit_reached": lambda: ops.pause("kind", "one more"),
     }
 

@@ -230,6 +230,7 @@ def test_every_write_is_applied_once_per_request_id(queue: Queue, clock: Clock) 
     assert boss.job(job_id).status == "retrying"
     call_twice("job_cancel", job_id=job_id)
     call_twice("job_retry", job_id=job_id)
+    call_twice("batch_close", batch_id=call_twice("batch_create", name="b", project="a")["batch_id"])
     assert tested == {tool.name for tool in EXTENSIONS if tool.writes}
 
 

@@ -38,18 +38,20 @@ UNVERIFIABLE_FIELDS = {
     "eviction_checked_at",
     "group_limit",
     "group_waits_until",
+    "batches_due",
     *audit.LANE_LINKS,
 }
 
 
-def corruptions(key_type: str, content: Any) -> Iterator[Any]:
+def corruptions(key_type: str, content: Any, *, has_exact_scores: bool) -> Iterator[Any]:
     """Yield copies of a key's content with an entry added, changed or removed."""
     if key_type == "hash":
         yield content | {"stray": "1"}
         finished = content.get("state") in ("completed", "failed")
         job_template = {"kind", "payload", "options"} if "cron" in content else set()
+        labels = {"name", "created_by"} if "position" in content else set()
         superseded = {"lease_until", "ready_at"} if finished else {"ready_at"} if "lease_until" in content else set()
-        for name in content.keys() - UNVERIFIABLE_FIELDS - job_template - superseded:
+        for name in content.keys() - UNVERIFIABLE_FIELDS - job_template - superseded - labels:
             yield content | {name: "x"}
     elif key_type == "string":
         yield content + "x"
@@ -60,13 +62,16 @@ def corruptions(key_type: str, content: Any) -> Iterator[Any]:
         if key_type == "zset":
             (member, score), *rest = content
             yield [(member + "x", score), *rest]
-            yield [(member, score + 10**9), *rest]
+            if has_exact_scores:
+                yield [(member, score + 10**9), *rest]
 
 
 @pytest.mark.parametrize("family", sorted(BY_NAME.keys() - TRANSIENT))
 def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
     if family in ("blocked", "dependents", "readers"):
         sample.boss.enqueue(kind="k", project="p", after=sample.queue.create(sample.boss, project="p"))
+    if family.startswith("batch"):
+        sample.boss.enqueue(kind="k", batch_id=sample.boss.batch_create("b", project="p").batch_id)
     if family == "deadlines":
         sample.boss.enqueue(kind="k", project="p", ttl_seconds=3600)
     if family == "held":
@@ -86,7 +91,8 @@ def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
     key = min(key for key in snapshot if key.split(":")[2] == family)
     key_type, content, ttl = snapshot.pop(key)
     assert audit.problems(profile, snapshot), "deleted"
-    edits = ((key_type, faulty, ttl) for faulty in corruptions(key_type, content) if faulty)
+    faults = corruptions(key_type, content, has_exact_scores=family != "batch_times")  # its order is free
+    edits = ((key_type, faulty, ttl) for faulty in faults if faulty)
     for value in (("list", ["x"], ttl), (key_type, content, 1000), *edits):
         assert audit.problems(profile, snapshot | {key: value}), value
 

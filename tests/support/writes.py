@@ -27,7 +27,7 @@ class Scenario:
         queue.principal("w2", "p")
         self.quorum = queue.shampoo.registry.quorum_open("p", ["w"])
         self.task = queue.shampoo.registry.add_task("t")
-        self.job = self.other_job = self.lane = ""
+        self.job = self.other_job = self.batch = self.lane = ""
         self.claim = JobClaimResult(claimed=False)
 
     def create_jobs(self) -> None:

@@ -32,6 +32,7 @@
 -- suspects.lua
 --   suspects              the IDs of the suspects to defer
 local Ahead = require('engine.claim.ahead')
+local BatchUpkeep = require('engine.lifecycle.batch_upkeep')
 local Cascade = require('engine.lifecycle.cascade')
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
@@ -307,10 +308,11 @@ function Claims.take(ctx, spec, cursor)
   if spec.ahead and has_budget(chunk) then
     take_ahead(ctx, chunk)
   end
+  local has_upkeep_left = ctx.batches_due <= ctx.now and BatchUpkeep.step_if_due(ctx, chunk.claims[1])
   -- The client reads an empty chunk without `more` as "nothing is claimable". So set `more`, and drop the cursor, if we
-  -- may have missed a job. That can happen in two ways: some due timers are still unhandled, or this call has handled
-  -- timers, which may have queued jobs for a project that the cursor skipped.
-  local is_incomplete = Timers.pending(ctx) or cursor and ctx.promoted
+  -- may have missed a job. That can happen in three ways: the upkeep of batches may unblock one, some due timers are
+  -- still unhandled, or this call has handled timers, which may have queued jobs for a project that the cursor skipped.
+  local is_incomplete = has_upkeep_left or Timers.pending(ctx) or cursor and ctx.promoted
   if is_incomplete and not chunk.more then
     chunk.more = true
     chunk.cursor = nil

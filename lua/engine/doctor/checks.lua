@@ -1,5 +1,6 @@
 -- The index checks of `shampoo doctor`. Each check runs atomically with its repair, so both are safe on a live queue.
 -- Arguments are text, and key names come without the profile's prefix.
+local BatchChecks = require('engine.doctor.batch_checks')
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
 local ExpectedIndexes = require('engine.doctor.expected_indexes')
@@ -22,7 +23,12 @@ local ZSET = Findings.ZSET
 local REPAIR_TTL_MS = '600000'
 -- `log_total` skips a project with this many logs or more. The default `keep_log_bytes` allows at most 65,536 logs.
 local MAX_LOGS_SUMMED = 100000
-local Checks = {}
+local Checks = {
+  batch = BatchChecks.batch,
+  batch_counts = BatchChecks.batch_counts,
+  counted_job = BatchChecks.counted_job,
+  listed_batch = BatchChecks.listed_batch,
+}
 
 local function exists(key)
   return call('EXISTS', key) == 1
@@ -218,6 +224,9 @@ function Checks.record(ctx, family, id)
   end
   if family ~= 'job' or not record then
     return
+  end
+  if record.batch_id then
+    BatchChecks.member(ctx, record.batch_id, id)
   end
   if record.position then
     Findings.expect_position(ctx, record.position)

@@ -2,6 +2,7 @@
 --
 -- Each exported function gets a record's fields, with its `id` and `key`. It calls add(collection, key, member, value)
 -- for each expected entry (see findings.lua). If the record is unusable, the function returns the reason instead.
+local Batches = require('engine.store.batches')
 local Dependencies = require('engine.store.dependencies')
 local Events = require('lib.events')
 local Failures = require('engine.store.failures')
@@ -159,8 +160,14 @@ local function add_blocked(ctx, job, add, queue)
   add(ZSET, Queues.key(ctx, 'blocked', queue), job.id, tonumber(job.last_event))
   for parent_id in job.blocked_by:gmatch('%S+') do
     local parent = Records.read(ctx, parent_id)
+    local batch = not parent and Batches.get(ctx, parent_id)
     add(ZSET, Dependencies.key(ctx, parent_id), job.id, tonumber(job.last_event))
-    local outcome = parent_outcome(ctx, job, parent)
+    local outcome
+    if batch then
+      outcome = Batches.has_ended(batch) and batch.status
+    else
+      outcome = parent_outcome(ctx, job, parent)
+    end
     local entry = outcome and parent_id .. ' ' .. outcome
     if entry then
       add(ZSET, ended, entry, tonumber(call('ZSCORE', ended, entry) or Events.newest(ctx)))
@@ -171,8 +178,10 @@ end
 local function add_as_reader(ctx, job, add)
   for parent_id in Dependencies.parents(job) do
     local parent = Records.read(ctx, parent_id)
-    if parent then
+    if parent or Batches.get(ctx, parent_id) then
       add(ZSET, Finished.readers_key(ctx, parent_id), job.id, Finished.reader_score(job, parent_id))
+    end
+    if parent then
       add(HASH, parent.key, 'extended', '1')
       add(HASH, parent.key, 'has_dependents', '1')
     end

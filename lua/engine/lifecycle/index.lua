@@ -13,6 +13,7 @@
 -- When a job's delay or lease ends, the job stays in its index until timers.lua moves it.
 -- In addition, `expired` lists the ready and grouped jobs whose state is still 'claimed'. Corrupt jobs go to `damaged`.
 -- A waiting job may also be in the profile's `deadlines` (see deadlines.lua).
+local BatchCounts = require('engine.lifecycle.batch_counts')
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
 local Counters = require('engine.store.counters')
@@ -103,7 +104,7 @@ function Index.add(ctx, queue, job, due_at, score, is_retry)
   end
   if not Records.has_attempts_left(job) then
     call('ZADD', Queues.key(ctx, 'exhausted', queue), job.lease_until or ctx.now_text, job.id)
-    if job.extended then
+    if job.extended or job.batch_id then
       OnJobEnd.run(ctx, job, 'exhausted')
     end
   elseif job.blocked_by then
@@ -251,10 +252,13 @@ local function flush_queue(ctx, queue)
 end
 Index.flush_queue = flush_queue
 
--- Writes the buffered changes of every queue that this script call has used.
+-- Writes the buffered changes of every queue and batch that this script call has used.
 function Index.flush(ctx)
   for n = 1, ctx.queues and #ctx.queues or 0 do
     flush_queue(ctx, ctx.queues[n])
+  end
+  if ctx.batches then
+    BatchCounts.flush(ctx)
   end
 end
 
@@ -289,6 +293,13 @@ function Index.buffered(body)
     local ok, reply, problem = pcall(body, ctx, ...)
     for n = 1, ctx.queues and #ctx.queues or 0 do
       local flushed, failure = pcall(flush_queue, ctx, ctx.queues[n])
+      if ok and not flushed then
+        ok = false
+        reply = failure
+      end
+    end
+    if ctx.batches then
+      local flushed, failure = pcall(BatchCounts.flush, ctx)
       if ok and not flushed then
         ok = false
         reply = failure

@@ -1,5 +1,6 @@
 -- Lets optional features react when a job ends. To keep plain jobs cheap, callers skip this module unless the job has
--- optional fields (see `extended` in records.lua) or is damaged.
+-- optional fields (see `extended` in records.lua), is in a batch, or is damaged.
+local BatchCounts = require('engine.lifecycle.batch_counts')
 local Dependencies = require('engine.store.dependencies')
 local ResultWaiters = require('engine.scheduling.result_waiters')
 local Unique = require('engine.store.unique')
@@ -9,6 +10,9 @@ local OnJobEnd = {}
 -- Runs after a job has become 'completed', 'failed', 'exhausted' or 'damaged'. A job can end more than once: an
 -- exhausted one can still be completed or cancelled. A damaged job may have no fields but `id` and `key`.
 function OnJobEnd.run(ctx, job, status)
+  if job.batch_id then
+    BatchCounts.job_ended(ctx, job, status)
+  end
   if job.has_dependents or status == 'damaged' then
     Dependencies.parent_ended(ctx, job.id, status)
   end

@@ -17,6 +17,7 @@
 --   pruned            how many steps have deleted jobs; `shampoo doctor` discards a recount during which this changed
 --   hold_until        retention deletes nothing before this time; `shampoo doctor` sets it
 --   retention_error   the error of the latest failed step; the next successful step clears it
+local BatchCounts = require('engine.lifecycle.batch_counts')
 local Codec = require('lib.codec')
 local Counters = require('engine.store.counters')
 local Dependencies = require('engine.store.dependencies')
@@ -56,6 +57,7 @@ local SETTINGS = {
   'keep_failed',
   'keep_failed_bytes',
   'keep_failed_seconds',
+  'keep_batches',
   'keep_history',
   'keep_history_seconds',
 }
@@ -141,9 +143,20 @@ end
 -- still read it. Returns false, and adds nothing, if the retention limits allow the job to stay.
 local function select_job(ctx, selection, excess, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
-  local reply =
-    try_call('HMGET', key, 'state', 'project', 'kind', 'bytes', 'changed_at', 'lane_id', 'has_dependents', 'log')
-  local state, project, kind, bytes, changed_at, lane_id, has_dependents, log = unpack(Records.checked(reply))
+  local reply = try_call(
+    'HMGET',
+    key,
+    'state',
+    'project',
+    'kind',
+    'bytes',
+    'changed_at',
+    'lane_id',
+    'has_dependents',
+    'log',
+    'batch_id'
+  )
+  local state, project, kind, bytes, changed_at, lane_id, has_dependents, log, batch_id = unpack(Records.checked(reply))
   -- If the job's hash is missing, incomplete or in another state, have only its index entry removed. A wrong index
   -- entry must never cause an unfinished job to be deleted.
   if state ~= selection.state or not (project and kind) then
@@ -164,6 +177,7 @@ local function select_job(ctx, selection, excess, job_id)
     lane_id = lane_id,
     is_parent = has_dependents,
     has_log = log,
+    batch_id = batch_id,
   }
   if state == 'failed' then
     job.blocked_by = call('HGET', key, 'blocked_by')
@@ -233,6 +247,9 @@ local function unindex(ctx, job, state)
   local queue = Queues.get(ctx, job.project, job.kind)
   Counters.stored(queue, -1, job.bytes)
   Counters.finished(queue, -1, job.bytes, state)
+  if job.batch_id then
+    BatchCounts.job_deleted(ctx, job, state)
+  end
   if job.lane_id then
     try_call('ZREM', ctx.prefix .. 'jobs_of:' .. job.lane_id, job.id)
   end

@@ -8,6 +8,8 @@
 --   revived   the job was requeued
 --   more      the job is a parent whose dependents need another step
 --   <code>    the job stays failed: 'parent_failed', 'ttl_expired', 'unique_key_in_use' or 'quota_exceeded'
+--   doomed    the ID is that of a retried job's batch, which cannot complete
+local Batches = require('engine.store.batches')
 local Controls = require('engine.scheduling.controls')
 local Dependencies = require('engine.store.dependencies')
 local Events = require('lib.events')
@@ -23,6 +25,9 @@ local Revival = {}
 -- it cannot.
 function Revival.admit(ctx, job)
   local parent_id, status = Dependencies.failed_parent(ctx, job)
+  if status == 'unknown' or job.batch_id and not Batches.are_allowed(ctx) then
+    return Batches.DENIED
+  end
   if parent_id then
     return 'PARENT_FAILED ' .. parent_id .. ' ' .. status
   end
@@ -122,6 +127,11 @@ function Revival.step(ctx)
   for _, parent_id in ipairs(ctx.retried_parents or {}) do
     if step.budget <= 0 or visit_dependents(ctx, step, parent_id) then
       table.insert(step.report, parent_id .. ' more')
+    end
+  end
+  for _, batch in ipairs(ctx.batches or {}) do
+    if batch.is_retried and Batches.cannot_complete(batch) then
+      table.insert(step.report, batch.id .. ' doomed')
     end
   end
   return table.concat(step.report, ',')

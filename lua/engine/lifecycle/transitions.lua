@@ -1,5 +1,6 @@
 -- State changes of a job, other than a claim. Each writes the event, the hash and the indexes; callers validate first.
 local Attempts = require('engine.store.attempts')
+local BatchCounts = require('engine.lifecycle.batch_counts')
 local Codec = require('lib.codec')
 local Counters = require('engine.store.counters')
 local Dependencies = require('engine.store.dependencies')
@@ -123,8 +124,23 @@ local function index_with_options(ctx, queue, job, event, options)
   end
 end
 
--- Creates a job. Returns false, and writes nothing, if it already exists. `options` is nil for a job that has none.
-function Transitions.create(ctx, job_id, project, kind, payload, options)
+-- Writes a new job's hash. Further arguments are field names and values.
+local function write_job(ctx, key, project, kind, event, payload, ...)
+  -- stylua: ignore
+  call('HSET', key,
+    'state', 'queued',
+    'project', project,
+    'kind', kind,
+    'last_event', event,
+    'bytes', TEXT[#payload],
+    'created_at', ctx.now_text,
+    ...
+  )
+end
+
+-- Creates a job. Returns false, and writes nothing, if it already exists. `options` is nil for a job that has none,
+-- and `batch` for a job that joins none.
+function Transitions.create(ctx, job_id, project, kind, payload, options, batch)
   local key = ctx.prefix .. 'job:' .. job_id
   if call('EXISTS', key) == 1 then
     return false
@@ -142,15 +158,12 @@ function Transitions.create(ctx, job_id, project, kind, payload, options)
   end
   -- Use SETNX, because its integer reply is cheaper than the status reply of SET.
   call('SETNX', ctx.prefix .. 'payload:' .. job_id, payload)
-  -- stylua: ignore
-  call('HSET', key,
-    'state', 'queued',
-    'project', project,
-    'kind', kind,
-    'last_event', event,
-    'bytes', TEXT[#payload],
-    'created_at', ctx.now_text
-  )
+  if batch then
+    write_job(ctx, key, project, kind, event, payload, 'batch_id', batch.id)
+    BatchCounts.join(batch, job_id, event)
+  else
+    write_job(ctx, key, project, kind, event, payload)
+  end
   Counters.stored(queue, 1, #payload)
   Finished.make_room(ctx, #payload, event)
   Index.list(queue, event, job_id)
@@ -204,9 +217,18 @@ function Transitions.finish(ctx, job, state, result_ref, options)
   if awaits_first_run(ctx, job) then
     call('HSET', job.key, 'due_at', int(job.due_at))
   end
-  if job.extended then
+  if job.extended or job.batch_id then
     OnJobEnd.run(ctx, job, state)
   end
+end
+
+-- Fails an unfinished job, even if it is claimed. `reason` may be nil.
+function Transitions.cancel(ctx, job, reason)
+  if job.group and Records.has_live_lease(ctx, job) then
+    Groups.begin_stopping(ctx, job)
+  end
+  Transitions.finish(ctx, job, 'failed', '', { reason = reason, cancelled = true })
+  call('HSET', job.key, 'cancelled', '1')
 end
 
 -- Fails a waiting job, and records the system as the event's actor. The client whose call happens to run this code is
@@ -328,6 +350,9 @@ function Transitions.requeue(ctx, job)
   local queue = Queues.get(ctx, job.project, job.kind)
   if Unique.holds_key(job) then
     Unique.take(ctx, queue, job.id, job.unique_key)
+  end
+  if job.batch_id then
+    BatchCounts.job_retried(ctx, job)
   end
   if job.state ~= 'failed' then
     return

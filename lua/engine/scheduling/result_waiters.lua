@@ -1,12 +1,18 @@
--- Tracks the clients that wait for a job to end. The job's field `watchers` lists their listener IDs, each followed by
--- a space. Each client blocks on the key `wake:<listener>`, where it receives the IDs of the jobs to read again.
+-- Tracks the clients that wait for a job or a batch to end. Its field `watchers` lists their listener IDs, each
+-- followed by a space. Each client blocks on the key `wake:<listener>`, where it receives the IDs to read again.
 local IdleWorkers = require('engine.scheduling.idle_workers')
 
 local MAX_WATCHERS = 100
+local MAX_LISTENER_LENGTH = 32
 local ResultWaiters = {}
 
+function ResultWaiters.is_listener(text)
+  return #text <= MAX_LISTENER_LENGTH and text:find('^%S+$')
+end
+
 -- Adds `listener` to the job's watchers and returns true. Returns false if the job already has MAX_WATCHERS others.
-function ResultWaiters.add(job, listener)
+-- Further arguments are the names and values of fields to set with it.
+function ResultWaiters.add(job, listener, ...)
   local watchers = job.watchers or ''
   if (' ' .. watchers):find(' ' .. listener .. ' ', 1, true) then
     return true
@@ -14,7 +20,7 @@ function ResultWaiters.add(job, listener)
   if select(2, watchers:gsub(' ', '')) >= MAX_WATCHERS then
     return false
   end
-  redis.call('HSET', job.key, 'extended', '1', 'watchers', watchers .. listener .. ' ')
+  redis.call('HSET', job.key, 'watchers', watchers .. listener .. ' ', ...)
   return true
 end
 

@@ -6,12 +6,15 @@
 --   ended_parents         `<parent> <status>` for each ended parent whose dependents are still to be processed. The
 --                         score is the newest event number at the time the parent ended.
 --
+-- A parent is a job or a batch. Its ID is looked up as a batch's only if no job has it.
+--
 -- A job's `blocked_by` lists the parents that it still waits for. An entry in `dependents:<parent>` is ignored unless
 -- the job's `blocked_by` names that parent. A failed job stays in `dependents:<parent>`, so that its `blocked_by` is
 -- kept up to date. That matters if the job is requeued after a parent has completed and been deleted.
 --
 -- When a parent is retried, revival.lua requeues the dependents that it had failed. Until it has visited them all, the
 -- parent has the field `reviving`, which is '' or `<score> <ID>` of the entry after which the visits continue.
+local Batches = require('engine.store.batches')
 local Events = require('lib.events')
 local Records = require('engine.store.records')
 
@@ -19,8 +22,10 @@ local call = redis.call
 local FAILURES = { 'failed', 'exhausted', 'damaged' }
 local Dependencies = {}
 
+-- Returns the key of a parent's hash. If the parent is a batch, this call must have read it already.
 local function parent_key(ctx, parent_id)
-  return ctx.prefix .. 'job:' .. parent_id
+  local batch = ctx.batches and ctx.batches[parent_id]
+  return batch and batch.key or ctx.prefix .. 'job:' .. parent_id
 end
 
 function Dependencies.key(ctx, parent_id)
@@ -38,14 +43,18 @@ function Dependencies.accepts_failure(job, parent_id)
 end
 
 -- Returns how a parent has ended: 'completed', 'failed', 'exhausted', 'damaged' or 'missing'. Returns a false value if
--- it has not ended.
+-- it has not ended, and 'unknown' if it may be a batch that the caller's ACL hides.
 local function parent_outcome(ctx, parent_id)
   local state = redis.pcall('HGET', parent_key(ctx, parent_id), 'state')
   if state == 'completed' or state == 'failed' then
     return state
   end
   if not state then
-    return 'missing'
+    local batch = Batches.get_parent(ctx, parent_id)
+    if batch then
+      return Batches.has_ended(batch) and batch.status
+    end
+    return ctx.batches_denied and 'unknown' or 'missing'
   end
   local parent = (state == 'queued' or state == 'claimed') and Records.read(ctx, parent_id)
   if not parent or call('ZSCORE', ctx.prefix .. 'damaged', parent_id) then
@@ -68,6 +77,12 @@ function Dependencies.failed_parent(ctx, job)
   end
 end
 
+-- Whether a job has to wait for the end of a parent. If the parent cannot be read, the job's `blocked_by` decides.
+local function is_awaited(ctx, job, parent_id)
+  local outcome = parent_outcome(ctx, parent_id)
+  return not outcome or outcome == 'unknown' and (job.blocked_by or ''):find(parent_id, 1, true)
+end
+
 -- Recomputes `blocked_by` for a job with `after_any`, because a parent that had ended may have been requeued since. The
 -- parent `ended_id`, if given, always counts as ended. If parents remain, the caller must then call `link`.
 function Dependencies.refresh(ctx, job, ended_id)
@@ -78,11 +93,7 @@ function Dependencies.refresh(ctx, job, ended_id)
     end
   end
   for parent_id in job.after_any:gmatch('%S+') do
-    if
-      parent_id ~= ended_id
-      and Dependencies.accepts_failure(job, parent_id)
-      and not parent_outcome(ctx, parent_id)
-    then
+    if parent_id ~= ended_id and Dependencies.accepts_failure(job, parent_id) and is_awaited(ctx, job, parent_id) then
       pending[#pending + 1] = parent_id
     end
   end
@@ -126,7 +137,9 @@ function Dependencies.parent_retried(ctx, parent_id)
 end
 
 function Dependencies.is_reviving(ctx, parent_id)
-  return redis.pcall('HEXISTS', parent_key(ctx, parent_id), 'reviving') == 1
+  local state, reviving = unpack(redis.pcall('HMGET', parent_key(ctx, parent_id), 'state', 'reviving'))
+  local batch = not state and Batches.get_parent(ctx, parent_id)
+  return reviving or batch and batch.reviving
 end
 
 -- Returns the IDs of the next `count` dependents that revival.lua has to visit. If the entry at which it stopped has
@@ -160,7 +173,8 @@ end
 function Dependencies.link(ctx, job)
   for parent_id in job.blocked_by:gmatch('%S+') do
     call('ZADD', Dependencies.key(ctx, parent_id), job.last_event, job.id)
-    if redis.pcall('HEXISTS', parent_key(ctx, parent_id), 'state') ~= 1 then
+    local is_job = redis.pcall('HEXISTS', parent_key(ctx, parent_id), 'state') == 1
+    if not (is_job or Batches.get_parent(ctx, parent_id) or ctx.batches_denied) then
       Dependencies.parent_ended(ctx, parent_id, 'missing')
     end
   end

@@ -9,6 +9,7 @@
 -- In the profile's hash, `<state>_bytes` is the total size of the jobs in a state, and `<state>_held_bytes` is the part
 -- that belongs to jobs in `held`. Held jobs do not count against the retention limits, so one slow dependent cannot
 -- push out everyone else's results.
+local Batches = require('engine.store.batches')
 local Codec = require('lib.codec')
 local Dependencies = require('engine.store.dependencies')
 local History = require('lib.history')
@@ -75,6 +76,8 @@ function Finished.hold_parents(ctx, job)
     if try_call('HEXISTS', key, 'state') == 1 then -- the parent of a retried job may be gone
       call('ZADD', Finished.readers_key(ctx, parent_id), Finished.reader_score(job, parent_id), job.id)
       call('HSET', key, 'extended', '1', 'has_dependents', '1')
+    elseif Batches.get_parent(ctx, parent_id) then
+      call('ZADD', Finished.readers_key(ctx, parent_id), Finished.reader_score(job, parent_id), job.id)
     end
   end
 end

@@ -10,7 +10,7 @@
 --   created_at            the time of its creation
 --   last_event            the number of its latest event in the history
 --   bytes                 the total size in bytes of its payload, stored errors and result
--- Written at creation, if given. All but `lane_id` and `trace` are in JobOptions.STORED, from contract/options.py
+-- Written at creation, if given. All but the last three are in JobOptions.STORED, from contract/options.py
 --   priority              from -100 to 100; higher goes first. Absent means 0
 --   max_attempts          how many runs the job may have. Absent means 5
 --   group, group_limit    its concurrency group, and how many jobs of that group may run at once. They are stored
@@ -21,6 +21,7 @@
 --   after, after_any      the IDs, separated by spaces, of the parents that must first complete (`after`), or
 --                         end in any way (`after_any`)
 --   lane_id               the ID of its lane
+--   batch_id              the ID of its batch, which retention may have deleted. It does not need `extended`
 --   trace                 the producer's trace context, URL-encoded
 -- Written while it waits
 --   due_at                the time at which its delay ends, if it has one. Deleted when the job joins its ready
@@ -111,23 +112,25 @@ end
 -- Returns the fields that a state change needs; unset ones are falsy. Returns nil for a missing or unreadable job.
 function Records.read(ctx, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
-  local state, project, kind, last_event, bytes, owner, fence, lease_until, attempts, due_at, extended = unpack(
-    try_call(
-      'HMGET',
-      key,
-      'state',
-      'project',
-      'kind',
-      'last_event',
-      'bytes',
-      'owner',
-      'fence',
-      'lease_until',
-      'attempts',
-      'due_at',
-      'extended'
+  local state, project, kind, last_event, bytes, owner, fence, lease_until, attempts, due_at, batch_id, extended =
+    unpack(
+      try_call(
+        'HMGET',
+        key,
+        'state',
+        'project',
+        'kind',
+        'last_event',
+        'bytes',
+        'owner',
+        'fence',
+        'lease_until',
+        'attempts',
+        'due_at',
+        'batch_id',
+        'extended'
+      )
     )
-  )
   if not (state and project and kind) then
     return nil
   end
@@ -146,6 +149,9 @@ function Records.read(ctx, job_id)
   }
   if due_at then
     job.due_at = tonumber(due_at)
+  end
+  if batch_id then
+    job.batch_id = batch_id
   end
   if extended then
     read_optional_fields(job)

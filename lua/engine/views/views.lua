@@ -13,6 +13,7 @@ local FIELDS = {
   'kind',
   'project',
   'lane_id',
+  'batch_id',
   'state',
   'owner',
   'holder',

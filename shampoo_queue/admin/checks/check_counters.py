@@ -81,9 +81,9 @@ def recount(scanner: Scanner) -> bool:
     pruned, last_event = (value or "" for value in guard)
     idle = first_number(newest) == count.start and offset == count.offset
     differences = _differences(scanner, idle=idle)
-    while batch := list(islice(differences, CHECKS_PER_CALL)):
-        checks = [IndexCheck(("counter", *difference, pruned, last_event)) for difference in batch]
-        last_event = scanner.check_batch(checks) or last_event
+    while chunk := list(islice(differences, CHECKS_PER_CALL)):
+        checks = [IndexCheck(("counter", *difference, pruned, last_event)) for difference in chunk]
+        last_event = scanner.check_chunk(checks) or last_event
     return False
 
 

@@ -27,7 +27,7 @@ _MEMBER_FAMILIES = {
     "rate_limits": "kind",
 }
 _OTHER_INDEXES = ("queues", "kinds", "rotation", "running", "group_kinds", "drained", "schedules", "unique")
-_INDEXES = (*_MEMBER_FAMILIES, *_OTHER_INDEXES, "logs", "log_sizes")
+_INDEXES = (*_MEMBER_FAMILIES, *_OTHER_INDEXES, "logs", "log_sizes", "batch_jobs", "batches", "batch_times")
 
 
 def scan_keys(scanner: Scanner) -> bool:
@@ -71,6 +71,8 @@ def _key_checks(family: str, *parts: str) -> Iterator[IndexCheck]:
         yield IndexCheck(("record", family, *parts), Entity(family, *parts).key)
     elif family in ("payload", "errors", "result"):
         yield IndexCheck(("job_data", family, *parts), Entity("job", *parts).key)
+    elif family == "batch":
+        yield IndexCheck(("batch", *parts))
     elif family == "notes":
         yield IndexCheck(("notes", *parts), Entity("lane", *parts).key)
     elif family == "log":
@@ -106,6 +108,10 @@ def _entry_check(index: str, member: str) -> IndexCheck:
             return IndexCheck(("log_total", project))
         case "logs" | "log_sizes", [project]:
             return IndexCheck(("listed_log", project, member), Entity("job", member).key)
+        case "batch_jobs", [batch_id, job_set]:
+            return IndexCheck(("counted_job", batch_id, job_set, member), Entity("job", member).key)
+        case "batches" | "batch_times", _:
+            return IndexCheck(("listed_batch", index, member))
         case "schedules", _:
             return IndexCheck(("schedule", member))
         case "queues", _:

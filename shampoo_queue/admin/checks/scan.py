@@ -1,4 +1,4 @@
-"""The scanner behind ``doctor``: it pages through keys, runs checks in batches and collects findings."""
+"""The scanner behind ``doctor``: it pages through keys, runs checks in chunks and collects findings."""
 
 from __future__ import annotations
 
@@ -164,9 +164,9 @@ class Scanner:
             if reads:
                 waiting.append((check, reads))
         while waiting:
-            batch = [waiting.popleft() for _ in range(min(len(waiting), CHECKS_PER_CALL))]
-            replies = iter(self.read(*(read for _, reads in batch for read in reads)))
-            for check, reads in batch:
+            chunk = [waiting.popleft() for _ in range(min(len(waiting), CHECKS_PER_CALL))]
+            replies = iter(self.read(*(read for _, reads in chunk for read in reads)))
+            for check, reads in chunk:
                 values = list(islice(replies, len(reads)))
                 if WRONG_TYPE in values:
                     _, name, *_ = reads[values.index(WRONG_TYPE)]
@@ -177,19 +177,19 @@ class Scanner:
 
     def check_indexes(self, checks: Iterable[IndexCheck]) -> None:
         """Run checks on the server and report their findings. A repair also applies their fixes."""
-        batch: list[IndexCheck] = []
+        chunk: list[IndexCheck] = []
         for check in dict.fromkeys(checks):
-            batch.append(check)
-            # Use smaller batches for slow checks. A quorum or principal can have 1,000 participants or grants.
+            chunk.append(check)
+            # Use smaller chunks for slow checks. A quorum or principal can have 1,000 participants or grants.
             large = check.record.startswith(("quorum:", "principal:"))
             large |= check.request[0] in ("log", "log_total")
-            if len(batch) >= CHECKS_PER_CALL or (large and len(batch) >= _LARGE_CHECKS_PER_CALL):
-                self.check_batch(batch)
-                batch = []
-        if batch:
-            self.check_batch(batch)
+            if len(chunk) >= CHECKS_PER_CALL or (large and len(chunk) >= _LARGE_CHECKS_PER_CALL):
+                self.check_chunk(chunk)
+                chunk = []
+        if chunk:
+            self.check_chunk(chunk)
 
-    def check_batch(self, checks: list[IndexCheck]) -> str:
+    def check_chunk(self, checks: list[IndexCheck]) -> str:
         """Run index checks in one script call. Return the number of the `profile.repaired` event, or "" if none."""
         to_repair: dict[str, list[Finding]] = {}
         replies = self.read(*(check.request for check in checks))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from shampoo_queue.admin.checks import check_counters, check_history, check_indexes, check_retention
+from shampoo_queue.admin.checks import check_batches, check_counters, check_history, check_indexes, check_retention
 from shampoo_queue.admin.checks.scan import Scanner
 from shampoo_queue.admin.checks.scan_state import Finding, ScanState
 from shampoo_queue.client import Shampoo
@@ -25,6 +25,7 @@ _STAGES: dict[str, Callable[[Scanner], bool]] = {
     "absent": check_history.scan_absent_records,
     "holders": check_history.check_paused_holders,
     "indexes": check_indexes.scan_indexes,
+    "batches": check_batches.check_counts,
     "counters": check_counters.read_counters,
     "recount": check_counters.recount,
 }

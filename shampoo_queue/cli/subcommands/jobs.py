@@ -356,7 +356,7 @@ def _apply_in_bulk(queue: Shampoo, action: str, where: triage.JobFilter, yes: bo
     label = _PAST_TENSE[action]
     try:
         with progress() as report:
-            for chunk in selection.batches():
+            for chunk in selection.chunks():
                 queue.execute(bulk.apply(chunk))
                 report(f"jobs {label}", bulk.count, len(selection.events))
     finally:
@@ -371,6 +371,8 @@ def _emit_bulk_result(label: str, result: BulkResult) -> None:
     if result.dependents_retried or result.dependents_held_back:
         summary["dependents_retried"] = len(result.dependents_retried)
         summary["dependents_held_back"] = dict(result.dependents_held_back)
+    if result.warnings:
+        summary["warnings"] = result.warnings
     emit(summary, committed=True, failed=bool(result.rejected))
 
 

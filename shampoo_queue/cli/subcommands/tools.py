@@ -21,7 +21,8 @@ from shampoo_queue.operations.tools import call_tool
 
 # The potentially large arguments, for which "-" means stdin, and the names of their limits.
 STDIN_LIMITS = {"payload": "payload", "result": "result", "result_ref": "result_ref", "text": "note"}
-JOB_CREATORS = ("job_create", "job_enqueue")
+# The tools whose project defaults to the connection's.
+CREATORS = ("job_create", "job_enqueue", "batch_create")
 # The tools that act on a claim. The others accept --fence and ignore it.
 FENCED_TOOLS = ("job_complete", "job_release", "job_renew", "job_finish", "job_defer")
 METAVARS = {"string": "TEXT", "integer": "NUMBER", "number": "NUMBER", "boolean": "true|false"}
@@ -29,10 +30,16 @@ METAVARS = {"string": "TEXT", "integer": "NUMBER", "number": "NUMBER", "boolean"
 MAX_ARGS_BYTES = 8 * contract.limit("payload")
 
 # For each tool that searches, the field that is empty or false if it finds nothing.
-_FOUND_FIELDS = {"job_claim": "claimed", "job_list": "jobs", "lane_list": "lanes", "queue_status": "kinds"}
-_SELECTING_TOOLS = ("job_claim", "job_list", "lane_list")
+_FOUND_FIELDS = {
+    "batch_list": "batches",
+    "job_claim": "claimed",
+    "job_list": "jobs",
+    "lane_list": "lanes",
+    "queue_status": "kinds",
+}
+_SELECTING_TOOLS = ("batch_list", "job_claim", "job_list", "lane_list")
 # The arguments that act as filters in `_SELECTING_TOOLS`.
-_FILTERS = ("kind", "lane_id", "owner", "project", "quorum_id", "state", "status")
+_FILTERS = ("batch_id", "kind", "lane_id", "name", "owner", "project", "quorum_id", "state", "status")
 
 
 @click.command(cls=Command)
@@ -113,7 +120,7 @@ def build_option(tool: contract.Tool, name: str) -> click.Option:
     """Return the option for one of a tool's arguments. Its value is text, for `parse_value`."""
     description = _describe_argument(tool, name)
     # `_call_tool` fills in a default project, so describe that default instead of the tool's own.
-    if tool.name in JOB_CREATORS and name == "project":
+    if tool.name in CREATORS and name == "project":
         default = "SHAMPOO_PROJECT, or else 'default' (untagged for a principal that you name)"
         description = description.replace("untagged", default)
     if _reads_stdin(tool, name):
@@ -159,7 +166,7 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     invocation = current()
     invocation.calls_tool = True
     arguments = _collect_arguments(tool, {name: value for name, value in options.items() if value is not None})
-    if tool.name in (*JOB_CREATORS, "quorum_open") and invocation.environment.principal is None:
+    if tool.name in (*CREATORS, "quorum_open") and invocation.environment.principal is None:
         # Use --project as the connection's project, so that automatic setup gives the default principal access to it.
         invocation.project = options.get("project")
     environment = invocation.environment
@@ -175,11 +182,11 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     else:
         # Naming the principal turns off the setup hints, so the tools' errors are printed unchanged.
         client = queue.client(environment.principal)
-    if tool.name in JOB_CREATORS and arguments.get("project") is None and arguments.get("lane_id") is None:
+    if tool.name in CREATORS and all(arguments.get(name) is None for name in ("project", "lane_id", "batch_id")):
         arguments["project"] = client.project
     # Pass the new job's project to `execute`, so that automatic setup can give the default principal access to it. If
     # the call is denied, the error can also suggest a `shampoo init` command for that project.
-    projects = [arguments.get("project")] if tool.name in JOB_CREATORS else []
+    projects = [arguments.get("project")] if tool.name in CREATORS else []
     call = call_tool(client.caller, tool.name, arguments, request_id=invocation.request_id, fence=fence, holder=holder)
     try:
         result = client.execute(call, projects)

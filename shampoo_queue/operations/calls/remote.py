@@ -113,7 +113,8 @@ class RemoteRequest:
         except CallError as error:
             self._reply = error
         except OperationCancelled:
-            if self._operation == "job.claim.v1" or self._arguments.get("name") == "job_claim":
+            is_claim_tool = self._operation == CALL_TOOL and self._arguments["name"] == "job_claim"
+            if self._operation == "job.claim.v1" or is_claim_tool:
                 yield self._build_call(_CLOSE_REQUEST, {"undo_claim": True}, reservation)
             raise
         outages = find_all(self._reply, Unavailable, Internal)
@@ -131,7 +132,7 @@ class RemoteRequest:
             with suppress(CallError):
                 yield self._build_call(_CLOSE_REQUEST, {}, reservation)
         # Release the request ID unless a resend needs it. A definite rejection normally needs no resend. But keep the
-        # ID if the error has a `result`, because part of the batch may have been applied.
+        # ID if the error has a `result`, because part of the bulk call may have been applied.
         if self.done or (is_final(self._reply) and not getattr(self._reply, "result", None)):
             reservation.release()
             self._reservation = None
@@ -143,7 +144,8 @@ class RemoteRequest:
         age = {"age_ms": reservation.age_ms} if self.outcome_unknown else {}
         named = {name: _name_fields(value) for name, value in arguments.items()}
         body = dump_json({**caller, **age, "request_id": reservation.request_id, "arguments": named})
-        if arguments.get("name") in ("job_get", "job_log"):  # the only tools that can wait
+        # These are the only tools that can wait.
+        if operation == CALL_TOOL and arguments["name"] in ("job_get", "job_log", "batch_get"):
             return RemoteCall(operation, body, wait_seconds=30.0)
         # Do not retry these after an error response, such as when Redis is out of memory. Retrying a log append would
         # delay the job's outcome, and retrying the schedules would delay a worker's first claim.
@@ -173,7 +175,7 @@ def close_request(caller: Caller, undo_claim: bool = False) -> Operation[None]:
 
 
 def find_all(reply: Any, *types: type) -> list[Any]:
-    """Return the results or errors of these types in a reply, which may be a batch."""
+    """Return the results or errors of these types in a reply, which may be a list of them."""
     found = []
     for item in reply if isinstance(reply, (list, tuple)) else [reply]:
         if isinstance(item, types):

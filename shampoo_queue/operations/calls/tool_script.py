@@ -197,7 +197,7 @@ def _note_if_untagged(error: Denied, job: Fields) -> None:
 
     The hint follows from the caller's own arguments, so it reveals nothing.
     """
-    is_untagged = not job.get("project") and "lane_id" not in job
+    is_untagged = not job.get("project") and "lane_id" not in job and "batch_id" not in job.get("options", ())
     if is_untagged and error.message.endswith(Denied.details["grant"]):
         error.message += ". This job names none, so it is untagged, which needs the grant ''"
         error.args = (error.message,)

@@ -65,7 +65,7 @@ def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[
         project = None
         if isinstance(job, (dict, Mapping)):  # Anything else gets its error later, like other invalid jobs.
             job = dict(job)
-            if caller.project and job.get("project") is None and job.get("lane_id") is None:
+            if caller.project and job.get("project") is None and job.get("lane_id") is job.get("batch_id") is None:
                 job["project"] = caller.project
             project = job.get("project")
         copies.append(job)

@@ -32,7 +32,7 @@ from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.storage.steps import Operation
 
-# Validates a whole batch of results in one call, which takes half as long as validating them one by one.
+# Validates a whole chunk of results in one call, which takes half as long as validating them one by one.
 _RESULTS = TypeAdapter(list[JobCreateResult])
 
 
@@ -64,7 +64,11 @@ def validate_job(job: dict[str, Any]) -> dict[str, Any]:
     options = pop_options(job)
     if not options:
         return CREATE.validate(job)
-    encoded = encode_job_options(options)
+    # Fast path: the jobs of a large batch often have no other option, and validating it would slow them by a third.
+    if len(options) == 1 and isinstance(batch_id := options.get("batch_id"), str):
+        encoded = {"batch_id": encode_id(batch_id)}
+    else:
+        encoded = encode_job_options(options)
     return CREATE.validate(job) | {"options": encoded}
 
 
@@ -76,7 +80,7 @@ def pop_options(job: dict[str, Any]) -> dict[str, Any]:
 
 
 def encode_job(job: Any, trace: str = "", seed_id: Callable[[Fields], str] | None = None) -> ScriptArgs:
-    """Validate one job of a batch, and return its script arguments.
+    """Validate one job of a bulk call, and return its script arguments.
 
     This modifies `job`. `trace` is the trace context to store with it. `seed_id` returns the seed of its ID,
     which is otherwise random.
@@ -173,7 +177,7 @@ def enqueue(
 
     Args:
         kind: The type of work, up to 64 characters.
-        project: The job's project. Defaults to the lane's, or else the client's `project`. `""` means untagged.
+        project: The job's project. Defaults to the lane's or batch's, or else the client's. `""` means untagged.
         payload: Text for the executor, or a dict or list to send as JSON. Up to 1 MiB of UTF-8.
         lane_id: The lane the job belongs to.
         **options: Any of [`JobOptions`][shampoo_queue.contract.JobOptions], such as `priority`, `delay_seconds` or
@@ -184,7 +188,7 @@ def enqueue(
         >>> client.job(job.job_id).status
         'delayed'
     """
-    if project is None and lane_id is None:
+    if project is None and lane_id is None and options.get("batch_id") is None:
         project = caller.project
     arguments = {"kind": kind, "lane_id": lane_id, "payload": encode_payload(payload), "project": project}
     return caller.with_setup(create(caller, arguments, options, request_id), [project])

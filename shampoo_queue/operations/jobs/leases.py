@@ -28,7 +28,7 @@ from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util.safe_logger import SafeLogger
 
 log = SafeLogger("shampoo_queue")
-_DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "0", "")  # max_attempts, refunded, expiries and trace
+_DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "0", "", "")  # max_attempts, refunded, expiries, trace, batch
 
 _CLAIMS = TypeAdapter(list[JobClaimResult])
 
@@ -61,7 +61,7 @@ def decode_claims(reply: Reply, request_id: str | None, spec: ClaimSpec) -> Clai
     for entry, kind, payload in zip(entries, contents[::2], contents[1::2], strict=True):
         job_id, _, terms = entry.partition(" ")
         more = more_left == 1 or entry is not entries[-1]
-        # Reuse the previous claim's decoded fields if possible. Most claims of a batch differ only in ID and payload.
+        # Reuse the previous claim's decoded fields if possible. Most claims of a chunk differ only in ID and payload.
         if (terms, kind, more) != previous:
             previous = terms, kind, more
             fields = _decode_terms(terms, kind.decode("utf-8", "replace"), more, call_meta, spec)
@@ -79,7 +79,7 @@ def decode_claims(reply: Reply, request_id: str | None, spec: ClaimSpec) -> Clai
 def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, spec: ClaimSpec) -> dict[str, Any]:
     """Return the fields of a claim other than its ID and payload."""
     fence, attempts, lease_until_ms, project, *options = terms.split(" ")
-    max_attempts, refunded, expiries, trace, *grouping = options or _DEFAULT_CLAIM_OPTIONS
+    max_attempts, refunded, expiries, trace, batch_id, *grouping = options or _DEFAULT_CLAIM_OPTIONS
     group = group_limit = None
     if grouping:
         group_limit = int(grouping[0])
@@ -98,6 +98,7 @@ def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, spec: Clai
         trace=trace,
         expiries=int(expiries),
         refunded=int(refunded),
+        batch_id=batch_id or None,
     )
     lease_until = format_timestamp(int(lease_until_ms))
     counted = int(attempts) - meta.refunded

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -15,6 +15,7 @@ from shampoo_queue.storage.steps import Operation
 # The statuses in a report of `revival.lua`, other than the reasons for which a job stays failed.
 REVIVED = "revived"
 _MORE = "more"
+DOOMED = "doomed"  # the status of a batch that cannot complete
 
 
 def revive_rest(run_step: Callable[..., Operation[Any]], report: bytes) -> Operation[bytes]:
@@ -35,14 +36,28 @@ def revive_rest(run_step: Callable[..., Operation[Any]], report: bytes) -> Opera
 
 
 def decode_dependents(report: bytes) -> dict[str, str]:
-    """Return the status of each dependent in a report: `REVIVED`, or why it stays failed."""
+    """Return the status of each dependent in a report: `REVIVED`, or why it stays failed. A batch is `DOOMED`."""
     return {job_id: status for job_id, status in _parse(report) if status != _MORE}
+
+
+def split_warnings(statuses: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:
+    """Return the statuses of the jobs among `statuses`, and a warning for each batch."""
+    jobs = {entry_id: status for entry_id, status in statuses.items() if status != DOOMED}
+    warnings = [
+        f"batch {batch_id} cannot complete, because retention has deleted some of its failed jobs, or it was cancelled "
+        "while open. It will fail again, and so will the jobs that have it in after"
+        for batch_id in statuses
+        if batch_id not in jobs
+    ]
+    return jobs, warnings
 
 
 def decode_retry(job_id: str, report: bytes) -> Fields:
     """Return the fields of a `JobRetryResult`."""
     fields: dict[str, Any] = {"job_id": job_id, "state": "queued"}
-    dependents = decode_dependents(report)
+    dependents, warnings = split_warnings(decode_dependents(report))
+    if warnings:
+        fields["warnings"] = warnings
     if dependents:
         held_back = {dependent: status for dependent, status in dependents.items() if status != REVIVED}
         fields |= {"dependents_retried": len(dependents) - len(held_back), "dependents_held_back": held_back}

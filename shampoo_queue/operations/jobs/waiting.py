@@ -11,10 +11,11 @@ import json
 import math
 import secrets
 import time
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, TypeVar
 
-from shampoo_queue.contract import JobClaimResult, JobInfo, limit, safe_name
+from shampoo_queue.contract import BatchInfo, JobClaimResult, JobInfo, limit, safe_name
 from shampoo_queue.contract.errors import InvalidArgument, JobFailed, ResultNotStored, Unavailable
 from shampoo_queue.operations.calls.arguments import is_number, is_unicode
 from shampoo_queue.operations.calls.caller import Caller
@@ -24,6 +25,8 @@ from shampoo_queue.operations.jobs.claim_spec import ANY_KIND, ClaimSpec, check_
 from shampoo_queue.operations.queries import records
 from shampoo_queue.storage.steps import BlockingPop, Operation, OperationCancelled, Sleep, Watch
 from shampoo_queue.util.jitter import uniform
+
+Watched = TypeVar("Watched", JobInfo, BatchInfo)
 
 POLL_SECONDS = limit("wait_poll") / 1000
 _READ_ONLY_POLL_SECONDS = 1.0
@@ -58,7 +61,7 @@ def claim_wait(
     kinds = _parse_kinds(kind)
     lease = leases.CLAIM.validate({"lease_seconds": lease_seconds})["lease_seconds"]
     spec = ClaimSpec(1, kinds, (lease,) * len(kinds))
-    deadline = _deadline_after(timeout)
+    deadline = deadline_after(timeout)
     if time.monotonic() >= deadline:
         return (yield from claim_or_register(caller, spec))
     waiter = new_waiter()
@@ -137,7 +140,7 @@ def wait(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operat
         TimeoutError: The job did not finish within `timeout` seconds.
         JobNotFound: The job is missing or outside the caller's grants.
     """
-    deadline = _deadline_after(timeout)
+    deadline = deadline_after(timeout)
     while True:
         job = yield from watch_job(caller, job_id, max(0.0, min(deadline - time.monotonic(), MAX_WAIT_SECONDS)))
         if job.ended:
@@ -150,12 +153,19 @@ def wait(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operat
 @remote("job.watch.v1", "job_get")
 def watch_job(caller: Caller, job_id: str, timeout: float) -> Operation[JobInfo]:
     """Return a job once it has ended, or as it is after `timeout` seconds."""
-    deadline = _deadline_after(timeout)
+    return watch(caller, "job_watch", job_id, partial(records.get_job, caller, job_id), timeout)
+
+
+def watch(
+    caller: Caller, script: str, entry_id: str, read: Callable[[], Operation[Watched]], timeout: float
+) -> Operation[Watched]:
+    """Call `read` until a job or batch has ended or the time is up. In between, `script` registers for its end."""
+    deadline = deadline_after(timeout)
     waiter = new_waiter()
 
     def register(listener: str) -> Operation[float]:
         try:
-            _effect, delay_ms = yield from caller.run_script("job_watch", job.job_id, listener)
+            _effect, delay_ms = yield from caller.run_script(script, entry_id, listener)
         except Unavailable:
             # Fall back to polling. Registering is a write, which fails for a read-only Redis user, for example.
             yield Sleep(max(0.0, min(_READ_ONLY_POLL_SECONDS, deadline - time.monotonic())))
@@ -163,10 +173,10 @@ def watch_job(caller: Caller, job_id: str, timeout: float) -> Operation[JobInfo]
         return min(add_poll_jitter(delay_ms / 1000), deadline - time.monotonic())
 
     while True:
-        job = yield from records.get_job(caller, job_id)
-        if job.ended or time.monotonic() >= deadline:
-            return job
-        yield Watch(job.job_id, waiter, register)
+        entry = yield from read()
+        if entry.ended or time.monotonic() >= deadline:
+            return entry
+        yield Watch(entry_id, waiter, register)
 
 
 def _describe(job: JobInfo) -> str:
@@ -219,7 +229,7 @@ def add_poll_jitter(seconds: float) -> float:
     return seconds * uniform(0.85, 0.98)
 
 
-def _deadline_after(timeout: Any) -> float:
+def deadline_after(timeout: Any) -> float:
     if timeout is None:
         return math.inf
     if not is_number(timeout):

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from shampoo_queue.contract.errors import CallError, InvalidArgument, OperatorError, ParentFailed, Unavailable
 from shampoo_queue.operations.calls.tool_script import gather
-from shampoo_queue.operations.jobs.retries import REVIVED
+from shampoo_queue.operations.jobs.retries import REVIVED, split_warnings
 from shampoo_queue.storage.steps import Operation
 
 # Changes a job, given its ID and its expected latest `event`. A retry returns the statuses of the job's dependents.
@@ -26,12 +26,14 @@ class BulkResult:
         rejected: ``(job_id, error_code)`` for the other given jobs.
         dependents_retried: The IDs of further jobs that a retry brought back with their parents.
         dependents_held_back: ``(job_id, reason)`` for those that stay failed. See `JobRetryResult` for the reasons.
+        warnings: A sentence for each batch of the retried jobs that still cannot complete.
     """
 
     succeeded: tuple[str, ...]
     rejected: tuple[tuple[str, str], ...]
     dependents_retried: tuple[str, ...] = ()
     dependents_held_back: tuple[tuple[str, str], ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 class BulkAction:
@@ -56,12 +58,14 @@ class BulkAction:
             (job_id, ParentFailed.code) for jobs in self._waiting.values() for job_id, _ in jobs
         ]
         given = {*self._succeeded, *dict(rejected)}
-        others = [(job_id, status) for job_id, status in self._dependents.items() if job_id not in given]
+        dependents, warnings = split_warnings(self._dependents)
+        others = [(job_id, status) for job_id, status in dependents.items() if job_id not in given]
         return BulkResult(
             succeeded=tuple(self._succeeded),
             rejected=tuple(rejected),
             dependents_retried=tuple(job_id for job_id, status in others if status == REVIVED),
             dependents_held_back=tuple((job_id, status) for job_id, status in others if status != REVIVED),
+            warnings=tuple(warnings),
         )
 
     def run(self, chunks: Iterable[Iterable[str] | Mapping[str, int]]) -> Operation[BulkResult]:

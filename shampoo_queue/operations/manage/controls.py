@@ -151,7 +151,12 @@ class Controls(ProfileOperations):
         return self.begin_bulk("run-now").run([job_ids])
 
     def run_retrying_now(
-        self, *, cause: str | None = None, kind: str | None = None, project: str | None = None
+        self,
+        *,
+        cause: str | None = None,
+        kind: str | None = None,
+        project: str | None = None,
+        batch_id: str | None = None,
     ) -> Operation[BulkResult]:
         """End the wait of all retrying jobs that match, however many, in steps of 100. They keep their used attempts.
 
@@ -161,14 +166,15 @@ class Controls(ProfileOperations):
             cause: The ``cause`` of a group that `failures` returned.
             kind: Only jobs of this kind.
             project: Only jobs of this project; `""` selects untagged jobs.
+            batch_id: Only jobs of this batch.
 
         Raises:
             Unavailable: The server is unreachable. Changes already made are kept, so the call can be repeated.
         """
         check_filters(cause=cause)
-        where = JobFilter(cause=cause, kind=kind, project=project)
+        where = JobFilter(cause=cause, kind=kind, project=project, batch_id=batch_id)
         selection = yield from select_jobs(self._operator, "run-now", where)
-        return (yield from self.begin_bulk("run-now").run(selection.batches()))
+        return (yield from self.begin_bulk("run-now").run(selection.chunks()))
 
     def retry_many(self, job_ids: Iterable[str] | Mapping[str, int]) -> Operation[BulkResult]:
         """Retry up to 1,000 jobs independently. A mapping also gives each job's ``event``; see `retry`.

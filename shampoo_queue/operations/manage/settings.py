@@ -78,6 +78,7 @@ SETTINGS = {
         Setting("keep_failed_seconds", "seconds", limit("keep_failed_seconds"), _MAX_SECONDS, "age of failed jobs"),
         Setting("keep_failed", "jobs", limit("keep_failed"), _MAX_COUNT, f"failed jobs to keep; {_MINIMUM}"),
         Setting("keep_failed_bytes", "bytes", limit("keep_failed_bytes"), _MAX_BYTES, "total size of failed jobs"),
+        Setting("keep_batches", "batches", limit("keep_batches"), _MAX_COUNT, "completed batches to keep, and failed"),
         Setting("keep_history_seconds", "seconds", limit("keep_history_seconds"), _MAX_SECONDS, "age of job events"),
         Setting("keep_history", "events", limit("keep_history"), _MAX_COUNT, "how many events to keep", minimum=1),
         Setting("keep_log_bytes", "bytes", limit("keep_log_bytes"), _MAX_BYTES, "total size of job logs per project"),

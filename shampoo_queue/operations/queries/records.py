@@ -40,7 +40,7 @@ T = TypeVar("T")
 Scope = Caller | Operator
 # One step of a listing: the server's time, the next cursor, and the entries. Each entry's key is the cursor that
 # continues the listing after that entry.
-_Batch = tuple[bytes, str, dict[str, T]]
+ListingStep = tuple[bytes, str, dict[str, T]]
 
 STATUSES: tuple[JobStatus, ...] = get_args(JobStatus)
 """A job's status is derived from its stored state, due time, lease and attempts."""
@@ -221,6 +221,7 @@ def list_jobs(
     kind: str | None = None,
     project: str | None = None,
     lane_id: str | None = None,
+    batch_id: str | None = None,
     owner: str | None = None,
     search: str | None = None,
     limit: int = 100,
@@ -229,14 +230,15 @@ def list_jobs(
 ) -> Operation[Page[JobInfo]]:
     """Return one page of jobs, most recently created first.
 
-    Without ``lane_id``, some statuses have their own index and order: claimed and expired jobs by the end of their
-    lease, and blocked, failed, exhausted and damaged jobs by when they became so, all latest first; delayed and
-    retrying jobs next due first.
+    Without ``lane_id`` or ``batch_id``, some statuses have their own index and order: claimed and expired jobs by the
+    end of their lease, and blocked, failed, exhausted and damaged jobs by when they became so, all latest first;
+    delayed and retrying jobs next due first.
 
     Args:
         status: `queued`, `delayed`, `retrying`, `blocked`, `claimed`, `expired`, `exhausted`, `completed`, `failed` or
             `damaged`.
         project: Only jobs of this project; `""` selects untagged jobs.
+        batch_id: Only jobs of this batch. A missing or hidden one raises `BatchNotFound`.
         owner: Only jobs that this principal owns or finished.
         search: Only jobs whose payload contains this text, ignoring case, or whose ID starts with it. JSON's escapes
             are decoded. Credentials are masked first, so they never match. Each page searches for about a second.
@@ -244,11 +246,12 @@ def list_jobs(
         cursor: The previous page's cursor. In those orders, a job that changes between pages can be skipped.
         brief: Do not read results, errors, attempt logs, progress or lanes, which makes a long scan faster.
     """
-    _check_choice("status", status, STATUSES)
-    filters = json.dumps(check_filters(status=status, kind=kind, project=project, lane_id=lane_id, owner=owner))
+    check_choice("status", status, STATUSES)
+    where = check_filters(status=status, kind=kind, project=project, lane_id=lane_id, batch_id=batch_id, owner=owner)
+    filters = json.dumps(where)
     limit = clamp("limit", limit, _MAX_PAGE_SIZE)
     details = "" if brief else "details"
-    by_status = status in _INDEX_ORDER and not lane_id
+    by_status = status in _INDEX_ORDER and not (lane_id or batch_id)
     read = partial(_read_in_order, scope, filters, details)
     if status and by_status:
         read = partial(_read_by_status, scope, filters, details, _INDEX_ORDER[status])
@@ -257,10 +260,10 @@ def list_jobs(
     seconds = math.inf if by_status and status == "damaged" else PAGE_SECONDS
     cursor = encode_cursor(cursor, with_job_id=by_status)
     if search is None:
-        page = yield from _fill_page(read, cursor, limit, seconds)
+        page = yield from fill_page(read, cursor, limit, seconds)
     else:
         searcher = _PayloadSearch(scope, read, search)
-        page = yield from _fill_page(searcher.read, cursor, limit, seconds)
+        page = yield from fill_page(searcher.read, cursor, limit, seconds)
         page = replace(page, searched=searcher.searched)
     if brief:
         return page
@@ -287,7 +290,7 @@ class _PayloadSearch:
     would reveal whether a masked secret contains the text.
     """
 
-    def __init__(self, scope: Scope, read: Callable[[str, int], Operation[_Batch[JobInfo]]], text: str) -> None:
+    def __init__(self, scope: Scope, read: Callable[[str, int], Operation[ListingStep[JobInfo]]], text: str) -> None:
         if not isinstance(text, str) or not text.strip() or len(text) > _MAX_SEARCH_LENGTH:
             raise InvalidArgument(f"search must be 1 to {_MAX_SEARCH_LENGTH:,} characters; omit it to match everything")
         self._scope = scope
@@ -297,7 +300,7 @@ class _PayloadSearch:
         self._pauses = _Pauses()
         self.searched = 0
 
-    def read(self, cursor: str, _count: int) -> Operation[_Batch[JobInfo]]:
+    def read(self, cursor: str, _count: int) -> Operation[ListingStep[JobInfo]]:
         """Return the matches among the next jobs. Stop at the last job whose payload fits into one script reply."""
         now, cursor, jobs = yield from self._read(cursor, _SEARCH_STEP)
         payloads = yield from _read_masked(self._scope, list(jobs.values()), contract.limit("payload"))
@@ -368,8 +371,8 @@ def _read_masked(scope: Scope, jobs: Sequence[JobInfo], payload_bytes: int) -> O
     return snippets
 
 
-def _fill_page(
-    read: Callable[[str, int], Operation[_Batch[T]]], cursor: str, limit: int, seconds: float
+def fill_page(
+    read: Callable[[str, int], Operation[ListingStep[T]]], cursor: str, limit: int, seconds: float
 ) -> Operation[Page[T]]:
     """Call ``read`` with a cursor and a count until the page is full, the listing ends or the time is up."""
     deadline = clock.now() + seconds
@@ -384,14 +387,16 @@ def _fill_page(
             return Page(tuple(found.values())[:limit], cursor, decode_timestamp(now))
 
 
-def _read_in_order(scope: Scope, filters: str, details: str, cursor: str, count: int) -> Operation[_Batch[JobInfo]]:
+def _read_in_order(
+    scope: Scope, filters: str, details: str, cursor: str, count: int
+) -> Operation[ListingStep[JobInfo]]:
     now, stop, rows = yield from run_query(scope, "job_list", cursor, str(count), filters, details)
     return now, decode_text(stop), {decode_text(position): decode_job(*job) for position, *job in rows}
 
 
 def _read_by_status(
     scope: Scope, filters: str, details: str, direction: int, cursor: str, count: int
-) -> Operation[_Batch[JobInfo]]:
+) -> Operation[ListingStep[JobInfo]]:
     """Read the next jobs of a status from all queues, and merge them in index order.
 
     Each script call covers some of the queues, and reports where it stopped. The result ends at the earliest of those
@@ -439,10 +444,10 @@ def list_claims(scope: Scope, *, limit: int | None = 100, **filters: str | None)
     for status in ("claimed", "expired", "exhausted"):
         where = json.dumps(check_filters(status=status, state="claimed", **filters))
         read = partial(_read_by_status, scope, where, "", _ASCENDING)
-        # With a limit, read only one batch of exhausted jobs. Their index also holds jobs that were released on their
+        # With a limit, read only one page of exhausted jobs. Their index also holds jobs that were released on their
         # last attempt, so searching all of it for claimed jobs could take long.
         seconds = 0 if limit and status == "exhausted" else math.inf
-        page = yield from _fill_page(read, "", limit or sys.maxsize, seconds)
+        page = yield from fill_page(read, "", limit or sys.maxsize, seconds)
         claims |= {job.job_id: job for job in page.entries}
         more = more or bool(page.cursor)
     ordered = sorted(claims.values(), key=lambda job: (job.lease_until or job.changed_at, job.job_id))[:limit]
@@ -495,7 +500,7 @@ def list_lanes(
     cursor: str | None = None,
 ) -> Operation[Page[LaneSummary]]:
     """Return one page of lanes with their branches, newest first. Filters and paging work as for jobs."""
-    _check_choice("state", state, contract.LANE_STATES)
+    check_choice("state", state, contract.LANE_STATES)
     where = check_filters(quorum_id=quorum_id, project=project, state=state, assignee=assignee)
     filters: list[str] = []
     for name in ("quorum_id", "project", "state"):
@@ -504,13 +509,13 @@ def list_lanes(
         else:
             filters += ("", "")
 
-    def read(cursor: str, _count: int) -> Operation[_Batch[LaneSummary]]:
+    def read(cursor: str, _count: int) -> Operation[ListingStep[LaneSummary]]:
         now, rows = yield from run_query(operator, "lane_list", *filters, str(_MAX_PAGE_SIZE), cursor)
         lanes = {decode_text(position): cast(LaneSummary, decode_listed_lane(row)) for *row, position in rows}
         cursor = list(lanes)[-1] if len(rows) == _MAX_PAGE_SIZE else ""
         return now, cursor, {position: lane for position, lane in lanes.items() if assignee in (None, lane["assignee"])}
 
-    return (yield from _fill_page(read, encode_cursor(cursor), clamp("limit", limit, _MAX_PAGE_SIZE), PAGE_SECONDS))
+    return (yield from fill_page(read, encode_cursor(cursor), clamp("limit", limit, _MAX_PAGE_SIZE), PAGE_SECONDS))
 
 
 # Arguments and replies
@@ -537,10 +542,11 @@ def check_filters(**filters: Any) -> dict[str, str]:
             raise InvalidArgument(f"{name} must not be empty; omit it to match everything")
         if not isinstance(value, str) or not is_unicode(value) or len(value) > max_length:
             raise InvalidArgument(f"{name} must be a string of at most {max_length} characters")
-    return given | {name: encode_id(given[name]) for name in ("lane_id", "quorum_id") if name in given}
+    return given | {name: encode_id(given[name]) for name in ("lane_id", "batch_id", "quorum_id") if name in given}
 
 
-def _check_choice(name: str, value: str | None, choices: Sequence[str]) -> None:
+def check_choice(name: str, value: str | None, choices: Sequence[str]) -> None:
+    """Raise `InvalidArgument` unless a filter is None or one of the choices."""
     if value is not None and value not in choices:
         raise InvalidArgument(f"{name} must be {', '.join(choices[:-1])} or {choices[-1]}")
 

@@ -75,7 +75,7 @@ class Selection:
     projects: set[str] = field(default_factory=set)  # those of all the jobs
     partial: bool = False  # the search stopped at a limit, so more jobs may match
 
-    def batches(self) -> Iterator[dict[str, int]]:
+    def chunks(self) -> Iterator[dict[str, int]]:
         """Split the jobs for a method such as ``retry_many``, oldest first, so that retries keep their order."""
         # Sort in descending order and then reverse. Jobs whose event is 0 all tie, so an ascending sort would leave
         # them in the order they were listed, which is newest first.
@@ -103,6 +103,7 @@ def group_failures(
     status: JobStatus | None = None,
     kind: str | None = None,
     project: str | None = None,
+    batch_id: str | None = None,
     limit: int | None = MAX_GROUPED,
     report: Report = lambda *_: None,
 ) -> Operation[Failures]:
@@ -125,6 +126,7 @@ def group_failures(
                 status=listed,
                 kind=kind,
                 project=project,
+                batch_id=batch_id,
                 limit=limit - count if limit else 100,
                 cursor=cursor,
                 brief=True,
@@ -178,6 +180,7 @@ class JobFilter:
     search: str | None = None
     cause: str | None = None
     error: str | None = None
+    batch_id: str | None = None
 
     def matches_error(self, job: JobInfo) -> bool:
         """Return whether a job passes the ``cause`` and ``error`` filters.
@@ -217,6 +220,7 @@ def select_jobs(
         "kind": where.kind,
         "project": where.project,
         "lane_id": where.lane_id,
+        "batch_id": where.batch_id,
         "owner": where.owner,
         "search": where.search,
     }

@@ -52,7 +52,7 @@ async def update_job(service: ToolService, page: Page, form: Form, job_id: str, 
         return Outcome("Job marked as failed.")
     if action == "retry":
         result = await user.execute(user.controls.retry(job_id, fence=fence, event=event))
-        outcome = Outcome("Job requeued and its attempts reset.")
+        outcome = Outcome("Job requeued and its attempts reset.", result.warnings)
         return _add_dependents(outcome, result.dependents_retried, result.dependents_held_back)
     if action == "cancel":
         await user.execute(user.controls.cancel(job_id, form.get("reason") or CANCEL_REASON, event=event))
@@ -91,7 +91,7 @@ async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
     bulk = page.user.controls.begin_bulk(action, reason)
     details = []
     try:
-        await page.user.execute(bulk.run(Selection({job_id: int(event) for job_id, event in pairs}).batches()))
+        await page.user.execute(bulk.run(Selection({job_id: int(event) for job_id, event in pairs}).chunks()))
     except Unavailable as error:
         if not bulk.count:
             raise
@@ -104,7 +104,7 @@ async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
         search = search.include_query_params(reason=reason)
     text = _BULK_MESSAGES[action].format(format_job_count(bulk.count))
     search_again = str(search) if "partial" in form or details else ""
-    outcome = Outcome(text, details, address=RESULT_PATH, search_again=search_again)
+    outcome = Outcome(text, [*details, *result.warnings], address=RESULT_PATH, search_again=search_again)
     return _add_dependents(outcome, len(result.dependents_retried), dict(result.dependents_held_back))
 
 

@@ -349,7 +349,7 @@ def test_cancel_a_kind(populated: Cli) -> None:
 def test_cancel_a_kind_includes_jobs_that_change_during_the_scan(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     conductor, worker = cli.queue.shampoo.client("c"), cli.queue.shampoo.client("w", holder="h")
     conductor.create_many([{"kind": "k", "project": "p"}] * 250)
-    batches = Selection.batches
+    batches = Selection.chunks
 
     def claim_between_chunks(selection: Selection) -> Iterator[dict[str, int]]:
         for chunk in batches(selection):
@@ -357,7 +357,7 @@ def test_cancel_a_kind_includes_jobs_that_change_during_the_scan(cli: Cli, monke
             if claim := worker.job_claim():
                 worker.release(claim)
 
-    monkeypatch.setattr(Selection, "batches", claim_between_chunks)
+    monkeypatch.setattr(Selection, "chunks", claim_between_chunks)
     assert cli.done("job", "cancel", "-y", "--kind", "k", "--reason", "a bad batch") == {
         "cancelled": 250,
         "rejected": {},
@@ -366,13 +366,13 @@ def test_cancel_a_kind_includes_jobs_that_change_during_the_scan(cli: Cli, monke
 
 def test_bulk_rejections_are_counted_and_fail_the_command(cli: Cli) -> None:
     first, _ = add_jobs(cli, 2)
-    batches = Selection.batches
+    batches = Selection.chunks
 
     def lose_race(selection: Selection) -> Iterator[dict[str, int]]:
         cli.queue.shampoo.ops.cancel(first, "another operator")
         return batches(selection)
 
-    with patch.object(Selection, "batches", lose_race):
+    with patch.object(Selection, "chunks", lose_race):
         result = cli.run("job", "cancel", "-y", "--kind", "k", "--reason", "x")
     assert (result.status, result.json) == (1, {"cancelled": 1, "rejected": {"job_already_terminal": 1}})
 

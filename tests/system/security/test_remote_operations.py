@@ -27,6 +27,9 @@ from tests.support.queue import Queue
 
 READS = {
     "log.watch.v1",
+    "batches.get.v1",
+    "batches.list.v1",
+    "batches.watch.v1",
     "job.get.v1",
     "lane.get.v1",
     "job.watch.v1",
@@ -40,7 +43,7 @@ HOSTILE_VALUES: list[Any] = [None, True, -1, 10**30, 1e300, "", "\ud800", "a\t\n
 # Arguments that may be too long without an error. docs/reference/http.md says what becomes of them.
 SHORTENED = re.compile(
     r"""
-    (job_id | lane_id | quorum_id | after\[] | after_any\[])$       # matches no record
+    ((job | batch | lane | quorum)_id | after\[] | after_any\[])$   # matches no record
     | ^lane_(list | set_state)\.(project | state)$                 # matches no project or state
     | (reason | message | error\.type | error\.detail)$             # is truncated
     | waiter$                                                       # is hashed
@@ -53,7 +56,9 @@ SHORTENED = re.compile(
 _numbers = count(1)
 
 
-def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING, project: str = "p") -> dict[str, Any]:
+def build_requests(
+    job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING, project: str = "p", batch_id: str = MISSING
+) -> dict[str, Any]:
     """Return valid arguments for every operation."""
     claim = {"claimed": True, "job_id": job_id, "meta": {"fence": fence, "lease_seconds": 60}}
     error = {"type": "E", "message": "m", "detail": "d", "status": 500}
@@ -110,6 +115,10 @@ def build_requests(job_id: str = MISSING, fence: Any = 1, lane_id: str = MISSING
         "waiter.wait.v1": {"waiter": "w", "timeout": 0.01},
         "log.append.v1": {"claim": claim, "sequence": 1, "text": "x"},
         "log.watch.v1": {"job_id": job_id, "cursor": "0", "timeout": 0.01},
+        "batches.get.v1": {"batch_id": batch_id},
+        "batches.watch.v1": {"batch_id": batch_id, "timeout": 0.01},
+        "batches.list.v1": {"status": "open", "name": "b", "project": project, "limit": 5, "cursor": "9"},
+        "batches.cancel.v1": {"batch_id": batch_id},
         "job.watch.v1": {"job_id": job_id, "timeout": 0.01},
     }
 

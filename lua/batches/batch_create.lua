@@ -1,0 +1,85 @@
+-- Creates an open batch. The caller must be a conductor with an explicit grant for the project.
+-- Flags:     none
+-- Arguments: batch ID, project, name
+-- Reply:     effect (such as 'written'), the batch's row (see batch_views.lua)
+-- Errors:    INVALID_ARGUMENT, DENIED, UPGRADE_PENDING, LIMIT_REACHED; for a retry, BATCH_NOT_FOUND
+-- Cost:      O(log N), a bounded read of heartbeats, and one step of batch_upkeep.lua if that is due
+-- Retry:     returns the same batch. The client chooses the ID, so even after the stored result has expired, a resent
+--            call does not duplicate the batch.
+local Auth = require('lib.auth')
+local BatchUpkeep = require('engine.lifecycle.batch_upkeep')
+local BatchViews = require('engine.views.batch_views')
+local Batches = require('engine.store.batches')
+local Events = require('lib.events')
+local Heartbeats = require('lib.heartbeats')
+local Idempotency = require('lib.idempotency')
+local Index = require('engine.lifecycle.index')
+local Limits = require('limits')
+local Queues = require('engine.store.queues')
+local Script = require('entry.script')
+
+local BYTES_PER_CHARACTER = 4
+
+local function find_problem(ctx, project, name)
+  if project == '*' or name == '' or #name > Limits.batch_name * BYTES_PER_CHARACTER then
+    return 'INVALID_ARGUMENT name'
+  end
+  if not ctx.conductor then
+    return 'DENIED role'
+  end
+  if not Auth.granted(ctx, project) then
+    return 'DENIED grant'
+  end
+  if not Batches.are_allowed(ctx) then
+    return Batches.DENIED
+  end
+end
+
+local function create(ctx, batch_id, project, name)
+  local batch = { key = ctx.prefix .. 'batch:' .. batch_id }
+  local event = tonumber(Events.newest(ctx))
+  Batches.set(batch, {
+    name = name,
+    project = project,
+    status = 'open',
+    position = Queues.next_score(ctx),
+    total = 0,
+    first_event = event,
+    last_event = event,
+    created_by = ctx.actor,
+    created_at = ctx.now,
+    changed_at = ctx.now,
+    sample_at = ctx.now,
+    baseline_at = ctx.now,
+  })
+  Batches.remember(ctx, batch_id, nil)
+  batch = Batches.get(ctx, batch_id)
+  Batches.index(ctx, batch)
+  return batch
+end
+
+return Script.tool(
+  Index.buffered(function(ctx, batch_id, project, name)
+    local problem = find_problem(ctx, project, name)
+    if problem then
+      return nil, problem
+    end
+    if ctx.replay or Batches.get(ctx, batch_id) then
+      local existing, missing = Batches.get_visible(ctx, ctx.replay or batch_id)
+      return existing and { 'replayed', BatchViews.row(ctx, existing) }, missing
+    end
+    if Heartbeats.has_old_worker(ctx) then
+      return nil, 'UPGRADE_PENDING'
+    end
+    if redis.call('ZCARD', Batches.listing_key(ctx, 'open', project)) >= Limits.open_batches then
+      return nil, 'LIMIT_REACHED batches'
+    end
+
+    -- Delete old batches here too, so that they do not pile up while no worker is running.
+    BatchUpkeep.step_if_due(ctx)
+    local batch = create(ctx, batch_id, project, name)
+    Idempotency.store(ctx, batch_id)
+    return { 'written', BatchViews.row(ctx, batch) }
+  end),
+  { creates = true }
+)

@@ -1,0 +1,117 @@
+-- The checks of `shampoo doctor` for batches. checks.lua offers them beside its own.
+local BatchCounts = require('engine.lifecycle.batch_counts')
+local Batches = require('engine.store.batches')
+local Findings = require('engine.doctor.findings')
+local int = require('lib.codec').int
+
+local call = redis.call
+local expect = Findings.expect
+local report = Findings.report
+local ZSET = Findings.ZSET
+local IS_STATUS = { open = true, running = true, completed = true, failed = true }
+local BatchChecks = {}
+
+local function check_listings(ctx, batch)
+  for _, key in ipairs(Batches.listings(ctx, batch)) do
+    expect(ctx, ZSET, key, batch.id, batch.position)
+  end
+  local times = Batches.times_key(ctx, batch.status)
+  expect(ctx, ZSET, times, batch.id, tonumber(call('ZSCORE', times, batch.id)) or batch.changed_at)
+  if ctx.batches_due == math.huge then
+    expect(ctx, Findings.HASH, ctx.profile_key, 'batches_due', ctx.now)
+  end
+end
+
+-- Checks that a batch is readable and listed.
+function BatchChecks.batch(ctx, batch_id)
+  local batch = Batches.get(ctx, batch_id)
+  if not (batch and batch.name and IS_STATUS[batch.status]) then
+    local key = ctx.prefix .. 'batch:' .. batch_id
+    return call('EXISTS', key) == 1 and report(ctx, 'record_invalid', key, 'has a missing or invalid field')
+  end
+  check_listings(ctx, batch)
+end
+
+-- Checks that a batch's total and its status agree with its sets of jobs.
+function BatchChecks.batch_counts(ctx, batch_id)
+  local batch = Batches.get(ctx, batch_id)
+  if not (batch and IS_STATUS[batch.status]) then
+    return
+  end
+  local pending = Batches.count_pending(ctx, batch)
+  local counted = pending + Batches.count_failed(ctx, batch)
+  if batch.total < counted then
+    local message = 'total is ' .. int(batch.total) .. ', but ' .. int(counted) .. ' jobs are pending or failed'
+    report(ctx, 'counter_mismatch', batch.key, message, 'HSET', 'total', int(counted))
+  end
+  local status = BatchCounts.derive_status(ctx, batch, pending)
+  if status ~= batch.status then
+    report(
+      ctx,
+      'counter_mismatch',
+      batch.key,
+      'is ' .. batch.status .. ', expected ' .. status,
+      'HSET',
+      'status',
+      status
+    )
+    if ctx.repair then
+      BatchCounts.settle(ctx, batch)
+    end
+  end
+end
+
+-- Checks that an entry of `batches:*` or `batch_times:*` belongs there. An unreadable batch keeps its entries.
+function BatchChecks.listed_batch(ctx, name, batch_id)
+  local key = ctx.prefix .. name
+  local batch = Batches.get(ctx, batch_id)
+  if not (batch and IS_STATUS[batch.status]) then
+    return call('EXISTS', ctx.prefix .. 'batch:' .. batch_id) == 0 and expect(ctx, ZSET, key, batch_id, false)
+  end
+  for _, expected in ipairs({ Batches.times_key(ctx, batch.status), unpack(Batches.listings(ctx, batch)) }) do
+    if key == expected then
+      return
+    end
+  end
+  expect(ctx, ZSET, key, batch_id, false)
+end
+
+-- Checks that a job in a batch's set `pending` or `failed` belongs to that batch, and is counted as its hash says.
+function BatchChecks.counted_job(ctx, batch_id, set, job_id)
+  local key = Batches.jobs_key(ctx, { id = batch_id }, set)
+  local created = tonumber(call('ZSCORE', key, job_id))
+  local state, own_batch_id = unpack(call('HMGET', ctx.prefix .. 'job:' .. job_id, 'state', 'batch_id'))
+  if call('EXISTS', ctx.prefix .. 'batch:' .. batch_id) == 0 or state and own_batch_id ~= batch_id then
+    return expect(ctx, ZSET, key, job_id, false)
+  end
+  local batch = Batches.get(ctx, batch_id)
+  local actual = batch and created and BatchCounts.classify(ctx, job_id, created)
+  if not actual or actual == set then
+    return
+  end
+  if ctx.repair then
+    BatchCounts.correct(ctx, batch, set, job_id, created)
+  end
+  report(ctx, 'index_stale', key, "job '" .. job_id .. "' is " .. actual, 'ZREM', job_id)
+end
+
+-- Checks that a job which has not completed is in one of its batch's sets. `counted_job` checks in which.
+function BatchChecks.member(ctx, batch_id, job_id)
+  local batch = Batches.get(ctx, batch_id)
+  if not batch then
+    return
+  end
+  for _, set in ipairs(Batches.JOB_SETS) do
+    if call('ZSCORE', Batches.jobs_key(ctx, batch, set), job_id) then
+      return
+    end
+  end
+  local created = tonumber(call('ZSCORE', ctx.prefix .. 'jobs', job_id)) or batch.last_event
+  local set = BatchCounts.classify(ctx, job_id, created)
+  if set == 'completed' then
+    return
+  end
+  expect(ctx, ZSET, Batches.jobs_key(ctx, batch, set), job_id, created)
+end
+
+return BatchChecks

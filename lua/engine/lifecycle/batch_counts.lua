@@ -1,0 +1,237 @@
+-- Counts the jobs of a batch (see batches.lua) in the script that changes them, and derives the batch's status.
+--
+-- Two kinds of process change a job without counting it: one of version 1.x, and one whose ACL denies the keys of
+-- batches. A job that they end stays in the set `pending`, so the batch cannot end early. `verify` then corrects it.
+local Batches = require('engine.store.batches')
+local Dependencies = require('engine.store.dependencies')
+local Records = require('engine.store.records')
+local ResultWaiters = require('engine.scheduling.result_waiters')
+
+local call = redis.call
+local unpack = unpack
+local SAMPLE_MS = 30000
+-- How many failed jobs one call reads again before it lets batches fail.
+local MAX_FAILURES_VERIFIED = 500
+local BatchCounts = {}
+
+local function write_joined(ctx, batch)
+  local joined = batch.joined
+  batch.joined = nil
+  call('ZADD', Batches.jobs_key(ctx, batch, 'pending'), unpack(joined))
+  local total = batch.total + #joined / 2
+  Batches.set(batch, { total = total, last_event = tonumber(joined[#joined - 1]), changed_at = ctx.now })
+end
+
+-- Moves a job out of the set `from`. `to` is the other set, 'completed', or 'deleted' for a failure that is no longer
+-- stored. Returns false, and changes nothing, if the job is not in `from`.
+local function move(ctx, batch, job_id, from, to)
+  if batch.joined then
+    write_joined(ctx, batch)
+  end
+  local key = Batches.jobs_key(ctx, batch, from)
+  local created = call('ZSCORE', key, job_id)
+  if not created then
+    return false
+  end
+  call('ZREM', key, job_id)
+  if to == 'deleted' then
+    Batches.set(batch, { deleted_failures = batch.deleted_failures + 1 })
+  elseif to ~= 'completed' then
+    call('ZADD', Batches.jobs_key(ctx, batch, to), created, job_id)
+  end
+  if to == 'pending' and batch.cancelled then
+    Batches.set(batch, { cancelled = false })
+  end
+  return true
+end
+
+-- Works out how a job ended that was deleted before it was counted. It has completed if, since its creation, retention
+-- has deleted only completed jobs. Otherwise it may have failed, and so it must not let the batch complete.
+local function outcome_of_deleted(ctx, created)
+  local completed, failed, never_ran =
+    unpack(call('HMGET', ctx.profile_key, 'completed_pruned', 'failed_pruned', 'never_ran_pruned'))
+  local last_failure = math.max(tonumber(failed) or 0, tonumber(never_ran) or 0)
+  return (tonumber(completed) or 0) > created and last_failure < created and 'completed' or 'deleted'
+end
+
+-- Returns how a job must be counted, going by its own hash: 'pending', 'failed', 'completed' or 'deleted'. `created` is
+-- the number of its creation event.
+function BatchCounts.classify(ctx, job_id, created)
+  local job = Records.read(ctx, job_id)
+  if not job then
+    return call('EXISTS', ctx.prefix .. 'job:' .. job_id) == 1 and 'failed' or outcome_of_deleted(ctx, created)
+  end
+  if Records.is_finished(job) then
+    return job.state
+  end
+  -- A job whose last lease has expired stays pending until timers.lua handles that, and deletes `lease_until`.
+  local is_exhausted = not (Records.has_attempts_left(job) or job.lease_until)
+  return (is_exhausted or call('ZSCORE', ctx.prefix .. 'damaged', job_id)) and 'failed' or 'pending'
+end
+
+-- Moves a job of the set `set` to where its hash says that it belongs. Returns whether it was counted wrongly. The
+-- caller must then call `settle`.
+function BatchCounts.correct(ctx, batch, set, job_id, created)
+  local actual = BatchCounts.classify(ctx, job_id, created)
+  return actual ~= set and move(ctx, batch, job_id, set, actual)
+end
+
+-- Calls `correct` for up to `count` jobs of a set, from the score `cursor` on. Returns the next cursor, which is 0 at
+-- the end of the set; the number of jobs read; and whether any was counted wrongly.
+function BatchCounts.verify(ctx, batch, set, cursor, count)
+  local key = Batches.jobs_key(ctx, batch, set)
+  local entries = call('ZRANGE', key, cursor, '+inf', 'BYSCORE', 'LIMIT', 0, count, 'WITHSCORES')
+  local was_wrong = false
+  for n = 1, #entries, 2 do
+    was_wrong = BatchCounts.correct(ctx, batch, set, entries[n], tonumber(entries[n + 1])) or was_wrong
+  end
+  local next_cursor = #entries == 2 * count and entries[#entries] + 1 or 0
+  return next_cursor, #entries / 2, was_wrong
+end
+
+-- Returns the status that a batch's counts imply.
+function BatchCounts.derive_status(ctx, batch, pending)
+  if not batch.closed_at then
+    return 'open'
+  end
+  if pending > 0 then
+    return 'running'
+  end
+  return (batch.incomplete or Batches.count_failed(ctx, batch) > 0) and 'failed' or 'completed'
+end
+
+-- Checks that the failed jobs of a batch that is about to end have not been retried without being counted. Returns
+-- whether any has.
+local function verify_failures(ctx, batch)
+  local verified = ctx.failures_verified or 0
+  if verified >= MAX_FAILURES_VERIFIED then
+    return false
+  end
+  local _, count, was_wrong = BatchCounts.verify(ctx, batch, 'failed', 0, MAX_FAILURES_VERIFIED - verified)
+  ctx.failures_verified = verified + count
+  return was_wrong
+end
+
+-- Makes the latest sample the baseline once it is SAMPLE_MS old, so that a busy batch's rate covers 30 to 60 seconds.
+local function sample(ctx, batch, ended)
+  if ctx.now - batch.sample_at >= SAMPLE_MS then
+    local previous_at, previous_ended = batch.sample_at, batch.sample_ended
+    Batches.set(
+      batch,
+      { baseline_at = previous_at, baseline_ended = previous_ended, sample_at = ctx.now, sample_ended = ended }
+    )
+  end
+end
+
+local function change_status(ctx, batch, status)
+  local has_failed = batch.status == 'failed'
+  Batches.unindex(ctx, batch)
+  batch.status = status
+  Batches.set(batch, { status = status, changed_at = ctx.now, ended_at = Batches.has_ended(batch) and ctx.now })
+  Batches.index(ctx, batch)
+  if has_failed then
+    Dependencies.parent_retried(ctx, batch.id)
+  end
+  if not Batches.has_ended(batch) then
+    return
+  end
+  Dependencies.parent_ended(ctx, batch.id, status)
+  if batch.watchers then
+    ResultWaiters.notify(ctx, batch)
+  end
+end
+
+-- Gives the batch the status that its counts imply. If it has ended or runs again, tells its dependents and watchers.
+function BatchCounts.settle(ctx, batch)
+  if batch.joined then
+    write_joined(ctx, batch)
+  end
+  local pending = Batches.count_pending(ctx, batch)
+  if pending == 0 and batch.closed_at and not Batches.has_ended(batch) and verify_failures(ctx, batch) then
+    pending = Batches.count_pending(ctx, batch)
+  end
+  sample(ctx, batch, batch.total - pending)
+  local status = BatchCounts.derive_status(ctx, batch, pending)
+  if status ~= batch.status then
+    change_status(ctx, batch, status)
+  end
+end
+
+-- Adds a new job, whose creation is the event `event`. The write is buffered until `flush`.
+function BatchCounts.join(batch, job_id, event)
+  local joined = batch.joined or {}
+  batch.joined = joined
+  joined[#joined + 1] = event
+  joined[#joined + 1] = job_id
+end
+
+-- Counts a job that has become 'completed', 'failed', 'exhausted' or 'damaged'. A completion is buffered until `flush`.
+function BatchCounts.job_ended(ctx, job, status)
+  local batch = Batches.get(ctx, job.batch_id)
+  if not batch then
+    return
+  end
+  if status == 'completed' then
+    local completed = batch.completed or {}
+    batch.completed = completed
+    completed[#completed + 1] = job.id
+  elseif move(ctx, batch, job.id, 'pending', 'failed') then
+    BatchCounts.settle(ctx, batch)
+  end
+end
+
+-- Makes a failed or exhausted job pending again.
+function BatchCounts.job_retried(ctx, job)
+  local batch = Batches.get(ctx, job.batch_id)
+  if not batch then
+    return
+  end
+  batch.is_retried = true
+  move(ctx, batch, job.id, 'failed', 'pending')
+  -- The number of ended jobs has fallen, so measure the rate afresh.
+  local ended = batch.total - Batches.count_pending(ctx, batch)
+  Batches.set(batch, { sample_at = ctx.now, sample_ended = ended, baseline_at = ctx.now, baseline_ended = ended })
+  BatchCounts.settle(ctx, batch)
+end
+
+-- Keeps the count of a finished job that retention deletes. It may not have been counted yet.
+function BatchCounts.job_deleted(ctx, job, state)
+  if state == 'completed' then
+    return BatchCounts.job_ended(ctx, job, state)
+  end
+  local batch = Batches.get(ctx, job.batch_id)
+  if batch and not move(ctx, batch, job.id, 'failed', 'deleted') and move(ctx, batch, job.id, 'pending', 'deleted') then
+    BatchCounts.settle(ctx, batch)
+  end
+end
+
+local function write_completed(ctx, batch)
+  local job_ids = batch.completed
+  batch.completed = nil
+  local removed = call('ZREM', Batches.jobs_key(ctx, batch, 'pending'), unpack(job_ids))
+  -- A conductor can still complete an exhausted job, which has been counted as failed.
+  if removed < #job_ids then
+    removed = removed + call('ZREM', Batches.jobs_key(ctx, batch, 'failed'), unpack(job_ids))
+  end
+  if removed > 0 then
+    BatchCounts.settle(ctx, batch)
+  end
+end
+
+-- Writes the buffered changes of every batch that this call has used.
+function BatchCounts.flush(ctx)
+  for _, batch in ipairs(ctx.batches) do
+    if batch.joined then
+      write_joined(ctx, batch)
+      -- The batch's last pending job may have ended between the check that admitted these jobs and their creation.
+      if Batches.has_ended(batch) then
+        BatchCounts.settle(ctx, batch)
+      end
+    end
+    if batch.completed then
+      write_completed(ctx, batch)
+    end
+  end
+end
+
+return BatchCounts

@@ -1,0 +1,230 @@
+-- Reads and lists batches. A batch is a named set of jobs in one project. Its Redis keys are:
+--
+--   batch:<batch ID>                a hash with the fields below
+--   batch_jobs:<batch ID>:pending   its jobs that have not ended, by the number of their creation event
+--   batch_jobs:<batch ID>:failed    its failed, exhausted and damaged jobs that are still stored, scored likewise
+--   batches:<status>:<project>      batch IDs by `position`. The status 'all' and the project '*' list every batch
+--   batch_times:unfinished          the open and running batches, in the order in which batch_upkeep.lua checks them
+--   batch_times:<status>            the completed or failed batches, by the time at which they ended
+--
+-- The two sets of jobs are the batch's counts: every job that is in neither, and is not a deleted failure, has
+-- completed. Counting a job is therefore a move between sets, which is harmless to repeat (see batch_counts.lua).
+--
+-- The fields of `batch`, the table that `Batches.get` returns. Times are in milliseconds, and a flag is '1' or absent.
+--
+-- Stored in the hash
+--   name, project, created_by, created_at   set at its creation
+--   position              its place in the listings
+--   status                'open', 'running', 'completed' or 'failed'
+--   total                 how many jobs have joined it
+--   skipped               how many jobs were not created, because another job held their unique key
+--   deleted_failures      how many of its failed jobs retention has deleted
+--   first_event, last_event   all its jobs were created after the first of these events, and no later than the second
+--   changed_at            when it last got a job or changed its status
+--   closed_at, ended_at   absent while it is open, and until it has ended
+--   cancelled             a flag: it takes no more jobs, and its pending ones are being cancelled. A retry deletes it
+--   incomplete            a flag: it was cancelled while open, so it lacks jobs and can never complete
+--   sample_at, sample_ended   a recent time, and how many of its jobs had ended by then
+--   baseline_at, baseline_ended   the sample before that one, from which its rate is measured
+--   pending_cursor, failed_cursor   the score up to which batch_upkeep.lua has checked each set of jobs
+--   loaded, digest        how many lines of its input batch_load.lua has read, and the caller's digest of them
+--   watchers              the clients that wait for its end (see result_waiters.lua)
+--   reviving              present while a retry has dependents of the batch left to requeue (see dependencies.lua)
+-- Only during a call
+--   id, key               its ID, and the key of its hash
+--   is_retried            whether this call has retried one of its jobs
+--   joined, completed     buffers of scores and IDs of new jobs, and of the IDs of completed jobs
+local Auth = require('lib.auth')
+local Codec = require('lib.codec')
+
+local call = redis.call
+local int = Codec.int
+local unpack = unpack
+local TEXT_FIELDS =
+  { 'name', 'project', 'created_by', 'status', 'cancelled', 'incomplete', 'digest', 'watchers', 'reviving' }
+local TIME_FIELDS = { 'closed_at', 'ended_at' }
+-- These count as 0 if they are absent.
+local NUMBER_FIELDS = {
+  'created_at',
+  'changed_at',
+  'position',
+  'total',
+  'skipped',
+  'deleted_failures',
+  'first_event',
+  'last_event',
+  'sample_at',
+  'sample_ended',
+  'baseline_at',
+  'baseline_ended',
+  'pending_cursor',
+  'failed_cursor',
+  'loaded',
+}
+local FIELDS = {}
+for _, names in ipairs({ TEXT_FIELDS, TIME_FIELDS, NUMBER_FIELDS }) do
+  for _, name in ipairs(names) do
+    FIELDS[#FIELDS + 1] = name
+  end
+end
+-- No project has this name. Checking the caller's grant for it makes a missing batch cost as much as a hidden one.
+local NO_PROJECT = '\n'
+local Batches = {
+  DENIED = 'DENIED acl',
+  UPKEEP_MS = 500, -- the time between steps of batch_upkeep.lua while any batch is unfinished
+  STATUSES = { 'open', 'running', 'completed', 'failed' },
+  JOB_SETS = { 'pending', 'failed' },
+}
+
+function Batches.jobs_key(ctx, batch, set)
+  return ctx.prefix .. 'batch_jobs:' .. batch.id .. ':' .. set
+end
+
+function Batches.listing_key(ctx, status, project)
+  return ctx.prefix .. 'batches:' .. status .. ':' .. project
+end
+
+function Batches.has_ended(batch)
+  return batch.status == 'completed' or batch.status == 'failed'
+end
+
+-- Returns the key of the sorted set `batch_times:*` that holds the batches with this status.
+function Batches.times_key(ctx, status)
+  local has_ended = status == 'completed' or status == 'failed'
+  return ctx.prefix .. 'batch_times:' .. (has_ended and status or 'unfinished')
+end
+
+-- Reads a batch's hash with pcall, so that an ACL without the keys of batches cannot stop a script halfway.
+local function read(ctx, batch_id)
+  local key = ctx.prefix .. 'batch:' .. batch_id
+  local values = redis.pcall('HMGET', key, unpack(FIELDS))
+  if values.err then
+    ctx.batches_denied = not tostring(values.err):find('WRONGTYPE', 1, true)
+    return false
+  end
+  local batch = { id = batch_id, key = key }
+  for n, name in ipairs(FIELDS) do
+    batch[name] = values[n]
+  end
+  for _, name in ipairs(TIME_FIELDS) do
+    batch[name] = tonumber(batch[name])
+  end
+  for _, name in ipairs(NUMBER_FIELDS) do
+    batch[name] = tonumber(batch[name]) or 0
+  end
+  return batch.project and batch.status and batch
+end
+
+-- Caches what `get` returns for an ID during this call. Nil makes it read the hash again.
+function Batches.remember(ctx, batch_id, batch)
+  ctx.batches = ctx.batches or {}
+  ctx.batches[batch_id] = batch
+  if batch then
+    ctx.batches[#ctx.batches + 1] = batch
+  end
+  return batch
+end
+
+-- Returns the table that represents a batch during this call. Returns false if the batch is missing or unreadable, or
+-- if the caller's ACL denies its key, which sets `ctx.batches_denied`.
+function Batches.get(ctx, batch_id)
+  local known = ctx.batches and ctx.batches[batch_id]
+  if known ~= nil then
+    return known
+  end
+  return Batches.remember(ctx, batch_id, read(ctx, batch_id))
+end
+
+-- Whether the caller's ACL allows the keys of batches.
+function Batches.are_allowed(ctx)
+  if ctx.batches_denied == nil then
+    ctx.batches_denied = type(redis.pcall('EXISTS', Batches.times_key(ctx, 'open'))) == 'table'
+  end
+  return not ctx.batches_denied
+end
+
+-- Returns a batch within the caller's grants, or nil and an error.
+function Batches.get_visible(ctx, batch_id)
+  local batch = Batches.get(ctx, batch_id)
+  if ctx.batches_denied then
+    return nil, Batches.DENIED
+  end
+  if not (Auth.covers(ctx, batch and batch.project or NO_PROJECT) and batch) then
+    return nil, 'BATCH_NOT_FOUND'
+  end
+  return batch
+end
+
+-- Like `get`, for an ID that may be a job's or a batch's. Costs no command in a profile without batches.
+function Batches.get_parent(ctx, parent_id)
+  return ctx.batches_due ~= math.huge and Batches.get(ctx, parent_id)
+end
+
+-- Writes fields, which are text or whole numbers, to the batch's hash and to its table. False deletes a field.
+function Batches.set(batch, fields)
+  local arguments = {}
+  for name, value in pairs(fields) do
+    if value then
+      arguments[#arguments + 1] = name
+      arguments[#arguments + 1] = type(value) == 'number' and int(value) or value
+    elseif batch[name] then
+      call('HDEL', batch.key, name)
+    end
+    batch[name] = value
+  end
+  if arguments[1] then
+    call('HSET', batch.key, unpack(arguments))
+  end
+end
+
+function Batches.count_pending(ctx, batch)
+  return call('ZCARD', Batches.jobs_key(ctx, batch, 'pending'))
+end
+
+function Batches.count_failed(ctx, batch)
+  return call('ZCARD', Batches.jobs_key(ctx, batch, 'failed')) + batch.deleted_failures
+end
+
+-- Whether the batch fails even if all its stored jobs complete.
+function Batches.cannot_complete(batch)
+  return batch.deleted_failures > 0 or batch.incomplete
+end
+
+-- Has batch_upkeep.lua run at the time `at`, or never if that is infinite.
+function Batches.set_due(ctx, at)
+  ctx.batches_due = at
+  if at == math.huge then
+    return call('HDEL', ctx.profile_key, 'batches_due')
+  end
+  call('HSET', ctx.profile_key, 'batches_due', int(at))
+end
+
+-- Returns the keys of the listings that must hold the batch.
+function Batches.listings(ctx, batch)
+  return {
+    Batches.listing_key(ctx, 'all', '*'),
+    Batches.listing_key(ctx, 'all', batch.project),
+    Batches.listing_key(ctx, batch.status, '*'),
+    Batches.listing_key(ctx, batch.status, batch.project),
+  }
+end
+
+-- Adds the batch to the sorted sets that its status implies, and makes sure that batch_upkeep.lua runs soon.
+function Batches.index(ctx, batch)
+  for _, key in ipairs(Batches.listings(ctx, batch)) do
+    call('ZADD', key, int(batch.position), batch.id)
+  end
+  call('ZADD', Batches.times_key(ctx, batch.status), ctx.now_text, batch.id)
+  if ctx.batches_due > ctx.now + Batches.UPKEEP_MS then
+    Batches.set_due(ctx, ctx.now)
+  end
+end
+
+function Batches.unindex(ctx, batch)
+  for _, key in ipairs(Batches.listings(ctx, batch)) do
+    call('ZREM', key, batch.id)
+  end
+  call('ZREM', Batches.times_key(ctx, batch.status), batch.id)
+end
+
+return Batches

@@ -1,0 +1,149 @@
+"""`Batch`: the handle of a set of jobs that end together."""
+
+from __future__ import annotations
+
+from types import TracebackType
+from typing import TYPE_CHECKING, Self
+
+from shampoo_queue.contract import BatchInfo
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.option_types import Duration
+from shampoo_queue.worker.invoke import find_running_job
+
+if TYPE_CHECKING:
+    from shampoo_queue.app.connection import LazyConnection
+
+
+class Batch:
+    """A set of jobs that are counted together, and that other jobs can wait for. Get one from `App.batch`.
+
+    As a context manager, plain or async, it is closed when the block ends without an error. After an error it stays
+    open, so that nothing that waits for it runs on half of the jobs.
+
+    Its methods raise `BatchNotFound` if retention has deleted it, or if it is outside the caller's grants.
+    """
+
+    def __init__(
+        self, connection: LazyConnection, *, name: str = "", project: str | None = None, batch_id: str | None = None
+    ) -> None:
+        self._connection = connection
+        self._name = name
+        self._project = project
+        self._batch_id = batch_id
+        self._is_closed = False
+
+    def __repr__(self) -> str:
+        return f"Batch(name={self._name!r}, batch_id={self._batch_id!r})"
+
+    @property
+    def batch_id(self) -> str:
+        """The batch's ID. A batch that is used without `with` is created when its ID is first needed."""
+        return self._ensure_created()
+
+    def _ensure_created(self) -> str:
+        if self._batch_id is None:
+            self._batch_id = self._connection.client.batch_create(self._name, project=self._project).batch_id
+        return self._batch_id
+
+    async def _aensure_created(self) -> str:
+        if self._batch_id is None:
+            batch = await self._connection.async_client.batch_create(self._name, project=self._project)
+            self._batch_id = batch.batch_id
+        return self._batch_id
+
+    def __enter__(self) -> Self:
+        self._ensure_created()
+        return self
+
+    async def __aenter__(self) -> Self:
+        await self._aensure_created()
+        return self
+
+    def __exit__(
+        self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        if error is None:
+            self.close()
+
+    async def __aexit__(
+        self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        if error is None:
+            await self.aclose()
+
+    def info(self) -> BatchInfo:
+        """Return the batch's current `status`, counts, `rate` and `seconds_left`."""
+        return self._connection.client.batch(self.batch_id)
+
+    async def ainfo(self) -> BatchInfo:
+        """Like `info`, for asyncio."""
+        return await self._connection.async_client.batch(await self._aensure_created())
+
+    def close(self) -> BatchInfo:
+        """Close the batch, so that it ends once none of its jobs is pending."""
+        self._is_closed = True
+        return self._connection.client.batch_close(self.batch_id)
+
+    async def aclose(self) -> BatchInfo:
+        """Like `close`, for asyncio."""
+        self._is_closed = True
+        return await self._connection.async_client.batch_close(await self._aensure_created())
+
+    def cancel(self) -> BatchInfo:
+        """Close the batch and cancel its pending jobs, even those that run. The batch fails, unless it has ended."""
+        return self._connection.client.batch_cancel(self.batch_id)
+
+    async def acancel(self) -> BatchInfo:
+        """Like `cancel`, for asyncio."""
+        return await self._connection.async_client.batch_cancel(await self._aensure_created())
+
+    def wait(self, timeout: Duration | None = None) -> BatchInfo:
+        """Wait for the batch to end, and return it. Its `status` is then `completed` or `failed`.
+
+        Args:
+            timeout: How many seconds to wait. By default there is no limit.
+
+        Raises:
+            TimeoutError: It did not end within `timeout` seconds. The batch itself is unaffected.
+            InvalidArgument: The caller is one of the batch's jobs, so it would wait for itself.
+        """
+        self._refuse_own_job(self.batch_id)
+        if self._connection.inline:
+            self._connection.inline.drain(until=self.batch_id)
+            timeout = 0
+        return self._connection.client.batch_wait(self.batch_id, timeout=timeout)
+
+    async def await_end(self, timeout: Duration | None = None) -> BatchInfo:
+        """Like `wait`, for asyncio."""
+        batch_id = await self._aensure_created()
+        self._refuse_own_job(batch_id)
+        if self._connection.inline:
+            await self._connection.inline.adrain(until=batch_id)
+            timeout = 0
+        return await self._connection.async_client.batch_wait(batch_id, timeout=timeout)
+
+    @staticmethod
+    def _refuse_own_job(batch_id: str) -> None:
+        if _is_own_job(batch_id):
+            raise InvalidArgument("a job cannot wait for its own batch: enqueue a job with after=[batch] instead")
+
+
+def _is_own_job(batch_id: str) -> bool:
+    job = find_running_job()
+    return job is not None and job.batch_id == batch_id
+
+
+def resolve_batch(batch: Batch | str | None) -> str | None:
+    """Return the `batch_id` option for the `batch` of `JobFunction.options`.
+
+    Raises:
+        InvalidArgument: The program has closed the batch, and the caller is not one of its jobs. The batch could end at
+            any moment, so whether a job still joined it would depend on the speed of the workers.
+    """
+    if batch is None or isinstance(batch, str):
+        return batch
+    if not isinstance(batch, Batch):
+        raise InvalidArgument(f"batch must come from app.batch(), or be a batch's ID, not {type(batch).__name__}")
+    if batch._is_closed and not _is_own_job(batch.batch_id):  # noqa: SLF001
+        raise InvalidArgument("the batch is closed, so only its own jobs can add to it: enqueue inside the with block")
+    return batch.batch_id

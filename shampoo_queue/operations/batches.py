@@ -1,0 +1,201 @@
+"""Batches: named sets of jobs that are counted together, and that other jobs can wait for.
+
+The scripts are in `lua/batches/`. A job joins a batch through the option `batch_id`.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Sequence
+from functools import partial
+
+from shampoo_queue.contract import BatchInfo, BatchListResult, safe_name
+from shampoo_queue.contract import limit as get_limit
+from shampoo_queue.contract.option_types import Duration, to_seconds
+from shampoo_queue.contract.states import BATCH_STATUSES, BatchStatus
+from shampoo_queue.contract.text import encode_id
+from shampoo_queue.operations.calls.arguments import ScriptArgs, new_id
+from shampoo_queue.operations.calls.caller import Caller, Operator
+from shampoo_queue.operations.calls.remote import MAX_WAIT_SECONDS, remote
+from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
+from shampoo_queue.operations.jobs import waiting
+from shampoo_queue.operations.queries import records
+from shampoo_queue.operations.queries.records import Scope, run_query
+from shampoo_queue.storage.codec import decode_datetime, decode_hash, decode_int, decode_text
+from shampoo_queue.storage.steps import Operation
+
+_AS_PRINCIPAL = ""
+
+
+def _decode_fields(row: Sequence[bytes]) -> Fields:
+    """Decode a row of `batch_views.lua` into the fields of `BatchInfo`."""
+    stored = decode_hash(row)
+    counts = {name: decode_int(stored[name]) for name in ("total", "pending", "failed", "skipped", "deleted_failures")}
+    rate = 1000 * decode_int(stored["recent"]) / max(1, decode_int(stored["recent_ms"]))
+    seconds_left = None
+    if "ended_at" in stored:
+        seconds_left = 0.0
+    elif rate and counts["pending"]:
+        seconds_left = round(counts["pending"] / rate, 1)
+    return {
+        **{name: stored.get(name, "") for name in ("batch_id", "name", "project", "status", "created_by")},
+        **counts,
+        "completed": counts["total"] - counts["pending"] - counts["failed"],
+        "cancelled": "cancelled" in stored,
+        "rate": float(f"{rate:.4g}"),
+        "seconds_left": seconds_left,
+        "created_at": decode_datetime(stored["created_at"]),
+        "changed_at": decode_datetime(stored["changed_at"]),
+        "ended_at": decode_datetime(stored["ended_at"]) if "ended_at" in stored else None,
+    }
+
+
+def decode_batch(row: Sequence[bytes]) -> BatchInfo:
+    """Decode a row of `batch_views.lua`."""
+    return BatchInfo.model_validate(_decode_fields(row))
+
+
+class _BatchScript(ToolScript[BatchInfo]):
+    def decode(self, arguments: Fields, reply: Reply) -> Fields:
+        _effect, row = reply
+        return _decode_fields(row)
+
+
+class _Create(_BatchScript):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return (new_id(), arguments.get("project", ""), arguments["name"])
+
+
+class _Close(_BatchScript):
+    def encode(self, arguments: Fields) -> ScriptArgs:
+        return (_AS_PRINCIPAL, encode_id(arguments["batch_id"]), "close")
+
+
+CREATE = _Create("batch_create", BatchInfo)
+CLOSE = _Close("batch_close", BatchInfo)
+SCRIPTS = [CREATE, CLOSE]
+
+
+def create_batch(
+    caller: Caller, name: str, *, project: str | None = None, request_id: str | None = None
+) -> Operation[BatchInfo]:
+    """Create an open batch. Add jobs with the option `batch_id`, and then call `batch_close`.
+
+    Args:
+        name: A label of up to 128 characters. It need not be unique: each call creates a new batch.
+        project: The project of its jobs. Defaults to the client's `project`. `""` means untagged.
+
+    Raises:
+        Denied: The caller is not a conductor or has no explicit grant for the project.
+        UpgradePending: A worker of version 1.x is running.
+        LimitReached: The project has 10,000 open batches.
+
+    Examples:
+        >>> batch = client.batch_create("reindex")
+        >>> job = client.enqueue(kind="index", payload="a.pdf", batch_id=batch.batch_id)
+        >>> client.batch_close(batch.batch_id).pending
+        1
+    """
+    if project is None:
+        project = caller.project
+    return caller.with_setup(CREATE.run(caller, {"name": name, "project": project}, request_id=request_id), [project])
+
+
+def close_batch(scope: Scope, batch_id: str) -> Operation[BatchInfo]:
+    """Close a batch, so that it ends once none of its jobs is pending. Closing it again changes nothing.
+
+    Raises:
+        Denied: The caller may not create jobs in the batch's project.
+        BatchNotFound: The batch is missing or outside the caller's grants.
+    """
+    if isinstance(scope, Operator):
+        _effect, row = yield from scope.run_script("batch_close", "operator", encode_id(batch_id), "close")
+        return decode_batch(row)
+    return (yield from CLOSE.run(scope, {"batch_id": batch_id}))
+
+
+def cancel_batch(scope: Scope, batch_id: str) -> Operation[BatchInfo]:
+    """Close a batch and cancel its pending jobs, so that it fails. Errors are those of `batch_close`.
+
+    A batch that has ended stays as it is. If this call is interrupted, the workers cancel the remaining jobs.
+    """
+    while True:
+        batch = yield from cancel_some(scope, batch_id)
+        if batch.ended:
+            return batch
+
+
+@remote("batches.cancel.v1", "job_cancel")
+def cancel_some(scope: Scope, batch_id: str) -> Operation[BatchInfo]:
+    """Do one step of `cancel_batch`, which cancels up to 100 jobs."""
+    role = "operator" if isinstance(scope, Operator) else _AS_PRINCIPAL
+    _effect, row = yield from scope.run_script("batch_close", role, encode_id(batch_id), "cancel")
+    return decode_batch(row)
+
+
+@remote("batches.get.v1", "batch_get")
+def get_batch(scope: Scope, batch_id: str) -> Operation[BatchInfo]:
+    """Return a batch with its counts, its rate and the time left. This costs the same at any size.
+
+    Raises:
+        BatchNotFound: The batch is missing or outside the caller's grants.
+    """
+    return decode_batch((yield from run_query(scope, "batch_get", encode_id(batch_id))))
+
+
+@remote("batches.list.v1", "batch_list")
+def list_batches(
+    scope: Scope,
+    *,
+    status: BatchStatus | None = None,
+    name: str | None = None,
+    project: str | None = None,
+    limit: int = get_limit("list_default"),
+    cursor: str | None = None,
+) -> Operation[BatchListResult]:
+    """Return one page of batches, newest first. Continue until its `cursor` is empty.
+
+    Args:
+        status: `open`, `running`, `completed` or `failed`.
+        name: Only batches with this name.
+        project: Only batches of this project; `""` selects untagged ones.
+        limit: The page size, clamped to 1..100.
+        cursor: The previous page's cursor.
+    """
+    records.check_choice("status", status, BATCH_STATUSES)
+    filters = json.dumps(records.check_filters(status=status, name=name, project=project))
+
+    def read(cursor: str, count: int) -> Operation[records.ListingStep[BatchInfo]]:
+        now, stop, rows = yield from run_query(scope, "batch_list", cursor, str(count), filters)
+        return now, decode_text(stop), {decode_text(position): decode_batch(row) for position, row in rows}
+
+    size = records.clamp("limit", limit, get_limit("list_max"))
+    page = yield from records.fill_page(read, records.encode_cursor(cursor), size, records.PAGE_SECONDS)
+    return BatchListResult(batches=list(page.entries), cursor=page.cursor, now=page.now)
+
+
+@remote("batches.watch.v1", "batch_get")
+def watch_batch(caller: Caller, batch_id: str, timeout: float) -> Operation[BatchInfo]:
+    """Return a batch once it has ended, or as it is after `timeout` seconds."""
+    return waiting.watch(caller, "batch_watch", batch_id, partial(get_batch, caller, batch_id), timeout)
+
+
+def wait_for_batch(caller: Caller, batch_id: str, *, timeout: Duration | None = None) -> Operation[BatchInfo]:
+    """Wait for the notification that a batch has ended, and return it. Its `status` is then `completed` or `failed`.
+
+    Raises:
+        TimeoutError: The batch did not end within `timeout` seconds.
+        BatchNotFound: The batch is missing or outside the caller's grants.
+    """
+    seconds = to_seconds(timeout)
+    deadline = waiting.deadline_after(seconds)
+    while True:
+        batch = yield from watch_batch(caller, batch_id, max(0.0, min(deadline - time.monotonic(), MAX_WAIT_SECONDS)))
+        if batch.ended:
+            return batch
+        if time.monotonic() >= deadline:
+            reason = f"{batch.pending:,} of its {batch.total:,} jobs are pending"
+            if batch.status == "open":
+                reason += ", and it is still open: close it first"
+            raise TimeoutError(f"batch {safe_name(batch.name)} ({batch_id}) has not ended after {seconds} s; {reason}")

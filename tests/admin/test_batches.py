@@ -1,0 +1,71 @@
+"""`doctor` checks and repairs batches."""
+
+import pytest
+
+from shampoo_queue import Client, admin
+from tests.admin.helpers import codes
+from tests.engine.batches.helpers import counts, fill, finish, follow, statuses, uncounted
+from tests.support.queue import Queue
+
+
+@pytest.fixture
+def client(queue: Queue) -> Client:
+    return queue.principal("c", "p", conductor=True)
+
+
+def test_healthy_batches_have_no_findings(queue: Queue, client: Client) -> None:
+    batch_ids = [fill(client, 0)[0], fill(client, 1)[0], fill(client, 2)[0], fill(client, 1, close=False)[0]]
+    for batch_id in batch_ids:
+        follow(client, after=[batch_id])
+        follow(client, after_any=[batch_id])
+    finish(client, "failed", "failed")
+    assert admin.doctor(queue.shampoo) == []
+
+
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [
+        ("DEL batch_jobs:{batch}:pending", "index_missing"),
+        ("DEL batch_jobs:{batch}:failed", "index_missing"),
+        ("ZADD batch_jobs:{batch}:pending 1 {completed}", "index_stale"),
+        ("ZADD batch_jobs:{batch}:failed 1 {follow_up}", "index_stale"),
+        ("ZADD batch_jobs:gone:pending 1 {completed}", "index_stale"),
+        ("DEL batches:all:*", "index_missing"),
+        ("DEL batches:running:p", "index_missing"),
+        ("DEL batch_times:unfinished", "index_missing"),
+        ("ZADD batches:open:p 1 {batch}", "index_stale"),
+        ("ZADD batch_times:failed 1 gone", "index_stale"),
+        ("HSET batch:{batch} status open", "counter_mismatch"),
+        ("HDEL profile batches_due", "index_missing"),
+        ("DEL dependents:{batch}", "index_missing"),
+        ("DEL readers:{batch}", "index_missing"),
+    ],
+)
+def test_repair_restores_a_batch_without_ending_it(queue: Queue, client: Client, command: str, code: str) -> None:
+    batch_id, _ = fill(client, 4)
+    follow_up = follow(client, after_any=[batch_id])
+    completed, _ = finish(client, "completed", "failed")
+    name, key, *arguments = command.format(batch=batch_id, completed=completed, follow_up=follow_up).split()
+    queue.command(name, queue.key(key), *arguments)
+    assert code in codes(admin.doctor(queue.shampoo))
+    assert all(finding.repaired for finding in admin.doctor(queue.shampoo, repair=True))
+    queue.shampoo.ops.expire()
+    assert (counts(client, batch_id), statuses(client, follow_up)) == (("running", 2, 1, 1), ["blocked"])
+
+
+def test_repair_counts_what_was_not_counted_and_ends_the_batch(queue: Queue, client: Client) -> None:
+    batch_id, _ = fill(client, 2)
+    report = follow(client, after=[batch_id])
+    with uncounted(queue, batch_id):
+        finish(client, "completed", "completed")
+    assert codes(admin.doctor(queue.shampoo)) == {"index_stale"}
+    admin.doctor(queue.shampoo, repair=True)
+    assert counts(client, batch_id) == ("completed", 0, 2, 0)
+    assert client.job_claim().job_id == report
+
+
+def test_total_below_the_counted_jobs_is_raised(queue: Queue, client: Client) -> None:
+    batch_id, _ = fill(client, 2)
+    queue.command("HSET", queue.key("batch", batch_id), "total", "garbage")
+    assert codes(admin.doctor(queue.shampoo, repair=True)) == {"counter_mismatch"}
+    assert client.batch(batch_id).total == 2

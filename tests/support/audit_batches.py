@@ -1,0 +1,76 @@
+"""The audit's rules for batches: their sets of jobs, status and listings must follow from the hashes."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+from scripts.check_lua import read_fields
+from shampoo_queue.transport import scripts
+
+Fields = dict[str, str]
+Families = Mapping[str, Mapping[str, Any]]
+ENDED = ("completed", "failed")
+LISTED_FIELDS = read_fields((scripts.folder() / "engine/store/batches.lua").read_text("utf-8"), "`batch`")
+TEXT_FIELDS = {"name", "project", "created_by", "status", "digest", "watchers", "reviving"}
+
+
+def check_batches(families: Families, has_attempts_left: Callable[[Fields], bool]) -> Iterator[str]:
+    """Yield a message per inconsistency. ``families`` maps each key family to its keys' contents."""
+    batches = families["batch"]
+    created = dict(families["jobs"].get("", []))
+    members: dict[str, dict[str, dict[str, float]]] = defaultdict(lambda: defaultdict(dict))
+    for job_id, job in families["job"].items():
+        if job.get("batch_id") in batches:
+            members[job["batch_id"]][_classify(job, has_attempts_left)][job_id] = created.get(job_id, 0)
+    expected: dict[str, dict[str, dict[str, Any]]] = defaultdict(lambda: defaultdict(dict))
+    for batch_id, batch in batches.items():
+        if not _is_well_formed(batch):
+            yield f"batch {batch_id} has an unknown or malformed field: {batch}"
+            continue
+        jobs = members[batch_id]
+        yield from _check_batch(batch_id, batch, jobs)
+        for name in ("pending", "failed"):
+            expected["batch_jobs"][f"{batch_id}:{name}"] = jobs[name]
+        for status in ("all", batch["status"]):
+            for project in ("*", batch["project"]):
+                expected["batches"][f"{status}:{project}"][batch_id] = float(batch["position"])
+        timed = batch["status"] if batch["status"] in ENDED else "unfinished"
+        expected["batch_times"][timed][batch_id] = dict(families["batch_times"].get(timed, [])).get(batch_id)
+    for family in ("batch_jobs", "batches", "batch_times"):
+        stored = {rest: dict(zset) for rest, zset in families[family].items()}
+        required = {rest: entries for rest, entries in expected[family].items() if entries}
+        if stored != required:
+            yield f"{family} holds {stored!r:.500}, expected {required!r:.500}"
+    if batches and "batches_due" not in families["profile"].get("", {}):
+        yield "the profile has batches, but no batches_due"
+
+
+def _is_well_formed(batch: Fields) -> bool:
+    return batch.keys() <= LISTED_FIELDS and all(batch[name].isdigit() for name in batch.keys() - TEXT_FIELDS)
+
+
+def _classify(job: Fields, has_attempts_left: Callable[[Fields], bool]) -> str:
+    if job["state"] in ENDED:
+        return job["state"]
+    return "pending" if has_attempts_left(job) or "lease_until" in job else "failed"
+
+
+def _check_batch(batch_id: str, batch: Fields, jobs: Mapping[str, Mapping[str, float]]) -> Iterator[str]:
+    deleted_failures = int(batch.get("deleted_failures", 0))
+    scores = [score for entries in jobs.values() for score in entries.values()]
+    if int(batch["total"]) < len(scores) + deleted_failures:
+        yield f"batch {batch_id} has a total of {batch['total']}, but more jobs"
+    if not all(int(batch["first_event"]) < score <= int(batch["last_event"]) for score in scores):
+        yield f"batch {batch_id} has a job outside its range of events"
+    if "closed_at" not in batch:
+        status = "open"
+    elif jobs["pending"]:
+        status = "running"
+    elif jobs["failed"] or deleted_failures or "incomplete" in batch:
+        status = "failed"
+    else:
+        status = "completed"
+    if batch["status"] != status or ("ended_at" in batch) != (status in ENDED):
+        yield f"batch {batch_id} should be {status}: {batch}"
