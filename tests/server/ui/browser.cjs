@@ -176,8 +176,10 @@ const commands = {
     await page.fill(options.field, "half a word");
     await page.waitForResponse((response) => response.url().includes("part=live"));
     await page.waitForResponse((response) => response.url().includes("part=live"));
-    steps.push(await page.inputValue(options.field));
     await context.clearCookies();
+    await page.waitForSelector("[data-stale]");
+    steps.push(await page.inputValue(options.field));
+    await page.fill(options.field, "");
     await page.waitForURL("**/ui/sign-in**");
     steps.push("signed out");
     await context.close();
@@ -217,6 +219,7 @@ const commands = {
     await page.mouse.move(0, 0);
     const target = await page.locator(options.target).first().elementHandle();
     if (options.use === "hover") await target.hover();
+    if (options.use === "fold") await page.click("details[open] summary").then(() => page.mouse.move(0, 0));
     if (options.use === "scroll inside") await target.evaluate((element) => element.scrollTo(0, 500));
     if (options.use === "scroll to") await target.evaluate((element) => element.scrollIntoView());
     const measure = () => target.evaluate((element) => [element.getBoundingClientRect().y, element.scrollTop].join());

@@ -91,6 +91,8 @@ def test_approval_of_a_change_that_has_been_replaced_is_refused(
     refusal = ada.send(form, text="Looks\r\ngood")
     assert "newer change" in read_flash(refusal)
     assert boss.lane(lane_id).review_state == "pending"
+    unfolded = re.sub(r"<details>.*?</details>", "", refusal.text, flags=re.DOTALL)
+    assert "+unread" in unfolded and "onerror" not in unfolded
     form = next(form for form in check_page(refusal).forms if form.button == "Approve")
     assert form.values["text"] == "Looks\ngood"
     assert read_flash(ada.send(form)).startswith("Review state updated")

@@ -109,6 +109,16 @@ def test_log_is_followed_on_a_scrolled_page(ada: Client, disturb: Disturb) -> No
     assert report == HELD | {"news": False}
 
 
+def test_error_that_was_folded_stays_folded_while_the_log_is_followed(ada: Client, disturb: Disturb) -> None:
+    ada.enqueue(kind="k", project="p")
+    ada.release(ada.job_claim(), error=AttemptError("Refused", "no route", "a traceback"))
+    claim = ada.job_claim()
+    ada.append_log(claim, 0, "line\n")
+    options = {"use": "fold", "target": "#log", "appears": "text=new output"}
+    report = disturb(f"/ui/jobs/{claim.job_id}", partial(ada.append_log, claim, 1, "new output\n"), **options)
+    assert report == HELD | {"news": False}
+
+
 @pytest.mark.parametrize("path", ["/ui/failures", "/ui/kinds?kind=k"])
 def test_causes_of_failure_are_followed(ada: Client, disturb: Disturb, path: str) -> None:
     ada.enqueue(kind="k", project="p")

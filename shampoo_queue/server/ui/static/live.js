@@ -23,7 +23,8 @@ function readContent(element) {
 async function fetchNews() {
   const headers = etag ? { "If-None-Match": etag } : {};
   const response = await fetch(main.dataset.live, { headers, redirect: "error", signal: AbortSignal.timeout(TIMEOUT_MS) });
-  if (response.status === 401) return location.reload(); // the session has ended, so this leads to the sign-in page
+  // The session has ended, so a reload leads to the sign-in page. That would lose a draft.
+  if (response.status === 401 && listDrafts().length === 0) return location.reload();
   if (response.status === 304) return;
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   // A proxy may answer with a page of its own, such as a sign-in form.
@@ -37,7 +38,7 @@ function listDrafts() {
   return [...main.querySelectorAll("textarea, input[id]")].filter((field) => field.value !== field.defaultValue);
 }
 
-/** Whether the user is reviewing, filling in a form, selecting text, reading inside a box or about to press a button. */
+/** Whether the user is reviewing, filling in a form, selecting, reading inside a box or pointing at a button. */
 function isBusy() {
   const isScrolled = (box) => Math.abs(box.scrollTop) > 1 || box.scrollLeft > 1; // 0 is the end of a log
   return (
@@ -50,9 +51,10 @@ function isBusy() {
 
 /** Whether the user has a place on the page, and the news would add, remove or reorder items. New figures are welcome. */
 function wouldLosePlace() {
-  const hasPlace = scrollY > 0 || main.querySelector(":is(a, tr, li, .payload):hover");
-  const listItems = (root) => [...root.querySelectorAll("section, details, tr, li, a")].map((item) => item.getAttribute("href") ?? item.tagName);
-  return hasPlace && listItems(main).join() !== listItems(news).join();
+  const hasPlace = scrollY > 0 || main.querySelector(":is(a, tr, li, .payload):hover, :focus");
+  const identify = (item) => item.getAttribute("href") ?? item.tagName;
+  const outline = (root) => [...root.querySelectorAll("section, details, tr, li, a")].map(identify).join();
+  return hasPlace && outline(main) !== outline(news);
 }
 
 /** Make a node like its newer version. What has not changed stays in place, and so keeps its state. */
@@ -60,8 +62,9 @@ function patch(node, newer) {
   if (node.isEqualNode(newer)) return;
   if (!node.tagName || node.tagName !== newer.tagName || node.id !== newer.id) return node.replaceWith(newer);
   for (const name of new Set([...node.getAttributeNames(), ...newer.getAttributeNames()])) {
+    if (name === "open") continue; // the user decides which details are open
     if (newer.hasAttribute(name)) node.setAttribute(name, newer.getAttribute(name));
-    else if (name !== "open") node.removeAttribute(name);
+    else node.removeAttribute(name);
   }
   const children = [...node.childNodes];
   const newerChildren = [...newer.childNodes];
