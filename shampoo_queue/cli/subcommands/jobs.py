@@ -134,6 +134,9 @@ def job_show(job_id: str, payload: bool) -> None:
     record = _to_json(info)
     if info.progress and is_interactive():
         record["progress"] = f"{info.progress.fraction:.0%} {info.progress.message}"
+    for name in ("payload", "result"):
+        if record.get(name) and is_interactive():  # time zones follow the JSON as white space, which would be escaped
+            record[name] = record[name].rstrip(" \t")
     if info.group:
         record["group_delayed_until"] = queue.ops.explain(job_id).group_delayed_until
     emit(record, _describe_record(record))

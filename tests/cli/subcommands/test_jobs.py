@@ -132,6 +132,13 @@ def test_job_show_on_a_terminal(populated: Cli) -> None:
     assert re.search(r"^status +claimed *$", text, re.MULTILINE)
 
 
+def test_only_a_terminal_omits_the_white_space_after_a_payload(cli: Cli) -> None:
+    job_id = cli.queue.shampoo.client("c").enqueue(kind="k", project="p", payload="{} \t\t ").job_id
+    text = plain(on_terminal(cli, "job", "show", job_id, "--payload", columns=200))
+    assert re.search(r"^payload +{} *$", text, re.MULTILINE)
+    assert cli.done("job", "show", job_id, "--payload")["payload"] == "{} \t\t "
+
+
 def test_list_and_show_report_both_state_and_status(cli: Cli) -> None:
     job_id = add_jobs(cli)[0]
     worker = cli.queue.shampoo.client("w")
