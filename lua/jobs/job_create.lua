@@ -1,6 +1,7 @@
 -- Creates jobs. The tool job_create is a chunk of one.
 -- Flags:     none
--- Arguments: the call's age, which is the milliseconds since it was first sent;
+-- Arguments: the call's age, which is the milliseconds since it was first sent; '1' for the tool job_create,
+--            or '' for an extension;
 --            per job: job ID, project, kind, payload, options (see options.lua)
 -- Reply:     effect (such as 'written'); one result per job, separated by commas. A result is one of:
 --              <ID>       the job's ID
@@ -208,7 +209,8 @@ return Script.tool(
     if args[first] ~= '0' then
       ctx.is_too_late = is_too_late(ctx, tonumber(args[first]) or 0)
     end
-    first = first + 1
+    ctx.is_job_create = args[first + 1] == '1'
+    first = first + 2
     local effect, result
     if #args - first + 1 == ARGUMENTS_PER_JOB and #args[first + PAYLOAD_OFFSET] <= Limits.chunk_bytes then
       effect, result = create(ctx, unpack(args, first))
@@ -227,5 +229,5 @@ return Script.tool(
     end
     return { effect, result }
   end),
-  { bulk = true, creates = true, project_argument = 3 }
+  { bulk = true, creates = true, project_argument = 4 }
 )

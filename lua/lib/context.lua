@@ -76,6 +76,7 @@
 -- findings.lua
 --   repair, findings, fixed   whether to apply fixes, what was found, and whether anything was fixed
 -- job_create.lua
+--   is_job_create         the call is the tool job_create, and not an extension
 --   is_too_late           the call was resent so late that it may only return jobs that exist
 -- commands.lua
 --   lines                 the output of a redis-cli command

@@ -198,7 +198,8 @@ class App:
 
         - [`ExecutionOptions`][] say how a worker runs the function, such as `time_limit`, `retry_on` and `backoff`.
         - [`JobOptions`][shampoo_queue.contract.JobOptions] are stored with each job, such as `max_attempts` and
-          `priority`. `JobFunction.options` can override them.
+          `priority`. `JobFunction.options` can override them. `max_attempts` also applies to jobs that others
+          create without one.
         - [`EnqueueOptions`][] are `project`, `lane_id` and `batch`.
         - [`JobSettings`][] are `kind`, `cron` and `timezone`.
 
@@ -247,6 +248,7 @@ class App:
             # Validate the schedule on a throwaway worker first, so that an invalid one leaves no handler registered.
             Worker().schedule(job.kind, cron, timezone=timezone, **options)
         self.worker.handles(job.kind, **execution)(job.handler)
+        self.worker._declare_attempts(job.kind, options.get("max_attempts"))  # noqa: SLF001
         if "concurrency" not in execution:
             self.worker._limit_advice[job.kind] = LIMIT_ADVICE  # noqa: SLF001
         if cron is not None:

@@ -52,7 +52,7 @@ class _Enqueue(ToolScript[JobEnqueueResult]):
         return creation.validate_job(super().validate(arguments))
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return creation.CREATE.encode(arguments)
+        return creation.ENQUEUE.encode(arguments)
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobEnqueueResult:
         job = creation.CREATE.build_result(arguments, reply, request_id)

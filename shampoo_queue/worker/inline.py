@@ -28,7 +28,7 @@ from shampoo_queue.storage.keys import build_key
 from shampoo_queue.storage.steps import Command, run_step
 from shampoo_queue.transport import scripts
 from shampoo_queue.worker.handler_results import HandlerResult
-from shampoo_queue.worker.handlers import Handler
+from shampoo_queue.worker.handlers import Handler, list_max_attempts
 from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.invoke import invoke, invoke_async
 from shampoo_queue.worker.job import Job, LeaseHandle, Lost
@@ -188,6 +188,7 @@ class InlineWorker:
     def _claim(self) -> JobClaimResult:
         kinds = tuple(self._handlers)
         spec = ClaimSpec(1, kinds, (limit("lease_max"),) * len(kinds), projects=self._projects)
+        spec.max_attempts = list_max_attempts(self._handlers.values())
         return self._client.execute(claim_or_register(self._client.caller, spec))
 
     def _skip_ahead(self, max_skipped_ms: float) -> bool:

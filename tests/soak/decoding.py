@@ -141,7 +141,7 @@ def find_empty_kinds(record: Record) -> list[str]:
 
 
 def _decode_create(record: Record, events: Events) -> Iterator[Item]:
-    _age_ms, *jobs = record.arguments
+    _age_ms, _is_tool, *jobs = record.arguments
     for (job_id, project, kind, _, encoded), result in _split_batch(record, jobs):
         delay_ms, options = _parse_options(encoded)
         if result and result.startswith("="):

@@ -59,6 +59,7 @@ function Ahead.build_spec(spec, claimed)
     count = count,
     kinds = spec.kinds,
     lease_seconds = spec.lease_seconds,
+    max_attempts = spec.max_attempts,
     projects = spec.projects,
     free = free,
     may_wait = spec.ahead,

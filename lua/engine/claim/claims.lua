@@ -13,6 +13,7 @@
 --   is_ahead              whether the claim is now taking extra jobs, to wait in the worker for a slot; see ahead.lua
 --   steps                 the call's remaining work budget; rotations.lua and leases.lua also subtract from it
 --   lease_until, lease_until_text   when the leases of the current turn end
+--   max_attempts          the `max_attempts` that the worker declares for the kind of the current turn, if any
 --   more                  whether other jobs may be claimable. If so and the chunk is empty, the client calls again
 --   cursor                the position after which that call continues, or falsy to start from the front
 --   met_limit             whether a kind's limit had no slot for the caller; rotations.lua sets it too
@@ -186,6 +187,7 @@ local function serve_kind(ctx, chunk, rotation, project, share)
   local served_before = chunk.served
   chunk.lease_until = ctx.now + chunk.spec.lease_seconds[n] * 1000
   chunk.lease_until_text = int(chunk.lease_until)
+  chunk.max_attempts = chunk.spec.max_attempts and chunk.spec.max_attempts[kind]
   local is_empty = Leases.take(ctx, chunk, Queues.get(ctx, project, kind), count, max_score)
   ClaimSpec.fill(chunk.spec, n, #chunk.claims - size_before)
   if chunk.served == served_before then

@@ -118,8 +118,8 @@ local function restore_lease(ctx, queue, job)
   Controls.recount(ctx, queue)
 end
 
--- Counts an overdue or deferred job, which leaves its queue without reaching the caller. It counts toward its project's
--- share of the chunk like a claimed job, so that 10,000 overdue jobs in one project do not hold up the others.
+-- Counts a job that leaves its queue without reaching the caller, such as an overdue one. It counts toward its
+-- project's share of the chunk like a claimed job, so that one project's overdue jobs do not hold up the others.
 local function count_dropped(chunk)
   chunk.served = chunk.served + 1
   chunk.steps = chunk.steps - STEPS_PER_DROPPED_JOB
@@ -144,14 +144,31 @@ local function fail_overdue(ctx, chunk)
   chunk.overdue = nil
 end
 
+-- Returns the `max_attempts` that a job without one gets from the worker that claims it, or nil to keep the default.
+-- The five attempts of a job of job_create are a promise of that tool, so they can only be lowered.
+local function find_declared_attempts(chunk, key)
+  if chunk.max_attempts < Limits.attempts or try_call('HGET', key, 'enqueued') == '1' then
+    return TEXT[chunk.max_attempts]
+  end
+end
+
+-- Exhausts a waiting job that has already had the attempts that its worker declares, for example in older workers.
+local function exhaust(ctx, queue, job_id, since)
+  call('ZREM', Queues.key(ctx, 'expired', queue), job_id)
+  call('ZREM', ctx.prefix .. 'deadlines', job_id)
+  local job = Records.read(ctx, job_id)
+  job.lease_until = since
+  Index.add(ctx, queue, job)
+end
+
 -- Claims one job, in five stages: read it, check it, write the claim, add it to the chunk, and choose its index. An
 -- index is the name of one of the queue's sorted sets, which `Queues.key` turns into a key. Returns one of:
 --
 --   'leases'        the job was claimed. The caller must add it to the sorted set of that name
 --   'last_leases'   the same, for a job on its last attempt
 --   STAYS           the worker is prefetching, and this job may not be prefetched (see ahead.lua). Nothing has changed
---   nil             the job is not in the chunk. It is already leased, finished, corrupt or overdue, or it will be
---                   deferred because it may crash workers (see suspects.lua)
+--   nil             the job is not in the chunk. It is already leased, finished, corrupt, overdue or exhausted,
+--                   or it will be deferred because it may crash workers (see suspects.lua)
 --
 -- `restore_lease`, `Index.quarantine` and `count_dropped` return nothing, so each `return` that calls one gives nil.
 -- Unless the result is STAYS, the caller must remove the job from its queue.
@@ -171,7 +188,8 @@ local function lease(ctx, chunk, queue, job_id, group, group_limit)
     attempt_limit = Records.attempt_limit(max_attempts, refunded)
   end
   -- Stage 2: check that the job can be claimed, and read its payload.
-  if chunk.is_ahead and not Ahead.admits_job(fence, attempt_limit, start_by) then
+  local declared = chunk.max_attempts and not max_attempts and find_declared_attempts(chunk, key)
+  if chunk.is_ahead and not Ahead.admits_job(fence, declared and chunk.max_attempts or attempt_limit, start_by) then
     return STAYS
   end
   local payload = checked(try_call('GET', ctx.prefix .. 'payload:' .. job_id))
@@ -193,6 +211,15 @@ local function lease(ctx, chunk, queue, job_id, group, group_limit)
   end
   if start_by and not meet_deadline(ctx, chunk, job_id, start_by) then
     return count_dropped(chunk)
+  end
+  if declared then
+    call('HSET', key, 'max_attempts', declared, 'extended', '1')
+    max_attempts = declared
+    attempt_limit = Records.attempt_limit(declared)
+    if attempts and NUMBER[attempts] >= attempt_limit then
+      exhaust(ctx, queue, job_id, expired and ready_at or changed_at)
+      return count_dropped(chunk)
+    end
   end
 
   -- Stage 3: write the claim to the history and to the job's hash.

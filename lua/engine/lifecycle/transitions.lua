@@ -134,6 +134,7 @@ local function write_job(ctx, key, project, kind, event, payload, ...)
     'last_event', event,
     'bytes', TEXT[#payload],
     'created_at', ctx.now_text,
+    'enqueued', ctx.is_job_create and '0' or '1',
     ...
   )
 end

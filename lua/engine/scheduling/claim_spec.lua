@@ -51,6 +51,18 @@ local function is_valid_ahead(spec, count)
   return is_integer(spec.slots, 0, count) and is_integer_list(spec.ahead, #spec.kinds, 0, math.huge)
 end
 
+local function is_valid_max_attempts(by_kind)
+  if type(by_kind) ~= 'table' then
+    return false
+  end
+  for _, count in pairs(by_kind) do
+    if not is_integer(count, 1, Limits.max_attempts) then
+      return false
+    end
+  end
+  return true
+end
+
 local function is_valid(spec)
   if not is_text_list(spec.kinds, Limits.claim_kinds) then
     return false
@@ -72,6 +84,9 @@ local function is_valid(spec)
     return false
   end
   if spec.suspect_delay and not is_integer(spec.suspect_delay, 0, Limits.lease_max) then
+    return false
+  end
+  if spec.max_attempts and not is_valid_max_attempts(spec.max_attempts) then
     return false
   end
   return not spec.waiter or type(spec.waiter) == 'string' and spec.waiter:find('^%S+$')

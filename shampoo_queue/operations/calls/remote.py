@@ -44,24 +44,29 @@ class RemoteOperation:
     name: str
     tool: str
     function: AnyOperation
+    hints: tuple[str, ...] = ()
 
 
 OPERATIONS: dict[str, RemoteOperation] = {}  # the allowlist, by wire name
 
 
-def remote(name: str, /, tool: str, forward: bool = True, **converters: Callable[[Any], Any]) -> Callable[[F], F]:
+def remote(
+    name: str, /, tool: str, forward: bool = True, hints: tuple[str, ...] = (), **converters: Callable[[Any], Any]
+) -> Callable[[F], F]:
     """Offer an operation over HTTP. Its first parameter is the caller, and it must not trust the others.
 
     Args:
         name: Its name on the wire, such as ``job.get.v1``.
         tool: The tool whose token scope and rate limit apply.
         forward: False if the function handles a remote caller itself, as it may need several requests.
+        hints: The parameters that a server may ignore. They are sent beside the arguments, where an older server
+            that does not know them ignores them instead of rejecting the call.
         **converters: By parameter name, functions that prepare an argument for JSON.
     """
 
     def register(function: F) -> F:
         assert name not in OPERATIONS
-        OPERATIONS[name] = RemoteOperation(name, tool, function)
+        OPERATIONS[name] = RemoteOperation(name, tool, function, hints)
         signature = inspect.signature(function)
 
         @wraps(function)
@@ -143,7 +148,9 @@ class RemoteRequest:
             caller["own_claims"] = self._own_claims
         age = {"age_ms": reservation.age_ms} if self.outcome_unknown else {}
         named = {name: _name_fields(value) for name, value in arguments.items()}
-        body = dump_json({**caller, **age, "request_id": reservation.request_id, "arguments": named})
+        hints = {name: named.pop(name) for name in OPERATIONS[operation].hints if name in named}
+        envelope = {**caller, **age, "request_id": reservation.request_id, "arguments": named}
+        body = dump_json(envelope | {"hints": hints} if hints else envelope)
         # These are the only tools that can wait.
         if operation == CALL_TOOL and arguments["name"] in ("job_get", "job_log", "batch_get"):
             return RemoteCall(operation, body, wait_seconds=30.0)

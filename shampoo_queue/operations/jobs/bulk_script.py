@@ -37,8 +37,8 @@ class ScriptRequest(Request, ABC):
         self._caller = caller
         self._unsettled = False  # whether an earlier attempt may have been applied
 
-    def encode_age(self) -> ScriptArgs:
-        """Return the argument after the `CallHeader`, for a script that needs the age of a resent call."""
+    def encode_origin(self) -> ScriptArgs:
+        """Return the arguments after the `CallHeader` that say how the call was sent, which its digest leaves out."""
         return ()
 
     def encode_leading(self) -> ScriptArgs:
@@ -62,7 +62,7 @@ class ScriptRequest(Request, ABC):
         digest = f"batch.{len(leading)}.{len(self.items)}"
         header = CallHeader(caller.identity, caller.holder, reservation.request_id, reservation.slot, digest)
         item_arguments = itertools.chain.from_iterable([encoded for _position, encoded in self.items])
-        arguments = (*header, *self.encode_age(), *leading, *item_arguments)
+        arguments = (*header, *self.encode_origin(), *leading, *item_arguments)
         self._call: ScriptCall = ScriptCall(self.script, arguments, header.request_id)
         self._call.unanswered = self._unsettled
         self._unsettled = True
@@ -104,8 +104,8 @@ class CreateRequest(ScriptRequest):
 
     script = "job_create"
 
-    def encode_age(self) -> ScriptArgs:
-        return (str(self._reservation.age_ms),)
+    def encode_origin(self) -> ScriptArgs:
+        return (str(self._reservation.age_ms), "")
 
     def build_results(self, statuses: list[str], meta: Meta) -> list[JobCreateResult]:
         return decode_created(statuses, meta)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -32,6 +32,7 @@ class ClaimSpec:
             With more, claim none, and defer those that are next for that many seconds. By default they are claimed
             like any other job.
         ahead: How many more jobs of each kind to claim without a slot, within a batch of 100. It needs ``free``.
+        max_attempts: By kind, the `max_attempts` for the claimed jobs that have none.
     """
 
     count: int
@@ -43,6 +44,7 @@ class ClaimSpec:
     projects: tuple[str, ...] | None = None
     suspect_delay: int | None = None
     ahead: tuple[int, ...] | None = None
+    max_attempts: Mapping[str, int] | None = None
 
     @classmethod
     def for_kind(cls, count: int, kind: str | None, lease_seconds: int) -> ClaimSpec:
@@ -60,6 +62,8 @@ class ClaimSpec:
             check_kinds(self.kinds)
         if self.projects is not None:
             check_projects(self.projects)
+        if self.max_attempts:
+            check_kinds(tuple(self.max_attempts))
         for numbers in (self.lease_seconds, self.free, self.ahead):
             if numbers is not None and len(numbers) != len(self.kinds):
                 raise InvalidArgument("invalid claim spec: lease_seconds, free and ahead need one number per kind")
@@ -67,7 +71,7 @@ class ClaimSpec:
     def encode(self, waiter: str | None = None, cursor: str = "") -> ScriptArgs:
         """Return the script arguments. A `waiter` is registered for a wake-up if there are fewer jobs than wanted."""
         fields: dict[str, Any] = {"kinds": self.kinds, "lease_seconds": self.lease_seconds}
-        for name in ("free", "pooled", "pool_free", "projects", "suspect_delay"):
+        for name in ("free", "pooled", "pool_free", "projects", "suspect_delay", "max_attempts"):
             value = getattr(self, name)
             if value is not None:
                 fields[name] = value

@@ -114,8 +114,12 @@ def derive_id(seed: str) -> str:
 class _Create(ToolScript[JobCreateResult]):
     creates_job = True
 
+    def __init__(self, *, is_extension: bool) -> None:
+        super().__init__("job_create", JobCreateResult)
+        self._is_tool = "" if is_extension else "1"
+
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return (str(arguments["age_ms"]), *_encode_fields(arguments, arguments["trace"]))
+        return (str(arguments["age_ms"]), self._is_tool, *_encode_fields(arguments, arguments["trace"]))
 
     def build_result(self, arguments: Fields, reply: Reply, request_id: str) -> JobCreateResult:
         _effect, status = reply
@@ -123,7 +127,9 @@ class _Create(ToolScript[JobCreateResult]):
         return result
 
 
-CREATE = _Create("job_create", JobCreateResult)
+CREATE = _Create(is_extension=False)
+# The same call, except that a worker may give the job more than the tool's five attempts.
+ENQUEUE = _Create(is_extension=True)
 
 
 def job_create(
@@ -191,12 +197,17 @@ def enqueue(
     if project is None and lane_id is None and options.get("batch_id") is None:
         project = caller.project
     arguments = {"kind": kind, "lane_id": lane_id, "payload": encode_payload(payload), "project": project}
-    return caller.with_setup(create(caller, arguments, options, request_id), [project])
+    return caller.with_setup(create(caller, arguments, options, request_id, is_extension=True), [project])
 
 
-@remote("job.create.v1", "job_create", options=simplify_options)
+@remote("job.create.v1", "job_create", hints=("is_extension",), options=simplify_options)
 def create(
-    caller: Caller, arguments: Fields, options: Fields, request_id: str | None, id_seed: str = ""
+    caller: Caller,
+    arguments: Fields,
+    options: Fields,
+    request_id: str | None,
+    id_seed: str = "",
+    is_extension: bool = False,
 ) -> Operation[JobCreateResult]:
     """Create a job.
 
@@ -210,4 +221,4 @@ def create(
         encoded = encode_job_options(options)
         if encoded:
             extra["options"] = encoded
-    return CREATE.run(caller, arguments, request_id=request_id, extra=extra)
+    return (ENQUEUE if is_extension else CREATE).run(caller, arguments, request_id=request_id, extra=extra)

@@ -19,6 +19,7 @@ from shampoo_queue.operations.jobs.waiting import POLL_SECONDS, unregister_waite
 from shampoo_queue.operations.reports.stats import has_due_jobs
 from shampoo_queue.util import systemd
 from shampoo_queue.util.clock import now
+from shampoo_queue.worker.handlers import list_max_attempts
 from shampoo_queue.worker.runtime.helper_threads import SerialThread
 from shampoo_queue.worker.runtime.outage import OutageBackoff
 from shampoo_queue.worker.runtime.project_scope import ProjectScope
@@ -69,6 +70,7 @@ class QueueCalls:
         self.outage = OutageBackoff(on_recovery=lambda: post(machine.reconnected), profile=profile)
         self._client = client
         self._machine = machine
+        self._max_attempts = list_max_attempts(machine.slots.handlers.values())
         self._scope = scope
         self._post = post
         self._before_claim = before_claim
@@ -164,7 +166,7 @@ class QueueCalls:
                 self._before_claim()
                 command.spec.projects = self._scope.resolve()
             operation = worker_finish_and_claim(
-                self._client.caller, command.outcomes, command.spec, command.waiter, command.cursor
+                self._client.caller, command.outcomes, command.spec, command.waiter, command.cursor, self._max_attempts
             )
             return self._client.execute(operation)
         except NotDurable as error:
