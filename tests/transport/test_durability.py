@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Denied, EngineError, JobOutcome, Shampoo
-from shampoo_queue.contract.errors import JobNotFound, NotDurable
+from shampoo_queue import EngineError, JobOutcome, Shampoo
+from shampoo_queue.contract.errors import Denied, JobNotFound, NotDurable
 from tests.support.bulk import collect_results
 from tests.support.client_modes import ClientMode
 from tests.support.programs import require
