@@ -59,6 +59,16 @@ def test_retry_waits_for_ten_minutes_at_most() -> None:
     assert offer(driver, lease.claim)
 
 
+def test_no_second_suspect_starts_beside_one_that_is_held() -> None:
+    driver = Driver(Handler("k", handle, time_limit=10))
+    (lease,) = driver.start(claim(expiries=2))
+    pass_time(driver, 20)
+    assert offer(driver, claim(expiries=2)) == []
+    driver.finish(lease)
+    pass_time(driver, 2)
+    assert offer(driver, claim(expiries=2))
+
+
 def test_last_attempt_fails_without_waiting() -> None:
     driver, _ = overrun(attempts=1)
     assert pass_time(driver, 14) == ["failed"]
