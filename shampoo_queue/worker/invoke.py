@@ -9,7 +9,7 @@ from typing import Any
 
 from shampoo_queue.worker import django_connections
 from shampoo_queue.worker.hooks import Middleware
-from shampoo_queue.worker.job import Job
+from shampoo_queue.worker.job import Job, record_decision
 from shampoo_queue.worker.swallowed import DecisionScope
 
 _current_job: ContextVar[Job] = ContextVar("job")  # `invoke` need not reset it: each job runs in a new context
@@ -47,8 +47,17 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
     _current_job.set(job)
     uses_django = clean_up and django_connections.uses_django()
     if not middleware and not uses_django:
-        with DecisionScope():
-            return function(job)
+        # This does the same as `with DecisionScope()`, without its cost for every ordinary job.
+        scope = DecisionScope()
+        record_decision.set(scope.record)
+        try:
+            value = function(job)
+        except BaseException as error:
+            scope.raise_verdict(error)
+            raise
+        if scope:
+            scope.raise_verdict(None)
+        return value
     # The inner scope lets middleware see the handler's decision. The outer one is for middleware that swallows it.
     with DecisionScope(), ExitStack() as stack:
         if uses_django:
@@ -66,8 +75,16 @@ async def invoke_async(
     _current_job.set(job)
     uses_django = clean_up and django_connections.uses_django()
     if not middleware and not uses_django:
-        with DecisionScope():
-            return await function(job)
+        scope = DecisionScope()
+        record_decision.set(scope.record)
+        try:
+            value = await function(job)
+        except BaseException as error:
+            scope.raise_verdict(error)
+            raise
+        if scope:
+            scope.raise_verdict(None)
+        return value
     async with AsyncExitStack() as stack:
         stack.enter_context(DecisionScope())
         if uses_django:

@@ -6,7 +6,7 @@ the decisions that it creates. When its handler ends, any that was raised, and n
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from typing import NamedTuple
 
@@ -44,6 +44,12 @@ class DecisionScope(list[_Created]):
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         record_decision.reset(self._token)
+        self.raise_verdict(error, record_decision.get())
+
+    def raise_verdict(
+        self, error: BaseException | None, record_outside: Callable[[Decision], None] | None = None
+    ) -> None:
+        """Raise the decision that takes the place of a return value or of ``error``, if there is one."""
         if error is None and not self:
             return
         if not isinstance(error, Exception | BaseExceptionGroup | None):  # such as a cancellation or Ctrl-C
@@ -52,7 +58,7 @@ class DecisionScope(list[_Created]):
         verdict = self._take_verdict(error)
         if verdict is None:
             return
-        if record_outside := record_decision.get():
+        if record_outside:
             record_outside(verdict)
         if verdict is not error:
             context = verdict.__context__
@@ -71,7 +77,7 @@ class DecisionScope(list[_Created]):
         self.append(_Created(decision, locate_task_groups()))
 
     def _take_verdict(self, error: BaseException | None) -> Decision | None:
-        """Return the decision that takes the place of a return value or of ``error``, if any, and forget the others.
+        """Return the decision that counts, if any, and forget the others.
 
         A swallowed decision outranks an ordinary error, which going on may have caused. It also outranks a decision
         that was raised in its place, as by ``except Exception: raise Fail(...)``.
