@@ -22,6 +22,7 @@ LAYERS = (
     ("engine/lifecycle",),
     ("engine/claim",),
     ("engine/views",),
+    ("engine/creation",),
     ("engine/doctor",),
     ("entry",),
     ("jobs", "batches", "lanes", "schedules", "registry", "queries", "manage"),

@@ -43,7 +43,7 @@
 --   batches_due           when the next step of batch_upkeep.lua is due; infinite if the profile has no batch
 --   batches_denied        whether the caller's ACL denies the keys of batches; nil until one is read
 -- batch_counts.lua, batch_admission.lua
---   failures_verified, links_followed   how much of their budgets for reading jobs this call has used
+--   failures_verified, links_followed, leases_read   how much of their budgets for reading jobs this call has used
 -- slot_timers.lua
 --   next_due              no timer is due before this time; 0 while work that takes several calls is unfinished
 -- groups.lua

@@ -32,6 +32,7 @@ return Script.tool(function(ctx, project, name, tick, declared, cron, timezone, 
     or decoded.after
     or decoded.after_any
     or decoded.lane_id
+    or decoded.batch_id
   then
     return nil, 'INVALID_ARGUMENT schedule'
   end

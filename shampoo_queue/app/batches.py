@@ -30,7 +30,6 @@ class Batch:
         self._name = name
         self._project = project
         self._batch_id = batch_id
-        self._is_closed = False
 
     def __repr__(self) -> str:
         return f"Batch(name={self._name!r}, batch_id={self._batch_id!r})"
@@ -81,12 +80,10 @@ class Batch:
 
     def close(self) -> BatchInfo:
         """Close the batch, so that it ends once none of its jobs is pending."""
-        self._is_closed = True
         return self._connection.client.batch_close(self.batch_id)
 
     async def aclose(self) -> BatchInfo:
         """Like `close`, for asyncio."""
-        self._is_closed = True
         return await self._connection.async_client.batch_close(await self._aensure_created())
 
     def cancel(self) -> BatchInfo:
@@ -107,7 +104,7 @@ class Batch:
             TimeoutError: It did not end within `timeout` seconds. The batch itself is unaffected.
             InvalidArgument: The caller is one of the batch's jobs, so it would wait for itself.
         """
-        self._refuse_own_job(self.batch_id)
+        _refuse_own_job(self.batch_id)
         if self._connection.inline:
             self._connection.inline.drain(until=self.batch_id)
             timeout = 0
@@ -116,34 +113,23 @@ class Batch:
     async def await_end(self, timeout: Duration | None = None) -> BatchInfo:
         """Like `wait`, for asyncio."""
         batch_id = await self._aensure_created()
-        self._refuse_own_job(batch_id)
+        _refuse_own_job(batch_id)
         if self._connection.inline:
             await self._connection.inline.adrain(until=batch_id)
             timeout = 0
         return await self._connection.async_client.batch_wait(batch_id, timeout=timeout)
 
-    @staticmethod
-    def _refuse_own_job(batch_id: str) -> None:
-        if _is_own_job(batch_id):
-            raise InvalidArgument("a job cannot wait for its own batch: enqueue a job with after=[batch] instead")
 
-
-def _is_own_job(batch_id: str) -> bool:
+def _refuse_own_job(batch_id: str) -> None:
     job = find_running_job()
-    return job is not None and job.batch_id == batch_id
+    if job is not None and job.batch_id == batch_id:
+        raise InvalidArgument("a job cannot wait for its own batch: enqueue a job with after=[batch] instead")
 
 
 def resolve_batch(batch: Batch | str | None) -> str | None:
-    """Return the `batch_id` option for the `batch` of `JobFunction.options`.
-
-    Raises:
-        InvalidArgument: The program has closed the batch, and the caller is not one of its jobs. The batch could end at
-            any moment, so whether a job still joined it would depend on the speed of the workers.
-    """
+    """Return the `batch_id` option for the `batch` of `JobFunction.options`."""
     if batch is None or isinstance(batch, str):
         return batch
     if not isinstance(batch, Batch):
         raise InvalidArgument(f"batch must come from app.batch(), or be a batch's ID, not {type(batch).__name__}")
-    if batch._is_closed and not _is_own_job(batch.batch_id):  # noqa: SLF001
-        raise InvalidArgument("the batch is closed, so only its own jobs can add to it: enqueue inside the with block")
     return batch.batch_id

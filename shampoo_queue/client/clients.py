@@ -8,7 +8,7 @@ from typing import Generic, TypeVar, cast
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
 from shampoo_queue.client.claim_tracking import track_claims, track_tool_claims
 from shampoo_queue.contract.states import JobStatus
-from shampoo_queue.operations import batches, lanes, schedules, tools
+from shampoo_queue.operations import batch_loading, batches, lanes, schedules, tools
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.jobs import bulk, claims, creation, logs, waiting
 from shampoo_queue.operations.jobs.workers import list_workers
@@ -72,6 +72,7 @@ class _ClientMethods(Generic[Execute]):
 
     # Batches
     batch_create = Method(batches.create_batch)
+    batch_load = Method(batch_loading.load_lines)
     batch_close = Method(batches.close_batch)
     batch_cancel = Method(batches.cancel_batch)
     batch_wait = Method(batches.wait_for_batch)

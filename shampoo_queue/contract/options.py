@@ -155,7 +155,8 @@ class JobOptions(TypedDict, total=False):
             fails or is exhausted, this job fails. A missing or hidden one raises `JobNotFound`.
         after_any: Like `after`, but this job runs once they have all ended, however they ended. They are kept until it
             has finished, so it can read their outcomes. A job that is also in `after` must complete.
-        batch_id: The batch that the job joins, which must not have ended. The job's project defaults to the batch's.
+        batch_id: The batch that the job joins, which must be open unless the caller is one of its jobs. The job's
+            project defaults to the batch's.
     """
 
     priority: int | None

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from shampoo_queue import App, Fail, current_job
-from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.errors import BatchClosed
 from shampoo_queue.worker.inline import InlineWorker
 
 
@@ -69,7 +69,7 @@ def test_running_job_adds_to_its_own_batch(app: App, inline: InlineWorker) -> No
     assert crawl.enqueue(1).result() is None  # outside a batch, `batch_id` is None
 
 
-def test_only_its_own_jobs_can_use_the_handle_of_a_closed_batch(app: App, inline: InlineWorker) -> None:
+def test_only_its_own_jobs_can_add_to_a_closed_batch(app: App, inline: InlineWorker) -> None:
     @app.job
     def add(more: bool) -> None:
         if more:
@@ -78,8 +78,8 @@ def test_only_its_own_jobs_can_use_the_handle_of_a_closed_batch(app: App, inline
     batch = app.batch("without a block")
     add.options(batch=batch).enqueue(True)
     batch.close()
-    with pytest.raises(InvalidArgument, match="the batch is closed"):
-        add.options(batch=batch)
+    with pytest.raises(BatchClosed):
+        add.options(batch=batch).enqueue(False)
     assert batch.wait().completed == 2
 
 

@@ -75,7 +75,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
         "job_changed": lambda: ops.retry(replaced, event=1),
         "unique_key_in_use": lambda: ops.retry(replaced),
         "batch_not_found": lambda: c.batch(MISSING),
-        "batch_ended": lambda: c.enqueue(kind="k", batch_id=ended_batch),
+        "batch_closed": lambda: c.enqueue(kind="k", batch_id=ended_batch),
         "upgrade_pending": lambda: c.batch_create("b", project=PROJECT),
         "limit_reached": lambda: ops.pause("kind", "one more"),
     }

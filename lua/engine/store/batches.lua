@@ -32,6 +32,7 @@
 --   reviving              present while a retry has dependents of the batch left to requeue (see dependencies.lua)
 -- Only during a call
 --   id, key               its ID, and the key of its hash
+--   takes_jobs            whether batch_admission.lua lets jobs join it during this call; nil until it has decided
 --   is_retried            whether this call has retried one of its jobs
 --   joined, completed     buffers of scores and IDs of new jobs, and of the IDs of completed jobs
 local Auth = require('lib.auth')
@@ -67,8 +68,9 @@ for _, names in ipairs({ TEXT_FIELDS, TIME_FIELDS, NUMBER_FIELDS }) do
     FIELDS[#FIELDS + 1] = name
   end
 end
--- No project has this name. Checking the caller's grant for it makes a missing batch cost as much as a hidden one.
-local NO_PROJECT = '\n'
+-- No project has this name. Checking the caller's grant for it makes a missing batch cost as much as a hidden one. It
+-- differs from the name for a missing job (see views.lua), whose answer may be cached.
+local NO_PROJECT = '\t'
 local Batches = {
   DENIED = 'DENIED acl',
   UPKEEP_MS = 500, -- the time between steps of batch_upkeep.lua while any batch is unfinished

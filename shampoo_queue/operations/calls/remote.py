@@ -34,7 +34,8 @@ CALL_TOOL = "tool.call.v1"
 APPEND_LOG = "log.append.v1"
 FIRE_SCHEDULES = "schedule.fire.v1"
 _CLOSE_REQUEST = "request.close.v1"
-_CREATING = ("job.create.v1", "batch.create.v1", "job_create", "job_enqueue")  # operations and tools that create jobs
+# The operations and tools that create jobs.
+_CREATING = ("job.create.v1", "batch.create.v1", "batches.load.v1", "job_create", "job_enqueue")
 
 
 @dataclass(frozen=True)

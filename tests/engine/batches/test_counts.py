@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Client, JobOutcome
-from shampoo_queue.contract.errors import BatchEnded, InvalidArgument, QuotaExceeded
+from shampoo_queue.contract.errors import BatchClosed, InvalidArgument, QuotaExceeded
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses
 from tests.support.queue import Clock, Queue
 from tests.support.retention import prune_jobs, set_retention, stored_job_ids
@@ -149,6 +149,19 @@ def test_running_job_adds_to_its_closed_batch(client: Client) -> None:
     assert counts(client, batch_id) == ("running", 1, 1, 0)
 
 
+@pytest.mark.parametrize("engine", ["memory", "embedded"], indirect=True)
+@pytest.mark.parametrize("max_attempts", [1, 5])
+def test_closed_batch_takes_jobs_only_while_one_of_its_own_runs(client: Client, max_attempts: int) -> None:
+    client.create_many([{"kind": kind, "project": "p"} for kind in ("a", "k")] * 60)
+    client.claim_many(120, lease_seconds=60)
+    batch_id, _ = fill(client, 1, max_attempts=max_attempts)
+    with pytest.raises(BatchClosed, match="add jobs before you close it"):
+        client.enqueue(kind="k", batch_id=batch_id)
+    client.job_claim(lease_seconds=600)
+    client.enqueue(kind="k", batch_id=batch_id)
+    assert client.batch(batch_id).total == 2
+
+
 @pytest.mark.parametrize("options", [{}, {"group": "g", "max_attempts": 3}])
 def test_claim_and_its_replay_name_the_batch(client: Client, options: dict[str, Any]) -> None:
     batch_id, _ = fill(client, 1, **options)
@@ -159,9 +172,9 @@ def test_claim_and_its_replay_name_the_batch(client: Client, options: dict[str, 
 def test_batch_that_has_ended_takes_no_jobs(queue: Queue, client: Client) -> None:
     batch_id, _ = fill(client, 0)
     before = queue.contents()
-    with pytest.raises(BatchEnded):
+    with pytest.raises(BatchClosed):
         client.enqueue(kind="k", batch_id=batch_id)
-    with pytest.raises(BatchEnded):
+    with pytest.raises(BatchClosed):
         client.create_many([{"kind": "k", "batch_id": batch_id}] * 2)
     assert queue.contents() == before
 
@@ -178,7 +191,7 @@ def test_job_that_joins_as_the_last_lease_expires_keeps_the_batch_running(client
 
 def test_job_is_in_the_project_of_its_batch(queue: Queue, client: Client) -> None:
     queue.shampoo.registry.grant("c", "q")
-    batch_id, (job_id,) = fill(client, 1)
+    batch_id, (job_id,) = fill(client, 1, close=False)
     assert (client.job(job_id).project, client.job(job_id).batch_id) == ("p", batch_id)
     with pytest.raises(InvalidArgument, match="same project as its batch"):
         client.enqueue(kind="k", project="q", batch_id=batch_id)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from shampoo_queue import Client
-from shampoo_queue.contract.errors import BatchEnded, InvalidArgument, ParentFailed
+from shampoo_queue.contract.errors import BatchClosed, InvalidArgument, ParentFailed
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses
 from tests.support.queue import Queue
 from tests.support.retention import prune_jobs, set_retention
@@ -59,7 +59,7 @@ def test_job_cannot_wait_for_its_own_batch(queue: Queue, client: Client, option:
 
 
 def test_job_can_wait_for_another_job_of_its_batch(client: Client) -> None:
-    batch_id, job_ids = fill(client, 1)
+    batch_id, job_ids = fill(client, 1, close=False)
     follow(client, after=[batch_id])
     assert statuses(client, follow(client, batch_id=batch_id, after=job_ids)) == ["blocked"]
 
@@ -118,7 +118,7 @@ def test_cancelling_a_batch_cancels_all_its_pending_jobs(client: Client) -> None
     assert counts(client, batch_id) == ("failed", 0, 1, 249)
     assert client.job(running).cancelled
     assert statuses(client, report, clean_up) == ["failed", "queued"]
-    with pytest.raises(BatchEnded):
+    with pytest.raises(BatchClosed):
         client.enqueue(kind="k", batch_id=batch_id)
 
 

@@ -94,7 +94,7 @@ def test_listing_pages_through_the_granted_projects_newest_first(queue: Queue) -
 def test_jobs_are_filtered_by_batch(queue: Queue, client: Client, clock: Clock) -> None:
     fill(client, 1)
     finish(client, "failed")
-    batch_id, (completed, failed, exhausted) = fill(client, 3, max_attempts=1)
+    batch_id, (completed, failed, exhausted) = fill(client, 3, close=False, max_attempts=1)
     follow(client)
     queued = follow(client, batch_id=batch_id)
     follow(client)

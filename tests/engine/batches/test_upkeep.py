@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from shampoo_queue import Client, JobOutcome
-from shampoo_queue.contract.errors import BatchEnded, BatchNotFound, UpgradePending
+from shampoo_queue.contract.errors import BatchClosed, BatchNotFound, UpgradePending
 from shampoo_queue.contract.states import CompletionOutcome
 from shampoo_queue.operations.batches import cancel_some
 from shampoo_queue.operations.jobs.workers import send_heartbeat
@@ -126,8 +126,9 @@ def test_retry_that_was_not_counted_keeps_the_batch_from_ending(queue: Queue, cl
 
 def test_interrupted_cancellation_is_finished(client: Client, clock: Clock) -> None:
     batch_id, _ = fill(client, 250)
+    client.claim_many(250)
     assert client.execute(cancel_some(client.caller, batch_id)).pending == 150
-    with pytest.raises(BatchEnded):
+    with pytest.raises(BatchClosed):
         client.enqueue(kind="k", batch_id=batch_id)
     clock.advance(1)
     client.job_claim(kind="other")

@@ -88,7 +88,7 @@ def test_rejected_calls_change_nothing_even_while_steps_are_pending(queue: Queue
 def test_after_must_be_a_short_list_of_ids(client: Client, after: Any) -> None:
     with pytest.raises(InvalidArgument, match="after must be a list of at most 100 job IDs") as caught:
         client.enqueue(kind="k", after=after)
-    assert ("join them in stages" in caught.value.message) == (isinstance(after, list) and len(after) > 100)
+    assert ("put them in a batch" in caught.value.message) == (isinstance(after, list) and len(after) > 100)
 
 
 def test_released_jobs_keep_their_options(queue: Queue, client: Client, clock: Clock) -> None:

@@ -61,7 +61,19 @@ async def test_official_client_uses_every_tool_without_meta(queue: Queue, clock:
             await boss("quorum_close", quorum_id=quorum_id)
             assert [lane["merge_state"] for lane in (await boss("lane_list"))["lanes"]] == ["merged"] * 2
             await troubleshoot(boss, ada)
+            await run_a_batch(boss, ada)
     assert succeeded == {tool.name for tool in ALL_TOOLS}
+
+
+async def run_a_batch(boss: Any, executor: Any) -> None:
+    batch_id = (await boss("batch_create", name="reindex", project="p"))["batch_id"]
+    await boss("job_enqueue", kind="index", batch_id=batch_id)
+    assert (await boss("batch_close", batch_id=batch_id))["status"] == "running"
+    await executor("job_complete", job_id=(await executor("job_claim", kind="index"))["job_id"], outcome="completed")
+    batch = await executor("batch_get", batch_id=batch_id, wait_seconds=5)
+    assert (batch["status"], batch["completed"]) == ("completed", 1)
+    assert (await executor("batch_list"))["batches"] == [batch]
+    await boss("job_enqueue", expect="batch_closed", kind="index", batch_id=batch_id)
 
 
 async def outlive_the_lease(executor: Any, job: Any, clock: Clock) -> None:

@@ -34,7 +34,7 @@ _CONDUCTOR_TOOLS = _TOOLS + ["job_create", "enqueue", "enqueue", "add_schedule",
 _WORKER_TOOLS = _TOOLS + [*_JOB_TOOLS, *["job_claim"] * 4, "lane_list", "lane_review", *CLAIM_METHODS] * 2
 
 _CLAIM_ARGUMENTS: dict[str, dict[str, Any]] = {"progress": {"fraction": 1}, "append_log": {"sequence": 9, "text": "x"}}
-_JOB, _QUORUM = {"job_id": MISSING}, {"quorum_id": MISSING}
+_JOB, _BATCH, _QUORUM = {"job_id": MISSING}, {"batch_id": MISSING}, {"quorum_id": MISSING}
 # Valid arguments for every tool. Each ID is replaced by hidden ones.
 PROBES: dict[str, dict[str, Any]] = {
     **REQUIRED,
@@ -44,6 +44,9 @@ PROBES: dict[str, dict[str, Any]] = {
     "job_finish": _JOB | {"outcome": "completed", "result": [1]},
     "job_enqueue": {"kind": "k", "lane_id": MISSING},
     "job_list": {"lane_id": MISSING},
+    "batch_create": {"name": "b", "project": "p"},
+    **dict.fromkeys(("batch_get", "batch_close"), _BATCH),
+    "batch_list": {},
     "lane_get": {"lane_id": MISSING},
     "lane_note": {"lane_id": MISSING, "text": "x"},
     "queue_status": {},
@@ -64,12 +67,15 @@ def probe_hidden_entries(world: World) -> Iterator[Call]:
         for project in ("p", HIDDEN_PROJECTS[0]):
             yield Call("boss", "enqueue", {"kind": "k", "project": project, "after": [job], "unique_key": "u"})
             yield Call("boss", "enqueue", {"kind": "k", "project": project, "after_any": [job]})
+    for option in ({"batch_id": "$hidden batch 1"}, {"after": ["$hidden batch 1"]}):
+        yield Call("boss", "job_enqueue", {"kind": "k", "project": "p", **option})
+    yield Call("w", "job_list", {"batch_id": "$hidden batch 1"})
     schedule = {"name": "s", "project": HIDDEN_PROJECTS[0]}
     yield Call("boss", "add_schedule", {**schedule, "cron": CRON, "kind": "k"})
     yield Call("boss", "remove_schedule", schedule)
     yield Call("boss", "schedules", {})
     for tool, arguments in PROBES.items():
-        for name in arguments.keys() & {"job_id", "lane_id", "quorum_id"}:
+        for name in arguments.keys() & {"job_id", "batch_id", "lane_id", "quorum_id"}:
             labels = [label for label in world.ids if label.startswith(f"hidden {name.removesuffix('_id')}")]
             for label in labels[:4]:
                 yield Call("w", tool, arguments | {name: f"${label}"})
@@ -149,6 +155,9 @@ def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> di
         "job_finish": {"job_id": job, "outcome": pick("failed", "released"), "error": {"type": "E", "message": "m"}},
         "job_renew": {"job_id": job, **sometimes(0.5, progress=0.5, lease_seconds=600)},
         "job_list": sometimes(0.3, project=project, kind=pick(*KINDS), status=pick("queued", "completed"), limit=2),
+        "batch_create": {"name": "b", "project": HIDDEN_PROJECTS[0]},
+        **{tool: {"batch_id": "$hidden batch 1"} for tool in ("batch_get", "batch_close")},
+        "batch_list": {},
         "queue_status": {},
         "quorum_open": {"project": project, **sometimes(0.5, participants=["member"])},
         "quorum_close": {"quorum_id": quorum},

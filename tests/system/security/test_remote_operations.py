@@ -118,6 +118,7 @@ def build_requests(
         "batches.get.v1": {"batch_id": batch_id},
         "batches.watch.v1": {"batch_id": batch_id, "timeout": 0.01},
         "batches.list.v1": {"status": "open", "name": "b", "project": project, "limit": 5, "cursor": "9"},
+        "batches.load.v1": {"job": job | {"batch_id": batch_id}, "position": 0, "digest": "", "lines": [["x", "d"]]},
         "batches.cancel.v1": {"batch_id": batch_id},
         "job.watch.v1": {"job_id": job_id, "timeout": 0.01},
     }
@@ -240,22 +241,24 @@ def test_every_operation_checks_the_token_and_its_scope(server: RunningServer, q
 
 
 @pytest.mark.parametrize("conductor", [False, True])
+@pytest.mark.usefixtures("clock")
 def test_hidden_entries_look_missing_and_stay_unchanged(server: RunningServer, queue: Queue, conductor: bool) -> None:
     owner, token = queue.principal("owner", "hidden", conductor=True), issue_token(queue, "eve", conductor=conductor)
 
-    def observe(series: str, job_id: str, fence: int | None, lane_id: str) -> list[bytes]:
-        requests = enumerate(build_requests(job_id, fence, lane_id, "hidden").items())
+    def observe(series: str, job_id: str, fence: int | None, lane_id: str, batch_id: str) -> list[bytes]:
+        requests = enumerate(build_requests(job_id, fence, lane_id, "hidden", batch_id).items())
         bodies = [post(server, token, *request, request_id=f"~{series}.{n}.1").body for n, request in requests]
         return [body.replace(series.encode(), b"") for body in bodies]
 
-    missing = observe("a" * 12, MISSING, 1, MISSING)
+    missing = observe("a" * 12, MISSING, 1, MISSING, MISSING)
     assert not [body for body in missing if b"invalid_argument" in body]
     lane_id = owner.lane_create(quorum_id=owner.quorum_open("hidden").quorum_id).lane_id
     queue.create(owner, 2, project="hidden")
+    batch_id = owner.batch_close(owner.batch_create("b", project="hidden").batch_id).batch_id
     owner.add_schedule("s", "0 0 1 1 *", project="hidden")
     claim = owner.job_claim()
     stored = sorted(map(repr, iter_stored(queue, "profile", *TEMPORARY_FAMILIES)))
-    assert observe("b" * 12, claim.job_id, claim.fence, MISSING if conductor else lane_id) == missing
+    assert observe("b" * 12, claim.job_id, claim.fence, MISSING if conductor else lane_id, batch_id) == missing
     assert sorted(map(repr, iter_stored(queue, "profile", *TEMPORARY_FAMILIES))) == stored
 
 

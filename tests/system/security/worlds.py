@@ -1,7 +1,7 @@
 """Pairs of profiles that differ only in entries their callers may not see.
 
-One world has hidden jobs in every state, lanes, quorums, principals, tokens, waiters, schedules and limits. In the
-other, the same labels refer to IDs that do not exist. Every hidden name and label contains "hidden".
+One world has hidden jobs in every state, batches, lanes, quorums, principals, tokens, waiters, schedules and limits.
+In the other, the same labels refer to IDs that do not exist. Every hidden name and label contains "hidden".
 """
 
 from __future__ import annotations
@@ -281,6 +281,8 @@ def _add_hidden_entries(world: World, lanes: bool) -> None:
             worker.release(worker.job_claim(kind=kind), reason="hidden", error=AttemptError("hidden", "hidden"))
             boss.enqueue(kind=kind, project=project, unique_key="u", after=[job_id])
         boss.add_schedule("s", CRON, kind="k", project=project)
+        batch_id = boss.batch_create("hidden", project=project).batch_id
+        world.add_label("hidden batch", boss.batch_close(batch_id).batch_id)
     for project in (*HIDDEN_PROJECTS[:2], "p"):
         quorum_id = registry.quorum_open(project, ["hidden-worker"])
         world.add_label("hidden quorum", quorum_id)

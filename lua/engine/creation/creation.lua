@@ -1,0 +1,142 @@
+-- Checks a new job against the caller's rights, its lane, batch, parents, unique key and quota, and then creates it.
+local Auth = require('lib.auth')
+local BatchAdmission = require('engine.creation.batch_admission')
+local Batches = require('engine.store.batches')
+local Cascade = require('engine.lifecycle.cascade')
+local Controls = require('engine.scheduling.controls')
+local Dependencies = require('engine.store.dependencies')
+local Memo = require('lib.memo')
+local Options = require('engine.store.options')
+local Records = require('engine.store.records')
+local Transitions = require('engine.lifecycle.transitions')
+local Unique = require('engine.store.unique')
+local Views = require('engine.views.views')
+
+local call = redis.call
+local FAILS_DEPENDENTS = { failed = true, exhausted = true, damaged = true }
+local ONLY_BATCH_BYTES = #'{"batch_id":"00000000-0000-0000-0000-000000000000"}'
+-- The batch's ID, if that is a job's only option. This spares the jobs of a large batch the decoding of their options.
+local ONLY_BATCH_ID = Memo.new(function(encoded_options)
+  return encoded_options:match('^{"batch_id":"([%x-]+)"}$') or false
+end)
+local Creation = {}
+
+-- Checks the new job's parents (the jobs and batches it depends on). Returns an error if a parent is not found, is in
+-- another project, or waits for the job's own `batch`. Sets `options.blocked_by` to the IDs of the parents that block
+-- the job, and `options.failed_parent` to the first of those parents that has failed.
+local function check_parents(ctx, project, options, batch)
+  -- Read the wildcard grant, which `Views.job` needs to decide whether the caller may see a parent. Authentication
+  -- skipped it, because a job without parents does not need it.
+  ctx.has_wildcard = Auth.granted(ctx, '*')
+  local pending = {}
+  local seen = {}
+  for parent_id in Dependencies.parents(options) do
+    local parent = Views.job(ctx, parent_id) or Batches.get_visible(ctx, parent_id)
+    if not parent then
+      return ctx.batches_denied and ctx.batches_due < math.huge and Batches.DENIED or 'JOB_NOT_FOUND'
+    end
+    local accepts_failure = Dependencies.accepts_failure(options, parent_id)
+    if parent.project ~= project then
+      return 'INVALID_ARGUMENT ' .. (accepts_failure and 'after_any' or 'after')
+    end
+    local has_failed = FAILS_DEPENDENTS[parent.status]
+    if not (parent.status == 'completed' or has_failed and accepts_failure or seen[parent_id]) then
+      pending[#pending + 1] = parent_id
+      options.failed_parent = options.failed_parent or has_failed and parent
+    end
+    seen[parent_id] = true
+  end
+  options.blocked_by = pending[1] and table.concat(pending, ' ')
+  if batch and pending[1] and BatchAdmission.would_deadlock(ctx, batch, options.blocked_by) then
+    return 'INVALID_ARGUMENT own_batch'
+  end
+end
+
+-- Checks that the caller may create the job. Returns the job's project, nil and its batch; or nil and an error.
+local function authorize(ctx, project, lane_id, batch_id)
+  if not ctx.conductor then
+    return nil, 'DENIED role'
+  end
+  if lane_id then
+    local lane_project = call('HGET', ctx.prefix .. 'lane:' .. lane_id, 'project')
+    if not lane_project then
+      return nil, 'LANE_NOT_FOUND'
+    end
+    if project ~= '' and project ~= lane_project then
+      return nil, 'PROJECT_MISMATCH'
+    end
+    project = lane_project
+  end
+  local batch, problem
+  if batch_id then
+    batch, problem = BatchAdmission.find(ctx, batch_id)
+    if not batch then
+      return nil, problem
+    end
+    if project ~= batch.project and (project ~= '' or lane_id) then
+      return nil, 'INVALID_ARGUMENT batch_id'
+    end
+    project = batch.project
+  end
+  if not Auth.granted(ctx, project) then
+    return nil, 'DENIED grant'
+  end
+  return project, nil, batch
+end
+
+local function exists(ctx, job_id)
+  return call('EXISTS', ctx.prefix .. 'job:' .. job_id) == 1
+end
+
+-- Creates one job. Returns the effect ('written' or 'replayed') and the job's ID, or nil and an error. If another job
+-- holds the unique key, the second value is `=<that job's ID>`.
+function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
+  local options, problem, batch_id, batch
+  if encoded_options ~= '' then
+    batch_id = #encoded_options == ONLY_BATCH_BYTES and ONLY_BATCH_ID[encoded_options]
+    if not batch_id then
+      options, problem = Options.decode(ctx, encoded_options)
+      batch_id = options and options.batch_id
+    end
+  end
+  if problem then
+    return nil, problem
+  end
+  if kind == '' or project == '*' then
+    return nil, 'INVALID_ARGUMENT job'
+  end
+  project, problem, batch = authorize(ctx, project, options and options.lane_id, batch_id)
+  if project and ctx.is_too_late then
+    problem = 'INVALID_ARGUMENT late'
+  elseif project and options and (options.after or options.after_any) then
+    problem = check_parents(ctx, project, options, batch)
+  end
+  local holder = options
+    and options.unique_key
+    and not problem
+    and Unique.holder(ctx, project, kind, options.unique_key)
+  -- If another job holds the unique key, return that job's ID. Report 'written' although nothing was created, so that
+  -- the result is stored for a retry. A durability check of that write then also covers the other job's creation.
+  if holder and not exists(ctx, job_id) then
+    if batch then
+      Batches.set(batch, { skipped = batch.skipped + 1 })
+    end
+    return 'written', '=' .. holder
+  end
+  problem = problem or ctx.controls and Controls.charge_quota(ctx, project, #payload)
+  if not problem and Transitions.create(ctx, job_id, project, kind, payload, options, batch) then
+    local parent = options and options.failed_parent
+    if parent then
+      Cascade.fail(ctx, Records.read(ctx, job_id), parent.id, parent.status)
+    end
+    return 'written', job_id
+  end
+  -- If the job already exists, this call was resent and the first call created it. Report success, even if a check such
+  -- as the quota would reject the job now.
+  if not problem or exists(ctx, job_id) then
+    return 'replayed', job_id
+  end
+  return nil, problem
+end
+
+return Creation
