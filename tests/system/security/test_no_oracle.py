@@ -147,7 +147,7 @@ def measure_cost(world: World, call: Call) -> Counter[str]:
     """Count the Redis commands that a call runs, including those inside scripts, and the bytes of its replies."""
     # Now and then a call does upkeep for the whole profile, whatever its arguments. Keep that out of the count.
     world.queue.command("DEL", world.queue.key("metrics"), world.queue.key("metrics_recent"))
-    world.queue.command("HSET", world.queue.key("profile"), "hold_until", 2**50)
+    world.queue.command("HSET", world.queue.key("profile"), "hold_until", 2**50, "batches_due", 2**50)
     world.queue.command("CONFIG", "RESETSTAT")
     world.observe(call)
     info = world.queue.command("INFO", "commandstats", "stats").decode()
