@@ -101,3 +101,4 @@ def test_http_client_does_not_retry_the_refusal(
     ):
         shampoo.client().job_create(kind="k")
     assert not refusal.value.retryable
+    assert sum("job.create.v1 503" in message for message in caplog.messages) == 1
