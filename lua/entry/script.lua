@@ -124,6 +124,16 @@ function Script.registry(body, options)
   return Script.operator(Script.once(body), options)
 end
 
+-- Like `Script.registry`, for a `body` that takes access away. It also runs on a paused profile, where reads still
+-- work. The reply has a third item, which is 1 if the profile is paused, or else 0.
+function Script.revocation(body, options)
+  local run = Script.once(body)
+  return Script.operator(function(ctx, ...)
+    local reply, problem = run(ctx, ...)
+    return reply and { reply[1], reply[2], ctx.controls and ctx.controls.paused and 1 or 0 }, problem
+  end, { while_paused = true, tokens = options and options.tokens })
+end
+
 -- Wraps `body` as a read-only script. The script's first argument is 'operator' to read as an operator, or '' to read
 -- as a principal. A caller with a token always reads as its principal. `body` gets the remaining arguments.
 function Script.query(body)

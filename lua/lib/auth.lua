@@ -16,14 +16,17 @@ function Auth.has_token(ctx)
   return byte(ctx.actor) == TOKEN_BYTE
 end
 
+local function is_unexpired(ctx, expires_at)
+  return expires_at == '' or (tonumber(expires_at) or 0) > ctx.now
+end
+
 -- Returns the client ID that the caller's token belongs to, or false if the token is not valid. The comparison need not
 -- take constant time: it compares hashes, so its timing does not reveal the secret.
 local function token_owner(ctx)
   local id, digest = ctx.actor:match('^%z(%w+) (%x+)$')
   local state, stored_digest, expires_at, client_id =
     unpack(redis.pcall('HMGET', ctx.prefix .. 'token:' .. (id or ''), 'state', 'digest', 'expires_at', 'client_id'))
-  local unexpired = expires_at == '' or (tonumber(expires_at) or 0) > ctx.now
-  return state == 'live' and stored_digest == digest and unexpired and client_id
+  return state == 'live' and stored_digest == digest and is_unexpired(ctx, expires_at) and client_id
 end
 
 -- Returns whether the caller is a live principal, and sets ctx.actor, ctx.conductor and ctx.has_wildcard. A script that
@@ -46,6 +49,20 @@ function Auth.principal(ctx, likely_project)
     ctx.has_wildcard = fields[3]
   end
   return fields[1] == 'live'
+end
+
+-- Returns 'live' if a call with this token would be accepted. Otherwise 'revoked', 'expired' or, while its principal is
+-- disabled, 'blocked'.
+function Auth.token_status(ctx, token_id)
+  local state, expires_at, client_id =
+    unpack(call('HMGET', ctx.prefix .. 'token:' .. token_id, 'state', 'expires_at', 'client_id'))
+  if state ~= 'live' then
+    return 'revoked'
+  end
+  if not is_unexpired(ctx, expires_at) then
+    return 'expired'
+  end
+  return client_id and Auth.principal({ prefix = ctx.prefix, actor = client_id }) and 'live' or 'blocked'
 end
 
 -- Gives full rights to a caller with direct access to Redis. Returns false if the caller uses a token. Also reads the

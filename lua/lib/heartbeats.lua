@@ -9,14 +9,20 @@
 local MAX_WORKERS_CHECKED = 2000
 -- The spec's field `generation`, as it appears in an entry. Finding it takes a fraction of the time of decoding.
 local GENERATION = '\\"generation\\":'
-local Heartbeats = { TTL_MS = 30000 }
+-- A worker is live for TTL_MS after a heartbeat. Unless it stops in good order, the entry is kept for KEEP_MS, which
+-- tells a crashed worker from an executor that never sends heartbeats.
+local Heartbeats = { TTL_MS = 30000, KEEP_MS = 3600000 }
 
 function Heartbeats.key(ctx, client_id)
   return ctx.prefix .. 'heartbeats:' .. client_id
 end
 
+function Heartbeats.sent_at(entry)
+  return tonumber(entry:match('%d+')) or 0
+end
+
 function Heartbeats.is_live(ctx, entry)
-  return (tonumber(entry:match('%d+')) or 0) > ctx.now - Heartbeats.TTL_MS
+  return Heartbeats.sent_at(entry) > ctx.now - Heartbeats.TTL_MS
 end
 
 -- Whether a live worker uses the scripts of version 1.x, itself or through a server. Reads about MAX_WORKERS_CHECKED.
@@ -49,6 +55,7 @@ local function decode(entry)
   local fields = cjson.decode(entry)
   local spec = cjson.decode(fields[5])
   return {
+    seen_at = Heartbeats.sent_at(entry),
     holder = fields[2],
     concurrency = fields[3],
     running = fields[4],

@@ -1,5 +1,5 @@
--- Pauses or resumes the profile. While it is paused, other writes are rejected, except for heartbeats and upgrades.
--- job_watch is accepted too, but then writes nothing.
+-- Pauses or resumes the profile. While it is paused, other writes are rejected, except for heartbeats, upgrades and
+-- revocations. job_watch is accepted too, but then writes nothing.
 -- Flags:     allow-oom
 -- Arguments: 'paused' or ''; reason
 -- Reply:     effect (such as 'written')

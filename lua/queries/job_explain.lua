@@ -1,13 +1,14 @@
--- Explains whether the caller could claim a job now, and if not, why. An operator is not a principal and never claims,
--- so an operator learns whether any principal could.
+-- Explains whether the caller could claim a job now, and if not, why. An operator never claims, and neither does an
+-- observer such as the dashboard. They learn whether the workers could.
 -- Flags:     no-writes
--- Arguments: job ID
+-- Arguments: job ID; 'observer' or ''
 -- Reply:     the fields of _JobReply in operations/reports/explain.py
 -- Errors:    JOB_NOT_FOUND
 -- Cost:      O(log N), plus O(MAX_PRINCIPALS) for an operator. If the job's kind or group is at its limit, also reads
---            a sample of its leases. If the job is claimable, also runs the checks of unserved.lua.
+--            a sample of its leases. If the job is claimable or claimed, also reads heartbeats (see fleet.lua).
 local Blockers = require('engine.views.blockers')
 local Controls = require('engine.scheduling.controls')
+local Fleet = require('engine.views.fleet')
 local Groups = require('engine.scheduling.groups')
 local History = require('lib.history')
 local Queues = require('engine.store.queues')
@@ -25,9 +26,7 @@ local function find_claimer(ctx, project)
   local principals = call('ZRANGE', ctx.prefix .. 'principals', 0, MAX_PRINCIPALS)
   local reason = 'no_principal_covers'
   for n = 1, math.min(#principals, MAX_PRINCIPALS) do
-    local state, has_wildcard, grant =
-      unpack(call('HMGET', ctx.prefix .. 'principal:' .. principals[n], 'state', 'grant:*', 'grant:' .. project))
-    if state == 'live' and (has_wildcard or grant) then
+    if Fleet.may_claim(ctx, principals[n], project) then
       if not Controls.is_paused(ctx, 'principal', principals[n]) then
         return principals[n]
       end
@@ -52,7 +51,8 @@ local function count_ahead(ctx, queue, job)
   return ahead + in_group
 end
 
-return Script.query(function(ctx, job_id)
+return Script.query(function(ctx, job_id, role)
+  local is_observer = ctx.operator or role == 'observer'
   local job = Views.job(ctx, job_id)
   if not job then
     return nil, 'JOB_NOT_FOUND'
@@ -64,7 +64,7 @@ return Script.query(function(ctx, job_id)
   local reason, ends_at = Blockers.job(ctx, job)
   local is_due = not reason or reason == 'group_full' or reason == 'group_delayed'
   if reason ~= 'terminal' and reason ~= 'damaged' then
-    others = Blockers.controls(ctx, queue)
+    others = Blockers.controls(ctx, queue, is_observer)
     if ctx.operator then
       claimer, others[#others + 1], partial = find_claimer(ctx, job.project)
     end
@@ -77,6 +77,13 @@ return Script.query(function(ctx, job_id)
   end
   if not reason then
     reason, ends_at = Blockers.reservation(ctx, queue, job)
+  end
+  local unserved, pause = 0, nil
+  if not reason then
+    unserved, pause = Unserved.count(ctx, queue)
+  end
+  if pause and is_observer then
+    reason, unserved, claimer = pause, 0, nil
   end
   local group_delay_end = Blockers.group_delay_end(ctx, job)
   if group_delay_end and reason ~= 'group_delayed' and reason ~= 'terminal' then
@@ -96,6 +103,8 @@ return Script.query(function(ctx, job_id)
     claimer or '',
     partial and 1 or 0,
     group_delay_end or '',
-    not reason and Unserved.count(ctx, queue) or 0,
+    unserved,
+    pause and 1 or 0,
+    reason == 'leased' and Fleet.is_silent(ctx, job.owner, job.holder) and 1 or 0,
   }
 end)

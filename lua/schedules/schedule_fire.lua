@@ -74,6 +74,7 @@ return Script.scoped(
     local created = is_new_tick
       and not duplicate
       and Transitions.create(ctx, job_id, schedule.project, schedule.kind, schedule.payload, options)
+    Schedules.record_skip(ctx, schedule, duplicate)
     redis.call('HSET', schedule.key, 'next_at', int(tonumber(next_tick)), 'last_at', ctx.now_text)
     return { 'written', created and job_id or nil }
   end),

@@ -28,6 +28,9 @@ return Script.query(function(ctx, cursor, within_ms)
     if is_wanted(ctx, id, within_ms) then
       local schedule = Schedules.read(ctx, id)
       schedule.status = Schedules.status(ctx, schedule)
+      if within_ms == '' and not schedule.damaged then
+        schedule.blocked_by, schedule.ran_at = Schedules.find_skip(schedule)
+      end
       schedule.key = nil -- clients do not need it
       rows[#rows + 1] = cjson.encode(schedule)
     end

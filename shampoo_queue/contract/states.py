@@ -45,7 +45,7 @@ JOB_REASONS = {
     "project_drained": "The job's project is paused. An operator can resume it.",
     "profile_paused": "The profile is paused. An operator can resume it.",
     "principal_drained": "The principal that would claim the job is paused. An operator can resume it.",
-    "holder_drained": "This holder is paused. An operator can resume it.",
+    "holder_drained": "The holder (worker process) that would claim the job is paused. An operator can resume it.",
     "no_principal_covers": "No enabled principal has a grant for the job's project. An operator can add one.",
     "unindexed": "The job is missing from the indexes. Run `shampoo doctor --repair`.",
     "damaged": "The job's record is corrupt, so claims skip it. Run `shampoo doctor`.",

@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from shampoo_queue.contract import limit
-from shampoo_queue.contract.text import strip_colors
 from shampoo_queue.operations import lanes, plans
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.queries import records
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util.masking import mask_credentials
+from shampoo_queue.util.screen import render_output
 
 COLUMN_SIZE = limit("list_max")
 MAX_SEARCHED = 5 * COLUMN_SIZE
@@ -113,7 +113,9 @@ def _decode_card(entry: dict[str, str], reply: list[Any]) -> Card:
     running = None
     if job:
         job_id, kind, output = map(decode_text, job)
-        running = RunningJob(job_id, kind, _take_last_lines(mask_credentials(strip_colors(output))))
+        # Mask twice: a progress bar can overwrite a secret's name, and a color code can part it from its value.
+        text = mask_credentials(render_output(mask_credentials(output)))
+        running = RunningJob(job_id, kind, _take_last_lines(text))
     return Card(lane, dependency, note_count, note, running)
 
 

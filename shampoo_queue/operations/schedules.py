@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, Unpack, cast
+from typing import Any, NotRequired, Unpack, cast
 from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
@@ -35,16 +35,21 @@ RETRY_COMMAND = "shampoo job retry"
 # The longest name of a schedule that is declared in code. It leaves room for CODE_PREFIX, because the prefixed name
 # must pass the length check of `remove_schedule`.
 MAX_CODE_NAME = limit("project") - len(CODE_PREFIX)
-STOP_REASONS = {
+# The statuses of a schedule that fires its next tick if a worker, pump or server is running.
+RUNNING_STATUSES = ("active", "skipped", "overdue")
+STATUS_REASONS = {
+    "skipped": "Its last tick created no job, because an unfinished job had its unique key.",
+    "overdue": "Its tick is over a minute late, so no running worker, pump or server is able to fire it.",
     "denied": "Its owner is no longer an enabled conductor with a grant for the project.",
     "quota_exceeded": "Its job would exceed a quota.",
     "profile_paused": "The profile is paused.",
     "undeclared": "No running worker has it in its code.",
-    "unavailable": "Redis rejects new work, so no worker can confirm or fire it. See `shampoo status`.",
+    "unavailable": "Redis rejects new work, so its ticks create no jobs. See `shampoo status`.",
     "damaged": "Its record is corrupt, or its time zone is unknown here. Remove it and add it again.",
 }
 
 _DEFINITION = ("cron", "timezone", "kind", "payload", "options")
+_OVERDUE_MS = 60_000
 _CONFIRM_MS = limit("schedule_declared") // 3
 
 # The fields of a schedule as lua/engine/lifecycle/schedules.lua names them.
@@ -57,9 +62,11 @@ class Schedule(TypedDict):
     Attributes:
         options: The job options, as `add_schedule` takes them.
         owner: The principal whose rights create the jobs.
-        status: ``active``, or a code such as ``denied`` if the schedule is stopped. ``reason`` then explains it.
+        status: ``active``, or a code such as ``skipped`` or ``denied``, which ``reason`` then explains.
         next_at: The next tick, in ISO 8601. It is in the past if it was missed.
-        last_at: When the schedule last fired. Empty if it never did.
+        last_at: When a tick last created a job. Empty if none did.
+        skipped_at: When the last tick was skipped. Empty if it created a job.
+        blocked_by: The job that had the unique key at that time.
     """
 
     name: str
@@ -74,6 +81,8 @@ class Schedule(TypedDict):
     reason: str
     next_at: str
     last_at: str
+    skipped_at: NotRequired[str]
+    blocked_by: NotRequired[str]
 
 
 class FireResult(TypedDict):
@@ -230,11 +239,11 @@ def delete_schedule(scope: Scope, name: str, project: str) -> Operation[bool]:
 def list_schedules(scope: Scope) -> Operation[list[Schedule]]:
     """Return the visible schedules, by project and name."""
     now_ms, records = yield from _read(scope)
-    undeclared = [record for record in records.values() if record["status"] == "undeclared"]
-    # While Redis rejects new work, workers cannot record that their code still declares a schedule. So report
-    # "undeclared" schedules as "unavailable": their workers may still be running.
-    if undeclared and (yield from find_rejection()):
-        for record in undeclared:
+    # While Redis rejects new work, no tick fires. Nor can workers record that their code still declares a schedule, so
+    # the workers of an "undeclared" one may well be running.
+    affected = [record for record in records.values() if record["status"] in ("active", "undeclared")]
+    if affected and (yield from find_rejection()):
+        for record in affected:
             record["status"] = "unavailable"
     return [_describe(records[key], now_ms) for key in sorted(records)]
 
@@ -286,7 +295,7 @@ def fire_schedules(
                     newest_tick = _find_newest_tick(record, now_ms)
             ticks[key] = _fire_if_due(scope, record, now_ms, newest_tick, result)
         elif is_ours:
-            result["problems"].append(f"schedule {record['name']!r} is stopped. {STOP_REASONS[record['status']]}")
+            result["problems"].append(f"schedule {record['name']!r} is stopped. {STATUS_REASONS[record['status']]}")
     yield from _run_each(ticks, result)
     return result
 
@@ -391,8 +400,15 @@ def _describe(record: Record, now_ms: int) -> Schedule:
         record["options"] = _decode_options(record["options"])
     except (InvalidArgument, ValueError, TypeError):
         record |= {"status": "damaged", "options": {}}
-    record["reason"] = STOP_REASONS.get(record["status"], "")
-    for field in ("next_at", "last_at"):
+    record["skipped_at"] = 0
+    if record.setdefault("blocked_by", ""):
+        record["skipped_at"], record["last_at"] = record["last_at"], record["ran_at"]
+    if record["status"] == "active" and now_ms > record["next_at"] + _OVERDUE_MS:
+        record["status"] = "overdue"
+    elif record["status"] == "active" and record["skipped_at"]:
+        record["status"] = "skipped"
+    record["reason"] = STATUS_REASONS.get(record["status"], "")
+    for field in ("next_at", "last_at", "skipped_at"):
         record[field] = format_timestamp(record[field]) if record[field] else ""
     return cast(Schedule, {field: record[field] for field in Schedule.__annotations__})
 

@@ -81,7 +81,7 @@ def test_wide_queue(unaudited: Queue, projects: int) -> None:
 
     pages = math.ceil(projects * 30 / 250)
     check(count_jobs(WILDCARD, thorough=True), calls=pages, commands=4_000)
-    check(list_workers(unaudited.shampoo.operator), calls=3 * pages + 1, commands=1_000)
+    check(list_workers(unaudited.shampoo.operator), calls=3 * pages + 2, commands=1_000)
     check(explain_job(unaudited.shampoo.operator, claim.job_id), commands=20)
     check(explain_claim(unaudited.shampoo.operator, "star"), calls=pages, commands=3_850)
     check(explain_claim(unaudited.shampoo.operator, "star", "k1"), calls=pages, commands=3_850)

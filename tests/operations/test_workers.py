@@ -64,8 +64,8 @@ def test_leases_are_summarized_by_process(queue: Queue, clock: Clock) -> None:
     clock.advance(10)
     beat(queue.shampoo.client("boss", holder="busy"), running=4)
     assert [tuple(row.values()) for row in queue.shampoo.ops.workers().workers] == [
-        ("boss", "busy", ["k", "l"], 4, 2, 1, format_timestamp(clock.now)),
-        ("boss", "agent", ["k"], None, 0, 1, format_timestamp(clock.now - 10_000)),
+        ("boss", "busy", ["k", "l"], 4, 2, 1, format_timestamp(clock.now), "live"),
+        ("boss", "agent", ["k"], None, 0, 1, format_timestamp(clock.now - 10_000), "no_heartbeat"),
     ]
 
 
@@ -86,8 +86,18 @@ def test_crashed_workers_expire_and_are_cleared(queue: Queue, clock: Clock) -> N
     assert listed(client) == ["gone", "w"]
     clock.advance(1)
     assert listed(client) == []
+    clock.advance(3_570)
     beat(client, "2")
     assert queue.command("HLEN", queue.key("heartbeats", "w")) == queue.command("ZCARD", queue.key("workers")) == 1
+
+
+def test_crashed_workers_leave_room_for_new_ones(queue: Queue, clock: Clock) -> None:
+    client = queue.principal("w", "a")
+    for n in range(1_000):
+        beat(client, str(n))
+    clock.advance(30)
+    beat(client, "new")
+    assert listed(client, "concurrency") == [4]
 
 
 def test_viewer_must_cover_all_grants_of_a_worker(queue: Queue) -> None:

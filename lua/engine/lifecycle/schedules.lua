@@ -4,7 +4,9 @@
 -- Redis keys:
 --   schedule:<ID>   a hash with the FIELDS below. The ID is `<project>:<name>`. `version` is the event that last
 --                   changed the definition. `declared_at` is when a worker last confirmed that its code declares the
---                   schedule, or 0 if the schedule was last set in another way.
+--                   schedule, or 0 if the schedule was last set in another way. `last_at` is when a tick was last
+--                   handled. If that tick was skipped, the hash also has `skipped`: `<last_at> <time of the last run>
+--                   <ID of the job that held the unique key>`.
 --   schedules       all IDs, in lexical order
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')
@@ -71,6 +73,29 @@ function Schedules.status(ctx, schedule)
   local problem = Controls.charge_quota(ctx, schedule.project, #schedule.payload)
   ctx.controls.remaining = nil -- nothing was created, so the charge must not count against the next schedule
   return problem and 'quota_exceeded' or 'active'
+end
+
+-- If a schedule's last tick was skipped, returns the job that held its unique key, and when a tick last created a job.
+function Schedules.find_skip(schedule)
+  local skipped_at, ran_at, job_id = (call('HGET', schedule.key, 'skipped') or ''):match('^(%d+) (%d+) (.+)')
+  if tonumber(skipped_at) == schedule.last_at then
+    return job_id, tonumber(ran_at)
+  end
+end
+
+-- Records whether the tick that is handled now is skipped, because the job `blocker_id` holds the unique key.
+function Schedules.record_skip(ctx, schedule, blocker_id)
+  if not blocker_id then
+    call('HDEL', schedule.key, 'skipped')
+    return
+  end
+  local _, ran_at = Schedules.find_skip(schedule)
+  call(
+    'HSET',
+    schedule.key,
+    'skipped',
+    ctx.now_text .. ' ' .. Codec.int(ran_at or schedule.last_at) .. ' ' .. blocker_id
+  )
 end
 
 -- Deletes a schedule. Returns 'written', or 'unchanged' if it did not exist.

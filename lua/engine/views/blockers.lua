@@ -176,15 +176,25 @@ function Blockers.reservation(ctx, queue, job)
   return 'slot_reserved', is_visible and line.reserved_until
 end
 
--- Returns a list of the pauses that apply to the caller and, if given, to a queue; the broadest first.
-function Blockers.controls(ctx, queue)
+-- Returns the pause that keeps a process from claiming, if any.
+function Blockers.claimer(ctx, client_id, holder)
+  if Controls.is_paused(ctx, 'principal', client_id) then
+    return 'principal_drained'
+  end
+  return Controls.is_paused(ctx, 'holder', holder) and 'holder_drained' or nil
+end
+
+-- Returns a list of the pauses that apply to the caller and, if given, to a queue; the broadest first. The caller's own
+-- pauses do not count for an operator, or with `is_observer`.
+function Blockers.controls(ctx, queue, is_observer)
+  local is_claimer = not (ctx.operator or is_observer)
   local reasons = {}
   local function add(reason, applies)
     reasons[#reasons + 1] = applies and reason or nil
   end
   add('profile_paused', ctx.controls and ctx.controls.paused)
-  add('principal_drained', not ctx.operator and Controls.is_paused(ctx, 'principal', ctx.actor))
-  add('holder_drained', not ctx.operator and Controls.is_paused(ctx, 'holder', ctx.holder))
+  add('principal_drained', is_claimer and Controls.is_paused(ctx, 'principal', ctx.actor))
+  add('holder_drained', is_claimer and Controls.is_paused(ctx, 'holder', ctx.holder))
   add('project_drained', queue and Controls.is_paused(ctx, 'project', queue.project))
   add('kind_paused', queue and Controls.limit(ctx, queue.kind) == 0)
   return reasons

@@ -25,12 +25,13 @@ from shampoo_queue.cli.shared_options import connect, inspect
 from shampoo_queue.contract.errors import InvalidArgument, JobNotRetryable, ShampooError
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.states import JobStatus
-from shampoo_queue.contract.text import parse_id_prefix
+from shampoo_queue.contract.text import parse_id_prefix, strip_colors
 from shampoo_queue.operations.manage.bulk_actions import BulkResult
 from shampoo_queue.operations.manage.controls import Controls
 from shampoo_queue.operations.queries import triage
 from shampoo_queue.operations.queries.records import STATUSES, Page, read_snippets
 from shampoo_queue.operations.reports.explain import ClaimExplanation, JobExplanation
+from shampoo_queue.util.masking import mask_credentials
 
 PAGE_SIZE = 100
 DEFAULT_LIMIT = 50
@@ -73,6 +74,7 @@ _FILTERS = (
     _PROJECT,
     FilterOption(["--lane-id"], metavar="LANE_ID", help="Filter by lane."),
     FilterOption(["--owner"], metavar="PRINCIPAL", help="Filter by current or final owner."),
+    FilterOption(["--holder"], metavar="HOLDER", help="Filter by current or final holder, as named by 'shampoo who'."),
     FilterOption(["--search"], metavar="TEXT", help="Filter by text in the payload, ignoring case, or by a short ID."),
 )
 _PAGING = (
@@ -116,7 +118,11 @@ def job_list(**options: Any) -> None:
 def _fetch_jobs(queue: Shampoo, **arguments: Any) -> Page[dict[str, Any]]:
     page = queue.ops.jobs(**arguments)
     snippets = queue.execute(read_snippets(queue.operator, page.entries))
-    entries = tuple(_to_json(job) | {"payload_preview": snippets[job.job_id].payload} for job in page.entries)
+    entries = tuple(_to_json(job) for job in page.entries)
+    for entry in entries:
+        entry["payload_preview"] = snippets[entry["job_id"]].payload
+        if entry["lane"]:
+            entry["lane"]["repo"] = mask_credentials(entry["lane"]["repo"])
     return Page(entries, page.cursor, page.now)
 
 
@@ -146,7 +152,7 @@ def job_show(job_id: str, payload: bool) -> None:
 @click.argument("job_id", callback=_reject_short_id)
 @click.option("--follow", "-f", is_flag=True, help="Keep printing new output until the job ends.")
 def job_log(job_id: str, follow: bool) -> None:
-    """Print a job's output, with control characters escaped.
+    """Print a job's output, with control characters escaped. A terminal still shows a progress bar.
 
     This is text even in a pipe; --json prints one entry per line. Notices of a new attempt and of dropped output go to
     stderr. It also works with a token.
@@ -165,11 +171,18 @@ def job_log(job_id: str, follow: bool) -> None:
             attempt = entry.attempt
             streams.write_text(line_ending)
             streams.log(f"[attempt {attempt}]")
-        streams.write_text(streams.escape_lines(entry.text))
+        streams.write_text(_escape_output(entry.text))
         line_ending = "" if entry.text.endswith("\n") else "\n"
     streams.write_text(line_ending)
     if is_empty and is_interactive():
         streams.log("this job has no log: a function writes to it with job.log(), and print() goes to the worker")
+
+
+def _escape_output(text: str) -> str:
+    """Escape a job's output. On a terminal, drop its colors instead, and let a progress bar rewrite its own line."""
+    if not is_interactive():
+        return streams.escape_lines(text)
+    return "\r".join(map(streams.escape_lines, strip_colors(text).split("\r")))
 
 
 def _read_log(job_id: str, follow: bool) -> Iterator[contract.LogEntry]:
@@ -512,6 +525,8 @@ def _describe_snippet(entry: Mapping[str, Any], now: str) -> str:
 
 def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:
     shown = {name: value for name, value in record.items() if value not in ("", None, [])}
+    if "repo" in shown:
+        shown["repo"] = mask_credentials(shown["repo"])
     nested = ("errors", "attempt_log", "lane", "notes")
     yield render.fields({name: value for name, value in shown.items() if name not in nested})
     for note in record.get("notes", ()):

@@ -18,17 +18,21 @@ from shampoo_queue.client import Registry, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract.errors import CallError, Unauthenticated, UnknownPrincipal
 from shampoo_queue.contract.tokens import SCOPES, TokenScope
-from shampoo_queue.operations.manage.registry import IssuedToken
+from shampoo_queue.operations.manage.registry import IssuedToken, RegistryOperations
+from shampoo_queue.storage.steps import Operation
 
 
-def _add_change(group: click.Group, usage: str, method: Callable[..., bool], summary: str) -> None:
-    """Add a command that calls a `Registry` method with the arguments in `usage`, and prints its result."""
+def _add_change(group: click.Group, usage: str, method: Callable[..., Operation[bool]], summary: str) -> None:
+    """Add a command that runs a registry operation with the arguments in `usage`, and prints its result."""
     name, *arguments = usage.lower().split()
 
     @group.command(name, params=[click.Argument([argument]) for argument in arguments], help=summary)
     def change(**values: str) -> None:
-        changed = method(connect().registry, *(values[argument] for argument in arguments))
-        _emit_change(changed, **{arguments[0]: values[arguments[0]]})
+        queue = connect()
+        reply = {arguments[0]: values[arguments[0]]}
+        registry = RegistryOperations(queue.operator, queue.profile, lambda warning: reply.update(warning=warning))
+        changed = queue.execute(method(registry, *(values[argument] for argument in arguments)))
+        _emit_change(changed, **reply)
 
 
 def _add_list(group: click.Group, method: Callable[[Registry], Sequence[Any]], summary: str) -> None:
@@ -45,7 +49,7 @@ def _warn_of_commas(*projects: str) -> None:
             streams.log(f"warning: {project!r} is one project with a comma in its name; grant each project separately")
 
 
-def _grant(registry: Registry, principal: str, project: str) -> bool:
+def _grant(registry: RegistryOperations, principal: str, project: str) -> Operation[bool]:
     _warn_of_commas(project)
     return registry.grant(principal, project)
 
@@ -110,9 +114,11 @@ def principal_conductor(principal: str, role: str) -> None:
 
 
 _add_change(principal, "grant PRINCIPAL PROJECT", _grant, "Grant access to a project.")
-_add_change(principal, "revoke PRINCIPAL PROJECT", Registry.revoke, "Revoke access to a project.")
-_add_change(principal, "disable PRINCIPAL", Registry.disable_principal, "Reject all further calls from a principal.")
-_add_change(principal, "enable PRINCIPAL", Registry.enable_principal, "Re-enable a disabled principal.")
+_add_change(principal, "revoke PRINCIPAL PROJECT", RegistryOperations.revoke, "Revoke access to a project.")
+_add_change(
+    principal, "disable PRINCIPAL", RegistryOperations.disable_principal, "Reject all further calls from a principal."
+)
+_add_change(principal, "enable PRINCIPAL", RegistryOperations.enable_principal, "Re-enable a disabled principal.")
 _add_list(principal, Registry.principals, "List principals, oldest first.")
 
 
@@ -132,9 +138,9 @@ def quorum_open(project: str, participants: tuple[str, ...]) -> None:
     emit({"quorum_id": quorum_id, "project": project, "open": True}, committed=True)
 
 
-_add_change(quorum, "close QUORUM_ID", Registry.quorum_close, "Close a quorum to new lanes.")
-_add_change(quorum, "add QUORUM_ID PRINCIPAL", Registry.quorum_set_participant, "Add a participant.")
-_remove_participant = partial(Registry.quorum_set_participant, participant=False)
+_add_change(quorum, "close QUORUM_ID", RegistryOperations.quorum_close, "Close a quorum to new lanes.")
+_add_change(quorum, "add QUORUM_ID PRINCIPAL", RegistryOperations.quorum_set_participant, "Add a participant.")
+_remove_participant = partial(RegistryOperations.quorum_set_participant, participant=False)
 _add_change(quorum, "remove QUORUM_ID PRINCIPAL", _remove_participant, "Remove a participant.")
 _add_list(quorum, Registry.quorums, "List quorums, oldest first.")
 
@@ -151,7 +157,7 @@ def task_add(task_id: str | None) -> None:
     emit({"task_id": connect().registry.add_task(task_id), "live": True}, committed=True)
 
 
-_add_change(task, "close TASK_ID", Registry.close_task, "Close a task to new lanes.")
+_add_change(task, "close TASK_ID", RegistryOperations.close_task, "Close a task to new lanes.")
 _add_list(task, Registry.tasks, "List tasks, oldest first.")
 
 _duration_option = partial(click.option, type=lambda text: ceil(duration(text)), metavar="DURATION", show_default=True)
@@ -218,7 +224,7 @@ def token_rotate(token_id: str, overlap: int, expires: int | None) -> None:
     _print_token(queue, issued, error_suffix=f"; {token_id} still expires after the overlap")
 
 
-_add_change(token, "revoke TOKEN_ID", Registry.revoke_token, "Revoke a token immediately.")
+_add_change(token, "revoke TOKEN_ID", RegistryOperations.revoke_token, "Revoke a token immediately.")
 _add_list(token, Registry.tokens, "List issued tokens, without their secrets.")
 
 

@@ -73,7 +73,10 @@ def schedule_list(payload: bool) -> None:
     if not is_interactive():
         return
     for status in sorted({entry["status"] for entry in entries} - {"active"}):
-        streams.log(f"{status}: {schedules.STOP_REASONS[status]}")
+        streams.log(f"{status}: {schedules.STATUS_REASONS[status]}")
+    for entry in entries:
+        if entry["status"] == "skipped":
+            streams.log(f"{entry['name']} was blocked by job {entry['blocked_by']}")
 
 
 @schedule.command("remove", params=[*caller_options(default_principal=_AS_OPERATOR), _PROJECT])

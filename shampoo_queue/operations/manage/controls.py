@@ -247,7 +247,7 @@ class Controls(ProfileOperations):
         return self._set_kind(kind, "rate", f"{count}/{units}{unit[0]}")
 
     def pause_profile(self, reason: str = "") -> Operation[bool]:
-        """Reject every write to the profile as `Unavailable`. Leases keep expiring."""
+        """Reject every write to the profile as `Unavailable`, except for revoking access. Leases keep expiring."""
         return self._change("profile_pause", "paused", check_reason(reason))
 
     def resume_profile(self) -> Operation[bool]:

@@ -5,6 +5,7 @@ Each change is atomic and recorded in the history. A call that changes nothing s
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
@@ -15,6 +16,7 @@ from shampoo_queue.contract.text import INVALID_ID, encode_id
 from shampoo_queue.contract.tokens import TokenScope
 from shampoo_queue.contract.validation import advise_on_decimal_point
 from shampoo_queue.operations.calls.arguments import check_integer, check_name, is_integer, new_id
+from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.calls.global_keys import write_global_key
 from shampoo_queue.operations.calls.request_ids import is_final
 from shampoo_queue.operations.manage.controls import ProfileOperations
@@ -23,18 +25,25 @@ from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_text, decode_timestamp
 from shampoo_queue.storage.steps import Command, Operation, T
 
+log = logging.getLogger("shampoo_queue")
+
 _PAGE_SIZE = 100
+_REVOKE_ON_COPY = "the profile is paused, so if you are moving it, revoke this access on the copy too"
 
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """A registered caller. In `grants`, `""` covers untagged work and `"*"` covers every project."""
+    """A registered caller. In `grants`, `""` covers untagged work and `"*"` covers every project.
+
+    A principal that is `paused` claims no jobs.
+    """
 
     name: str
     live: bool
     conductor: bool
     grants: tuple[str, ...]
     created_at: str
+    paused: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +68,10 @@ class Task:
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """An access token without its secret. `live` means not revoked; an empty `expires_at` means it never expires."""
+    """An access token without its secret. `live` means not revoked; an empty `expires_at` means it never expires.
+
+    `status` is `live` if the token is accepted, or else `revoked`, `expired`, or `blocked` by a disabled principal.
+    """
 
     token_id: str
     principal: str
@@ -67,6 +79,7 @@ class Token:
     live: bool
     created_at: str
     expires_at: str
+    status: str = "live"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +94,11 @@ class IssuedToken:
 
 
 class RegistryOperations(ProfileOperations):
-    """The operations behind `Shampoo.registry`."""
+    """The operations behind `Shampoo.registry`. ``warn`` is called when access is revoked on a paused profile."""
+
+    def __init__(self, operator: Operator, profile: str, warn: Callable[[str], None] = log.warning) -> None:
+        super().__init__(operator, profile)
+        self._warn = warn
 
     def add_principal(self, principal: str, *, conductor: bool = False, grants: Iterable[str] = ()) -> Operation[bool]:
         """Register a principal and return whether it is new.
@@ -267,7 +284,9 @@ class RegistryOperations(ProfileOperations):
 
     def _change(self, script: str, *arguments: str) -> Operation[bool]:
         """Run a script and return whether it changed anything."""
-        _effect, changed = yield from self._operator.run_script(script, *arguments)
+        _effect, changed, *is_paused = yield from self._operator.run_script(script, *arguments)
+        if any(is_paused):  # only the scripts that revoke access report it
+            self._warn(_REVOKE_ON_COPY)
         return bool(changed)
 
     def _issue(
@@ -338,6 +357,8 @@ def _decode_field(name: str, stored: dict[str, str]) -> object:
             return stored.get("state") == name
         case "principal":
             return stored.get("client_id", "")
+        case "paused":
+            return "drained" in stored
         case "conductor":
             return stored.get(name) == "1"
         case "created_at" | "expires_at":

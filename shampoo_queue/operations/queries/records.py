@@ -223,6 +223,7 @@ def list_jobs(
     lane_id: str | None = None,
     batch_id: str | None = None,
     owner: str | None = None,
+    holder: str | None = None,
     search: str | None = None,
     limit: int = 100,
     cursor: str | None = None,
@@ -240,6 +241,7 @@ def list_jobs(
         project: Only jobs of this project; `""` selects untagged jobs.
         batch_id: Only jobs of this batch. A missing or hidden one raises `BatchNotFound`.
         owner: Only jobs that this principal owns or finished.
+        holder: Only jobs that this process holds or finished, as `workers` names it.
         search: Only jobs whose payload contains this text, ignoring case, or whose ID starts with it. JSON's escapes
             are decoded. Credentials are masked first, so they never match. Each page searches for about a second.
         limit: The page size, clamped to 1..100.
@@ -247,7 +249,9 @@ def list_jobs(
         brief: Do not read results, errors, attempt logs, progress or lanes, which makes a long scan faster.
     """
     check_choice("status", status, STATUSES)
-    where = check_filters(status=status, kind=kind, project=project, lane_id=lane_id, batch_id=batch_id, owner=owner)
+    where = check_filters(
+        status=status, kind=kind, project=project, lane_id=lane_id, batch_id=batch_id, owner=owner, holder=holder
+    )
     filters = json.dumps(where)
     limit = clamp("limit", limit, _MAX_PAGE_SIZE)
     details = "" if brief else "details"

@@ -181,6 +181,7 @@ class JobFilter:
     cause: str | None = None
     error: str | None = None
     batch_id: str | None = None
+    holder: str | None = None
 
     def matches_error(self, job: JobInfo) -> bool:
         """Return whether a job passes the ``cause`` and ``error`` filters.
@@ -213,15 +214,16 @@ def select_jobs(
     statuses: list[JobStatus | None] = [where.status]
     if not where.status and (action != "cancel" or where.cause):
         statuses = [status for status in FAILURE_STATUSES if status in eligible]
-    # When filtering by status, owner, cause or error, which can change, record each job's latest event. The action then
-    # rejects jobs that have changed since. The other filters test values that never change.
-    guarded = any((*statuses, where.owner, where.error))
+    # When filtering by status, owner, holder, cause or error, which can change, record each job's latest event. The
+    # action then rejects jobs that have changed since. The other filters test values that never change.
+    guarded = any((*statuses, where.owner, where.holder, where.error))
     filters = {
         "kind": where.kind,
         "project": where.project,
         "lane_id": where.lane_id,
         "batch_id": where.batch_id,
         "owner": where.owner,
+        "holder": where.holder,
         "search": where.search,
     }
     selection = Selection()

@@ -16,7 +16,7 @@ from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.queries.job_rows import decode_job
 from shampoo_queue.operations.queries.records import Scope, check_filters, run_query
 from shampoo_queue.operations.reports.stats import QueueCounts
-from shampoo_queue.operations.schedules import list_schedules
+from shampoo_queue.operations.schedules import RUNNING_STATUSES, list_schedules
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
 from shampoo_queue.storage.steps import Operation
 
@@ -24,6 +24,10 @@ _MAX_PAIRS = 50
 _UNSERVED = (
     "But no live worker serves its kind in its project, and nobody has claimed such a job in the last five minutes. "
     "Start a worker, or check the workers' kinds, projects and grants."
+)
+_WORKERS_PAUSED = "Every live worker that serves its kind in its project is paused."
+_HOLDER_SILENT = (
+    "Its worker has gone silent, and has probably crashed. If you know that it has, release the job instead of waiting."
 )
 _LEASE_EXPIRED = (
     "The last attempt's lease expired, because its worker stopped renewing it. Most likely the worker was killed, by "
@@ -73,6 +77,8 @@ class JobExplanation(JobExplainResult):
         blocked_by: The jobs in its `after` and `after_any` that it still waits for.
         claimable_by: One principal that may claim the job. Set for operators only.
         partial: Only the first 1,000 principals were considered.
+        workers_paused: Every live worker that serves the job is paused.
+        holder_silent: The worker that holds the job has stopped sending heartbeats.
     """
 
     blocked_by: tuple[str, ...]
@@ -82,6 +88,8 @@ class JobExplanation(JobExplainResult):
     holder: str
     claimable_by: str
     partial: bool
+    workers_paused: bool = False
+    holder_silent: bool = False
 
 
 class PairExplanation(TypedDict):
@@ -151,6 +159,8 @@ class _JobReply(NamedTuple):
     partial: int
     group_delayed_until: bytes
     unserved_jobs: int
+    workers_paused: int
+    holder_silent: int
 
 
 def advise_on_expiry(job: JobInfo) -> str:
@@ -164,7 +174,16 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
     Raises:
         JobNotFound: The job is missing or outside the scope.
     """
-    reply = _JobReply(*(yield from run_query(scope, "job_explain", encode_id(job_id))))
+    return _explain_job(scope, job_id, "")
+
+
+def observe_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
+    """Explain whether the workers could claim a job now, to a principal that only watches. See `explain_job`."""
+    return _explain_job(scope, job_id, "observer")
+
+
+def _explain_job(scope: Scope, job_id: str, role: str) -> Operation[JobExplanation]:
+    reply = _JobReply(*(yield from run_query(scope, "job_explain", encode_id(job_id), role)))
     job = decode_job(reply.row)
     reason = decode_text(reply.reason)
     other_reasons = tuple(map(decode_text, reply.other_reasons))
@@ -175,8 +194,12 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
     if reason in ("delayed", "group_delayed") and is_deferred and job.last_error:
         # Quote the deferral's text with repr. A worker wrote that text, so it may contain control characters.
         message += f" It was deferred: {job.last_error!r}."
-    if reply.unserved_jobs:
+    if reply.workers_paused:
+        message += " " + _WORKERS_PAUSED
+    elif reply.unserved_jobs:
         message += " " + _UNSERVED
+    if reply.holder_silent:
+        message += " " + _HOLDER_SILENT
     if advice := advise_on_expiry(job):
         message += " " + advice
     return JobExplanation(
@@ -197,6 +220,8 @@ def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
         kind_limit=None if reply.kind_limit < 0 else reply.kind_limit,
         deferred=is_deferred,
         unserved=bool(reply.unserved_jobs),
+        workers_paused=bool(reply.workers_paused),
+        holder_silent=bool(reply.holder_silent),
         claimable_by=decode_text(reply.claimable_by),
         partial=bool(reply.partial),
         now=decode_timestamp(reply.now),
@@ -235,7 +260,7 @@ def explain_claim(
         reason = _explain_no_work(reply, queues, kind)
     if reason == "nothing_queued":
         schedules = [each for each in (yield from list_schedules(Caller(principal))) if kind in (None, each["kind"])]
-        until = min((each["next_at"] for each in schedules if each["status"] == "active"), default="")
+        until = min((each["next_at"] for each in schedules if each["status"] in RUNNING_STATUSES), default="")
         if until:
             reason = "scheduled"
         elif schedules:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NotRequired
+
 from typing_extensions import TypedDict
 
 from shampoo_queue.operations.calls.remote import remote
@@ -11,11 +13,15 @@ from shampoo_queue.storage.steps import Operation
 
 
 class UnservedKind(TypedDict):
-    """A kind, the ``projects`` in which it is not served, and the number of its due ``jobs`` in those."""
+    """A kind, the ``projects`` in which it is not served, and the number of its due ``jobs`` in those.
+
+    ``paused`` is present if in one of those projects the kind has workers, but all of them are paused.
+    """
 
     kind: str
     projects: list[str]
     jobs: int
+    paused: NotRequired[bool]
 
 
 @remote("queue.unserved.v1", "queue_status")
@@ -23,18 +29,20 @@ def list_unserved(scope: Scope) -> Operation[list[UnservedKind]]:
     """Return the unserved kinds, largest first, among the scope's first 5,000 combinations of project and kind.
 
     A kind is unserved in a project if it has claimable jobs there, no live worker asks for them and has a grant, and
-    nobody holds one or has run one in the last five minutes. A job that a pause or limit holds back is not
-    claimable.
+    nobody holds one or has run one in the last five minutes. It is also unserved if all its workers are paused.
+    A job that a limit or a pause of its kind or project holds back is not claimable.
     """
     kinds: dict[str, UnservedKind] = {}
     cursor = b""
     for _ in range(MAX_QUEUE_PAGES):
         cursor, rows = yield from run_query(scope, "queue_unserved", decode_text(cursor))
-        for project, kind, jobs in rows:
+        for project, kind, jobs, is_paused in rows:
             name = decode_text(kind)
             entry = kinds.setdefault(name, UnservedKind(kind=name, projects=[], jobs=0))
             entry["projects"].append(decode_text(project))
             entry["jobs"] += jobs
+            if is_paused:
+                entry["paused"] = True
         if not cursor:
             break
     return sorted(kinds.values(), key=lambda entry: (-entry["jobs"], entry["kind"]))

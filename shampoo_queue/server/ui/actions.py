@@ -144,6 +144,7 @@ async def update_lane(page: Page, form: Form, lane_id: str, action: str) -> Outc
 
 async def revoke_token(page: Page, _form: Form, token_id: str) -> Outcome:
     """Revoke a token."""
-    registry = RegistryOperations(page.user.operator, page.user.identity.profile)
+    warnings: list[str] = []
+    registry = RegistryOperations(page.user.operator, page.user.identity.profile, warnings.append)
     changed = await page.user.execute(registry.revoke_token(token_id))
-    return Outcome("Token revoked." if changed else "The token was already revoked.")
+    return Outcome("Token revoked." if changed else "The token was already revoked.", warnings)

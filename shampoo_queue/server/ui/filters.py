@@ -7,15 +7,17 @@ import re
 import unicodedata
 from collections.abc import Callable
 from datetime import datetime
+from functools import partial
 from urllib.parse import quote
 
 from markupsafe import Markup, escape
 
 from shampoo_queue.contract.events import label_event
 from shampoo_queue.contract.results import format_time
-from shampoo_queue.contract.text import strip_colors
 from shampoo_queue.operations.plans import awaits_review, is_abandoned, parse_branch
 from shampoo_queue.operations.queries.triage import describe_action
+from shampoo_queue.util.masking import mask_credentials
+from shampoo_queue.util.screen import render_output
 
 # Characters that Python considers printable but that render as nothing: fillers and variation selectors.
 _INVISIBLE = frozenset(
@@ -24,6 +26,19 @@ _INVISIBLE = frozenset(
 )
 # Runs of characters other than plain ASCII. Only these are inspected one by one, which keeps long logs and notes fast.
 _UNUSUAL_RUN = re.compile(r"[^ -~\t\n]+")
+# Invisible characters in their ordinary places, where they shape what is seen: a selector of the emoji or text form of
+# a symbol, the joiners within an emoji, and the tags of a regional flag.
+_SYMBOL = (
+    "[\u00a9\u00ae\u203c\u2049\u2122\u2139\u2194-\u27ff\u2934-\u2bff\u3030\u303d\u3297\u3299\U0001f000-\U0001faff]"
+)
+_EMOJI = re.compile(
+    "\U0001f3f4\U000e0067\U000e0062[\U000e0061-\U000e007a]{3}\U000e007f"
+    f"|{_SYMBOL}[\ufe0e\ufe0f]?(?:\u200d{_SYMBOL}\ufe0f?)*|(?<=[0-9#*])\ufe0f\u20e3"
+)
+# In a program's output, also spaces of any width, and the joiners within a word of a script such as Persian.
+_EMOJI_OR_SPACING = re.compile(
+    f"{_EMOJI.pattern}|[\u00a0\u2000-\u200a\u202f\u205f\u2800\u3000]|(?<=[\u0600-\u0dff])[\u200c\u200d]"
+)
 _MAX_COMBINING_MARKS = 3  # per letter; more would overlap the neighboring lines
 # Matches one JSON token: a string, an empty object or array, a punctuation mark, or a number, boolean or null.
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[{}\[\],:]|[^\s{}\[\],:]+')
@@ -89,8 +104,8 @@ def indent_json(text: str) -> str:
 
 
 def format_output(text: str) -> Markup:
-    """Render a program's output: like `format_untrusted_block`, but without its color codes."""
-    return format_untrusted_block(strip_colors(text))
+    """Render a program's output as a terminal shows it, without colors. What could disguise text is still revealed."""
+    return escape(_reveal_invisible(render_output(text), _EMOJI_OR_SPACING))
 
 
 def format_diff(text: str) -> Markup:
@@ -102,21 +117,22 @@ def format_diff(text: str) -> Markup:
     return Markup("").join(lines)
 
 
-def _reveal_invisible(text: str) -> str:
+def _reveal_invisible(text: str, harmless: re.Pattern[str] = _EMOJI) -> str:
     """Replace control characters, invisible characters and excess combining marks with their code points."""
-    return _UNUSUAL_RUN.sub(_reveal_run, text)
+    return _UNUSUAL_RUN.sub(partial(_reveal_run, harmless), text)
 
 
-def _reveal_run(run: re.Match[str]) -> str:
+def _reveal_run(harmless: re.Pattern[str], run: re.Match[str]) -> str:
+    kept = {position for match in harmless.finditer(run.string, *run.span()) for position in range(*match.span())}
     result = []
     # At the start of the text, allow no combining marks. They would attach to whatever precedes the text on the page.
     marks = 0 if run.start() else _MAX_COMBINING_MARKS
-    for character in run[0]:
+    for position, character in enumerate(run[0], run.start()):
         if unicodedata.category(character).startswith("M"):
             marks += 1
         else:
             marks = 0
-        visible = character.isprintable() and character not in _INVISIBLE
+        visible = position in kept or (character.isprintable() and character not in _INVISIBLE)
         if visible and marks <= _MAX_COMBINING_MARKS:
             result.append(character)
         else:
@@ -231,6 +247,8 @@ def build_plan_url(name: str) -> str:
 FILTERS: dict[str, Callable[..., object]] = {
     "untrusted": format_untrusted,
     "untrusted_block": format_untrusted_block,
+    "masked": mask_credentials,
+    "project_filter": lambda project: {"project": project} if project else {"untagged": "1"},
     "indent_json": indent_json,
     "output": format_output,
     "diff": format_diff,

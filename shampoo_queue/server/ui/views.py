@@ -12,10 +12,11 @@ from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_STATES, LogEntry, limit
 from shampoo_queue.contract.errors import Denied, NotFound
+from shampoo_queue.contract.results import QueueStatusResult
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations import board, lanes, plans, schedules
 from shampoo_queue.operations.jobs import logs
-from shampoo_queue.operations.jobs.workers import list_workers
+from shampoo_queue.operations.jobs.workers import WORKER_STATUSES, list_workers, read_statuses
 from shampoo_queue.operations.manage.registry import Principal, RegistryOperations, Token
 from shampoo_queue.operations.queries import history, probes, records, short_ids, triage
 from shampoo_queue.operations.reports import explain, rates, stats, unserved
@@ -33,7 +34,7 @@ _PAYLOAD_PREVIEW_BYTES = 16_384
 _MAX_LOG_PAGES = limit("log") // (limit("log_page") - limit("log_entry")) + 1
 _BULK_JOBS = 10_000
 _BULK_SEARCH_SECONDS = 20
-_JOB_FILTERS = ("status", "kind", "project", "lane", "owner", "untagged", "search")
+_JOB_FILTERS = ("status", "kind", "project", "lane", "owner", "holder", "untagged", "search")
 _EVENT_PREFIXES = ("job.", "lane.", "principal.", "quorum.", "task.", "token.", "kind.")
 
 
@@ -56,14 +57,29 @@ async def show_overview(page: Page) -> Response:
         counts=counts,
         rejection=await page.user.queue.execute(probes.find_rejection()),
         unserved=await page.user.run(unserved.list_unserved),
+        paused=await _list_paused(page, counts, sees_all=role.all_projects),
         backlog=backlog[:_OVERVIEW_ROWS],
         claims=claims,
+        holders=await page.user.run(read_statuses, [(job.owner or "", job.holder or "") for job in claims.claims]),
         snippets=await page.user.run(records.read_snippets, claims.claims),
         failing=sorted(filter(_count_failures, counts.kinds), key=_count_failures, reverse=True),
         activity=charts.Activity(buckets, window),
         redis=redis_info,
         round_trip_ms=round_trip_ms,
     )
+
+
+async def _list_paused(page: Page, counts: QueueStatusResult, *, sees_all: bool) -> dict[str, list[str]]:
+    """Return the paused names by their type. Without the wildcard grant, only those of the user's own jobs."""
+    controls = await page.user.execute(page.user.controls.controls())
+    names = controls["drained"]
+    if sees_all:
+        paused = {"kinds": controls["paused_kinds"], "projects": names["projects"]}
+        return paused | {"principals": names["principals"], "holders": names["holders"]}
+    return {
+        "kinds": [row["kind"] for row in counts.kinds if row["paused"]],
+        "projects": [row["project"] for row in counts.projects if row["project"] in names["projects"]],
+    }
 
 
 def _read_window(page: Page) -> rates.Window:
@@ -240,7 +256,7 @@ async def show_job(page: Page, job_id: str) -> Response:
     """Show a job's fields, latest output, payload and history, and explain whether it can be claimed."""
     before = page.get("before")
     detail = await page.user.run(records.preview_job, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES)
-    explanation = await page.user.run(explain.explain_job, job_id)
+    explanation = await page.user.run(explain.observe_job, job_id)
     role = await page.user.verify()
     group_delayed = bool(explanation.group_delayed_until)
     latest = await page.user.run(history.job_history, job_id)
@@ -361,7 +377,7 @@ async def show_plan(page: Page, name: str) -> Response:
 async def show_workers(page: Page) -> Response:
     """Show the live workers and other lease holders."""
     listing = await page.user.run(list_workers)
-    return page.render("workers.html", now=listing.now, listing=listing)
+    return page.render("workers.html", now=listing.now, listing=listing, meanings=WORKER_STATUSES)
 
 
 async def show_history(page: Page) -> Response:
@@ -386,12 +402,11 @@ async def show_principals(page: Page) -> Response:
     principals, next_principals = await page.user.execute(registry.read_page(Principal, cursors["principals"]))
     tokens, next_tokens = await page.user.execute(registry.read_page(Token, cursors["tokens"]))
     role = await page.user.verify()
-    now = _format_now()
     return page.render(
         "principals.html",
-        now=now,
+        now=_format_now(),
         principals=principals,
-        tokens=[(token, _get_token_status(token, now), choices.can_revoke(page.user, role, token)) for token in tokens],
+        tokens=[(token, choices.can_revoke(page.user, role, token)) for token in tokens],
         role=role,
         cursors=cursors,
         next_principals=_build_next_query(cursors, "principals", next_principals),
@@ -427,14 +442,6 @@ def _to_arguments(filters: Mapping[str, str]) -> dict[str, Any]:
     if arguments.pop("untagged", None):
         arguments["project"] = ""
     return arguments
-
-
-def _get_token_status(token: Token, now: str) -> str:
-    if not token.live:
-        return "revoked"
-    if token.expires_at and token.expires_at <= now:
-        return "expired"
-    return "live"
 
 
 def _format_now() -> str:

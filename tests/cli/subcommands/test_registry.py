@@ -54,6 +54,7 @@ def test_principal_commands(cli: Cli) -> None:
     assert not cli.done("principal", "grant", "x", "*")["changed"]
     assert cli.done("principal", "revoke", "x", "b")["changed"]
     assert {**principals()["x"], "created_at": ""} == {
+        "paused": False,
         "name": "x",
         "live": True,
         "conductor": True,

@@ -158,7 +158,7 @@ def test_job_page_shows_the_end_of_the_log_and_links_to_all_of_it(boss: Client, 
     boss.append_log(boss.job_claim(), 0, "\x07again\r")
     text = check_page(ada.get(path)).text
     assert re.findall(r"entry-(\d+)", text) == ["19"]
-    assert "Attempt 2\n‹U+0007›again‹U+000D›" in text
+    assert "Attempt 2\n‹U+0007›again" in text and "U+000D" not in text
     whole = check_page(ada.get(f"{path}/log")).text
     assert re.findall(r"entry-(\d+)", whole) == [f"{number:02}" for number in range(2, 20)]
     assert "Earlier output is no longer retained" in whole

@@ -118,3 +118,11 @@ def test_untrusted_text_is_escaped_and_truncated() -> None:
     assert filters.format_untrusted("é" * 9, 4) == '<bdi class="untrusted">éééé…</bdi>'
     assert filters.format_untrusted("", placeholder="none") == '<span class="placeholder">none</span>'
     assert filters.format_untrusted_block("a\r\nb\u2066<") == "a\nb‹U+2066›&lt;"
+
+
+def test_log_keeps_emoji_and_spaces_and_reveals_what_could_disguise_text() -> None:
+    ordinary = "\u26a0\ufe0f \U0001f468\u200d\U0001f4bb 1\ufe0f\u20e3 5\u00a0MB \u0645\u06cc\u200c\u0631\u0648\u0645"
+    assert filters.format_output(f"10%\r100%\n{ordinary}") == f"100%\n{ordinary}"
+    disguise = "a\u200db\ufe0f\u202e\u26a0\ufe0f\ufe0f"
+    assert filters.format_output(disguise) == "a‹U+200D›b‹U+FE0F›‹U+202E›\u26a0\ufe0f‹U+FE0F›"
+    assert filters.format_untrusted_block("\u26a0\ufe0f\u00a0\r") == "\u26a0\ufe0f‹U+00A0›‹U+000D›"
