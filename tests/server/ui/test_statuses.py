@@ -233,12 +233,13 @@ def test_pause_still_refuses_to_give_access(queue: Queue) -> None:
     before = queue.contents()
     with queue.connect(retry_seconds=0) as shampoo:
         registry = shampoo.registry
-        for change in (
+        changes: list[Callable[[], bool]] = [
             lambda: registry.enable_principal("w"),
             lambda: registry.set_conductor("w"),
             lambda: registry.grant("w", "q"),
             lambda: registry.close_task(task_id),
-        ):
+        ]
+        for change in changes:
             with pytest.raises(Unavailable, match="paused"):
                 change()
     assert queue.contents() == before
