@@ -28,8 +28,9 @@ def log_options(default_level: str = "info") -> list[click.Parameter]:
         click.Option(
             ["--log-level"],
             type=levels,
-            help="Minimum level to log; info logs every job or request. If your application configures logging, "
-            f"this sets only the level of the shampoo_queue logger. Default: {default_level}.",
+            help="Minimum level to log; info logs requests, and up to 100 completed jobs a second. "
+            "If your application configures logging, this sets only the level of the shampoo_queue logger. "
+            f"Default: {default_level}.",
         ),
         click.Option(
             ["--log-format"], type=formats, default="text", show_default=True, help="Format of the log on stderr."

@@ -18,7 +18,8 @@ from shampoo_queue.util import trace
 from shampoo_queue.util.clock import now
 from shampoo_queue.worker import django_connections
 from shampoo_queue.worker.hooks import Hooks, JobResult
-from shampoo_queue.worker.runtime.helper_threads import SerialThread
+from shampoo_queue.worker.runtime import line_budget
+from shampoo_queue.worker.runtime.helper_threads import PeriodicThread, SerialThread
 from shampoo_queue.worker.state.commands import Log, ReportDone, ReportFailure, ReportLost
 from shampoo_queue.worker.state.leases import Lease
 from shampoo_queue.worker.telemetry import lifecycle_log, log, log_failure, record_job_end, start_span, use_span
@@ -39,6 +40,8 @@ class Reporter:
         self._hooks = hooks
         self._hook_thread = SerialThread("hooks")
         self._log_thread = SerialThread("log")
+        self._budget = line_budget.LineBudget()
+        self._budget_thread = PeriodicThread("budget", line_budget.PERIOD_SECONDS, self._budget.end_period)
         self._warned = False
         self._progress_at = now()  # when a hook last returned, or when `close` began to wait for hooks
 
@@ -46,6 +49,7 @@ class Reporter:
         """Start the threads."""
         self._hook_thread.start()
         self._log_thread.start()
+        self._budget_thread.start()
 
     def close(self, grace_seconds: float, find_grace_end: Callable[[], float | None]) -> None:
         """Wait for pending hooks and log lines.
@@ -72,6 +76,8 @@ class Reporter:
             if at >= deadline:
                 break
             hooks.join(POLL_SECONDS)
+        self._budget_thread.close(POLL_SECONDS)
+        self.later(self._budget.end_period)
         self._log_thread.close(FLUSH_SECONDS)
         if hooks.backlog:
             _log_dropped_calls(hooks.backlog)
@@ -118,7 +124,7 @@ class Reporter:
                 self.later(log.log, report.level, "%s", report.message)
 
     def _report_done(self, lease: Lease, outcome: JobOutcome) -> None:
-        level = logging.DEBUG if outcome.outcome == "deferred" else logging.INFO
+        level = self._choose_level(lease, outcome.outcome)
         if lease.span or log.isEnabledFor(level):
             self.later(record_job_end, lease, outcome.outcome, level, "", outcome.delay_seconds)
         for hook in self._hooks.on_done:
@@ -127,6 +133,12 @@ class Reporter:
             )
             self._hook_thread.submit(self._call_hook, hook, lease.job, result)
         lease.job = None  # breaks a reference cycle, so the payload is freed without garbage collection
+
+    def _choose_level(self, lease: Lease, outcome: str) -> int:
+        """Return the level of the line for a job's end."""
+        if outcome == "completed" and log.isEnabledFor(logging.INFO) and not log.isEnabledFor(logging.DEBUG):
+            return logging.INFO if self._budget.take_line(lease.profile, lease.claim.kind) else logging.DEBUG
+        return logging.DEBUG if outcome == "deferred" else logging.INFO
 
     def _report_lost(self, lease: Lease, reason: str) -> None:
         if reason.endswith(JobAlreadyTerminal.details["cancelled"]):
