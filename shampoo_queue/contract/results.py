@@ -646,7 +646,7 @@ class JobExplainResult(ToolReply):
         jobs_ahead: Jobs of the same project and kind that would be claimed first. Another group counts as one job.
         deferred: The last holder deferred the job, which did not use an attempt.
         unserved: The job is claimable, but no live worker serves its kind in its project, and nobody has claimed such
-            a job in the last five minutes.
+            a job in the last five minutes. Also set if all such workers are paused.
     """
 
     job_id: str

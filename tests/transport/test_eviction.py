@@ -12,7 +12,7 @@ from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.operations.queries.probes import find_rejection
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
-from tests.support.servers import Server
+from tests.support.servers import Server, wait_until
 
 
 def evict(server: Server, policy: str = "allkeys-lru", maxmemory: str = "200mb") -> None:
@@ -102,3 +102,15 @@ def test_http_client_does_not_retry_the_refusal(
         shampoo.client().job_create(kind="k")
     assert not refusal.value.retryable
     assert sum("job.create.v1 503" in message for message in caplog.messages) == 1
+
+
+@pytest.mark.parametrize("policy, maxmemory", [("allkeys-lru", "200mb"), ("noeviction", "1")], ids=["evicts", "full"])
+def test_schedule_whose_tick_would_be_refused_is_not_active(
+    private_queue: Queue, server: Server, policy: str, maxmemory: str
+) -> None:
+    client = private_queue.shampoo.client("c")
+    client.add_schedule("k", "* * * * *")
+    evict(server, policy, maxmemory)
+    wait_until(lambda: client.schedules()[0]["status"] == "unavailable", "the schedule is unavailable", 10)
+    evict(server, "noeviction")
+    assert client.schedules()[0]["status"] == "active"

@@ -199,12 +199,15 @@ def test_token_is_blocked_while_its_principal_is_disabled(queue: Queue, clock: C
     assert [each.status for each in registry.tokens()] == ["live", "revoked", "expired"]
 
 
-def test_page_revokes_a_token_during_a_pause(queue: Queue, sign_in: SignIn, viewer: Browser) -> None:
+def test_page_revokes_a_token_during_a_pause(queue: Queue, sign_in: SignIn, anonymous: Browser) -> None:
     thief = sign_in("leaky", "p")
     token_id = queue.shampoo.registry.tokens()[-1].token_id
+    queue.principal("ada", "*", conductor=True)
+    token = queue.shampoo.registry.issue_token("ada", scope="ops:write").token
     queue.shampoo.ops.pause_profile()
+    assert anonymous.post("/ui/sign-in", token=token).status_code == 303
     assert thief.get("/ui/jobs").status_code == 200
-    page = viewer.send(viewer.find_form("/ui/principals", f"Revoke {token_id}"))
+    page = anonymous.send(anonymous.find_form("/ui/principals", f"Revoke {token_id}"))
     assert "Token revoked." in page.text and ON_COPY in page.text
     assert thief.get("/ui/jobs").status_code == 303
 
