@@ -33,7 +33,7 @@ class Proxy:
         self.refused_at: list[float] = []
         self.stored: list[tuple[float, JobOutcome]] = []
         self._error = RequestRejected("status 403")
-        vars(self._error)["retry_after_seconds"] = retry_after_seconds
+        self._error.retry_after_seconds = retry_after_seconds
         for lease, result in zip(self.driver.start(*(claim() for _ in results)), results, strict=True):
             self.driver.machine.jobs.handler_returned(lease, result, 0.0)
 
