@@ -3,22 +3,25 @@
 -- the wildcard grant.
 -- Flags:     allow-oom
 -- Arguments: kind; setting ('limit', 'rate' or 'paused'); its value (a number, a rate or '1'), or '' to unset it;
---            cursor ('' in the first call)
+--            cursor ('' in the first call); for a rate, whom it is for: 'kind', 'group' or 'project'
 -- Reply:     effect (such as 'written'); a cursor, or '' when done. If the kind is paused or has a concurrency limit,
---            the script counts its running jobs, one page of queues per call. The client must call again with each
---            cursor that it gets.
--- Errors:    DENIED, LIMIT_REACHED
--- Cost:      one page of queues
+--            the script counts its running jobs, one page of queues per call. For a customer's rate, it ends the
+--            waits for the old one, a page per call. The client must call again with each cursor that it gets.
+-- Errors:    DENIED, LIMIT_REACHED, UPGRADE_PENDING
+-- Cost:      one page of queues or timers
 -- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local Codec = require('lib.codec')
 local Context = require('lib.context')
 local Controls = require('engine.scheduling.controls')
 local Events = require('lib.events')
+local Heartbeats = require('lib.heartbeats')
 local Idempotency = require('lib.idempotency')
 local IdleWorkers = require('engine.scheduling.idle_workers')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
 local Queues = require('engine.store.queues')
+local RateLimits = require('engine.scheduling.rate_limits')
+local RateWaits = require('engine.scheduling.rate_waits')
 local Script = require('entry.script')
 
 local call = redis.call
@@ -41,22 +44,49 @@ local function count_leases(ctx, kind, cursor)
   return names[PAGE_SIZE] or ''
 end
 
+-- Does a page of the work that follows a change, and returns the next cursor.
+local function follow_up(ctx, kind, per, cursor)
+  if per == 'group' or per == 'project' then
+    return RateWaits.recheck_all(ctx, cursor)
+  end
+  return count_leases(ctx, kind, cursor)
+end
+
+-- Returns a kind's `rates` (see rate_limits.lua) with one of them set to `rate`, or removed if that is ''. A rate per
+-- group and a rate per project replace each other.
+local function replace_rate(rates, per, rate)
+  local overall, customer = RateLimits.parse(rates)
+  if per == 'kind' then
+    overall = rate ~= '' and { text = rate }
+  elseif rate ~= '' then
+    customer = { text = rate .. ' per ' .. per }
+  elseif customer and customer.per == per then
+    customer = nil
+  end
+  if overall and customer then
+    return overall.text .. ', ' .. customer.text
+  end
+  return overall and overall.text or customer and customer.text or ''
+end
+
 -- Writes a kind's limit to `limits` or `rate_limits`, the hashes that claims read. A limit of '' removes it, along with
 -- the kind's count of running jobs or its log of recent claims.
 local function set_effective_limit(ctx, storage, kind, limit)
   local key = ctx.prefix .. storage.index
   if limit == '' then
     call('HDEL', key, kind)
-    call('UNLINK', ctx.prefix .. storage.usage .. kind)
-    Queues.unpark_all(ctx)
   else
     call('HSET', key, kind, limit)
+  end
+  if limit == '' or storage == RATE and not RateLimits.parse(limit) then
+    call('UNLINK', ctx.prefix .. storage.usage .. kind)
+    Queues.unpark_all(ctx)
   end
   Context.set_control(ctx, storage.flag, call('EXISTS', key) == 1 and '1')
 end
 
 return Script.operator(
-  Index.buffered(function(ctx, kind, field, value, cursor)
+  Index.buffered(function(ctx, kind, field, value, cursor, per)
     if not (ctx.operator or ctx.conductor and ctx.has_wildcard and field == 'paused') then
       return nil, 'DENIED'
     end
@@ -68,8 +98,15 @@ return Script.operator(
     local limit, rate, paused, prev = unpack(call('HMGET', key, 'limit', 'rate', 'paused', 'last_event'))
     local settings = { limit = limit or '', rate = rate or '', paused = paused or '' }
     local index = ctx.prefix .. storage.index
+    local needs_upgrade = value ~= '' and (per == 'group' or per == 'project')
+    if field == 'rate' then
+      value = replace_rate(settings.rate, per, value)
+    end
     if cursor ~= '' or settings[field] == value then
-      return { 'unchanged', count_leases(ctx, kind, cursor) }
+      return { 'unchanged', follow_up(ctx, kind, per, cursor) }
+    end
+    if needs_upgrade and Heartbeats.has_old_worker(ctx) then
+      return nil, 'UPGRADE_PENDING'
     end
     if call('HEXISTS', index, kind) == 0 and call('HLEN', index) >= Limits.limited_kinds then
       return nil, 'LIMIT_REACHED kinds'
@@ -90,8 +127,8 @@ return Script.operator(
     end
     local concurrency = settings.paused == '' and settings.limit or '0'
     set_effective_limit(ctx, storage, kind, storage == RATE and settings.rate or concurrency)
-    cursor = count_leases(ctx, kind, '')
-    if field == 'rate' and value ~= '' then
+    cursor = follow_up(ctx, kind, per, '')
+    if field == 'rate' and RateLimits.by_kind(ctx)[kind] then
       Index.watch_rate(ctx, kind, 0)
     end
     IdleWorkers.wake_for_kind(ctx, kind, math.huge)

@@ -9,13 +9,14 @@ local Blockers = require('engine.views.blockers')
 local Codec = require('lib.codec')
 local Groups = require('engine.scheduling.groups')
 local Queues = require('engine.store.queues')
+local RateWaits = require('engine.scheduling.rate_waits')
 local Script = require('entry.script')
 local Stats = require('engine.views.stats')
 local Views = require('engine.views.views')
 
 local call = redis.call
 local MAX_CHECKED = 100
-local HAS_END = { group_delayed = true, slot_reserved = true }
+local HAS_END = { group_delayed = true, rate_limited = true, slot_reserved = true }
 
 -- Switches `ctx` from the operator to the given principal. Returns a reason code if that principal cannot claim at all.
 local function impersonate(ctx, client_id, holder)
@@ -65,7 +66,7 @@ end
 -- Returns the job IDs and group markers that a claim might try: those in the ready queue, the jobs whose delay or lease
 -- has ended, and a marker for each of the project's groups from `find_blocked_groups`.
 local function find_candidates(ctx, search, queue, grouped)
-  local entries = {}
+  local entries = ctx.rates_due and RateWaits.is_held(ctx, queue) and RateWaits.markers(ctx, queue, search.budget) or {}
   for _, index in ipairs({ 'ready', 'leases', 'delayed', 'retrying' }) do
     local max_score = index == 'ready' and '+inf' or ctx.now_text
     for _, entry in first_members(Queues.key(ctx, index, queue), max_score, search.budget) do

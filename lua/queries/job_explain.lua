@@ -12,6 +12,7 @@ local Fleet = require('engine.views.fleet')
 local Groups = require('engine.scheduling.groups')
 local History = require('lib.history')
 local Queues = require('engine.store.queues')
+local RateLimits = require('engine.scheduling.rate_limits')
 local Script = require('entry.script')
 local Unserved = require('engine.views.unserved')
 local Views = require('engine.views.views')
@@ -62,7 +63,8 @@ return Script.query(function(ctx, job_id, role)
   local claimer
   local partial
   local reason, ends_at = Blockers.job(ctx, job)
-  local is_due = not reason or reason == 'group_full' or reason == 'group_delayed'
+  local customer_rate = reason == 'rate_limited' and RateLimits.per_customer(ctx, job.kind)
+  local is_due = not reason or customer_rate or reason == 'group_full' or reason == 'group_delayed'
   if reason ~= 'terminal' and reason ~= 'damaged' then
     others = Blockers.controls(ctx, queue, is_observer)
     if ctx.operator then
@@ -104,6 +106,7 @@ return Script.query(function(ctx, job_id, role)
     partial and 1 or 0,
     group_delay_end or '',
     unserved,
+    customer_rate and customer_rate.text or '',
     pause and 1 or 0,
     reason == 'leased' and Fleet.is_silent(ctx, job.owner, job.holder) and 1 or 0,
   }

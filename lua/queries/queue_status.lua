@@ -7,7 +7,7 @@
 --              the kind's concurrency limit, or 0 for none
 --              1 if the kind is paused, or else 0
 --              1 if any pause keeps the caller from claiming from the queue, or else 0
---              the kind's rate limit, or '' for none
+--              the kind's rate limits, or '' for none
 -- Cost:      O(grants), and O(log N) per queue
 local Blockers = require('engine.views.blockers')
 local Controls = require('engine.scheduling.controls')
@@ -27,8 +27,8 @@ return Script.query(function(ctx, cursor)
       limit = tonumber(call('HGET', ctx.prefix .. 'kind:' .. queue.kind, 'limit'))
     end
     local stopped = Blockers.controls(ctx, queue)[1]
-    local rate = RateLimits.by_kind(ctx)[queue.kind]
-    rows[n] = { Stats.count(ctx, queue), limit or 0, paused and 1 or 0, stopped and 1 or 0, rate and rate.text or '' }
+    local rates = RateLimits.describe(ctx, queue.kind)
+    rows[n] = { Stats.count(ctx, queue), limit or 0, paused and 1 or 0, stopped and 1 or 0, rates }
   end
   return { ctx.now_text, next_cursor, ctx.has_wildcard and call('ZCARD', ctx.prefix .. 'damaged') or -1, rows }
 end)

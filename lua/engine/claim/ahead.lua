@@ -14,6 +14,7 @@
 --     kinds compete for shared slots, the claim skips this kind instead of stopping (see `build_spec`).
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Controls = require('engine.scheduling.controls')
+local RateLimits = require('engine.scheduling.rate_limits')
 
 local Ahead = {}
 
@@ -78,7 +79,7 @@ end
 
 -- Returns how many more jobs of the claim spec's n-th kind may be claimed ahead, to wait in the worker for a slot.
 function Ahead.room(ctx, spec, n)
-  if Controls.is_limited(ctx, spec.kinds[n]) then
+  if ctx.controls and (Controls.is_limited(ctx, spec.kinds[n]) or RateLimits.per_customer(ctx, spec.kinds[n])) then
     return 0
   end
   return spec.may_wait[n]

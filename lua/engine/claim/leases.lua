@@ -18,6 +18,7 @@ local Metrics = require('engine.store.metrics')
 local Options = require('engine.store.options')
 local Queues = require('engine.store.queues')
 local RateLimits = require('engine.scheduling.rate_limits')
+local RateWaits = require('engine.scheduling.rate_waits')
 local Records = require('engine.store.records')
 local Reservations = require('engine.scheduling.reservations')
 local ResultWaiters = require('engine.scheduling.result_waiters')
@@ -41,6 +42,8 @@ local MAX_MERGED_GROUPS = 8
 -- The extra charge to the call's work budget (`chunk.steps`) when a claim fails or defers a job instead of giving it to
 -- the worker. Either takes longer than an ordinary claim.
 local STEPS_PER_DROPPED_JOB = 2
+-- The charge for searching a page of a held queue (see rate_waits.lua).
+local STEPS_PER_SEARCH = 50
 local ENCODED = Memo.new(function(name)
   return (name:gsub('[%% ,\n]', function(character)
     return ('%%%02X'):format(byte(character))
@@ -278,11 +281,11 @@ end
 --   taken                  the IDs of the jobs leased since then
 --   job_id, limit, score   the ID, `group_limit` and score of its next job
 
--- Loads a group's next job into `group`. Sets `group.score` to infinity if there is no such job, or no slot for it.
+-- Loads a group's next job into `group`. Sets `group.score` to infinity if there is no such job, or it may not run.
 local function advance(ctx, queue, group)
   local job_id, score, limit = Groups.peek(ctx, group.key, #group.taken)
   local used = group.used + #group.taken
-  local has_slot = job_id and used < limit
+  local has_slot = job_id and used < limit and RateLimits.customer_allowance(ctx, queue, group.name) > 0
   if has_slot and group.has_rivals then
     has_slot = Groups.has_slot(ctx, queue, group.name, used, score, limit)
   end
@@ -326,7 +329,8 @@ local function lease_from_groups(ctx, chunk, queue, entries, count, max_score)
         first = group
       end
     end
-    if first.score > bound or Leases.is_full(chunk) then
+    -- Check the rate again, because under a rate per project, another group may have used it up since `advance`.
+    if first.score > bound or Leases.is_full(chunk) or RateLimits.customer_allowance(ctx, queue, first.name) <= 0 then
       break
     end
     local index = lease(ctx, chunk, queue, first.job_id, first.name, first.limit)
@@ -336,6 +340,7 @@ local function lease_from_groups(ctx, chunk, queue, entries, count, max_score)
     end
     call('ZADD', Queues.key(ctx, index, queue), chunk.lease_until_text, first.job_id)
     table.insert(first.taken, first.job_id)
+    RateLimits.charge_customer(ctx, queue, first.name, chunk.claims, #chunk.claims)
     advance(ctx, queue, first)
   end
   for _, group in ipairs(groups) do
@@ -397,9 +402,9 @@ local function lease_entries(ctx, chunk, queue, entries, count)
   return used
 end
 
--- Leases up to `count` jobs. If `max_score` is given, leases only jobs whose score is at most `max_score`.
--- Returns whether the queue is known to be empty afterwards.
-function Leases.take(ctx, chunk, queue, count, max_score)
+-- Leases up to `count` jobs from the front of the ready queue, but at most `allowance` without a group. Returns whether
+-- the queue is known to be empty afterwards.
+local function lease_from_front(ctx, chunk, queue, count, max_score, allowance)
   local key = Queues.key(ctx, 'ready', queue)
   local size_before = #chunk.claims
   local empty = false
@@ -410,7 +415,7 @@ function Leases.take(ctx, chunk, queue, count, max_score)
   else
     entries = call('ZRANGE', key, '0', TEXT[count])
   end
-  local used = lease_entries(ctx, chunk, queue, entries, count)
+  local used = lease_entries(ctx, chunk, queue, entries, count < allowance and count or allowance)
   local is_at_marker = used == 0 and entries[1] and byte(entries[1]) == MARKER_BYTE
   if is_at_marker and chunk.is_ahead then
     Ahead.stop(chunk)
@@ -420,6 +425,9 @@ function Leases.take(ctx, chunk, queue, count, max_score)
     if used > 0 then
       call('ZREMRANGEBYRANK', key, '0', TEXT[used - 1])
     end
+    if ctx.controls and #chunk.claims > size_before then
+      RateLimits.charge_customer(ctx, queue, nil, chunk.claims, size_before + 1)
+    end
     chunk.steps = chunk.steps - used
     empty = not max_score and used == #entries
   end
@@ -428,6 +436,34 @@ function Leases.take(ctx, chunk, queue, count, max_score)
   elseif empty then
     Queues.deactivate(ctx, queue)
   end
+  return empty
+end
+
+-- Leases from a queue whose own rate is used up, so that only groups with a rate of their own can run. Returns whether
+-- the project has nothing more to offer. A `max_score` means that it has jobs of other kinds.
+local function lease_from_held(ctx, chunk, queue, count, max_score)
+  if RateWaits.search(ctx, queue) then
+    chunk.steps = chunk.steps - STEPS_PER_SEARCH
+  end
+  local markers = RateWaits.markers(ctx, queue, count + 1, max_score)
+  if markers[1] then
+    lease_from_groups(ctx, chunk, queue, markers, count, max_score)
+  end
+  local is_hidden = RateWaits.hold(ctx, queue) or call('EXISTS', Queues.key(ctx, 'ready', queue)) == 0
+  return is_hidden and not max_score
+end
+
+-- Leases up to `count` jobs. If `max_score` is given, leases only jobs whose score is at most `max_score`.
+-- Returns whether the queue is known to have no claimable job afterwards.
+function Leases.take(ctx, chunk, queue, count, max_score)
+  local size_before = #chunk.claims
+  local allowance = ctx.controls and RateLimits.customer_allowance(ctx, queue) or count
+  local empty
+  if allowance > 0 then
+    empty = lease_from_front(ctx, chunk, queue, count, max_score, allowance)
+  else
+    empty = lease_from_held(ctx, chunk, queue, count, max_score)
+  end
   if chunk.overdue then
     fail_overdue(ctx, chunk)
   end
@@ -435,6 +471,10 @@ function Leases.take(ctx, chunk, queue, count, max_score)
     chunk.served = chunk.served + #chunk.claims - size_before
     if queue.unused_wakeup then
       queue.unused_wakeup = false
+    end
+    if ctx.controls and not empty and RateLimits.per_customer(ctx, queue.kind) then
+      -- Wake one more idle worker, because the customer's rate may allow more claims than when workers were last woken.
+      queue.unused_wakeup = true
     end
     Index.set_timer(ctx, queue, chunk.lease_until, chunk.lease_until_text)
     if ctx.controls then

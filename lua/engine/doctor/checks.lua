@@ -12,6 +12,7 @@ local Limits = require('limits')
 local Logs = require('engine.store.logs')
 local Notes = require('lib.notes')
 local Queues = require('engine.store.queues')
+local RateWaits = require('engine.scheduling.rate_waits')
 local Records = require('engine.store.records')
 local Schedules = require('engine.lifecycle.schedules')
 
@@ -97,6 +98,10 @@ function Checks.profile(ctx)
   if deadline then
     Findings.expect_bound(ctx, HASH, key, 'next_deadline', deadline)
   end
+  local rates_due = Queues.first_score(ctx.prefix .. RateWaits.INDEX)
+  if rates_due then
+    Findings.expect_bound(ctx, HASH, key, 'rates_due', math.max(rates_due, ctx.now))
+  end
   if exists(ctx.prefix .. 'ended_parents') then
     return expect(ctx, HASH, key, 'next_due', '0')
   end
@@ -134,6 +139,10 @@ function Checks.queue(ctx, project, kind)
   local head = Queues.first_score(Queues.key(ctx, 'ready', queue))
   local due = math.huge
   local leases = 0
+  -- A queue that is held for its rate may be absent from `kinds`, or have any score there. The rotations must agree.
+  if head and RateWaits.is_held(ctx, queue) then
+    head = tonumber(call('ZSCORE', kinds, kind))
+  end
   Findings.expect_bound(ctx, ZSET, kinds, kind, head)
   if kind ~= '' then
     check_rotation(ctx, kind, project, head)

@@ -26,6 +26,7 @@ local Metrics = require('engine.store.metrics')
 local OnJobEnd = require('engine.lifecycle.on_job_end')
 local Queues = require('engine.store.queues')
 local RateLimits = require('engine.scheduling.rate_limits')
+local RateWaits = require('engine.scheduling.rate_waits')
 local Records = require('engine.store.records')
 local SlotTimers = require('engine.scheduling.slot_timers')
 
@@ -262,6 +263,13 @@ function Index.flush(ctx)
   end
 end
 
+-- Holds the queues whose customer has used up its rate. A new job has put such a queue back into the rotations.
+local function hold_queues(ctx)
+  for _, queue in ipairs(ctx.queues or {}) do
+    RateWaits.hold(ctx, queue)
+  end
+end
+
 local function wake_idle_workers(ctx)
   for _, queue in ipairs(ctx.queues or {}) do
     local woken = IdleWorkers.wake(ctx, queue, queue.wakeups)
@@ -310,6 +318,9 @@ function Index.buffered(body)
     end
     if not ok then
       return nil, type(reply) == 'table' and reply.err or tostring(reply)
+    end
+    if ctx.controls and reply then
+      hold_queues(ctx)
     end
     if ctx.has_idle_workers then
       wake_idle_workers(ctx)

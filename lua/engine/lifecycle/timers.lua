@@ -13,6 +13,7 @@ local Groups = require('engine.scheduling.groups')
 local Index = require('engine.lifecycle.index')
 local Queues = require('engine.store.queues')
 local RateLimits = require('engine.scheduling.rate_limits')
+local RateWaits = require('engine.scheduling.rate_waits')
 local Records = require('engine.store.records')
 local SlotTimers = require('engine.scheduling.slot_timers')
 
@@ -150,6 +151,7 @@ function Timers.promote(ctx)
   Index.flush(ctx)
   local next_delay_end = Groups.end_delays(ctx)
   run_slot_timers(ctx)
+  local next_rate_timer = RateWaits.resume_due(ctx)
   local unfinished = Groups.continue_unblocking(ctx) or Dependencies.pending(ctx)
   for _, queue in ipairs(queues) do
     reschedule(ctx, queue)
@@ -157,7 +159,7 @@ function Timers.promote(ctx)
   end
   local next_timer = unfinished and 0 or Queues.first_score(ctx.prefix .. 'timers') or math.huge
   local next_slot_timer = Queues.first_score(ctx.prefix .. 'rechecks') or math.huge
-  SlotTimers.set_next_due(ctx, math.min(next_delay_end, next_timer, next_slot_timer))
+  SlotTimers.set_next_due(ctx, math.min(next_delay_end, next_timer, next_slot_timer, next_rate_timer))
   for kind in pairs(RateLimits.by_kind(ctx)) do
     Index.watch_rate(ctx, kind, math.huge)
   end

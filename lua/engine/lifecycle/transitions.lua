@@ -15,6 +15,7 @@ local OnJobEnd = require('engine.lifecycle.on_job_end')
 local Options = require('engine.store.options')
 local Queues = require('engine.store.queues')
 local RateLimits = require('engine.scheduling.rate_limits')
+local RateWaits = require('engine.scheduling.rate_waits')
 local Records = require('engine.store.records')
 local Results = require('engine.store.results')
 local Timers = require('engine.lifecycle.timers')
@@ -326,6 +327,9 @@ function Transitions.defer(ctx, job, options)
   local regrouped = options.group and (options.group ~= job.group or (options.group_limit or 1) ~= job.group_limit)
   if regrouped and RateLimits.refund(ctx, job) then
     Index.watch_rate(ctx, job.kind, 1)
+  end
+  if regrouped and RateLimits.refund_customer(ctx, job) then
+    RateWaits.resume(ctx, Queues.get(ctx, job.project, job.kind))
   end
   return_to_queue(ctx, job, 'job.deferred', int(math.max(0, (tonumber(job.attempts) or 0) - 1)), options)
   Metrics.add(Queues.get(ctx, job.project, job.kind), 'deferred')

@@ -22,6 +22,8 @@ local Counters = require('engine.store.counters')
 local Expiring = require('lib.expiring')
 local Limits = require('limits')
 local Queues = require('engine.store.queues')
+local RateLimits = require('engine.scheduling.rate_limits')
+local RateWaits = require('engine.scheduling.rate_waits')
 local Reservations = require('engine.scheduling.reservations')
 local SlotTimers = require('engine.scheduling.slot_timers')
 
@@ -31,7 +33,7 @@ local KINDS_PER_STEP = 16
 local DELAYS_PER_STEP = 16
 local MAX_MARKERS_SKIPPED = 100
 local DAY_MS = 86400000
-local Groups = { MARKER = '@' }
+local Groups = { MARKER = Queues.MARKER }
 
 function Groups.key(ctx, index, project, group)
   return ctx.prefix .. index .. ':' .. escape(project) .. ':' .. group
@@ -92,13 +94,17 @@ local function slots_for_rival(ctx, line, rival, group, used, score)
   if not job_id or used >= limit or Reservations.kind_slots(ctx, rival, 1) <= 0 then
     return 0
   end
+  local allowance = RateLimits.customer_allowance(ctx, rival, group)
+  if allowance <= 0 then
+    return 0
+  end
   -- If the current claim can take the rival's kind too, keep a slot for each of the rival's jobs that are ahead. This
   -- needs no reservation, because the claim itself takes those jobs first.
   local slots = math.huge
   if not (ctx.spec and ClaimSpec.has_room(ctx.spec, rival.kind)) then
     slots = Reservations.slots_to_keep(ctx, line, rival)
   end
-  return slots > 1 and call('ZCOUNT', key, '-inf', '(' .. score) or slots
+  return math.min(allowance, slots > 1 and call('ZCOUNT', key, '-inf', '(' .. score) or slots)
 end
 
 -- Returns how many of a group's slots are left for a job with this score and limit. Subtracts the slots in use, and the
@@ -156,7 +162,7 @@ local function note_waiting_job(ctx)
 end
 
 -- Stores the score of the group's first waiting job of this kind in `group_kinds`. Returns that score if the group has
--- a slot for the job.
+-- a slot for the job, and has not used up its rate.
 local function update_head(ctx, queue, group)
   local kinds = Groups.key(ctx, 'group_kinds', queue.project, group)
   local job_id, score, limit = Groups.peek(ctx, Groups.queue_key(ctx, queue, group), 0)
@@ -165,6 +171,9 @@ local function update_head(ctx, queue, group)
     return nil
   end
   call('ZADD', kinds, score, queue.kind)
+  if ctx.controls and RateWaits.hold_group(ctx, queue, group) then
+    return nil
+  end
   local used, stopping = Groups.used_slots(ctx, queue.project, group)
   if Groups.has_slot(ctx, queue, group, used, score, limit) then
     return score
@@ -179,6 +188,9 @@ end
 -- group's first waiting job of this kind. It is removed if there is no such job, or the group has no slot for that job.
 function Groups.update_marker(ctx, queue, group)
   local score = update_head(ctx, queue, group)
+  if ctx.controls then
+    RateWaits.list_marker(ctx, queue, Groups.MARKER .. group, score)
+  end
   if score then
     Counters.add(ctx, queue, 'markers', call('ZADD', Queues.key(ctx, 'ready', queue), score, Groups.MARKER .. group))
     Queues.activate(ctx, queue, score)

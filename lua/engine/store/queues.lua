@@ -34,7 +34,8 @@
 -- controls.lua
 --   freed_slots           how many slots of the kind's concurrency limit this call has freed in the queue
 -- idle_workers.lua
---   unused_wakeup         whether the caller was woken for this queue; leases.lua clears it if the caller takes a job
+--   unused_wakeup         whether the caller was woken for this queue; leases.lua clears it if the caller takes a job,
+--                         unless a customer's rate has kept other workers from being woken
 -- subscriptions.lua
 --   subscriptions         a cache of the subscriptions that include the queue
 -- groups.lua
@@ -54,7 +55,7 @@ local PRIORITY_STEP = 2 ^ 45
 -- The most projects that `park` hides, which bounds the work of `unpark_all`. Further projects stay in the rotation,
 -- where claims have to skip them one by one.
 local MAX_PARKED = 10000
-local Queues = { PRIORITY_STEP = PRIORITY_STEP, PARKED = 2 ^ 52 }
+local Queues = { PRIORITY_STEP = PRIORITY_STEP, PARKED = 2 ^ 52, MARKER = '@' }
 
 -- Returns the table that represents a queue during this script call, and creates it on first use. The table buffers
 -- changes to the queue until index.lua writes them.

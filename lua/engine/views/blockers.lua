@@ -5,6 +5,7 @@ local Controls = require('engine.scheduling.controls')
 local Groups = require('engine.scheduling.groups')
 local Queues = require('engine.store.queues')
 local RateLimits = require('engine.scheduling.rate_limits')
+local RateWaits = require('engine.scheduling.rate_waits')
 local Records = require('engine.store.records')
 local Reservations = require('engine.scheduling.reservations')
 local Views = require('engine.views.views')
@@ -112,6 +113,9 @@ local function is_indexed(ctx, queue, job)
   if job.group then
     return call('ZSCORE', Groups.queue_key(ctx, queue, job.group), job.id)
   end
+  if ctx.rates_due and RateWaits.is_held(ctx, queue) then
+    return has(ctx, 'ready:' .. queue.name, job.id)
+  end
   return has(ctx, 'ready:' .. queue.name, job.id)
     and has(ctx, 'kinds:' .. job.project, job.kind)
     and has(ctx, 'rotation:' .. job.kind, job.project)
@@ -130,8 +134,9 @@ function Blockers.group_delay_end(ctx, job)
   return nil
 end
 
--- Checks whether a job's status, its deadline, missing data or its group keeps it from being claimed. If so, returns a
--- reason code and, if known, when the obstacle ends. Does not check pauses, the kind's limits or reserved slots.
+-- Checks whether a job's status, its deadline, missing data, its customer's rate or its group keeps it from being
+-- claimed. If so, returns a reason code and, if known, when the obstacle ends. Does not check pauses, the limits of the
+-- whole kind, or reserved slots.
 function Blockers.job(ctx, job)
   local reason = STATUS_REASONS[job.status]
   if reason ~= 'damaged' and Records.is_overdue(ctx, job) then
@@ -146,6 +151,10 @@ function Blockers.job(ctx, job)
   local queue = Queues.get(ctx, job.project, job.kind)
   if not is_indexed(ctx, queue, job) then
     return 'unindexed'
+  end
+  local rate_end = RateLimits.customer_blocked_until(ctx, queue, job.group)
+  if rate_end then
+    return 'rate_limited', rate_end
   end
   if not job.group then
     return

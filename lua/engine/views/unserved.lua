@@ -8,6 +8,7 @@ local Controls = require('engine.scheduling.controls')
 local Fleet = require('engine.views.fleet')
 local Metrics = require('engine.store.metrics')
 local Queues = require('engine.store.queues')
+local RateLimits = require('engine.scheduling.rate_limits')
 local Stats = require('engine.views.stats')
 local Subscriptions = require('engine.scheduling.subscriptions')
 
@@ -53,6 +54,7 @@ function Unserved.count(ctx, queue)
     or Subscriptions.has_live_worker(ctx, queue)
     or Fleet.serves(ctx, queue)
     or is_at_limit(ctx, queue.kind)
+    or RateLimits.customer_allowance(ctx, queue) <= 0
   return is_served and 0 or due
 end
 

@@ -24,6 +24,7 @@ from shampoo_queue.storage.keys import build_key
 from shampoo_queue.storage.steps import Command, Operation
 
 PauseTarget = Literal["kind", "principal", "holder", "project"]
+RateScope = Literal["kind", "group", "project"]
 
 MAX_CONCURRENCY = 1_000_000
 
@@ -44,7 +45,7 @@ class ActiveControls(TypedDict):
 
     Attributes:
         limited_kinds: The concurrency limit of each kind that has one and is not paused.
-        rate_limits: The rate limit of each kind that has one, such as `10/s`.
+        rate_limits: The rate limits of each kind that has any, such as `10/s` or `10/s, 100/m per group`.
     """
 
     paused_kinds: list[str]
@@ -226,25 +227,32 @@ class Controls(ProfileOperations):
         check_integer("limit", limit, 1, MAX_CONCURRENCY)
         return self._set_kind(kind, "limit", str(limit))
 
-    def rate_limit_kind(self, kind: str, rate: str | None) -> Operation[bool]:
-        """Limit how often jobs of a kind are claimed across the profile, independently of its concurrency limit.
+    def rate_limit_kind(self, kind: str, rate: str | None, *, per: RateScope = "kind") -> Operation[bool]:
+        """Limit how often jobs of a kind are claimed, independently of its concurrency limit.
+
+        A kind can have one rate for all its jobs, and one for each group or for each project.
 
         Args:
             kind: The kind to limit.
             rate: The most claims in any period, such as ``100/m`` or ``5/10s``, in s, m, h or d. None removes it.
+            per: Who gets this rate: the whole ``kind``, each ``group`` or each ``project``. With ``group``, a
+                project's jobs without a group count as one more group.
 
         Raises:
             LimitReached: 50 kinds already have a rate limit.
+            UpgradePending: The rate is per group or project, and a worker of version 1.x is live.
         """
+        if per not in get_args(RateScope):
+            raise errors.InvalidArgument(f"per must be one of {', '.join(get_args(RateScope))}")
         if rate is None:
-            return self._set_kind(kind, "rate", "")
+            return self._set_kind(kind, "rate", "", per)
         match = isinstance(rate, str) and _RATE.fullmatch(rate)
         most = contract.limit("rate")
         if not match or int(match[1]) > most:
             message = f"rate must be 1 to {most:,} claims per s, m, h or d, such as '100/m' or '5/10s'"
             raise errors.InvalidArgument(message)
         count, units, unit = match.groups("")
-        return self._set_kind(kind, "rate", f"{count}/{units}{unit[0]}")
+        return self._set_kind(kind, "rate", f"{count}/{units}{unit[0]}", per)
 
     def pause_profile(self, reason: str = "") -> Operation[bool]:
         """Reject every write to the profile as `Unavailable`, except for revoking access. Leases keep expiring."""
@@ -280,11 +288,11 @@ class Controls(ProfileOperations):
         filters = {field: _check_target(target, name)}
         return (yield from list_claims(self._operator, limit=None, **filters)).claims
 
-    def _set_kind(self, kind: str, field: str, value: str) -> Operation[bool]:
+    def _set_kind(self, kind: str, field: str, value: str, per: str = "") -> Operation[bool]:
         check_name("kind", kind, max_length=contract.limit("kind"))
-        effect, cursor = yield from self._operator.run_script("kind_set", kind, field, value, "")
+        effect, cursor = yield from self._operator.run_script("kind_set", kind, field, value, "", per)
         while cursor:
-            _, cursor = yield from self._operator.run_script("kind_set", kind, field, value, decode_text(cursor))
+            _, cursor = yield from self._operator.run_script("kind_set", kind, field, value, decode_text(cursor), per)
         return decode_text(effect) != "unchanged"
 
 

@@ -46,7 +46,7 @@ CLAIM_REASONS = {
     "project_drained": "The next job's project is paused. An operator can resume it.",
     "kind_paused": "The next job's kind is paused. An operator can resume it.",
     "no_grants": "The principal has no grants. An operator can add one.",
-    "rate_limited": "The next job's kind is at its rate limit.",
+    "rate_limited": "The next job's kind is at its rate limit, overall or for the job's group or project.",
     "kind_full": "The next job's kind is at its concurrency limit.",
     "group_full": "The next job's group is at its concurrency limit.",
     "slot_reserved": "The free slot of the next job's limit or group is reserved for a job that is ahead in line. The "
@@ -159,6 +159,7 @@ class _JobReply(NamedTuple):
     partial: int
     group_delayed_until: bytes
     unserved_jobs: int
+    customer_rate: bytes  # Such as `100/m per group`, if that is why the job waits.
     workers_paused: int
     holder_silent: int
 
@@ -166,6 +167,14 @@ class _JobReply(NamedTuple):
 def advise_on_expiry(job: JobInfo) -> str:
     """Return the likely causes and the remedies if the job's last error is ``lease expired``, or an empty string."""
     return _LEASE_EXPIRED if job.state == "claimed" and job.status in ("expired", "exhausted") else ""
+
+
+def _describe_customer_rate(job: JobInfo, rate: str) -> str:
+    if rate.endswith("project"):
+        return f"The job's project has used up the kind's rate limit of {rate}."
+    if job.group:
+        return f"The job's group has used up the kind's rate limit of {rate}."
+    return f"The project's jobs without a group have used up the kind's rate limit of {rate}, which they share."
 
 
 def explain_job(scope: Scope, job_id: str) -> Operation[JobExplanation]:
@@ -188,6 +197,8 @@ def _explain_job(scope: Scope, job_id: str, role: str) -> Operation[JobExplanati
     reason = decode_text(reply.reason)
     other_reasons = tuple(map(decode_text, reply.other_reasons))
     message = JOB_REASONS[reason]
+    if reply.customer_rate:
+        message = _describe_customer_rate(job, decode_text(reply.customer_rate))
     if "group_delayed" in other_reasons:
         message += " " + JOB_REASONS["group_delayed"]
     is_deferred = reply.last_event == b"job.deferred"

@@ -28,12 +28,17 @@ def test_kind_limit_commands(cli: Cli) -> None:
 
 def test_rate_and_concurrency_limits_are_independent(cli: Cli) -> None:
     assert cli.run("kind", "limit", "k").status == 2
+    assert cli.run("kind", "limit", "k", "2", "--per", "group").status == 2
     for command, expected in (
         ("limit k --rate 100/min", [(None, "100/m")]),
         ("limit k 2", [(2, "100/m")]),
         ("unlimit k --rate", [(2, None)]),
         ("limit k 3 --rate 5/10s", [(3, "5/10s")]),
         ("unlimit k --concurrency", [(None, "5/10s")]),
+        ("limit k --rate 2/m --per project", [(None, "5/10s, 2/m per project")]),
+        ("unlimit k --per kind", [(None, "2/m per project")]),
+        ("limit k --rate 3/m --per group", [(None, "3/m per group")]),
+        ("limit k --rate 9/s", [(None, "9/s, 3/m per group")]),
         ("unlimit k", []),
     ):
         assert cli.done("kind", *command.split())["changed"]
