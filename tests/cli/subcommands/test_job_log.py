@@ -32,7 +32,9 @@ def test_control_characters_are_escaped(cli: Cli, client: Client, claim: JobClai
     client.append_log(claim, 1, f"é\t{TERMINAL_ESCAPES}")
     result = cli.run("job", "log", claim.job_id, tty=tty)
     assert (result.status, result.err) == (0, "")
-    assert result.out.decode() == "é\t\\x1b]0;owned\\x07\\x1b[2J\\x9b31m\\r\n\\u202eevil\n"
+    # A terminal gets no CSI sequence, and gets the carriage return, with which a progress bar rewrites its line.
+    middle = "\\x9b31m\r" if tty else "\\x1b[2J\\x9b31m\\r"
+    assert result.out.decode() == f"é\t\\x1b]0;owned\\x07{middle}\n\\u202eevil\n"
 
 
 @pytest.mark.parametrize("tty", [False, True])
