@@ -15,7 +15,7 @@ from shampoo_queue.contract.errors import ERRORS_BY_CODE, InvalidArgument, NotFo
 from shampoo_queue.operations import lanes, plans
 from shampoo_queue.operations.calls.tool_script import ToolScript
 from shampoo_queue.operations.manage.registry import RegistryOperations
-from shampoo_queue.operations.queries.triage import CANCEL_REASON, Selection
+from shampoo_queue.operations.queries.triage import CANCEL_REASON, Selection, date_cancel_reason
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.ui.filters import format_job_count
 from shampoo_queue.server.ui.forms import Form, read_text, refuse_outdated
@@ -87,7 +87,7 @@ async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
         raise NotFound
     await page.user.verify()
     pairs = re.findall(r"([0-9a-f-]{36})\.([0-9]{1,18})", form.get("jobs", ""))
-    reason = form.get("reason") or CANCEL_REASON
+    reason = form.get("reason") or date_cancel_reason()
     bulk = page.user.controls.begin_bulk(action, reason)
     details = []
     try:
@@ -100,7 +100,7 @@ async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
     rejected = Counter(ERRORS_BY_CODE[code].base_message for _, code in result.rejected)
     details += [f"{format_job_count(count)} skipped: {message}." for message, count in rejected.items()]
     search = URL(f"/ui/bulk/{action}?{page.request.url.query}")
-    if form.get("reason"):
+    if action == "cancel":
         search = search.include_query_params(reason=reason)
     text = _BULK_MESSAGES[action].format(format_job_count(bulk.count))
     search_again = str(search) if "partial" in form or details else ""

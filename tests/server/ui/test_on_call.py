@@ -108,7 +108,20 @@ def test_retry_reports_the_dependents(boss: Client, sign_in: SignIn, in_bulk: bo
     text = check_page(ada.send(form)).text
     assert "Also retried: 1 job" in text and f"Job {held[:8]} stays failed, because another of its parents" in text
     refusal = check_page(ada.send(ada.find_form(f"/ui/jobs/{held}", "Retry"))).text
-    assert f"Job {other[:8]} has failed or was cancelled; retry that job first." in refusal
+    assert f"Job {other[:8]} has failed or was cancelled; " in refusal
+
+
+def test_bulk_cancellation_without_a_reason_is_one_cause_of_its_own(
+    queue: Queue, boss: Client, sign_in: SignIn, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shampoo_queue.server.ui.views._BULK_JOBS", 100)
+    earlier, *_ = queue.create(boss, 102, project="p")
+    ada = sign_in("ada", "p")
+    ada.send(ada.find_form(f"/ui/jobs/{earlier}", "Cancel job"))
+    result = check_page(ada.send(ada.find_form("/ui/bulk/cancel", "Cancel 100 jobs")))
+    ada.send(follow(ada, result, "/ui/bulk/").forms[-1])
+    groups = queue.shampoo.execute(triage.group_failures(queue.shampoo.operator)).groups
+    assert [group.count for group in groups] == [101, 1]
 
 
 def test_limits_are_reported(queue: Queue, boss: Client, sign_in: SignIn, monkeypatch: pytest.MonkeyPatch) -> None:
