@@ -18,7 +18,7 @@ local Timers = require('engine.lifecycle.timers')
 local POLL_MS = 2000
 local UNREGISTERED_POLL_MS = 500
 
-return Script.tool(
+return Script.scoped(
   Index.buffered(function(ctx, batch_id, listener)
     if not ResultWaiters.is_listener(listener) then
       return nil, 'INVALID_ARGUMENT waiter'

@@ -91,7 +91,12 @@ function Script.scoped(body, options)
   local function run(ctx, _, ...)
     return body(ctx, ...)
   end
-  local as_operator = Script.operator(run, { guard_key = options.guard_key, creates = options.creates, tokens = true })
+  local as_operator = Script.operator(run, {
+    guard_key = options.guard_key,
+    creates = options.creates,
+    while_paused = options.while_paused,
+    tokens = true,
+  })
   local as_principal = Script.tool(run, options)
   return function(keys, args)
     return (args[FIRST] == 'operator' and as_operator or as_principal)(keys, args)

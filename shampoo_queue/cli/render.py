@@ -25,10 +25,12 @@ from shampoo_queue.cli import streams
 MIN_WIDTH = 10
 MAX_VALUE_LENGTH = 2_000
 MAX_ROWS = 12
+# In a narrower terminal, lists omit some columns, so that IDs are never truncated.
+WIDE_TERMINAL = 100
 PADDING = (0, 2, 0, 0)
 STATE_COLORS = {
     **dict.fromkeys(("queued", "open"), "cyan"),
-    **dict.fromkeys(("claimed", "in_progress", "pending"), "yellow"),
+    **dict.fromkeys(("claimed", "in_progress", "pending", "running"), "yellow"),
     **dict.fromkeys(("completed", "done", "approved", "merged"), "green"),
     **dict.fromkeys(("failed", "exhausted", "damaged", "cancelled", "conflicted", "changes_requested"), "red"),
     **dict.fromkeys(("delayed", "blocked"), "blue"),
@@ -190,7 +192,12 @@ def pluralize(count: int, noun: str) -> str:
     """Format a count, such as "1 job" or "1,200 jobs"."""
     if count == 1:
         return f"1 {noun}"
-    return f"{count:,} {noun}s"
+    return f"{count:,} {to_plural(noun)}"
+
+
+def to_plural(noun: str) -> str:
+    """Return the plural of a regular noun, such as "jobs" or "batches"."""
+    return noun + ("es" if noun.endswith("ch") else "s")
 
 
 def format_project(project: str) -> str:

@@ -15,12 +15,15 @@ import click
 
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.invocation import Invocation, SharedOption, current, setting_option
-from shampoo_queue.client import Shampoo
+from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract import safe_name
-from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument, NotDurable
+from shampoo_queue.contract.errors import BatchNotFound, ConfigurationError, InvalidArgument, NotDurable
+from shampoo_queue.contract.text import encode_id
+from shampoo_queue.operations.queries.records import Scope
 from shampoo_queue.storage.steps import Operation
 
 T = TypeVar("T")
+AS_OPERATOR = "act as an operator, even if SHAMPOO_PRINCIPAL is set"
 MAX_OPEN_FILES = 65_536
 UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
@@ -48,6 +51,24 @@ def connect(factory: type[Shampoo] = _DeferringShampoo, profile: str | None = No
         environment = replace(environment, profile=profile)
     queue = factory(url, environment)
     return click.get_current_context().with_resource(queue)
+
+
+def connect_client(project: str | None, factory: type[Shampoo] = _DeferringShampoo) -> Client:
+    """Connect as the principal that calls a tool. `project` is the one in which it creates something, if given."""
+    principal = current().environment.principal
+    if principal is not None:
+        # Naming the principal turns off the setup hints, so the tools' errors are printed unchanged.
+        return connect(factory).client(principal)
+    # Use it as the connection's project, so that automatic setup gives the default principal access to it.
+    current().project = project
+    return connect(factory).client()
+
+
+def choose_scope(queue: Shampoo) -> Scope:
+    """Return the principal of the token or of --as, or else the operator."""
+    if queue.remote or current().principal:
+        return queue.client().caller
+    return queue.operator
 
 
 def export_connection() -> None:
@@ -92,6 +113,13 @@ def duration(text: str) -> float:
     if not match:
         raise InvalidArgument(f"expected a duration such as 90d, 12h, 30m or 45s, not {safe_name(text)}")
     return float(match[1]) * UNIT_SECONDS[match[2]]
+
+
+def parse_batch_id(text: str) -> str:
+    """Return a batch's ID. Reject its name or a shortened ID, and say how to find the full one."""
+    if encode_id(text) != text:
+        raise BatchNotFound(f"{safe_name(text)} is not the full ID of a batch; find that with 'shampoo batch list'")
+    return text
 
 
 def parse_int(text: str) -> int | str:

@@ -28,6 +28,11 @@ from shampoo_queue.storage.steps import Operation
 _AS_PRINCIPAL = ""
 
 
+def _get_role(scope: Scope) -> str:
+    """Return the first argument of a script that both operators and principals call."""
+    return "operator" if isinstance(scope, Operator) else _AS_PRINCIPAL
+
+
 def _decode_fields(row: Sequence[bytes]) -> Fields:
     """Decode a row of `batch_views.lua` into the fields of `BatchInfo`."""
     stored = decode_hash(row)
@@ -129,8 +134,7 @@ def cancel_batch(scope: Scope, batch_id: str) -> Operation[BatchInfo]:
 @remote("batches.cancel.v1", "job_cancel")
 def cancel_some(scope: Scope, batch_id: str) -> Operation[BatchInfo]:
     """Do one step of `cancel_batch`, which cancels up to 100 jobs."""
-    role = "operator" if isinstance(scope, Operator) else _AS_PRINCIPAL
-    _effect, row = yield from scope.run_script("batch_close", role, encode_id(batch_id), "cancel")
+    _effect, row = yield from scope.run_script("batch_close", _get_role(scope), encode_id(batch_id), "cancel")
     return decode_batch(row)
 
 
@@ -176,9 +180,10 @@ def list_batches(
 
 
 @remote("batches.watch.v1", "batch_get")
-def watch_batch(caller: Caller, batch_id: str, timeout: float) -> Operation[BatchInfo]:
+def watch_batch(scope: Scope, batch_id: str, timeout: float) -> Operation[BatchInfo]:
     """Return a batch once it has ended, or as it is after `timeout` seconds."""
-    return waiting.watch(caller, "batch_watch", batch_id, partial(get_batch, caller, batch_id), timeout)
+    script = partial(scope.run_script, "batch_watch", _get_role(scope))
+    return waiting.watch(script, batch_id, partial(get_batch, scope, batch_id), timeout)
 
 
 def wait_for_batch(caller: Caller, batch_id: str, *, timeout: Duration | None = None) -> Operation[BatchInfo]:
@@ -199,3 +204,11 @@ def wait_for_batch(caller: Caller, batch_id: str, *, timeout: Duration | None = 
             if batch.status == "open":
                 reason += ", and it is still open: close it first"
             raise TimeoutError(f"batch {safe_name(batch.name)} ({batch_id}) has not ended after {seconds} s; {reason}")
+
+
+def format_rate(rate: float) -> str:
+    """Format a batch's jobs per second in the shortest unit of time that has a whole job, such as "12 jobs/min"."""
+    units = {"s": 1, "min": 60, "h": 3_600}
+    unit = next((unit for unit, seconds in units.items() if rate * seconds >= 1), "h" if rate else "s")
+    count = rate * units[unit]
+    return f"{count:,.0f} jobs/{unit}" if count >= 10 or not count else f"{count:.1f} jobs/{unit}"

@@ -5,11 +5,10 @@ from __future__ import annotations
 import shlex
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
-from itertools import chain
 from typing import Any
 
 import click
@@ -19,22 +18,20 @@ from rich.text import Text
 from shampoo_queue import Shampoo, contract
 from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.invocation import Command, FilterOption, Group, current
+from shampoo_queue.cli.listing import PAGING, print_listing
 from shampoo_queue.cli.output import emit, is_interactive, progress, retry_during_outage
 from shampoo_queue.cli.render import format_project, format_relative
-from shampoo_queue.cli.shared_options import connect, inspect
-from shampoo_queue.contract.errors import InvalidArgument, JobNotRetryable, ShampooError
+from shampoo_queue.cli.shared_options import connect, inspect, parse_batch_id
+from shampoo_queue.contract.errors import BatchNotFound, InvalidArgument, JobNotRetryable, ShampooError
 from shampoo_queue.contract.results import format_time
-from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.contract.text import parse_id_prefix, strip_colors
-from shampoo_queue.operations.manage.bulk_actions import BulkResult
+from shampoo_queue.operations.manage.bulk_actions import BulkResult, warn_about_batch
 from shampoo_queue.operations.manage.controls import Controls
 from shampoo_queue.operations.queries import triage
 from shampoo_queue.operations.queries.records import STATUSES, Page, read_snippets
 from shampoo_queue.operations.reports.explain import ClaimExplanation, JobExplanation
 from shampoo_queue.util.masking import mask_credentials
 
-PAGE_SIZE = 100
-DEFAULT_LIMIT = 50
 ERROR_PREVIEW_LENGTH = 200
 FULL_ID_LENGTH = 36
 _PAST_TENSE = {"retry": "retried", "run-now": "expedited", "cancel": "cancelled"}
@@ -42,8 +39,7 @@ MAX_NAMED_PROJECTS = 5
 # How long each read of `job log --follow` waits for output. A closed stdout is only noticed between reads.
 LOG_WAIT_SECONDS = 5
 
-# A terminal narrower than WIDE_TERMINAL shows only the first four columns, so that ids are never truncated.
-WIDE_TERMINAL = 100
+# A narrow terminal shows only the first four columns.
 COLUMNS = {
     "job": ("job_id", "status", "kind", "project", "attempts", "owner", "changed_at"),
     "lane": ("lane_id", "state", "review_state", "merge_state", "project", "assignee", "created_at"),
@@ -69,18 +65,15 @@ def _status_option(statuses: Sequence[str]) -> FilterOption:
 
 _KIND = FilterOption(["--kind"], help="Filter by kind.")
 _PROJECT = FilterOption(["--project"], help="Filter by project ('' for untagged work).")
+_BATCH = FilterOption(["--batch", "batch_id"], type=parse_batch_id, metavar="BATCH_ID", help="Filter by batch.")
 _FILTERS = (
     _KIND,
     _PROJECT,
+    _BATCH,
     FilterOption(["--lane-id"], metavar="LANE_ID", help="Filter by lane."),
     FilterOption(["--owner"], metavar="PRINCIPAL", help="Filter by current or final owner."),
     FilterOption(["--holder"], metavar="HOLDER", help="Filter by current or final holder, as named by 'shampoo who'."),
     FilterOption(["--search"], metavar="TEXT", help="Filter by text in the payload, ignoring case, or by a short ID."),
-)
-_PAGING = (
-    click.Option(["--limit"], type=click.IntRange(min=1), help=f"Maximum entries. Default: {DEFAULT_LIMIT}."),
-    click.Option(["--cursor"], help="Continue from the cursor of a previous listing."),
-    click.Option(["--all", "stream"], is_flag=True, help="Print every entry, one JSON object per line."),
 )
 _BULK = (
     click.Argument(["job_id"], required=False, callback=_reject_short_id),
@@ -102,7 +95,7 @@ def job() -> None:
     """
 
 
-@job.command("list", params=[_status_option(STATUSES), *_FILTERS, *_PAGING])
+@job.command("list", params=[_status_option(STATUSES), *_FILTERS, *PAGING])
 def job_list(**options: Any) -> None:
     """List jobs, most recently created first.
 
@@ -112,7 +105,7 @@ def job_list(**options: Any) -> None:
 
     The preview of a payload and --search mask credentials in URLs and headers.
     """
-    _print_listing("job", partial(_fetch_jobs, inspect()), _describe_jobs, **options)
+    print_listing("job", partial(_fetch_jobs, inspect()), _describe_jobs, **options)
 
 
 def _fetch_jobs(queue: Shampoo, **arguments: Any) -> Page[dict[str, Any]]:
@@ -143,6 +136,9 @@ def job_show(job_id: str, payload: bool) -> None:
     for name in ("payload", "result"):
         if record.get(name) and is_interactive():  # time zones follow the JSON as white space, which would be escaped
             record[name] = record[name].rstrip(" \t")
+    if info.batch_id and is_interactive():
+        with suppress(BatchNotFound):  # retention may have deleted it
+            record["batch_id"] += f" ({queue.ops.batch(info.batch_id).name})"
     if info.group:
         record["group_delayed_until"] = queue.ops.explain(job_id).group_delayed_until
     emit(record, _describe_record(record))
@@ -204,10 +200,10 @@ def _read_log(job_id: str, follow: bool) -> Iterator[contract.LogEntry]:
             page = read(job_id, cursor=page.cursor)
 
 
-@click.command(cls=Command, params=[_KIND, _PROJECT])
+@click.command(cls=Command, params=[_KIND, _PROJECT, _BATCH])
 @click.option("--status", cls=FilterOption, help=f"Filter by status: {', '.join(triage.FAILURE_STATUSES)}.")
 @click.option("--all", "everything", is_flag=True, help=f"Read all, not only {triage.MAX_GROUPED:,} of each status.")
-def failures(status: JobStatus | None, kind: str | None, project: str | None, everything: bool) -> None:
+def failures(everything: bool, **filters: Any) -> None:
     """Group retrying, exhausted and failed jobs by kind and error.
 
     Errors that differ only in IDs, numbers or quoted values are one cause, unless they name different hosts or their
@@ -217,16 +213,14 @@ def failures(status: JobStatus | None, kind: str | None, project: str | None, ev
     queue = inspect()
     with progress() as report:
         limit = None if everything else triage.MAX_GROUPED
-        result = queue.execute(
-            triage.group_failures(queue.operator, status=status, kind=kind, project=project, limit=limit, report=report)
-        )
+        result = queue.execute(triage.group_failures(queue.operator, limit=limit, report=report, **filters))
     rows = []
     for group in result.groups:
         latest = _to_json(group.jobs[0])
         example = {name: latest[name] for name in ("kind", "label", "last_error", "cancelled", "job_id", "changed_at")}
         counts = {"jobs": group.count, "retrying": group.retrying, "exhausted": group.exhausted}
         rows.append({"cause": group.cause, **counts, **example})
-    view = _failures_view(rows) if rows and render.terminal_width() >= WIDE_TERMINAL else None
+    view = _failures_view(rows) if rows and render.terminal_width() >= render.WIDE_TERMINAL else None
     emit({"causes": rows, "count": len(rows), "partial": result.partial}, view)
     if result.partial:
         streams.log(f"only {sum(row['jobs'] for row in rows):,} were counted; use --all or --kind")
@@ -284,6 +278,7 @@ def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
     Examples:
       shampoo job retry JOB_ID
       shampoo job retry --project shop --kind email --error timeout
+      shampoo job retry --batch BATCH_ID
     """
     where = _parse_filter(job_id, filters)
     queue = connect()
@@ -370,6 +365,7 @@ def _apply_in_bulk(queue: Shampoo, action: str, where: triage.JobFilter, yes: bo
     bulk = Controls(queue.operator, queue.profile).begin_bulk(action, **options)
     selection = _confirm(queue, action, where, yes)
     label = _PAST_TENSE[action]
+    batch = queue.ops.batch(where.batch_id) if action == "retry" and where.batch_id else None
     try:
         with progress() as report:
             for chunk in selection.chunks():
@@ -377,7 +373,7 @@ def _apply_in_bulk(queue: Shampoo, action: str, where: triage.JobFilter, yes: bo
                 report(f"jobs {label}", bulk.count, len(selection.events))
     finally:
         # Print the counts even after an error or Ctrl-C, because the earlier chunks stay committed.
-        result = bulk.result
+        result = warn_about_batch(bulk.result, batch) if batch else bulk.result
         if result.succeeded or result.rejected or not selection.events:
             _emit_bulk_result(label, result)
 
@@ -406,13 +402,13 @@ def lane() -> None:
     """
 
 
-@lane.command("list", params=[_PROJECT, *_PAGING])
+@lane.command("list", params=[_PROJECT, *PAGING])
 @click.option("--state", cls=FilterOption, help="Filter by state: open, in_progress, done, failed, cancelled.")
 @click.option("--quorum-id", cls=FilterOption, help="Filter by quorum.")
 @click.option("--assignee", cls=FilterOption, metavar="PRINCIPAL", help="Filter by assignee.")
 def lane_list(**options: Any) -> None:
     """List lanes, newest first."""
-    _print_listing("lane", inspect().ops.lanes, _describe_lanes, **options)
+    print_listing("lane", inspect().ops.lanes, _describe_lanes, **options)
 
 
 @lane.command("show")
@@ -442,46 +438,9 @@ def _to_json(job: contract.JobInfo) -> dict[str, Any]:
     return job.model_dump(mode="json")
 
 
-def _print_listing(
-    noun: str,
-    fetch: Callable[..., Page[Any]],
-    describe: Callable[[Sequence[Mapping[str, Any]], str], RenderableType],
-    limit: int | None,
-    cursor: str | None,
-    stream: bool,
-    **filters: Any,
-) -> None:
-    if stream and limit:
-        raise click.UsageError("--all cannot be combined with --limit.")
-    entries: list[Mapping[str, Any]] = []
-    limit = limit or DEFAULT_LIMIT
-    found = 0
-    # With `stream`, entries are printed instead of collected, so the loop runs until the last page.
-    while len(entries) < limit:
-        page_size = PAGE_SIZE if stream else min(limit - len(entries), PAGE_SIZE)
-        page = fetch(limit=page_size, cursor=cursor, **filters)
-        found += len(page.entries)
-        for entry in page.entries:
-            if stream:
-                streams.write_json(entry)
-            else:
-                entries.append(entry)
-        cursor = page.cursor
-        if not cursor:
-            break
-    if not stream:
-        tables = (describe(rows, page.now) for rows in [entries] if rows)
-        view = chain(tables, [render.pluralize(len(entries), noun)])
-        emit({f"{noun}s": entries, "count": len(entries), "cursor": cursor}, view)
-    if not found:
-        current().note_nothing_found()
-    if cursor and is_interactive():
-        streams.log(f"more: --cursor {cursor}")
-
-
 def _build_row(noun: str, entry: Mapping[str, Any], now: str, omit: Sequence[str] = ()) -> dict[str, Any]:
     columns: tuple[str, ...] = COLUMNS[noun]
-    if render.terminal_width() < WIDE_TERMINAL:
+    if render.terminal_width() < render.WIDE_TERMINAL:
         columns = columns[:4]
     row = {name: "" if entry[name] is None else entry[name] for name in columns if name not in omit}
     row |= {name: format_relative(entry[name], now) for name in columns if name.endswith("_at")}

@@ -9,19 +9,16 @@ import click
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.invocation import Group, SharedOption, current
 from shampoo_queue.cli.output import emit, emit_list, is_interactive
-from shampoo_queue.cli.shared_options import caller_options, connect, inspect
+from shampoo_queue.cli.shared_options import AS_OPERATOR, caller_options, choose_scope, connect, inspect
 from shampoo_queue.cli.subcommands.tools import build_option, parse_value
-from shampoo_queue.client.connection import Shampoo
 from shampoo_queue.contract import BY_NAME
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.options import SCHEDULE_OPTIONS
 from shampoo_queue.operations import schedules
-from shampoo_queue.operations.queries.records import Scope
 from shampoo_queue.operations.schedules import Schedule
 
 _COLUMNS = ("name", "project", "cron", "timezone", "kind", "next_at", "status")
 _PROJECT = SharedOption("--project", metavar="PROJECT", help="Default: SHAMPOO_PROJECT, or 'default'.")
-_AS_OPERATOR = "act as an operator, even if SHAMPOO_PRINCIPAL is set"
 _ENQUEUE = BY_NAME["job_enqueue"]
 
 
@@ -60,12 +57,12 @@ def schedule_add(name: str, **options: Any) -> None:
 schedule_add.params += [build_option(_ENQUEUE, name) for name in SCHEDULE_OPTIONS]
 
 
-@schedule.command("list", params=caller_options(default_principal=_AS_OPERATOR))
+@schedule.command("list", params=caller_options(default_principal=AS_OPERATOR))
 @click.option("--payload", is_flag=True, help="Include the payloads, unmasked.")
 def schedule_list(payload: bool) -> None:
     """List all schedules, or with --as those that a principal can see."""
     queue = inspect()
-    entries = queue.execute(schedules.list_schedules(_scope(queue)))
+    entries = queue.execute(schedules.list_schedules(choose_scope(queue)))
     columns = [*_COLUMNS] if is_interactive() else [name for name in Schedule.__annotations__ if name != "payload"]
     if payload:
         columns.append("payload")
@@ -79,7 +76,7 @@ def schedule_list(payload: bool) -> None:
             streams.log(f"{entry['name']} was blocked by job {entry['blocked_by']}")
 
 
-@schedule.command("remove", params=[*caller_options(default_principal=_AS_OPERATOR), _PROJECT])
+@schedule.command("remove", params=[*caller_options(default_principal=AS_OPERATOR), _PROJECT])
 @click.argument("name")
 def schedule_remove(name: str) -> None:
     """Remove a schedule, keeping its jobs.
@@ -87,16 +84,9 @@ def schedule_remove(name: str) -> None:
     With --as, the principal needs the rights to add it.
     """
     queue = connect()
-    if not queue.execute(schedules.delete_schedule(_scope(queue), name, queue.project)):
+    if not queue.execute(schedules.delete_schedule(choose_scope(queue), name, queue.project)):
         current().note_nothing_found()
         raise InvalidArgument(f"project {queue.project!r} has no schedule {name!r}: see 'shampoo schedule list'")
     if name.startswith(schedules.CODE_PREFIX):
         streams.log("warning: a worker that still has this schedule in its code will add it again")
     emit({"name": name, "project": queue.project, "changed": True}, committed=True)
-
-
-def _scope(queue: Shampoo) -> Scope:
-    """Return the principal given with --as, or else the operator."""
-    if current().principal:
-        return queue.client().caller
-    return queue.operator

@@ -13,7 +13,7 @@ from shampoo_queue import ToolResult, contract
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.invocation import Command, FilterOption, Group, SharedOption, current
 from shampoo_queue.cli.output import emit, is_interactive
-from shampoo_queue.cli.shared_options import caller_options, connect, parse_int, read_stdin
+from shampoo_queue.cli.shared_options import caller_options, connect_client, parse_int, read_stdin
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownTool
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
 from shampoo_queue.contract.validation import describe_limits, non_null_schema
@@ -166,22 +166,13 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
     invocation = current()
     invocation.calls_tool = True
     arguments = _collect_arguments(tool, {name: value for name, value in options.items() if value is not None})
-    if tool.name in (*CREATORS, "quorum_open") and invocation.environment.principal is None:
-        # Use --project as the connection's project, so that automatic setup gives the default principal access to it.
-        invocation.project = options.get("project")
-    environment = invocation.environment
     fence: Any = None
     if invocation.fence is not None:
         fence = parse_int(invocation.fence)
     # Leave the process ID out of the default holder name. A retry with --request-id runs in a new process, but must use
     # the same holder.
-    holder = environment.holder or f"{socket.gethostname()[:100]}/cli"
-    queue = connect()
-    if environment.principal is None:
-        client = queue.client()
-    else:
-        # Naming the principal turns off the setup hints, so the tools' errors are printed unchanged.
-        client = queue.client(environment.principal)
+    holder = invocation.environment.holder or f"{socket.gethostname()[:100]}/cli"
+    client = connect_client(options.get("project") if tool.name in (*CREATORS, "quorum_open") else None)
     if tool.name in CREATORS and all(arguments.get(name) is None for name in ("project", "lane_id", "batch_id")):
         arguments["project"] = client.project
     # Pass the new job's project to `execute`, so that automatic setup can give the default principal access to it. If

@@ -43,13 +43,15 @@ def decode_dependents(report: bytes) -> dict[str, str]:
 def split_warnings(statuses: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:
     """Return the statuses of the jobs among `statuses`, and a warning for each batch."""
     jobs = {entry_id: status for entry_id, status in statuses.items() if status != DOOMED}
-    warnings = [
+    return jobs, [describe_doomed(batch_id) for batch_id in statuses if batch_id not in jobs]
+
+
+def describe_doomed(batch_id: str) -> str:
+    """Return the warning for a batch that no retry can complete."""
+    return (
         f"batch {batch_id} cannot complete, because retention has deleted some of its failed jobs, or it was cancelled "
         "while open. It will fail again, and so will the jobs that have it in after"
-        for batch_id in statuses
-        if batch_id not in jobs
-    ]
-    return jobs, warnings
+    )
 
 
 def decode_retry(job_id: str, report: bytes) -> Fields:

@@ -153,11 +153,11 @@ def wait(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operat
 @remote("job.watch.v1", "job_get")
 def watch_job(caller: Caller, job_id: str, timeout: float) -> Operation[JobInfo]:
     """Return a job once it has ended, or as it is after `timeout` seconds."""
-    return watch(caller, "job_watch", job_id, partial(records.get_job, caller, job_id), timeout)
+    return watch(partial(caller.run_script, "job_watch"), job_id, partial(records.get_job, caller, job_id), timeout)
 
 
 def watch(
-    caller: Caller, script: str, entry_id: str, read: Callable[[], Operation[Watched]], timeout: float
+    script: Callable[[str, str], Operation[Any]], entry_id: str, read: Callable[[], Operation[Watched]], timeout: float
 ) -> Operation[Watched]:
     """Call `read` until a job or batch has ended or the time is up. In between, `script` registers for its end."""
     deadline = deadline_after(timeout)
@@ -165,7 +165,7 @@ def watch(
 
     def register(listener: str) -> Operation[float]:
         try:
-            _effect, delay_ms = yield from caller.run_script(script, entry_id, listener)
+            _effect, delay_ms = yield from script(entry_id, listener)
         except Unavailable:
             # Fall back to polling. Registering is a write, which fails for a read-only Redis user, for example.
             yield Sleep(max(0.0, min(_READ_ONLY_POLL_SECONDS, deadline - time.monotonic())))

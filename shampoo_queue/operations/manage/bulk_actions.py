@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from shampoo_queue.contract.errors import CallError, InvalidArgument, OperatorError, ParentFailed, Unavailable
+from shampoo_queue.contract.results import BatchInfo
 from shampoo_queue.operations.calls.tool_script import gather
-from shampoo_queue.operations.jobs.retries import REVIVED, split_warnings
+from shampoo_queue.operations.jobs.retries import REVIVED, describe_doomed, split_warnings
 from shampoo_queue.storage.steps import Operation
 
 # Changes a job, given its ID and its expected latest `event`. A retry returns the statuses of the job's dependents.
@@ -34,6 +35,21 @@ class BulkResult:
     dependents_retried: tuple[str, ...] = ()
     dependents_held_back: tuple[tuple[str, str], ...] = ()
     warnings: tuple[str, ...] = ()
+
+
+def warn_about_batch(result: BulkResult, batch: BatchInfo) -> BulkResult:
+    """Add a warning if a retry within a batch has left failures. `batch` is as it was before the retry."""
+    left = batch.failed - len(result.succeeded) - len(result.dependents_retried)
+    if batch.deleted_failures:
+        warning = describe_doomed(batch.batch_id)
+    elif left > 0:
+        warning = (
+            f"batch {batch.batch_id} cannot complete until its other failures are retried ({left:,}). "
+            "An exhausted job does not have the status failed, and only its cause selects a cancelled job"
+        )
+    else:
+        return result
+    return replace(result, warnings=tuple(dict.fromkeys([*result.warnings, warning])))
 
 
 class BulkAction:

@@ -119,7 +119,7 @@ def test_jobs_are_filtered_by_batch(queue: Queue, client: Client, clock: Clock) 
 
 def test_end_of_a_batch_notifies_those_who_wait(queue: Queue, client: Client) -> None:
     batch_id, _ = fill(client, 1)
-    client.execute(client.caller.run_script("batch_watch", batch_id, "listener"))
+    client.execute(client.caller.run_script("batch_watch", "", batch_id, "listener"))
     with ThreadPoolExecutor(1) as thread:
         waiting = thread.submit(client.batch_wait, batch_id, timeout=60)
         finish(client, "failed")

@@ -1,0 +1,246 @@
+"""Commands that load, watch, close and cancel batches."""
+
+from __future__ import annotations
+
+import math
+import sys
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from typing import IO, Any
+
+import click
+from rich.console import RenderableType
+from rich.text import Text
+
+from shampoo_queue import Shampoo
+from shampoo_queue.cli import lines, render, streams
+from shampoo_queue.cli.invocation import FilterOption, Group
+from shampoo_queue.cli.listing import PAGING, print_listing
+from shampoo_queue.cli.output import emit, progress, retry_during_outage
+from shampoo_queue.cli.shared_options import (
+    AS_OPERATOR,
+    caller_options,
+    choose_scope,
+    connect,
+    connect_client,
+    duration,
+    parse_batch_id,
+)
+from shampoo_queue.cli.subcommands.tools import build_option, parse_value
+from shampoo_queue.client import Client
+from shampoo_queue.contract import BY_NAME, BatchInfo
+from shampoo_queue.contract.states import BATCH_STATUSES
+from shampoo_queue.operations import batch_loading, batches
+from shampoo_queue.operations.jobs.creation import validate_job
+from shampoo_queue.operations.queries.records import Page
+
+REFRESH_SECONDS = 0.5
+_ENQUEUE = BY_NAME["job_enqueue"]
+_JOB_OPTIONS = [name for name in _ENQUEUE.arguments.model_fields if name not in ("kind", "payload", "batch_id")]
+_BATCH_ID = click.Argument(["batch_id"], type=parse_batch_id)
+_CALLER = caller_options(default_principal=AS_OPERATOR)
+
+
+@click.group(cls=Group)
+def batch() -> None:
+    """Load a file of jobs as a batch, and watch, close or cancel batches.
+
+    To list, retry or cancel some of a batch's jobs, use 'shampoo job' with --batch.
+    """
+
+
+@batch.command("create")
+@click.argument("file", type=click.File("rb"))
+@click.option("--name", required=True, help="The batch's name, by which an interrupted load is continued.")
+@click.option("--kind", required=True, help="The kind of the jobs.")
+def batch_create(file: IO[bytes], name: str, kind: str, **options: str | None) -> None:
+    """Create a job for each line of FILE, as one batch, and close it.
+
+    FILE is UTF-8 text with one payload on each line, or - for stdin. Blank lines are ignored. The options of
+    job_enqueue apply to every job.
+
+    A bad line, a full quota or an interruption leaves the batch open. The same command then adds only the missing
+    lines, provided that the lines already loaded and the options are unchanged. Once the batch is closed, the command
+    starts a new one.
+
+    \b
+    Example:
+      shampoo batch create --kind index --name reindex docs.txt
+    """
+    job = {option: parse_value(_ENQUEUE, option, text) for option, text in options.items() if text is not None}
+    job["kind"] = kind
+    validate_job(job.copy())
+    # A plain `Shampoo` raises `NotDurable` at once, so that a batch is never closed on a load that has stopped.
+    client = connect_client(job.get("project"), Shampoo)
+    if "project" not in job:
+        job["project"] = client.lane(job["lane_id"]).project if "lane_id" in job else client.project or ""
+    found = client.execute(batch_loading.find_or_create(client.caller, name, project=job["project"]))
+    try:
+        added = _load(client, found, job, file)
+        closed = client.batch_close(found.batch_id)
+    except BaseException:
+        streams.log(
+            f"batch {found.batch_id} was left open: to add the missing lines, run this command again; to end it, "
+            "use 'shampoo batch close' or 'shampoo batch cancel'"
+        )
+        raise
+    if found.total:
+        streams.log(f"continued the open batch, and added {render.pluralize(added, 'line')}")
+    _emit_batch(closed, committed=True)
+
+
+batch_create.params += [*(build_option(_ENQUEUE, name) for name in _JOB_OPTIONS), *caller_options()]
+
+
+def _load(client: Client, found: BatchInfo, job: dict[str, Any], file: IO[bytes]) -> int:
+    """Load the lines that the batch lacks, and return their number."""
+    with lines.as_text(file) as text, progress() as report:
+        report("reading", 0, 0)
+        total = lines.count_payloads(text)
+        payloads = lines.read_payloads(text)
+        return client.batch_load(found.batch_id, job, payloads, lambda loaded: report("lines loaded", loaded, total))
+
+
+@batch.command("list", params=[*PAGING, *_CALLER])
+@click.option("--status", cls=FilterOption, help=f"Filter by status: {', '.join(BATCH_STATUSES)}.")
+@click.option("--name", cls=FilterOption, help="Filter by name.")
+@click.option("--project", cls=FilterOption, help="Filter by project ('' for untagged work).")
+def batch_list(**options: Any) -> None:
+    """List batches with their progress, newest first."""
+    print_listing("batch", partial(_fetch_batches, connect()), _describe_batches, **options)
+
+
+def _fetch_batches(queue: Shampoo, **arguments: Any) -> Page[dict[str, Any]]:
+    page = queue.execute(batches.list_batches(choose_scope(queue), **arguments)).model_dump(mode="json")
+    return Page(tuple(page["batches"]), page["cursor"], page["now"])
+
+
+@batch.command("show", params=[_BATCH_ID, *_CALLER])
+def batch_show(batch_id: str) -> None:
+    """Show a batch's counts, its rate and the time left.
+
+    'failed' includes cancelled and exhausted jobs. The rate is in jobs a second, over about the last minute.
+    """
+    queue = connect()
+    _emit_batch(queue.execute(batches.get_batch(choose_scope(queue), batch_id)))
+
+
+@batch.command("wait", params=[_BATCH_ID, *_CALLER])
+@click.option("--timeout", type=duration, metavar="DURATION", help="Give up after this long, such as 90s or 2h.")
+def batch_wait(batch_id: str, timeout: float | None) -> None:
+    """Show a batch's progress until it ends, and then print it.
+
+    Exits with 0 if the batch has completed, and with 1 if it has failed or the time is up.
+    """
+    queue = connect()
+    scope = choose_scope(queue)
+    deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+
+    def watch() -> BatchInfo:
+        return queue.execute(batches.watch_batch(scope, batch_id, REFRESH_SECONDS))
+
+    info = queue.execute(batches.get_batch(scope, batch_id))
+    if info.status == "open":
+        streams.log("this batch is still open, and ends only after it is closed")
+    with progress() as report:
+        while not info.ended and time.monotonic() < deadline:
+            label = f"jobs ended ({info.failed:,} failed)" if info.failed else "jobs ended"
+            report(label, info.total - info.pending, info.total)
+            info = retry_during_outage(watch)
+    _emit_batch(info, failed=info.status != "completed")
+    if not info.ended:
+        streams.log(f"timeout: the batch has not ended, and has {render.pluralize(info.pending, 'pending job')}")
+    elif info.failed:
+        streams.log(f"{render.pluralize(info.failed, 'job')} failed: see 'shampoo failures --batch {batch_id}'")
+
+
+@batch.command("close", params=[_BATCH_ID, *_CALLER])
+def batch_close(batch_id: str) -> None:
+    """Close a batch that was left open, so that it ends with the jobs it has.
+
+    The jobs that wait for it then run, even if its load was incomplete. To prevent that, cancel it instead.
+    """
+    queue = connect()
+    _emit_batch(queue.execute(batches.close_batch(choose_scope(queue), batch_id)), committed=True)
+
+
+@batch.command("cancel", params=[_BATCH_ID, *_CALLER])
+@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation on a terminal.")
+def batch_cancel(batch_id: str, yes: bool) -> None:
+    """Close a batch and cancel its pending jobs, so that it fails.
+
+    So do the jobs that have it in 'after'. A batch that has ended stays as it is.
+    """
+    queue = connect()
+    scope = choose_scope(queue)
+    info = queue.execute(batches.get_batch(scope, batch_id))
+    pending = info.pending
+    if info.ended:
+        streams.log(f"nothing to cancel: the batch has already {info.status}")
+    elif not yes and sys.stdin and sys.stdin.isatty():
+        question = f"Cancel the batch {streams.escape(info.name)}, with {render.pluralize(pending, 'pending job')}?"
+        click.confirm(question, abort=True, err=True)
+    with progress() as report:
+        while not info.ended:
+            info = queue.execute(batches.cancel_some(scope, batch_id))
+            report("jobs cancelled", max(0, pending - info.pending), pending)
+    _emit_batch(info, committed=True)
+
+
+def _emit_batch(info: BatchInfo, *, committed: bool = False, failed: bool = False) -> None:
+    record = info.model_dump(mode="json")
+    emit(record, _describe_batch(record), committed=committed, failed=failed)
+
+
+def _describe_batch(record: Mapping[str, Any]) -> Iterator[RenderableType]:
+    shown = {name: record[name] for name in ("batch_id", "name", "project", "status")}
+    shown["project"] = render.format_project(record["project"])
+    shown["progress"] = _draw_progress(record, 30)
+    shown |= {name: f"{record[name]:,}" for name in ("total", "pending", "completed", "failed")}
+    shown |= {name: f"{record[name]:,}" for name in ("skipped", "deleted_failures") if record[name]}
+    shown["rate"] = batches.format_rate(record["rate"])
+    if not record["ended_at"]:
+        shown["time left"] = _format_time_left(record) or "unknown"
+    shown |= {name: record[name] for name in ("cancelled", "created_by", "created_at", "ended_at") if record[name]}
+    yield render.fields(shown)
+
+
+def _describe_batches(entries: Sequence[Mapping[str, Any]], now: str) -> RenderableType:
+    """Return a table with a line of counts under each batch."""
+    rows = []
+    for entry in entries:
+        row = {name: entry[name] for name in ("batch_id", "name", "status")} | {"progress": _draw_progress(entry, 10)}
+        if render.terminal_width() >= render.WIDE_TERMINAL:
+            row["project"] = render.format_project(entry["project"])
+            row["created"] = render.format_relative(entry["created_at"], now)
+        rows.append(row)
+    table = render.table(rows, flexible=["name", "project", "created"])
+    return render.NotedTable(table, {entry["batch_id"]: _summarize(entry, now) for entry in entries})
+
+
+def _summarize(entry: Mapping[str, Any], now: str) -> str:
+    parts = [f"{entry['completed']:,} of {entry['total']:,} completed"]
+    parts += [f"{entry[name]:,} {name}" for name in ("failed", "skipped") if entry[name]]
+    if entry["cancelled"]:
+        parts.append("cancelled")
+    if entry["status"] == "open":
+        parts.append(f"not closed, last changed {render.format_relative(entry['changed_at'], now)}")
+    elif entry["seconds_left"]:
+        parts += [batches.format_rate(entry["rate"]), f"{_format_time_left(entry)} left"]
+    return ", ".join(parts)
+
+
+def _format_time_left(record: Mapping[str, Any]) -> str:
+    return render.format_duration(record["seconds_left"]) if record["seconds_left"] else ""
+
+
+def _draw_progress(record: Mapping[str, Any], width: int) -> Text:
+    """Draw the completed and the failed jobs as a bar, with their share. Only a batch without pending jobs fills it."""
+    total = record["total"]
+    ended = total - record["pending"]
+    filled = width * ended // total if total else 0
+    failed = min(filled, math.ceil(width * record["failed"] / (total or 1)))
+    bar = render.bar((filled - failed) / width, width, "green")
+    rest = Text(("░" if streams.supports_unicode() else ".") * (width - filled), "dim")
+    return Text.assemble(bar, render.bar(failed / width, width, "red"), rest, f" {100 * ended // (total or 1):>3}%")
