@@ -73,8 +73,10 @@
 --   latest_claims         a query's cache of when each queue was last claimed from
 -- views.lua
 --   has_damaged           a query's cache of whether any job is in quarantine
+-- fleet.lua
+--   fleet                 a query's cache of the workers' heartbeats, and how many more it may read
 -- unserved.lua
---   fleet, kind_blockers   a query's caches of the live workers, and of the kinds at a limit
+--   kind_blockers         a query's cache of the kinds at a limit
 -- findings.lua
 --   repair, findings, fixed   whether to apply fixes, what was found, and whether anything was fixed
 -- job_create.lua

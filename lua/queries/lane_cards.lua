@@ -6,10 +6,12 @@
 --              2. the FIELDS of the lane that it depends on, if that lane is visible
 --              3. the number of notes
 --              4. the first bytes of the last note as stored, or ''
---              5. a running job among its newest MAX_JOBS, if any: ID, kind, and the last bytes of this attempt's log
+--              5. a running job among its newest MAX_JOBS, if any: ID, kind, the last bytes of this attempt's log,
+--                 and '1' if its worker has gone silent, or else ''
 --            Items 4 and 5 are empty if the lane has ended. Items 3 to 5 are 0 or empty outside the caller's grants.
--- Cost:      O(lanes * (log N + MAX_JOBS + MAX_ENTRIES))
+-- Cost:      O(lanes * (log N + MAX_JOBS + MAX_ENTRIES)), and one bounded read of heartbeats (see fleet.lua)
 local Auth = require('lib.auth')
+local Fleet = require('engine.views.fleet')
 local Lanes = require('lib.lanes')
 local Logs = require('engine.store.logs')
 local Notes = require('lib.notes')
@@ -47,7 +49,8 @@ local function find_running(ctx, lane_id, bytes)
   for _, job_id in ipairs(call('ZRANGE', ctx.prefix .. 'jobs_of:' .. lane_id, 0, MAX_JOBS - 1, 'REV')) do
     local job = redis.pcall('HGET', ctx.prefix .. 'job:' .. job_id, 'state') == 'claimed' and Views.job(ctx, job_id)
     if job and job.status == 'claimed' then
-      return { job_id, job.kind, read_output(ctx, job, bytes) }
+      local is_silent = not Fleet.is_spent(ctx) and Fleet.is_silent(ctx, job.owner, job.holder)
+      return { job_id, job.kind, read_output(ctx, job, bytes), is_silent and '1' or '' }
     end
   end
   return {}

@@ -38,6 +38,7 @@ class RunningJob:
     job_id: str
     kind: str
     output: str
+    is_worker_silent: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,10 +113,10 @@ def _decode_card(entry: dict[str, str], reply: list[Any]) -> Card:
         note["text"] = " ".join(mask_credentials(note["text"], truncated=len(note_entry) == _PREVIEW_BYTES).split())
     running = None
     if job:
-        job_id, kind, output = map(decode_text, job)
+        job_id, kind, output, is_silent = map(decode_text, job)
         # Mask twice: a progress bar can overwrite a secret's name, and a color code can part it from its value.
         text = mask_credentials(render_output(mask_credentials(output)))
-        running = RunningJob(job_id, kind, _take_last_lines(text))
+        running = RunningJob(job_id, kind, _take_last_lines(text), bool(is_silent))
     return Card(lane, dependency, note_count, note, running)
 
 

@@ -28,7 +28,7 @@ from shampoo_queue.storage.steps import Command, Operation, T
 log = logging.getLogger("shampoo_queue")
 
 _PAGE_SIZE = 100
-_REVOKE_ON_COPY = "the profile is paused, so if you are moving it, revoke this access on the copy too"
+_REVOKE_ON_COPY = "The profile is paused. If you are moving it, revoke this access on the copy too."
 
 
 @dataclass(frozen=True, slots=True)

@@ -106,7 +106,9 @@ def test_tenant_learns_only_of_its_own_pauses(queue: Queue, boss: Client, sign_i
 def test_crashed_worker_is_silent_wherever_its_jobs_are_shown(
     queue: Queue, clock: Clock, boss: Client, worker: Client, viewer: Browser
 ) -> None:
-    job_id, *_ = queue.create(boss, 4, project="p")
+    lane_id = boss.lane_create(quorum_id=queue.shampoo.registry.quorum_open("p", ["boss"])).lane_id
+    (job_id,) = queue.create(boss, project="p", lane_id=lane_id)
+    queue.create(boss, 3, project="p")
     for _ in range(3):
         worker.job_claim()
     queue.shampoo.client("w", holder="agent").job_claim()
@@ -117,6 +119,7 @@ def test_crashed_worker_is_silent_wherever_its_jobs_are_shown(
     assert list_statuses(queue) == {"host/1": "silent", "host/2": "live", "agent": "no_heartbeat"}
     assert "host/1 silent k 3 held" in read(viewer, "/ui/workers")
     assert read(viewer, "/ui/").count("silent") == 3
+    assert "worker silent" in read(viewer, "/ui/lanes")
     assert "has gone silent" in read(viewer, f"/ui/jobs/{job_id}")
     assert Cli(queue).done("explain", job_id)["holder_silent"]
     beat(worker)
@@ -148,6 +151,14 @@ def test_counts_of_the_overview_lead_to_their_jobs(queue: Queue, boss: Client, v
     assert len(links) == 2  # the warning and the backlog
     for link in links:
         assert f"/ui/jobs/{job_id}" in list_links(viewer, link, "/ui/jobs/")
+
+
+def test_cause_leads_to_the_jobs_that_it_does_not_show(queue: Queue, boss: Client, viewer: Browser) -> None:
+    job_ids = queue.create(boss, 21, project="p")
+    queue.shampoo.ops.cancel_many(job_ids, "oops")
+    (cause,) = list_links(viewer, "/ui/failures", "/ui/failures?")
+    (link,) = list_links(viewer, cause, "/ui/jobs?")
+    assert set(list_links(viewer, link, "/ui/jobs/")) == {f"/ui/jobs/{job_id}" for job_id in job_ids}
 
 
 # Schedules
