@@ -106,8 +106,8 @@ return Script.query(function(ctx, job_id, role)
     partial and 1 or 0,
     group_delay_end or '',
     unserved,
-    customer_rate and customer_rate.text or '',
     pause and 1 or 0,
     reason == 'leased' and Fleet.is_silent(ctx, job.owner, job.holder) and 1 or 0,
+    customer_rate and customer_rate.text or '',
   }
 end)

@@ -159,9 +159,9 @@ class _JobReply(NamedTuple):
     partial: int
     group_delayed_until: bytes
     unserved_jobs: int
-    customer_rate: bytes  # Such as `100/m per group`, if that is why the job waits.
     workers_paused: int
     holder_silent: int
+    customer_rate: bytes  # Such as `100/m per group`, if that is why the job waits.
 
 
 def advise_on_expiry(job: JobInfo) -> str:
