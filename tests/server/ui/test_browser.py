@@ -336,7 +336,7 @@ def test_take_documentation_screenshots(queue: Queue, drive: Drive, tmp_path: Pa
     drive(
         "shots", token=token, colorScheme="dark", viewport=VIEWPORT, pictures={str(folder / "overview-dark.png"): "/ui"}
     )
-    with_charts = VIEWPORT | {"height": 830}
+    with_charts = VIEWPORT | {"height": 930}
     drive(
         "shots", token=token, colorScheme="light", viewport=with_charts, pictures={str(folder / "overview.png"): "/ui"}
     )
