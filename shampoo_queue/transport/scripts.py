@@ -24,8 +24,11 @@ folder_overrides: dict[str, Path | None] = {}
 
 _MODULE_FOLDERS = ("lib", "engine", "entry", "cli")
 _CLI_COMMANDS = {
-    "no-writes": ("help", "status", "failures", "job", "explain", "lanes", "lane"),
-    "allow-oom": ("retry", "run_now", "release", "cancel", "pause", "resume", "pause_profile", "resume_profile"),
+    "no-writes": ("help", "status", "failures", "job", "explain", "batches", "batch", "lanes", "lane"),
+    "allow-oom": (
+        *("retry", "retry_kind", "retry_batch", "run_now", "release", "cancel"),
+        *("pause", "resume", "pause_profile", "resume_profile"),
+    ),
 }
 _REQUIRE = re.compile(r"\brequire\('([\w.]+)'\)")
 _FLAGS = re.compile(r"^-- Flags: +(none|allow-oom|no-writes)\b", re.MULTILINE)

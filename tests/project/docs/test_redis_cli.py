@@ -140,7 +140,7 @@ def test_examples_print_the_documented_output(tmp_path: Path, topology: type[Ser
         client.job_create(kind="invoice", project="shop")
         error = AttemptError("TimeoutError", "no response", "Traceback (most recent call last):\n  ...")
         client.fail(client.job_claim(), error=error)
-        for heading in ("Read errors", "Read the newest history", "Make changes"):
+        for heading in ("Read errors", "Retry a kind or a batch", "Read the newest history", "Make changes"):
             reader.run(*find_examples(heading))
 
         for node in nodes:
@@ -151,5 +151,5 @@ def test_examples_print_the_documented_output(tmp_path: Path, topology: type[Ser
         reader.run(*find_examples("Without Functions"))
         assert reader.not_run == []
         events = [event.event for event in queue.shampoo.history(limit=1_000) if event["actor"] == "ada"]
-        assert events == ["job.failed", "job.requeued", "job.released", "kind.paused"]
+        assert events == ["job.failed", "job.requeued", "job.released", "job.requeued", "kind.paused"]
         assert queue.problems() == []

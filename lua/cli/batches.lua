@@ -1,0 +1,51 @@
+-- The redis-cli commands that read batches.
+local Calls = require('cli.calls')
+local Text = require('cli.text')
+
+local show = Calls.show
+local MAX_BATCHES = 20
+local COUNTS = { 'total', 'pending', 'completed', 'failed' }
+local BatchCommands = {}
+
+-- Returns the fields of a row of batch_views.lua by name.
+local function decode(row)
+  local fields = {}
+  for n = 1, #row, 2 do
+    fields[row[n]] = row[n + 1]
+  end
+  fields.completed = fields.total - fields.pending - fields.failed
+  return fields
+end
+
+function BatchCommands.show(ctx, input)
+  local fields = decode({ Calls.run(ctx, require('batches.batch_get'), 'operator', input.id) })
+  for _, field in ipairs({ 'name', 'project', 'status', unpack(COUNTS) }) do
+    show(ctx, field, fields[field])
+  end
+  for _, field in ipairs({ 'skipped', 'deleted_failures', 'cancelled', 'created_by' }) do
+    show(ctx, field, fields[field] ~= '0' and fields[field])
+  end
+  for _, field in ipairs({ 'created_at', 'ended_at' }) do
+    show(ctx, field, fields[field] and Text.relative_time(ctx, fields[field]))
+  end
+end
+
+function BatchCommands.list(ctx, input)
+  if input.cursor and not input.cursor:find('^%d+$') then
+    Calls.fail('ERR FROM needs a cursor from a reply')
+  end
+  local _, cursor, rows =
+    Calls.run(ctx, require('batches.batch_list'), 'operator', input.cursor or '', MAX_BATCHES, '{}')
+  show(ctx, 'batches', #rows .. ' shown')
+  for _, row in ipairs(rows) do
+    local fields = decode(row[2])
+    local parts = { fields.status }
+    for _, field in ipairs(COUNTS) do
+      table.insert(parts, fields[field] .. ' ' .. field)
+    end
+    show(ctx, fields.batch_id .. ' ' .. fields.name, table.concat(parts, ', '))
+  end
+  show(ctx, 'more', cursor ~= '' and 'repeat with FROM ' .. cursor)
+end
+
+return BatchCommands

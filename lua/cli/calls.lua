@@ -1,0 +1,54 @@
+-- What every redis-cli command needs: running the ordinary scripts, printing a line, and ending with an error.
+local Text = require('cli.text')
+
+local HINTS = {
+  JOB_NOT_FOUND = 'this profile has no job with that ID; give the full ID, not a prefix',
+  BATCH_NOT_FOUND = 'this profile has no batch with that ID; find it with shampoo_batches',
+  UNKNOWN_LANE = 'this profile has no lane with that ID; give the full ID, not a prefix',
+  JOB_ALREADY_TERMINAL = 'the job has already finished',
+  JOB_NOT_RETRYABLE = 'the job is neither failed nor exhausted',
+  JOB_NOT_CLAIMED = 'nobody holds the job',
+  LEASE_EXPIRED = "the job's current claim has another fence; see who holds it with shampoo_job",
+  PAUSED = 'run resume_profile first',
+  UNIQUE_KEY_IN_USE = 'another job holds its unique key',
+  LIMIT_REACHED = 'too many kinds are limited or paused',
+  JOB_NOT_DELAYED = 'the job is neither delayed nor retrying, and its group is not delayed',
+  QUOTA_EXCEEDED = 'the project has no room for the job; wait, or raise max_jobs or max_bytes',
+}
+local Calls = {}
+
+function Calls.fail(message)
+  error(message, 0)
+end
+
+function Calls.show(ctx, label, value)
+  if value and value ~= '' then
+    table.insert(ctx.lines, Text.line(label .. ': ' .. value))
+  end
+end
+
+-- Runs a script as the operator. Returns its reply, and the error code if that is a rejection.
+function Calls.try(ctx, script, ...)
+  local reply = script({ ctx.profile_key }, { ctx.actor, ctx.holder, '', '', '', ... })
+  return reply, reply.err and reply.err:match('%S+')
+end
+
+-- Takes the results of `try`, and returns the fields of the reply. A rejection ends the command.
+function Calls.check(reply, code)
+  if code then
+    Calls.fail(HINTS[code] and code .. ' ' .. HINTS[code] or reply.err)
+  end
+  return unpack(reply)
+end
+
+function Calls.run(ctx, script, ...)
+  return Calls.check(Calls.try(ctx, script, ...))
+end
+
+-- Deletes a key that never exists, so that a command also works when Redis is out of memory. A full server rejects an
+-- EVAL whose first write needs memory. DEL needs none, and after it every write is allowed.
+function Calls.allow_writes(ctx)
+  redis.call('DEL', ctx.prefix .. 'operators')
+end
+
+return Calls
