@@ -35,6 +35,9 @@ end
 -- they are found among the jobs that were created while it was filled.
 local function scan_batch(ctx, page, batch)
   local status = page.filters.status
+  if status == 'pending' then -- not a job's status: it selects all that the batch still waits for
+    page.filters.status = nil
+  end
   if status and not UNINDEXED[status] then
     return scan_index(ctx, page, Batches.jobs_key(ctx, batch, status == 'failed' and 'failed' or 'pending'))
   end

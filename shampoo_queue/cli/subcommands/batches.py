@@ -237,10 +237,11 @@ def _format_time_left(record: Mapping[str, Any]) -> str:
 
 def _draw_progress(record: Mapping[str, Any], width: int) -> Text:
     """Draw the completed and the failed jobs as a bar, with their share. Only a batch without pending jobs fills it."""
-    total = record["total"]
-    ended = total - record["pending"]
-    filled = width * ended // total if total else 0
-    failed = min(filled, math.ceil(width * record["failed"] / (total or 1)))
+    total = record["total"] or 1
+    ended = record["completed"] + record["failed"]
+    filled = width * ended // total
+    failed = min(filled, math.ceil(width * record["failed"] / total))
     bar = render.bar((filled - failed) / width, width, "green")
     rest = Text(("░" if streams.supports_unicode() else ".") * (width - filled), "dim")
-    return Text.assemble(bar, render.bar(failed / width, width, "red"), rest, f" {100 * ended // (total or 1):>3}%")
+    percent = 100 if record["ended_at"] else 100 * ended // total
+    return Text.assemble(bar, render.bar(failed / width, width, "red"), rest, f" {percent:>3}%")

@@ -275,6 +275,12 @@ def list_jobs(
     return replace(page, entries=jobs)
 
 
+def list_pending_jobs(scope: Scope, batch_id: str, count: int) -> Operation[Page[JobInfo]]:
+    """Return the newest jobs that a batch counts as pending, in brief."""
+    filters = json.dumps(check_filters(status="pending", batch_id=batch_id))
+    return fill_page(partial(_read_in_order, scope, filters, ""), "", count, PAGE_SECONDS)
+
+
 class _Pauses:
     """Interrupts long work on payloads every `MASK_SECONDS`."""
 

@@ -7,7 +7,7 @@ from functools import partial
 from starlette.routing import BaseRoute, Route
 
 from shampoo_queue.server.service import ToolService
-from shampoo_queue.server.ui import actions, views
+from shampoo_queue.server.ui import actions, batches, views
 from shampoo_queue.server.ui.catalogue import show_catalogue
 from shampoo_queue.server.ui.login import SIGN_IN_PATH, Login
 from shampoo_queue.server.ui.outcomes import RESULT_PATH
@@ -35,6 +35,8 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
         Route("/ui/jobs", view(views.show_jobs)),
         Route("/ui/jobs/{job_id}", view(views.show_job)),
         Route("/ui/jobs/{job_id}/log", view(views.show_log)),
+        Route("/ui/batches", view(batches.show_batches)),
+        Route("/ui/batches/{batch_id}", view(batches.show_batch)),
         Route("/ui/lanes", view(views.show_lanes)),
         Route("/ui/lanes/{lane_id}", view(views.show_lane)),
         Route("/ui/plans", view(views.show_plans)),
@@ -43,6 +45,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
         Route("/ui/history", view(views.show_history)),
         Route("/ui/principals", view(views.show_principals)),
         Route("/ui/jobs/{job_id}/{action}", action(partial(actions.update_job, service)), methods=["POST"]),
+        Route("/ui/batches/{batch_id}/{action}", action(batches.update_batch), methods=["POST"]),
         Route("/ui/lanes/{lane_id}/{action}", action(actions.update_lane), methods=["POST"]),
         Route("/ui/bulk/{action}", action(actions.update_jobs), methods=["POST"]),
         Route("/ui/kinds", action(actions.update_kind), methods=["POST"]),

@@ -12,8 +12,9 @@ from typing import Any
 from starlette.datastructures import URL
 
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, InvalidArgument, NotFound, Unavailable
-from shampoo_queue.operations import lanes, plans
+from shampoo_queue.operations import batches, lanes, plans
 from shampoo_queue.operations.calls.tool_script import ToolScript
+from shampoo_queue.operations.manage.bulk_actions import warn_about_batch
 from shampoo_queue.operations.manage.registry import RegistryOperations
 from shampoo_queue.operations.queries.triage import CANCEL_REASON, Selection, date_cancel_reason
 from shampoo_queue.server.service import ToolService
@@ -89,6 +90,8 @@ async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
     pairs = re.findall(r"([0-9a-f-]{36})\.([0-9]{1,18})", form.get("jobs", ""))
     reason = form.get("reason") or date_cancel_reason()
     bulk = page.user.controls.begin_bulk(action, reason)
+    batch_id = page.get("batch") if action == "retry" else None
+    batch = await page.user.run(batches.get_batch, batch_id) if batch_id else None
     details = []
     try:
         await page.user.execute(bulk.run(Selection({job_id: int(event) for job_id, event in pairs}).chunks()))
@@ -96,7 +99,7 @@ async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
         if not bulk.count:
             raise
         details.append(f"Stopped early, and a few more jobs may have been changed: {error.message}.")
-    result = bulk.result
+    result = warn_about_batch(bulk.result, batch) if batch else bulk.result
     rejected = Counter(ERRORS_BY_CODE[code].base_message for _, code in result.rejected)
     details += [f"{format_job_count(count)} skipped: {message}." for message, count in rejected.items()]
     search = URL(f"/ui/bulk/{action}?{page.request.url.query}")

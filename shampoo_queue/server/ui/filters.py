@@ -14,6 +14,7 @@ from markupsafe import Markup, escape
 
 from shampoo_queue.contract.events import label_event
 from shampoo_queue.contract.results import format_time
+from shampoo_queue.operations.batches import format_rate
 from shampoo_queue.operations.plans import awaits_review, is_abandoned, parse_branch
 from shampoo_queue.operations.queries.triage import describe_action
 from shampoo_queue.util.masking import mask_credentials
@@ -226,6 +227,11 @@ def build_job_url(job_id: str) -> str:
     return f"/ui/jobs/{quote(job_id, safe='')}"
 
 
+def build_batch_url(batch_id: str) -> str:
+    """Return the path of a batch's page."""
+    return f"/ui/batches/{quote(batch_id, safe='')}"
+
+
 def build_lane_url(lane_id: str) -> str:
     """Return the path of a lane's page."""
     return f"/ui/lanes/{quote(lane_id, safe='')}"
@@ -249,6 +255,7 @@ FILTERS: dict[str, Callable[..., object]] = {
     "untrusted_block": format_untrusted_block,
     "masked": mask_credentials,
     "project_filter": lambda project: {"project": project} if project else {"untagged": "1"},
+    "only": lambda filters, *names: {name: filters[name] for name in names if name in filters},
     "indent_json": indent_json,
     "output": format_output,
     "diff": format_diff,
@@ -257,6 +264,7 @@ FILTERS: dict[str, Callable[..., object]] = {
     "duration": format_duration,
     "milliseconds": format_milliseconds,
     "number": format_count,
+    "rate": format_rate,
     "job_count": format_job_count,
     "awaits_review": awaits_review,
     "is_abandoned": is_abandoned,

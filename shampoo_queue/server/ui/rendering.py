@@ -21,7 +21,14 @@ from starlette.staticfiles import StaticFiles
 from shampoo_queue.contract.errors import CallError
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS
-from shampoo_queue.server.ui.filters import FILTERS, build_job_url, build_kind_url, build_lane_url, build_plan_url
+from shampoo_queue.server.ui.filters import (
+    FILTERS,
+    build_batch_url,
+    build_job_url,
+    build_kind_url,
+    build_lane_url,
+    build_plan_url,
+)
 from shampoo_queue.server.ui.outcomes import Outcome, Outcomes
 
 HOME_PATH = "/ui/"
@@ -105,6 +112,7 @@ def _load_templates(root_path: str) -> Environment:
     )
     templates.filters.update(FILTERS)
     templates.filters["job_url"] = lambda job_id: root_path + build_job_url(job_id)
+    templates.filters["batch_url"] = lambda batch_id: root_path + build_batch_url(batch_id)
     templates.filters["lane_url"] = lambda lane_id: root_path + build_lane_url(lane_id)
     templates.filters["kind_url"] = lambda kind: root_path + build_kind_url(kind)
     templates.filters["plan_url"] = lambda name: root_path + build_plan_url(name)

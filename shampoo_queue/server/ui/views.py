@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from itertools import groupby
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -11,10 +12,10 @@ from urllib.parse import quote, urlencode
 from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_STATES, LogEntry, limit
-from shampoo_queue.contract.errors import Denied, NotFound
+from shampoo_queue.contract.errors import BatchNotFound, Denied, JobNotFound, NotFound
 from shampoo_queue.contract.results import QueueStatusResult
 from shampoo_queue.contract.text import encode_id
-from shampoo_queue.operations import board, lanes, plans, schedules
+from shampoo_queue.operations import batches, board, lanes, plans, schedules
 from shampoo_queue.operations.jobs import logs
 from shampoo_queue.operations.jobs.workers import WORKER_STATUSES, list_workers, read_statuses
 from shampoo_queue.operations.manage.registry import Principal, RegistryOperations, Token
@@ -22,7 +23,7 @@ from shampoo_queue.operations.queries import history, probes, records, short_ids
 from shampoo_queue.operations.reports import explain, rates, stats, unserved
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import charts, choices
-from shampoo_queue.server.ui.filters import build_job_url, build_lane_url, build_plan_url
+from shampoo_queue.server.ui.filters import build_batch_url, build_job_url, build_lane_url, build_plan_url
 from shampoo_queue.server.ui.rendering import Page, redirect
 from shampoo_queue.storage.codec import format_timestamp
 
@@ -34,7 +35,7 @@ _PAYLOAD_PREVIEW_BYTES = 16_384
 _MAX_LOG_PAGES = limit("log") // (limit("log_page") - limit("log_entry")) + 1
 _BULK_JOBS = 10_000
 _BULK_SEARCH_SECONDS = 20
-_JOB_FILTERS = ("status", "kind", "project", "lane", "owner", "holder", "untagged", "search")
+_JOB_FILTERS = ("status", "kind", "project", "lane", "batch", "owner", "holder", "untagged", "search")
 _EVENT_PREFIXES = ("job.", "lane.", "principal.", "quorum.", "task.", "token.", "kind.")
 
 
@@ -92,8 +93,8 @@ def _count_failures(counts: Mapping[str, Any]) -> int:
 
 async def show_failures(page: Page) -> Response:
     """Show failures by cause or, with ``cause``, one group and its latest error."""
-    filters = page.read_filters("status", "kind", "project")
-    failures = await page.user.run(triage.group_failures, **filters)
+    filters = page.read_filters("status", "kind", "project", "batch")
+    failures = await page.user.run(triage.group_failures, **_to_arguments(filters))
     values: dict[str, Any] = page.read_filters("cause") | {"failures": failures, "filters": filters}
     values["statuses"] = triage.FAILURE_STATUSES
     values["can_operate"] = await choices.can_operate(page.user)
@@ -230,7 +231,9 @@ async def _search_kinds_and_errors(page: Page, filters: Mapping[str, str]) -> di
     if not text or page.get("cursor"):
         return {"matching_kinds": [], "matching_causes": []}
     counts = await page.user.run(stats.count_jobs)
-    failures = await page.user.run(triage.group_failures, **page.read_filters("kind", "project"))
+    failures = await page.user.run(
+        triage.group_failures, **_to_arguments(page.read_filters("kind", "project", "batch"))
+    )
     causes = [
         group
         for group in failures.groups
@@ -241,7 +244,9 @@ async def _search_kinds_and_errors(page: Page, filters: Mapping[str, str]) -> di
 
 
 async def _locate(user: RequestContext, text: str) -> str:
-    """Return the path of the only job or lane whose ID starts with the text, or else of a search for it."""
+    """Return the path of the only job or lane whose ID starts with the text, of that batch, or else of a search."""
+    if await _is_batch(user, text):
+        return build_batch_url(text)
     matches = await user.run(short_ids.find_ids, text)
     paths = [*map(build_job_url, matches.jobs), *map(build_lane_url, matches.lanes)]
     if len(paths) == 1:
@@ -252,10 +257,22 @@ async def _locate(user: RequestContext, text: str) -> str:
     return f"/ui/jobs?{urlencode({'search': text})}"
 
 
+async def _is_batch(user: RequestContext, text: str) -> bool:
+    """Return whether the text is the ID of a batch that the user can see."""
+    with suppress(BatchNotFound, Denied):  # Redis denies it if the server's ACL lacks the keys of batches
+        return bool(encode_id(text) == text and await user.run(batches.get_batch, text))
+    return False
+
+
 async def show_job(page: Page, job_id: str) -> Response:
     """Show a job's fields, latest output, payload and history, and explain whether it can be claimed."""
     before = page.get("before")
-    detail = await page.user.run(records.preview_job, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES)
+    try:
+        detail = await page.user.run(records.preview_job, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES)
+    except JobNotFound:
+        if await _is_batch(page.user, job_id):  # a job's page links to its parents without knowing which are batches
+            return redirect(page.request, build_batch_url(job_id))
+        raise
     explanation = await page.user.run(explain.observe_job, job_id)
     role = await page.user.verify()
     group_delayed = bool(explanation.group_delayed_until)
@@ -437,8 +454,8 @@ def _describe_paging(page: Page, filters: dict[str, Any], next_cursor: str | Non
 def _to_arguments(filters: Mapping[str, str]) -> dict[str, Any]:
     """Convert job filters from the names in a URL to those of the queries."""
     arguments = dict(filters)
-    if "lane" in arguments:
-        arguments["lane_id"] = arguments.pop("lane")
+    for name in arguments.keys() & {"lane", "batch"}:
+        arguments[f"{name}_id"] = arguments.pop(name)
     if arguments.pop("untagged", None):
         arguments["project"] = ""
     return arguments

@@ -208,3 +208,18 @@ class SampleData:
         for _ in range(5):
             claim = self.workers[0].job_claim(kind="flaky-export")
             self.workers[0].release(claim, reason="the export timed out")
+
+
+def add_batches(queue: Queue) -> list[str]:
+    """Add a running batch with failures and one that was left open, and return their IDs."""
+    client = queue.principal("loader", "mind-maps", conductor=True)
+    running, left_open = (client.batch_create(name, project="mind-maps").batch_id for name in ("reindex", "import"))
+    for batch_id, kind, count in ((running, "index", 50), (left_open, "import", 3)):
+        client.create_many({"kind": kind, "payload": f"docs/{n}.pdf", "batch_id": batch_id} for n in range(count))
+    client.batch_close(running)
+    for number, claim in enumerate(client.claim_many(30, kind="index")):
+        if number % 10:
+            client.complete(claim)
+        else:
+            client.fail(claim, reason="not a PDF")
+    return [running, left_open]

@@ -20,7 +20,7 @@ from shampoo_queue.operations.queries.triage import group_failures
 from tests.conductor.helpers import Scene
 from tests.server.ui.driver import TIMEOUT_SECONDS, start_driver
 from tests.server.ui.helpers import BIDI, MARKUP, SignIn
-from tests.server.ui.sample_data import SampleData, build_error
+from tests.server.ui.sample_data import SampleData, add_batches, build_error
 from tests.support.http_server import RunningServer
 from tests.support.nginx import reverse_proxy
 from tests.support.queue import Engine, Queue
@@ -145,6 +145,7 @@ def test_pages_are_accessible_and_responsive(queue: Queue, drive: Drive) -> None
     paths += [f"/ui/jobs/{job}", f"/ui/jobs/{failed}", f"/ui/lanes/{lanes[7]}", f"/ui/lanes/{lanes[4]}"]
     paths += [f"/ui/jobs/{job}/log", f"/ui/lanes/{lanes[-2]}"]
     paths += list_on_call_pages(queue).values()
+    paths += ["/ui/batches", *(f"/ui/batches/{batch_id}" for batch_id in add_batches(queue))]
     assert drive("audit", token=token, paths=paths) == []
 
 

@@ -31,7 +31,7 @@ class Subjects:
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
         self._boss = queue.principal("boss", "p", conductor=True)
-        self._kind = self._job_id = self._lane_id = ""
+        self._kind = self._batch_id = self._job_id = self._lane_id = ""
 
     def queued_job(self, **options: Any) -> str:
         self._kind += "k"
@@ -67,6 +67,11 @@ class Subjects:
         self.delayed_job()
         return f"/ui/bulk/run-now?kind={self._kind}&status=delayed"
 
+    def open_batch(self) -> str:
+        self._batch_id = self._boss.batch_create("b", project="p").batch_id
+        self.queued_job(after=[self._batch_id])
+        return f"/ui/batches/{self._batch_id}"
+
     def open_lane(self) -> str:
         quorum_id = self._queue.shampoo.registry.quorum_open("p")
         self._lane_id = self._boss.lane_create(quorum_id=quorum_id, branch="lanes/plan/task").lane_id
@@ -93,8 +98,14 @@ class Subjects:
         return "/ui/principals"
 
     def outdate(self) -> None:
-        """Change the newest job or lane, and bring it back to a state in which its forms would work."""
+        """Change the newest job or lane, and bring it back to a state in which its forms would work.
+
+        The newest batch ends instead, because none can be opened again.
+        """
         boss, ops = self._boss, self._queue.shampoo.ops
+        if self._batch_id:
+            boss.batch_close(self._batch_id)
+            return
         if self._lane_id:
             state = boss.lane(self._lane_id).review_state
             for decision in ("request-changes", "submit") if state == "pending" else ("submit", "request-changes"):
@@ -153,9 +164,10 @@ def each_form(browser: Browser, prepare: Callable[[], str]) -> Iterator[PageForm
 
 
 def count_changes(queue: Queue) -> Counter[tuple[str, str]]:
-    """Count the events and the notes of each job, lane, kind and token."""
+    """Count the events and the notes of each job, lane, kind and token, and the batches that have ended."""
     changes = Counter((event.event, event.entity_id) for event in queue.shampoo.history(limit=1_000))
     changes.update({("note", key): len(value) for key, (_, value) in queue.contents().items() if "notes:" in key})
+    changes.update(("ended", batch.batch_id) for batch in queue.shampoo.ops.batches().batches if batch.ended)
     return changes
 
 

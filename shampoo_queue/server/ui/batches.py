@@ -1,0 +1,71 @@
+"""The pages and forms of batches."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from shampoo_queue.contract.errors import NotFound
+from shampoo_queue.contract.states import BATCH_STATUSES
+from shampoo_queue.operations import batches
+from shampoo_queue.operations.queries import records
+from shampoo_queue.server.ui import choices
+from shampoo_queue.server.ui.filters import format_job_count
+from shampoo_queue.server.ui.forms import Form, refuse_outdated
+from shampoo_queue.server.ui.outcomes import Outcome
+from shampoo_queue.server.ui.rendering import Page
+from shampoo_queue.util import clock
+
+_PAGE_SIZE = 50
+_PENDING_ROWS = 10
+_CANCEL_SECONDS = 2  # The upkeep cancels the jobs that a request leaves.
+
+
+async def show_batches(page: Page) -> Response:
+    """Show one page of batches with their progress, newest first."""
+    filters = page.read_filters("status", "name", "project")
+    cursor = page.get("cursor")
+    listing = await page.user.run(batches.list_batches, limit=_PAGE_SIZE, cursor=cursor, **filters)
+    return page.render(
+        "batches.html",
+        live=not cursor,
+        now=listing.now,
+        listing=listing,
+        filters=filters,
+        cursor=cursor,
+        statuses=BATCH_STATUSES,
+    )
+
+
+async def show_batch(page: Page, batch_id: str) -> Response:
+    """Show a batch's progress, and the newest of the jobs that it waits for."""
+    batch = await page.user.run(batches.get_batch, batch_id)
+    pending = await page.user.run(records.list_pending_jobs, batch_id, _PENDING_ROWS)
+    return page.render(
+        "batch.html",
+        now=pending.now,
+        batch=batch,
+        pending=pending.entries,
+        snippets=await page.user.run(records.read_snippets, pending.entries),
+        can_operate=await choices.can_operate(page.user),
+    )
+
+
+async def update_batch(page: Page, form: Form, batch_id: str, action: str) -> Outcome:
+    """Close or cancel a batch."""
+    if action not in ("close", "cancel"):
+        raise NotFound
+    operator = page.user.operator
+    batch = await page.user.run(batches.get_batch, batch_id)
+    if batch.ended:
+        return refuse_outdated("the batch has ended")
+    if action == "close":
+        # A batch that has grown is still being filled. Closing it would start its follow-ups on a part of its jobs.
+        if batch.status != "open" or form.get("total") != str(batch.total):
+            return refuse_outdated("the batch has changed")
+        await page.user.execute(batches.close_batch(operator, batch_id))
+        return Outcome("Batch closed.")
+    deadline = clock.now() + _CANCEL_SECONDS
+    while not batch.ended and clock.now() < deadline:
+        batch = await page.user.execute(batches.cancel_some(operator, batch_id))
+    details = [] if batch.ended else [f"The queue is cancelling the remaining {format_job_count(batch.pending)}."]
+    return Outcome("Batch cancelled.", details)

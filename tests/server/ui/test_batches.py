@@ -1,0 +1,132 @@
+"""The pages of batches, and the batch filter of other pages."""
+
+from __future__ import annotations
+
+import re
+from html import unescape
+
+import pytest
+
+from shampoo_queue import Client
+from shampoo_queue.server.ui import batches
+from tests.engine.batches.helpers import counts, fill, finish, follow, statuses
+from tests.server.ui.helpers import MARKUP, Browser, SignIn, check_page, read_flash
+from tests.support.cli import Cli
+from tests.support.queue import Clock, Queue
+
+
+@pytest.fixture
+def ada(sign_in: SignIn) -> Browser:
+    return sign_in("ada", "p")
+
+
+@pytest.fixture
+def client(queue: Queue) -> Client:
+    return queue.principal("boss", "p", conductor=True)
+
+
+def find_link(browser: Browser, path: str, text: str) -> str:
+    links = re.findall(r'<a [^>]*href="([^"]+)"[^>]*>(.*?)</a>', browser.get(path).text.partition("<main")[2])
+    return next(unescape(address) for address, content in links if text in content)
+
+
+def list_job_ids(browser: Browser, path: str) -> set[str]:
+    return set(re.findall(r'href="/ui/jobs/([0-9a-f-]{36})"', browser.get(path).text))
+
+
+def test_list_shows_progress_and_batches_that_were_left_open(clock: Clock, ada: Browser, client: Client) -> None:
+    assert "No batches yet" in check_page(ada.get("/ui/batches")).text
+    left_open = client.batch_create(MARKUP[:128], project="p").batch_id
+    fill(client, 10)
+    clock.advance(2)
+    finish(client, "completed", "completed", "completed", "failed")
+    response = ada.get("/ui/batches")
+    page = check_page(response)
+    assert [attributes["width"] for tag, attributes in page.tags if tag == "rect"] == ["40.0%", "30.0%", "0.0%", "0.0%"]
+    assert "2.0 jobs/s, about 3 s left" in page.text and "not closed, last changed" in page.text
+    assert "40%" not in check_page(ada.get("/ui/batches?status=open")).text
+    for path in ("/ui/batches", f"/ui/batches/{left_open}"):
+        assert [tag for tag, _ in check_page(ada.get(path)).tags if tag in ("script", "img", "b")] == ["script"]
+
+
+def test_older_batches_are_on_the_next_page(ada: Browser, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(batches, "_PAGE_SIZE", 1)
+    older, newer = (fill(client, 0)[0] for _ in range(2))
+    page = ada.get(find_link(ada, "/ui/batches", "Older")).text
+    assert older in page and newer not in page
+
+
+def test_counts_lead_to_the_jobs_of_the_batch(ada: Browser, client: Client) -> None:
+    fill(client, 2)
+    finish(client, "completed", "failed")
+    batch_id, job_ids = fill(client, 4)
+    completed, failed = finish(client, "completed", "failed")
+    client.job_claim(kind="k")
+    path = f"/ui/batches/{batch_id}"
+    assert list_job_ids(ada, path) == set(job_ids) - {completed, failed}
+    assert list_job_ids(ada, find_link(ada, path, "Total")) == set(job_ids)
+    assert list_job_ids(ada, find_link(ada, path, "Completed")) == {completed}
+    cause = find_link(ada, find_link(ada, path, "Failed"), "no reason given")
+    assert list_job_ids(ada, cause) == {failed}
+    assert ada.find_form(find_link(ada, cause, "Retry all"), "Retry 1 job")
+
+
+def test_job_page_and_search_box_lead_to_a_batch(ada: Browser, client: Client) -> None:
+    batch_id, (job_id,) = fill(client, 1)
+    path = f"/ui/batches/{batch_id}"
+    assert find_link(ada, f"/ui/jobs/{job_id}", batch_id) == path
+    parent = find_link(ada, f"/ui/jobs/{follow(client, after=[batch_id])}", batch_id)
+    assert [ada.get(each).headers["location"] for each in (parent, f"/ui/jobs?id={batch_id}")] == [path, path]
+
+
+def test_batch_outside_the_grants_looks_missing(sign_in: SignIn, client: Client) -> None:
+    batch_id, _ = fill(client, 1, close=False)
+    eve = sign_in("eve", "q")
+    assert batch_id not in eve.get("/ui/batches").text
+    for path in ("/ui/batches/{}", "/ui/jobs/{}", "/ui/jobs?batch={}", "/ui/failures?batch={}"):
+        assert eve.get(path.format(batch_id)).status_code == 404
+    for action in ("close", "cancel"):
+        assert eve.submit(f"/ui/batches/{batch_id}/{action}", total="1") == "Rejected: batch not found."
+    assert counts(client, batch_id) == ("open", 1, 0, 0)
+
+
+def test_reader_and_worker_cannot_change_a_batch(sign_in: SignIn, client: Client) -> None:
+    batch_id, _ = fill(client, 1, close=False)
+    for browser in (sign_in("reader", "p", scope="ops:read"), sign_in("worker", "p", conductor=False)):
+        assert "Actions" not in check_page(browser.get(f"/ui/batches/{batch_id}")).text
+        for action in ("close", "cancel"):
+            browser.post(f"/ui/batches/{batch_id}/{action}", total="1")
+    assert counts(client, batch_id) == ("open", 1, 0, 0)
+
+
+def test_batch_that_is_still_being_filled_is_not_closed(ada: Browser, client: Client) -> None:
+    batch_id, _ = fill(client, 1, close=False)
+    path = f"/ui/batches/{batch_id}"
+    form = ada.find_form(path, "Close batch")
+    client.enqueue(kind="k", batch_id=batch_id)
+    assert read_flash(ada.send(form)).startswith("Nothing was done")
+    assert read_flash(ada.send(ada.find_form(path, "Close batch"))) == "Batch closed."
+    assert counts(client, batch_id) == ("running", 2, 0, 0)
+
+
+def test_failures_are_retried_and_a_batch_is_cancelled(ada: Browser, client: Client) -> None:
+    batch_id, _ = fill(client, 150)
+    report = follow(client, after=[batch_id])
+    finish(client, "failed")
+    path = f"/ui/batches/{batch_id}"
+    ada.send(ada.find_form(find_link(ada, path, "Retry failed jobs"), "Retry 1 job"))
+    assert counts(client, batch_id) == ("running", 150, 0, 0)
+    assert read_flash(ada.send(ada.find_form(path, "Cancel batch"))) == "Batch cancelled."
+    assert (counts(client, batch_id), statuses(client, report)) == (("failed", 0, 0, 150), ["failed"])
+
+
+def test_retry_says_why_the_batch_cannot_complete(queue: Queue, clock: Clock, ada: Browser, client: Client) -> None:
+    batch_id, job_ids = fill(client, 3)
+    queue.shampoo.ops.change_setting("keep_failed_seconds", 60)
+    finish(client, "failed")
+    queue.shampoo.ops.cancel(job_ids[2], "by hand")
+    page = ada.send(ada.find_form(f"/ui/bulk/retry?batch={batch_id}", "Retry 1 job"))
+    assert "until its other failures are retried (1)" in check_page(page).text
+    clock.advance(120)
+    Cli(queue).done("prune")
+    assert "retention has deleted 1 of its failed jobs" in check_page(ada.get(f"/ui/batches/{batch_id}")).text
