@@ -29,7 +29,8 @@ WORKERS = [client_id for client_id in GRANTS if client_id != "boss"]
 
 _INVALID_IDS = ("", "*", "\n", "urn:uuid:", "x" * 500, "00000000-0000-4000-8000-000000000000")
 _JOB_TOOLS = ["job_claim", "job_complete", "job_release", "defer", "job_finish", "job_defer", "job_renew"]
-_TOOLS = [*(tool.name for tool in ALL_TOOLS), *METHODS, "enqueue"]
+# The worlds have only hidden batches, so `probe_hidden_entries` makes all the calls of the batch tools.
+_TOOLS = [*(tool.name for tool in ALL_TOOLS if not tool.name.startswith("batch_")), *METHODS, "enqueue"]
 _CONDUCTOR_TOOLS = _TOOLS + ["job_create", "enqueue", "enqueue", "add_schedule", "cancel"] * 3
 _WORKER_TOOLS = _TOOLS + [*_JOB_TOOLS, *["job_claim"] * 4, "lane_list", "lane_review", *CLAIM_METHODS] * 2
 
@@ -69,6 +70,8 @@ def probe_hidden_entries(world: World) -> Iterator[Call]:
             yield Call("boss", "enqueue", {"kind": "k", "project": project, "after_any": [job]})
     for option in ({"batch_id": "$hidden batch 1"}, {"after": ["$hidden batch 1"]}):
         yield Call("boss", "job_enqueue", {"kind": "k", "project": "p", **option})
+    yield Call("boss", "batch_create", {"name": "b", "project": HIDDEN_PROJECTS[0]})
+    yield from (Call("boss", "batch_list", filters) for filters in ({}, {"project": HIDDEN_PROJECTS[0]}))
     yield Call("w", "job_list", {"batch_id": "$hidden batch 1"})
     schedule = {"name": "s", "project": HIDDEN_PROJECTS[0]}
     yield Call("boss", "add_schedule", {**schedule, "cron": CRON, "kind": "k"})
@@ -155,9 +158,6 @@ def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> di
         "job_finish": {"job_id": job, "outcome": pick("failed", "released"), "error": {"type": "E", "message": "m"}},
         "job_renew": {"job_id": job, **sometimes(0.5, progress=0.5, lease_seconds=600)},
         "job_list": sometimes(0.3, project=project, kind=pick(*KINDS), status=pick("queued", "completed"), limit=2),
-        "batch_create": {"name": "b", "project": HIDDEN_PROJECTS[0]},
-        **{tool: {"batch_id": "$hidden batch 1"} for tool in ("batch_get", "batch_close")},
-        "batch_list": {},
         "queue_status": {},
         "quorum_open": {"project": project, **sometimes(0.5, participants=["member"])},
         "quorum_close": {"quorum_id": quorum},

@@ -187,8 +187,7 @@ def test_hidden_entries_do_not_change_commands_or_reply_sizes(worlds: Worlds, st
     worlds[1].queue.shampoo.ops.rate_limit_kind("also-unused", "1/s")
     worlds[0].queue.shampoo.registry.add_task("unused")  # so that the same calls write every hundredth event
     # Calls that add, take or explain work also read the profile-wide quotas, pauses and waiters.
-    adding = ("job_create", "job_enqueue", "enqueue", "job_release")
-    compare_costs(*worlds, steps, exempt=(*scans, *adding, "job_claim", "job_explain"))
+    compare_costs(*worlds, steps, exempt=(*scans, "job_claim", "job_create", "job_enqueue", "enqueue", "job_explain"))
 
 
 def test_lane_of_another_quorum_costs_as_much_as_a_missing_one(worlds: Worlds) -> None:
