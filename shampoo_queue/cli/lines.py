@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -34,6 +35,15 @@ def read_payloads(text: TextIO) -> Iterator[tuple[int, str]]:
         if "\0" in payload:
             raise InvalidArgument(f"line {number}: it has a NUL character; save the input as UTF-8 text")
         yield number, payload
+
+
+def mark_stalls(text: TextIO, payloads: Iterator[tuple[int, str]]) -> Iterator[tuple[int, str] | None]:
+    """Yield the payloads of `text`, and None whenever it is a pipe or terminal that has nothing more to read yet."""
+    can_stall = not text.seekable()
+    for payload in payloads:
+        yield payload
+        if can_stall and not select.select([text], [], [], 0)[0]:
+            yield None
 
 
 def count_payloads(text: TextIO) -> int:

@@ -10,7 +10,7 @@ import hashlib
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 from shampoo_queue.contract import BatchInfo, limit
@@ -24,7 +24,7 @@ from shampoo_queue.operations.calls.tool_script import Fields
 from shampoo_queue.operations.jobs.creation import encode_job, pop_options, simplify_options
 from shampoo_queue.storage.steps import Operation, ScriptCall, Stream
 
-Line = tuple[int, str]  # the number of a line in its file, and its payload
+Line = tuple[int, str] | None  # the number of a line in its file, and its payload; or None if the input has stalled
 
 _DIGEST_BYTES = 12
 _MAX_POSITION = 2**50
@@ -46,6 +46,7 @@ class _Chunk:
     numbers: list[int]
     lines: list[tuple[str, str]]  # each line's payload, and the digest of the input up to and including it
     size: int = 0
+    is_last_ready: bool = False  # reading further may have to wait
 
     @property
     def end(self) -> int:
@@ -66,9 +67,13 @@ class _Input:
         self.digest = ""
         self.error: Exception | None = None
 
-    def _read(self, lines: Iterable[Line]) -> Iterator[tuple[int, str, int]]:
+    def _read(self, lines: Iterable[Line]) -> Iterator[tuple[int, str, int] | None]:
         try:
-            for number, payload in lines:
+            for line in lines:
+                if line is None:
+                    yield None
+                    continue
+                number, payload = line
                 data = _encode_line(number, payload)
                 self._hash.update(b"%d:%b" % (len(data), data))
                 self.position += 1
@@ -79,19 +84,23 @@ class _Input:
 
     def skip(self, count: int) -> None:
         """Read up to `count` lines without loading them."""
-        for _line in islice(self._lines, count):
+        for _line in islice(filter(None, self._lines), count):
             pass
 
     def chunks(self, max_lines: int) -> Iterator[_Chunk]:
         """Yield the remaining lines, in chunks that one script call takes."""
         chunk = _Chunk(self.position, self.digest, [], [])
-        for number, payload, size in self._lines:
-            if len(chunk.lines) == max_lines or chunk.size + size > limit("chunk_bytes"):
+        max_bytes = limit("chunk_bytes")
+        for line in self._lines:
+            if chunk.lines and (line is None or len(chunk.lines) == max_lines or chunk.size + line[2] > max_bytes):
+                chunk.is_last_ready = line is None
                 yield chunk
                 chunk = _Chunk(chunk.end, chunk.lines[-1][1], [], [])
-            chunk.numbers.append(number)
-            chunk.lines.append((payload, self.digest))
-            chunk.size += size
+            if line is not None:
+                number, payload, size = line
+                chunk.numbers.append(number)
+                chunk.lines.append((payload, self.digest))
+                chunk.size += size
         if chunk.lines:
             yield chunk
 
@@ -127,7 +136,8 @@ def load_lines(
     Args:
         job: The arguments of `enqueue` that all jobs share, such as `kind`.
         lines: The whole input from its start, as pairs of a line number and a payload. If iterating it raises, the
-            lines before that are loaded first.
+            lines before that are loaded first. An input that is about to wait can yield None, so that the lines so far
+            are loaded at once.
         report: Is told how many lines are loaded, including those of earlier runs.
 
     Returns:
@@ -155,8 +165,9 @@ def load_lines(
 
     chunks = source.chunks(max_lines)
     loaded = start
-    while (result := (yield from _load_some(caller, arguments, chunks))) is not None:
-        loaded, digest = result
+    # Read each pipeline's first chunk here, so that no connection is in use while the input has stalled.
+    for first in chunks:
+        loaded, digest = yield from _load_some(caller, arguments, chain([first], chunks))
         report(loaded)
     if source.error:
         raise source.error
@@ -165,8 +176,8 @@ def load_lines(
     return loaded - start
 
 
-def _load_some(caller: Caller, job: dict[str, Any], chunks: Iterator[_Chunk]) -> Operation[tuple[int, str] | None]:
-    """Load the next chunks, and return the batch's position and digest. Return None if no chunk is left."""
+def _load_some(caller: Caller, job: dict[str, Any], chunks: Iterator[_Chunk]) -> Operation[tuple[int, str]]:
+    """Load the next chunks, and return the batch's position and digest."""
     sent: list[_Chunk] = []
     replies: list[Any] = []
 
@@ -176,7 +187,7 @@ def _load_some(caller: Caller, job: dict[str, Any], chunks: Iterator[_Chunk]) ->
             sent.append(chunk)
             yield _build_call(caller, job, chunk.position, chunk.digest, chunk.lines)
             size += chunk.size
-            if size >= _BYTES_PER_PIPELINE:
+            if size >= _BYTES_PER_PIPELINE or chunk.is_last_ready:
                 return
 
     if caller.remote:
@@ -184,7 +195,6 @@ def _load_some(caller: Caller, job: dict[str, Any], chunks: Iterator[_Chunk]) ->
         replies = [None] * len(sent)
     else:
         replies = yield Stream(prepare_calls())
-    state = None
     for chunk, reply in zip(sent, replies, strict=True):
         if isinstance(reply, ShampooError):
             raise reply
@@ -196,8 +206,7 @@ def _load_some(caller: Caller, job: dict[str, Any], chunks: Iterator[_Chunk]) ->
             raise _name_line(parse_script_error("batch_load", problem, None), chunk.numbers[loaded - chunk.position])
         if loaded < chunk.end:
             raise InvalidArgument(_CHANGED)
-        state = loaded, digest
-    return state
+    return loaded, digest
 
 
 def _name_line(error: CallError, number: int) -> CallError:

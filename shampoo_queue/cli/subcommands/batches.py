@@ -98,7 +98,7 @@ def _load(client: Client, found: BatchInfo, job: dict[str, Any], file: IO[bytes]
     with lines.as_text(file) as text, progress() as report:
         report("reading", 0, 0)
         total = lines.count_payloads(text)
-        payloads = lines.read_payloads(text)
+        payloads = lines.mark_stalls(text, lines.read_payloads(text))
         return client.batch_load(found.batch_id, job, payloads, lambda loaded: report("lines loaded", loaded, total))
 
 

@@ -1,12 +1,15 @@
 """A load creates one job for each line, however often it is interrupted and run again."""
 
+import os
 import tracemalloc
 from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 
 from shampoo_queue import Client
+from shampoo_queue.cli import lines
 from shampoo_queue.contract.errors import BatchClosed, InvalidArgument, QuotaExceeded
 from shampoo_queue.operations.batch_loading import find_or_create, load_chunk, load_lines
 from tests.engine.batches.helpers import fill
@@ -106,6 +109,21 @@ def test_chunk_is_loaded_once_and_only_in_its_turn(client: Client) -> None:
     assert [send(0, "", "ab"), send(0, "", "ab"), send(2, "x", "cd")] == [2, 2, 2]
     assert [send(1, "a", "bcd"), send(0, "", "ab")] == [4, 4]
     assert claim_payloads(client) == list("abcd")
+
+
+def test_lines_are_loaded_while_a_pipe_has_stalled(client: Client) -> None:
+    batch_id, _ = fill(client, 0, close=False)
+    reader, writer = os.pipe()
+    with open(reader, "rb") as pipe, lines.as_text(pipe) as text, ThreadPoolExecutor(1) as thread:
+        payloads = lines.mark_stalls(text, lines.read_payloads(text))
+        loading = thread.submit(client.batch_load, batch_id, {"kind": "k"}, payloads)
+        try:
+            for payload in ("first", "second"):
+                os.write(writer, f"{payload}\n".encode())
+                assert client.claim_wait(timeout=30).payload == payload
+        finally:
+            os.close(writer)
+        assert loading.result() == 2
 
 
 def test_memory_does_not_grow_with_the_input(unaudited: Queue) -> None:
