@@ -57,7 +57,7 @@ def test_help_into_a_closed_stdout_is_not_an_error(cli: Cli) -> None:
 
 
 def test_closed_pipe_does_not_hide_a_failure(populated: Cli) -> None:
-    with patch.object(Selection, "batches", return_value=[{UNKNOWN_ID: 0}]):
+    with patch.object(Selection, "chunks", return_value=[{UNKNOWN_ID: 0}]):
         assert populated.run("job", "retry", "-y", "--status", "exhausted", stdout_errno=errno.EPIPE) == CliResult(
             1, b"", ""
         )
