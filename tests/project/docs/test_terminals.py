@@ -125,3 +125,16 @@ def test_readme_webhook() -> None:
     with serve(f"export SECRET={secret}\npython -m examples.receiver {port}", port):
         run(f"{create_job}\n{pump} --allow-network 127.0.0.0/8 --burst")
     assert Path("server.log").read_text().endswith(" order 17 shipped\n")
+
+
+def test_batch_guide() -> None:
+    page = "docs/how-to/batches.md"
+    for name in ("search.py", "reindex.py"):
+        Path(name).write_text(find_block(page, "python", title=name))
+    load, follow_up, watch, retry, find_open = find_blocks(page, "sh")
+    batch_id = json.loads(run(load))["batch_id"]
+    before, after = (run(script.replace("BATCH_ID", batch_id)) for script in (follow_up + watch, retry))
+    assert json.loads(before.splitlines()[-1])["status"] == "failed" and "The index is ready" not in before
+    assert json.loads(after.splitlines()[-1])["status"] == "completed" and "The index is ready" in after
+    assert json.loads(run(find_open))["count"] == 0
+    assert run("python reindex.py").endswith(find_printed(Path("reindex.py").read_text()))
