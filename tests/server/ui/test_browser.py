@@ -333,13 +333,14 @@ def test_take_documentation_screenshots(queue: Queue, drive: Drive, tmp_path: Pa
     }
     pages |= list_on_call_pages(queue)
     pictures = {str(folder / f"{name}.png"): path for name, path in pages.items()}
-    drive("shots", token=token, colorScheme="light", viewport=VIEWPORT, pictures=pictures)
-    drive(
-        "shots", token=token, colorScheme="dark", viewport=VIEWPORT, pictures={str(folder / "overview-dark.png"): "/ui"}
-    )
+    # Take the overview first, because it warns of missing workers once the sample's heartbeats have expired.
     with_charts = VIEWPORT | {"height": 930}
     drive(
         "shots", token=token, colorScheme="light", viewport=with_charts, pictures={str(folder / "overview.png"): "/ui"}
+    )
+    drive("shots", token=token, colorScheme="light", viewport=VIEWPORT, pictures=pictures)
+    drive(
+        "shots", token=token, colorScheme="dark", viewport=VIEWPORT, pictures={str(folder / "overview-dark.png"): "/ui"}
     )
     drive(
         "shots", token=token, colorScheme="light", viewport=PHONE, pictures={str(folder / "overview-small.png"): "/ui"}
