@@ -166,6 +166,9 @@ def compare_costs(full: World, empty: World, steps: int, exempt: tuple[str, ...]
     rng = random.Random(11)
     for call in chain(probe_hidden_entries(full), (generate_call(full, rng) for _ in range(steps))):
         hidden, missing = measure_cost(full, call), measure_cost(empty, call)
+        if call.tool == "schedules":  # it also reads INFO, whose length varies by a few bytes from moment to moment
+            assert abs(missing["total_net_output_bytes"] - hidden["total_net_output_bytes"]) < 30, call
+            missing["total_net_output_bytes"] = hidden["total_net_output_bytes"]
         with_dummy_read = hidden + Counter(hmget=1)
         assert missing["total_net_output_bytes"] == hidden["total_net_output_bytes"], f"reply size differs: {call}"
         assert missing in (hidden, with_dummy_read) or call.tool in exempt, f"cost differs: {call}"
