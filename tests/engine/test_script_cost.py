@@ -298,3 +298,45 @@ def test_search_for_idle_workers_ends_when_the_last_one_is_woken(engine: Engine,
             queue.shampoo.ops.resume("kind", "sync")
         assert Waiters(queue).notifications("sync") == 1
         assert 0 < costs["kind_set commands"] <= 150
+
+
+def measure_batch(engine: Engine, folder: Path, size: int) -> Counter[str]:
+    """Return the costs of loading a batch of this size, and of reading, checking and cancelling it."""
+    with closing(Queue(engine)) as queue:
+        queue.stop_clock()
+        client = queue.principal("c", PROJECT, conductor=True)
+        with metered(queue, folder) as costs:
+            batch_id = client.batch_create("b", project=PROJECT).batch_id
+            client.batch_load(batch_id, {"kind": "k"}, enumerate("x" * size))
+            client.batch_close(batch_id)
+            client.complete(client.job_claim())
+            client.job_claim(kind="other")
+            client.batch(batch_id)
+            client.batches()
+            client.batch_cancel(batch_id)
+        return costs
+
+
+@pytest.mark.integration
+def test_cost_of_a_batch_does_not_grow_with_its_size(engine: Engine, tmp_path: Path) -> None:
+    small, large = (measure_batch(engine, tmp_path / str(size), size) for size in (1_000, 3_000))
+    assert {f"batch_{name} commands" for name in ("load", "get", "list", "close")} <= large.keys()
+    assert {name: cost for name, cost in large.items() if cost > 1.1 * small[name]} == {}
+
+
+def test_batch_adds_no_command_to_a_job_outside_it(engine: Engine, tmp_path: Path) -> None:
+    def measure_plain_job(folder: Path, *, has_batch: bool) -> Counter[str]:
+        with closing(Queue(engine)) as queue:
+            clock = queue.stop_clock()
+            client = queue.principal("c", PROJECT, conductor=True)
+            batch_id = client.batch_create("b", project=PROJECT).batch_id if has_batch else None
+            client.enqueue(kind="other", project=PROJECT, batch_id=batch_id)
+            clock.advance(5)
+            with metered(queue, folder) as costs:
+                client.job_create(kind="k", project=PROJECT)
+                client.complete(client.job_claim(kind="k"))
+            return Counter({name: cost for name, cost in costs.items() if name.endswith(" commands")})
+
+    plain = measure_plain_job(tmp_path / "without", has_batch=False)
+    assert plain["finish_and_claim commands"]
+    assert measure_plain_job(tmp_path / "with", has_batch=True) == plain
