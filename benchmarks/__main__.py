@@ -9,7 +9,7 @@ import signal
 import sys
 from pathlib import Path
 
-from benchmarks import comparison, cost, depth, lowering, pump, remote, report, scale, startup, typed
+from benchmarks import batches, comparison, cost, depth, lowering, pump, remote, report, scale, startup, typed
 from benchmarks.harness import BenchmarkError, Options, format_table
 from benchmarks.queues import QUEUES
 
@@ -25,6 +25,7 @@ BENCHMARKS = {
     "pump": pump.measure_pump,
     "http": remote.measure_http,
     "typed": typed.measure_typed,
+    "batches": batches.measure_batches,
     "startup": startup.measure_startup,
 }
 

@@ -132,6 +132,15 @@ class Server:
         stats = self._info("commandstats")
         return sum(stats[name]["calls"] for name in ("cmdstat_fcall", "cmdstat_evalsha") if name in stats)
 
+    def reset_longest_command(self) -> None:
+        """Forget the commands so far."""
+        self.client.latency_reset("command")
+
+    def read_longest_command_ms(self) -> int:
+        """Return how long the slowest command or script took, or 0 if less than ``latency-monitor-threshold``."""
+        events: Any = self.client.latency_latest()
+        return max((longest for name, _at, _latest, longest, *_ in events if name == b"command"), default=0)
+
     def _info(self, section: str) -> Any:
         return self.client.info(section)
 

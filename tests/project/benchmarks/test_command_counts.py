@@ -76,3 +76,19 @@ def test_command_counts_are_fixed_and_independent_of_queue_size() -> None:
         for _ in range(100):
             client.lane_create(quorum_id=quorum_id)
         assert count_commands(server, queue, quorum_id) == EXPECTED
+
+
+def test_job_outside_any_batch_costs_no_further_command() -> None:
+    with run_server(valkey()) as server, closing(Queue(Engine("valkey", server.url, lambda: None))) as queue:
+        queue.stop_clock()
+        client = queue.principal("conductor", "web", conductor=True)
+        quorum_id = queue.shampoo.registry.quorum_open("web", ["conductor"])
+        open_id, running_id = (client.batch_create("backfill", project="web").batch_id for _ in range(2))
+        for batch_id in (open_id, running_id):  # their jobs share the queue, behind the measured ones
+            client.create_many([JOB | {"batch_id": batch_id, "priority": -1}] * 50)
+            client.enqueue(**JOB, after=[batch_id])
+        client.batch_close(running_id)
+        count_commands(server, queue, quorum_id)  # loads the scripts
+
+        assert count_commands(server, queue, quorum_id) == EXPECTED
+        assert [client.batch(batch_id).pending for batch_id in (open_id, running_id)] == [50, 50]
