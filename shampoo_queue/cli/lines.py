@@ -3,16 +3,31 @@
 from __future__ import annotations
 
 import select
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from io import TextIOWrapper
-from typing import IO, TextIO
+from typing import IO, Any, TextIO
+
+import click
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
 
 _BYTE_ORDER_MARK = "\ufeff"
+
+
+class InputFile(click.File):
+    """The type of an argument that names a file, or stdin as `-`."""
+
+    def __init__(self) -> None:
+        super().__init__("rb")
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> IO[Any]:
+        if value == "-" and sys.stdin is None:
+            self.fail("stdin is closed", param, ctx)
+        return super().convert(value, param, ctx)
 
 
 @contextmanager

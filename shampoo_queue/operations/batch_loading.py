@@ -14,9 +14,9 @@ from itertools import chain, islice
 from typing import Any
 
 from shampoo_queue.contract import BatchInfo, limit
-from shampoo_queue.contract.errors import CallError, InvalidArgument, ShampooError, parse_script_error
+from shampoo_queue.contract.errors import CallError, InvalidArgument, JobNotFound, ShampooError, parse_script_error
 from shampoo_queue.contract.text import encode_id
-from shampoo_queue.operations.batches import create_batch, get_batch, list_batches
+from shampoo_queue.operations.batches import CREATE, create_batch, get_batch, list_batches
 from shampoo_queue.operations.calls.arguments import check_integer, check_name, encode_payload, is_unicode, new_id
 from shampoo_queue.operations.calls.caller import Caller, CallHeader
 from shampoo_queue.operations.calls.remote import remote
@@ -116,6 +116,7 @@ def _encode_line(number: int, payload: str) -> bytes:
 
 def find_or_create(caller: Caller, name: str, *, project: str | None = None) -> Operation[BatchInfo]:
     """Return the project's newest open batch with this name, or else a new one."""
+    CREATE.validate({"name": name})
     if project is None:
         project = caller.project or ""
     cursor = None
@@ -211,7 +212,9 @@ def _load_some(caller: Caller, job: dict[str, Any], chunks: Iterator[_Chunk]) ->
 
 def _name_line(error: CallError, number: int) -> CallError:
     _, _, detail = error.message.partition(": ")
-    return type(error)(f"line {number}: {detail}" if detail else f"line {number}")
+    if not detail and isinstance(error, JobNotFound):
+        detail = "a job or batch in after or after_any is missing, or outside your grants"
+    return type(error)(f"line {number}: {detail or error.base_message}")
 
 
 @remote("batches.load.v1", "job_create")

@@ -51,7 +51,7 @@ def batch() -> None:
 
 
 @batch.command("create")
-@click.argument("file", type=click.File("rb"))
+@click.argument("file", type=lines.InputFile())
 @click.option("--name", required=True, help="The batch's name, by which an interrupted load is continued.")
 @click.option("--kind", required=True, help="The kind of the jobs.")
 def batch_create(file: IO[bytes], name: str, kind: str, **options: str | None) -> None:
@@ -85,8 +85,10 @@ def batch_create(file: IO[bytes], name: str, kind: str, **options: str | None) -
             "use 'shampoo batch close' or 'shampoo batch cancel'"
         )
         raise
-    if found.total:
+    if found.total or found.skipped:
         streams.log(f"continued the open batch, and added {render.pluralize(added, 'line')}")
+    elif not added:
+        streams.log("warning: the input has no lines, so the batch is empty")
     _emit_batch(closed, committed=True)
 
 

@@ -80,7 +80,20 @@ def test_line_endings_marks_and_blank_lines_change_nothing(cli: Cli, client: Cli
 
 
 def test_empty_input_is_a_completed_batch(cli: Cli) -> None:
-    assert load(cli, b"\n").json["status"] == "completed"
+    result = load(cli, b"\n")
+    assert result.json["status"] == "completed" and "the input has no lines" in result.err
+
+
+def test_missing_parent_is_explained(cli: Cli) -> None:
+    result = load(cli, b"a\n", "--after", json.dumps([UNKNOWN_ID]))
+    assert result.status == 1 and "line 1: a job or batch in after" in result.err
+
+
+def test_load_that_is_not_durable_leaves_the_batch_open(cli: Cli, client: Client) -> None:
+    load(cli, b"a\n\xff\n")
+    result = load(cli, b"a\nb\n", "--durability", "replicated:1", "--durability-seconds", "0.1")
+    assert (result.status, client.batches().batches[0].status) == (3, "open")
+    assert load(cli, b"a\nb\n").json["total"] == 2
 
 
 @pytest.mark.parametrize(
@@ -120,7 +133,9 @@ def test_changed_input_is_refused(cli: Cli, client: Client, content: bytes, opti
     assert client.batches().batches == before
 
 
-@pytest.mark.parametrize("arguments", [("missing.txt",), ("--priority", "high", "-"), ("--kind", "", "-")])
+@pytest.mark.parametrize(
+    "arguments", [("missing.txt",), ("--priority", "high", "-"), ("--kind", "", "-"), ("--name", "", "-")]
+)
 def test_invalid_command_creates_no_batch(cli: Cli, client: Client, arguments: tuple[str, ...]) -> None:
     assert cli.run(*CREATE, "--as", "c", *arguments, input=b"a\n").status == 2
     assert client.batches().batches == []
