@@ -12,8 +12,6 @@ local Views = require('engine.views.views')
 local int = require('lib.codec').int
 
 local MAX_READ = 200
--- An exhausted job is in either of a batch's sets, depending on whether timers.lua has handled its last lease.
-local UNINDEXED = { completed = true, exhausted = true, damaged = true }
 
 -- Lists the matching jobs of a sorted set that is scored by creation event, down to the score `oldest`, if that is
 -- given. Returns whether there may be more.
@@ -32,13 +30,13 @@ local function scan_index(ctx, page, key, oldest)
 end
 
 -- Lists a batch's jobs from the smallest index that has them all. Its completed jobs have no index of their own, so
--- they are found among the jobs that were created while it was filled.
+-- they are found among the jobs that were created while it was filled. For the rare statuses, see job_list_by_status.
 local function scan_batch(ctx, page, batch)
   local status = page.filters.status
   if status == 'pending' then -- not a job's status: it selects all that the batch still waits for
     page.filters.status = nil
   end
-  if status and not UNINDEXED[status] then
+  if status and status ~= 'completed' then
     return scan_index(ctx, page, Batches.jobs_key(ctx, batch, status == 'failed' and 'failed' or 'pending'))
   end
   page.cursor = int(math.min(tonumber(page.cursor) or math.huge, batch.last_event + 1))

@@ -7,7 +7,9 @@
 -- Arguments: direction (1 or -1), job cursor, count, filters (as in job_list, but a status is required), queue cursor,
 --            'details' or ''
 -- Reply:     time, next job cursor ('' at the end), the jobs (as in job_list), next queue cursor
+-- Errors:    with the filter `batch_id`: DENIED, BATCH_NOT_FOUND
 -- Cost:      O(grants), O(log^2 N) per queue, and O(log N) per job for at most MAX_READ jobs
+local Batches = require('engine.store.batches')
 local Queues = require('engine.store.queues')
 local Script = require('entry.script')
 local Stats = require('engine.views.stats')
@@ -91,6 +93,13 @@ end
 return Script.query(function(ctx, direction, cursor, count, filters, queue_cursor, details)
   local page = Views.new_page(count, filters, details)
   filters = page.filters
+  if filters.batch_id then
+    local batch, problem = Batches.get_visible(ctx, filters.batch_id)
+    if not batch then
+      return nil, problem
+    end
+    filters.project = filters.project or batch.project
+  end
   local merge = { ascending = direction == '1', cursor = cursor, ranges = {} }
   local queues = {}
   if filters.status == 'damaged' then

@@ -69,6 +69,8 @@ _DESCENDING = -1
 _INDEX_ORDER = {"delayed": _ASCENDING, "retrying": _ASCENDING} | dict.fromkeys(
     ("blocked", "claimed", "expired", "exhausted", "failed", "damaged"), _DESCENDING
 )
+# Few jobs have these statuses, so their indexes find a batch's jobs sooner than reading a large batch would.
+_RARE_STATUSES = ("claimed", "expired", "retrying", "exhausted", "damaged")
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,9 +233,9 @@ def list_jobs(
 ) -> Operation[Page[JobInfo]]:
     """Return one page of jobs, most recently created first.
 
-    Without ``lane_id`` or ``batch_id``, some statuses have their own index and order: claimed and expired jobs by the
+    Without ``lane_id``, some statuses have their own index and order: claimed and expired jobs by the
     end of their lease, and blocked, failed, exhausted and damaged jobs by when they became so, all latest first;
-    delayed and retrying jobs next due first.
+    delayed and retrying jobs next due first. A batch's blocked, failed and delayed jobs are in the usual order.
 
     Args:
         status: `queued`, `delayed`, `retrying`, `blocked`, `claimed`, `expired`, `exhausted`, `completed`, `failed` or
@@ -255,7 +257,7 @@ def list_jobs(
     filters = json.dumps(where)
     limit = clamp("limit", limit, _MAX_PAGE_SIZE)
     details = "" if brief else "details"
-    by_status = status in _INDEX_ORDER and not (lane_id or batch_id)
+    by_status = status in (_RARE_STATUSES if batch_id else _INDEX_ORDER) and not lane_id
     read = partial(_read_in_order, scope, filters, details)
     if status and by_status:
         read = partial(_read_by_status, scope, filters, details, _INDEX_ORDER[status])

@@ -4,6 +4,7 @@ import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -21,6 +22,7 @@ CALLS: dict[str, Callable[[Client, str], object]] = {
     "join": lambda client, batch_id: client.enqueue(kind="k", project="q", batch_id=batch_id),
     "after": lambda client, batch_id: client.enqueue(kind="k", project="q", after=[batch_id]),
     "job_list": lambda client, batch_id: client.call("job_list", {"batch_id": batch_id}),
+    "by_status": lambda client, batch_id: client.call("job_list", {"batch_id": batch_id, "status": "retrying"}),
 }
 
 
@@ -131,3 +133,13 @@ def test_timeout_says_that_the_batch_is_still_open(client: Client) -> None:
     batch_id, _ = fill(client, 2, close=False)
     with pytest.raises(TimeoutError, match="2 of its 2 jobs are pending, and it is still open"):
         client.batch_wait(batch_id, timeout=0)
+
+
+def test_rare_statuses_are_listed_without_reading_the_whole_batch(queue: Queue, client: Client, clock: Clock) -> None:
+    for size in (1, 450):
+        batch_id, (job_id, *_) = fill(client, size, max_attempts=1)
+        client.job_claim(kind="k", lease_seconds=1)
+    clock.advance(2)
+    with patch("shampoo_queue.operations.queries.records.PAGE_SECONDS", 0):  # a page takes one script call
+        page = queue.shampoo.ops.jobs(batch_id=batch_id, status="exhausted")
+    assert ([job.job_id for job in page.entries], page.cursor) == ([job_id], "")
