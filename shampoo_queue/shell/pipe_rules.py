@@ -8,7 +8,7 @@ from shampoo_queue.shell.syntax import Command, Pipeline, Script
 
 _TEST_PROGRAMS = ("test", "[")
 _QUESTION = re.compile(r"[ef]?grep\b.*\s(?:-[a-zA-Z]*q|--quiet)")
-_EXITS_WITH_FAILURE = re.compile(r"(?:\{[^|]*[;\n]\s*)?exit(?: +[^0\s]\S*)?[\s;]*\}?")
+_FAILS = re.compile(r"(?:[{(](?:[^|]*[;\n])?\s*)?(?:(?:exit|return)(?: +[^0\s]\S*)?|false)[\s;]*[})]?")
 _ONLY_CLOSES = re.compile(r"(?:[\s;})]|done|fi|<\s*\S++)++")
 # The next command looks at `$?`, or saves it in a variable.
 _READS_STATUS = re.compile(r"""[\s;]*(?:(?:if|case|test|\[+) [^;\n]*\$\?|(?P<variable>\w+)="?\$\?)""")
@@ -69,7 +69,7 @@ def _is_tested(script: Script, pipeline: Pipeline) -> bool:
     if pipeline.is_condition or (last is pipeline.stages[0] and last.words and last.words[0].text in _TEST_PROGRAMS):
         return True
     for operator, other in pipeline.following:
-        if operator == "||" and not _EXITS_WITH_FAILURE.fullmatch(script.text, other.start, other.end):
+        if operator == "||" and not _always_fails(script, other):
             return True
     if pipeline.following:
         return bool(_QUESTION.match(script.text, last.start, last.end))
@@ -77,6 +77,17 @@ def _is_tested(script: Script, pipeline: Pipeline) -> bool:
     if reader and reader["variable"]:
         return not re.search(rf"""\bexit "?\$\{{?{reader["variable"]}\b""", script.text)
     return bool(reader)
+
+
+def _always_fails(script: Script, pipeline: Pipeline) -> bool:
+    """Return whether a pipeline ends in ``exit 1`` or the like, itself or through a function such as ``die``."""
+    words = pipeline.stages[-1].words
+    if words and words[0].text in script.functions:
+        header = re.compile(rf"{re.escape(words[0].text)}\s*\(\s*\)\s*")
+        for definition in script.pipelines:
+            if match := header.match(script.text, definition.start):
+                return bool(_FAILS.fullmatch(script.text, match.end(), definition.end))
+    return bool(_FAILS.fullmatch(script.text, pipeline.start, pipeline.end))
 
 
 def _is_detached(script: Script, pipeline: Pipeline) -> bool:

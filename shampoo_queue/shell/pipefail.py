@@ -13,6 +13,7 @@ that status, as it does in any shell.
 A writer is not at fault if its reader has left, but its status does not tell: that is 141 for `yes`, 1 for Python and
 23 for curl. So `watch` takes over from a reader that has ended, and reads on for a moment. If the input ends, no write
 has failed, and the writer's status counts. If it keeps coming, the writer is cut off and its status is ignored.
+In a plan's check, the moment after `head` lasts much longer, because tests that are cut off have proved nothing.
 """
 
 from __future__ import annotations
@@ -36,32 +37,39 @@ from shampoo_queue.shell.pipe_rules import list_final_questions, list_tested_cal
 from shampoo_queue.shell.syntax import Command, Script, UnknownSyntax, parse
 
 SILENCE_SECONDS = 10
+CHECK_SECONDS = 86_400  # in practice, the check's own time limit ends the wait
+CHECK_BYTES = 4 * 2**20
 _FIRST_REPORT_DESCRIPTOR = 64  # out of the way of those that commands and shells choose
 _MAX_NAME_CHARS = 80
 _PIPE_CHARACTER = re.compile(r"(?<![|>])\|(?!\|)")
-_HANDLES_PIPES_ITSELF = re.compile(r"(?:^|[;&\n])\s*set [^;&\n]*pipefail|\$\{?PIPESTATUS")
+_SETS_PIPEFAIL = re.compile(r"(?:^|[;&\n])\s*set [^;&\n]*pipefail")
+_READS_PIPESTATUS = re.compile(r"\$\{?PIPESTATUS")
 _QUOTED_TEXT = re.compile(r"""'[^']*'|"(?:(?!\$\()[^"`])*\"""")
 _NAME_WORD = re.compile(r"[\w./~+][\w./~+-]*")
 # Writers that die of SIGPIPE, so that nobody needs to read on. The followers of a log must see their reader leave.
 _PLAIN_WRITER = re.compile(r"(?:echo|printf)\s|.*\b(?:tail|journalctl)\b[^;&|]* -(?:\w*[fF]|-follow)", re.DOTALL)
 
-# Reads for up to a second or 64 KiB, which a writer cannot tell from a slow reader. It waits longer for the first byte,
-# but not forever, because the writer may be waiting for us to leave. A shell has no such timeouts.
+# Reads on, which a writer cannot tell from a slow reader. Its arguments are how long to wait for the first byte, how
+# long to read after that, and how many bytes at most. Even the first wait ends, because the writer may be waiting for
+# us to leave. A shell has no such timeouts.
 _READ_ON = """
-import posix, select, time
-deadline, size, timeout = time.monotonic() + 1, 0, SILENCE_SECONDS
-while size < 65536 and timeout > 0 and select.select([0], [], [], timeout)[0]:
+import posix, select, sys, time
+timeout, seconds, max_bytes = map(float, sys.argv[1].split(","))
+size = 0
+while size < max_bytes and timeout > 0 and select.select([0], [], [], timeout)[0]:
     chunk = posix.read(0, 65536)
     if not chunk:
         print("ended")
         break
+    if not size:
+        deadline = time.monotonic() + seconds
     size += len(chunk)
     timeout = deadline - time.monotonic()
 else:
     print("flowing" if size else "")
 """
 
-# `watch STAGE READS_ON` keeps `$?` for its stage. `judge FIRST LAST` excuses a writer whose output was still flowing.
+# `watch STAGE LIMITS` keeps `$?` for its stage. `judge FIRST LAST` excuses a writer whose output was still flowing.
 # For one that was silent, it excuses only SIGPIPE, and the 120 with which Python reports that it could not flush.
 # `test COMMAND` calls a function whose status the command tests, which leaves the pipes in that function unjudged.
 _FUNCTIONS = """
@@ -72,7 +80,7 @@ _shampoo_watch() {
 };
 _shampoo_report() {
     command echo "_shampoo_status_$2=$1";
-    if [ "${3-}" ]; then exec >/dev/null; command echo "_shampoo_input_$2=$(READ_ON)" >&RECORDS; fi;
+    if [ "${3-}" ]; then exec >/dev/null; command echo "_shampoo_input_$2=$(READ_ON "$3")" >&RECORDS; fi;
 };
 _shampoo_judge() {
     set +eu;
@@ -138,9 +146,9 @@ class ShellCommand:
 
 
 @contextmanager
-def prepare(command: str) -> Iterator[ShellCommand]:
+def prepare(command: str, *, is_check: bool = False) -> Iterator[ShellCommand]:
     """Yield a command that `check_pipes` has accepted. One without a pipe to judge runs as it is, at no extra cost."""
-    rewritten = _rewrite(command)
+    rewritten = _rewrite(command, is_check=is_check)
     if not rewritten.stage_names:
         yield ShellCommand(rewritten)
         return
@@ -181,8 +189,8 @@ def _notices_failure() -> bool:
 
 
 @cache
-def _rewrite(command: str) -> _Rewritten:
-    if not _PIPE_CHARACTER.search(command) or _HANDLES_PIPES_ITSELF.search(command):
+def _rewrite(command: str, *, is_check: bool = False) -> _Rewritten:
+    if not _PIPE_CHARACTER.search(command) or _handles_pipes_itself(command):
         return _Rewritten(command, [])
     script = parse(command)
     _reject_evaluated_pipes(script)
@@ -204,10 +212,11 @@ def _rewrite(command: str) -> _Rewritten:
         first = len(names)
         for index, stage in enumerate(pipe.stages):
             writer = pipe.stages[index - 1]
-            reads_on = " yes" if index and not _PLAIN_WRITER.match(command, writer.start, writer.end) else ""
+            reads_on = index and not _PLAIN_WRITER.match(command, writer.start, writer.end)
+            limits = f" {_choose_limits(stage, is_check=is_check)}" if reads_on else ""
             restore = f" >&{stdout}" if stage is pipe.stages[-1] else ""
             # `&& :` keeps `set -e` from acting on the earlier `$?`, and `2>/dev/null` keeps this from `set -x`.
-            watch = f"{{ _shampoo_watch {len(names)}{reads_on} && :; }} 2>/dev/null"
+            watch = f"{{ _shampoo_watch {len(names)}{limits} && :; }} 2>/dev/null"
             enclose(stage.start, stage.end, f"( {watch}; ( ", f" ){restore} {records}>&- {stdout}>&- )")
             names.append(f"`{_name(script, stage)}`, stage {index + 1} of a pipe,")
         judge = f"{{ _shampoo_judge {first} {len(names) - 1}; }} 2>/dev/null"
@@ -219,9 +228,28 @@ def _rewrite(command: str) -> _Rewritten:
     return _Rewritten(_define_functions(records) + text, names)
 
 
+def _handles_pipes_itself(command: str) -> bool:
+    """Return whether the command reads `PIPESTATUS`, or sets `pipefail` in a shell that has it.
+
+    Quoted text does not count, because it is for another shell, as in ``ssh db 'set -o pipefail; ...' | gzip``.
+    """
+    if _READS_PIPESTATUS.search(_QUOTED_TEXT.sub(lambda text: text[0] if text[0][0] == '"' else "", command)):
+        return True
+    if not _SETS_PIPEFAIL.search(_QUOTED_TEXT.sub("", command)):
+        return False
+    return subprocess.call([SHELL, "-c", "set -o pipefail"], stderr=subprocess.DEVNULL) == 0
+
+
+def _choose_limits(reader: Command, *, is_check: bool) -> str:
+    """Return the arguments of `_READ_ON` for a stage."""
+    if is_check and reader.words and os.path.basename(reader.words[0].text) == "head":
+        return f"{CHECK_SECONDS},{CHECK_SECONDS},{CHECK_BYTES}"
+    return f"{SILENCE_SECONDS},1,65536"
+
+
 def _define_functions(records: str) -> str:
     """Return `_FUNCTIONS` on one line, so that the shell's messages keep the line numbers of the command."""
-    read_on = shlex.join([sys.executable, "-ISc", f"SILENCE_SECONDS = {SILENCE_SECONDS}; exec({_READ_ON!r})"])
+    read_on = shlex.join([sys.executable, "-ISc", f"exec({_READ_ON!r})"])
     return " ".join(_FUNCTIONS.split()).replace("RECORDS", records).replace("READ_ON", read_on) + " "
 
 

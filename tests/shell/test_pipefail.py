@@ -17,6 +17,7 @@ from tests.support.programs import require
 from tests.worker.helpers import TIMEOUT
 
 PYTHON = shlex.join([sys.executable, "-ISc"])
+ENDLESS = "while True: print('1\\n' * 10_000)"
 # Stand-ins for programs, so that these tests need only the shell.
 FUNCTIONS = """dump() { echo half; return 3; }; copy() { while read -r line; do echo "$line"; done; }
 first() { read -r line; echo "$line"; }; grep() { read -r line; [ "$line" = "$2" ]; }
@@ -39,6 +40,13 @@ FAILING = [
     "dump | copy && echo next",
     "dump | copy || exit 1",
     "dump | copy || { echo failed >&2; exit 1; }",
+    "dump | copy || (echo failed >&2; exit 1)",
+    "dump | copy || false",
+    "dump | copy || { echo cleaning; false; }",
+    "f() { dump | copy || return 1; }; f",
+    'die() { echo "$1" >&2; exit 1; }; dump | copy || die failed',
+    "dump 'set -e; set -o pipefail; a | b' | copy",
+    "dump 'a | b; exit ${PIPESTATUS[0]}' | copy",
     "false || dump | copy",
     "for n in 1 2; do if [ $n = 1 ]; then dump | copy; fi; done",
     "echo a | while read n; do dump | copy; done",
@@ -78,6 +86,10 @@ ORDINARY = [
     f"{PYTHON} 'import os\ntry:\n  while True: os.write(1, b\"1\\n\")\nexcept OSError: os._exit(1)' | first",
     "dump | copy || true",
     "dump | copy || echo handled",
+    "dump | copy || (exit 0)",
+    "dump | copy || { [ $? = 3 ] || exit 1; }",
+    'warn() { echo "$1" >&2; }; dump | copy || warn failed',
+    "f() { dump | copy || return 1; }; if f; then echo yes; fi",
     "dump | copy && echo yes || echo no",
     "dump | grep -q half && echo found",
     "dump | grep -q half || exit 1",
@@ -126,9 +138,9 @@ def _shell(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
             monkeypatch.setattr(f"shampoo_queue.shell.{module}.SHELL", str(tmp_path / "sh"))
 
 
-def run(text: str) -> tuple[int, bytes, bytes, FailedStage | None]:
+def run(text: str, *, is_check: bool = False) -> tuple[int, bytes, bytes, FailedStage | None]:
     pipe = subprocess.PIPE
-    with prepare(text) as command, command.start(stdin=pipe, stdout=pipe, stderr=pipe) as process:
+    with prepare(text, is_check=is_check) as command, command.start(stdin=pipe, stdout=pipe, stderr=pipe) as process:
         stdout, stderr = process.communicate(b"payload\n", TIMEOUT)
         return process.returncode, stdout, stderr, command.find_failed_stage()
 
@@ -161,10 +173,21 @@ def test_sigpipe_is_a_failure_if_the_reader_has_not_left() -> None:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(("ending", "status"), [("", 3), ("while echo 2; do :; done 2>/dev/null;", 0)])
+@pytest.mark.parametrize(("ending", "status"), [("", 3), ("echo 2;", 3), ("while echo 2; do :; done 2>/dev/null;", 0)])
 def test_slow_writer_is_excused_only_if_it_is_cut_off(ending: str, status: int) -> None:
     pause = f"{PYTHON} 'import time; time.sleep(1.5)'"
     assert run(f"{FUNCTIONS}(trap '' PIPE; echo 1; {pause}; {ending} exit 3) | first")[0] == status
+
+
+@pytest.mark.parametrize(("writer", "status"), [("print('1\\n' * 100_000); raise SystemExit(3)", 3), (ENDLESS, 0)])
+def test_head_only_shortens_the_output_of_a_check(writer: str, status: int) -> None:
+    command = f"{FUNCTIONS}head() {{ first; }}; {PYTHON} {shlex.quote(writer)} | head"
+    assert run(command, is_check=True)[0] == status
+    assert run(command)[0] == 0
+
+
+def test_pipe_fails_if_the_command_sets_pipefail_only_where_that_exists() -> None:
+    assert run(FUNCTIONS + "(set -o pipefail) 2>/dev/null && set -o pipefail; dump | copy")[0] == 3
 
 
 def test_writer_that_waits_for_its_reader_to_leave_is_not_kept_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -184,7 +207,7 @@ def test_stage_is_named_without_its_options(command: str, name: str) -> None:
     assert run(FUNCTIONS + command)[3] == FailedStage(name, 3)
 
 
-@pytest.mark.parametrize("command", ["true", "a || b", "a 'b | c'", "a | b || true", "set -o pipefail; a | b"])
+@pytest.mark.parametrize("command", ["true", "a || b", "a 'b | c'", "a | b || true", 'a | b; exit "$PIPESTATUS"'])
 def test_command_without_a_pipe_to_judge_runs_as_it_is(command: str) -> None:
     with prepare(command) as prepared, prepared.start(stderr=subprocess.DEVNULL) as process:
         assert process.args == [inspection.SHELL, "-c", command]

@@ -23,6 +23,12 @@ def test_change_is_merged_only_if_every_stage_passes(shell: Shell, file: str, st
     assert shell.run("git ls-tree --name-only search") == merged
 
 
+def test_check_that_fails_long_after_head_has_left_keeps_a_change_out(shell: Shell) -> None:
+    check = "--check '{ seq 100000 && test ! -e broken; } | head -1'"
+    assert shell.start(f"{CONDUCT} {check} --code 'touch broken'").process.wait() == 1
+    assert shell.run("git ls-tree --name-only search") == ""
+
+
 def test_base_that_fails_in_a_pipe_stops_the_plan(shell: Shell) -> None:
     shell.run("touch broken; git add broken; git commit -qm Break")
     terminal = shell.start(f"{CONDUCT} --code 'rm broken'")
