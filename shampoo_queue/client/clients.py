@@ -226,6 +226,8 @@ class _OpsMethods(Namespace[Execute]):
 
     retry = Method(Controls.retry, Controls)
     cancel = Method(Controls.cancel, Controls)
+    prioritize = Method(Controls.prioritize, Controls)
+    prioritize_many = Method(Controls.prioritize_many, Controls)
     run_now = Method(Controls.run_now, Controls)
     expire = Method(Controls.expire, Controls)
 

@@ -72,6 +72,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
         "job_not_retryable": lambda: ops.retry(waiting),
         "parent_failed": lambda: ops.retry(dependent),
         "job_not_delayed": lambda: ops.run_now(replaced),
+        "job_not_waiting": lambda: ops.prioritize(replaced, 1),
         "job_changed": lambda: ops.retry(replaced, event=1),
         "unique_key_in_use": lambda: ops.retry(replaced),
         "batch_not_found": lambda: c.batch(MISSING),

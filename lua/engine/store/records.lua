@@ -13,7 +13,7 @@
 -- Written at creation, but not by version 1.x
 --   enqueued              '0' if the tool job_create made the job, or '1' if an extension or a schedule did
 -- Written at creation, if given. All but the last three are in JobOptions.STORED, from contract/options.py
---   priority              from -100 to 100; higher goes first. Absent means 0
+--   priority              from -100 to 100; higher goes first. Absent means 0. job_prioritize can change it
 --   max_attempts          how many runs the job may have. Absent means 5, but a worker's claim may then set it
 --   group, group_limit    its concurrency group, and how many jobs of that group may run at once. They are stored
 --                         together. A release or a deferral can also set them

@@ -1,10 +1,7 @@
-"""Commands that inspect jobs, failures and lanes, and retry or cancel jobs."""
+"""Commands that inspect jobs, failures and lanes."""
 
 from __future__ import annotations
 
-import shlex
-import sys
-from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict
@@ -18,24 +15,21 @@ from rich.text import Text
 from shampoo_queue import Shampoo, contract
 from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.invocation import Command, FilterOption, Group, current
+from shampoo_queue.cli.job_filters import BATCH, FILTERS, KIND, PROJECT, reject_short_id, status_option
 from shampoo_queue.cli.listing import PAGING, print_listing
 from shampoo_queue.cli.output import emit, is_interactive, progress, retry_during_outage
 from shampoo_queue.cli.render import format_project, format_relative
-from shampoo_queue.cli.shared_options import connect, inspect, parse_batch_id
-from shampoo_queue.contract.errors import BatchNotFound, InvalidArgument, JobNotRetryable, ShampooError
+from shampoo_queue.cli.shared_options import connect, inspect
+from shampoo_queue.cli.subcommands import job_actions
+from shampoo_queue.contract.errors import BatchNotFound
 from shampoo_queue.contract.results import format_time
-from shampoo_queue.contract.text import parse_id_prefix, strip_colors
-from shampoo_queue.operations.manage.bulk_actions import BulkResult, warn_about_batch
-from shampoo_queue.operations.manage.controls import Controls
+from shampoo_queue.contract.text import strip_colors
 from shampoo_queue.operations.queries import triage
 from shampoo_queue.operations.queries.records import STATUSES, Page, read_snippets
 from shampoo_queue.operations.reports.explain import ClaimExplanation, JobExplanation
 from shampoo_queue.util.masking import mask_credentials
 
 ERROR_PREVIEW_LENGTH = 200
-FULL_ID_LENGTH = 36
-_PAST_TENSE = {"retry": "retried", "run-now": "expedited", "cancel": "cancelled"}
-MAX_NAMED_PROJECTS = 5
 # How long each read of `job log --follow` waits for output. A closed stdout is only noticed between reads.
 LOG_WAIT_SECONDS = 5
 
@@ -46,56 +40,18 @@ COLUMNS = {
 }
 
 
-def _reject_short_id(_context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
-    """Reject a shortened ID, such as one copied from the dashboard, and say how to find the full ID.
-
-    Looking it up would give "not found", which suggests that the job or lane is gone.
-    """
-    prefix = parse_id_prefix(text or "")
-    if not prefix or len(prefix) >= FULL_ID_LENGTH:
-        return text
-    if parameter.name == "lane_id":
-        raise InvalidArgument(f"LANE_ID must be a full ID; find it with 'shampoo lane list --all | grep {prefix}'")
-    raise InvalidArgument(f"JOB_ID must be a full ID; find it with 'shampoo job list --search {prefix}'")
-
-
-def _status_option(statuses: Sequence[str]) -> FilterOption:
-    return FilterOption(["--status"], help=f"Filter by status: {', '.join(statuses)}.")
-
-
-_KIND = FilterOption(["--kind"], help="Filter by kind.")
-_PROJECT = FilterOption(["--project"], help="Filter by project ('' for untagged work).")
-_BATCH = FilterOption(["--batch", "batch_id"], type=parse_batch_id, metavar="BATCH_ID", help="Filter by batch.")
-_FILTERS = (
-    _KIND,
-    _PROJECT,
-    _BATCH,
-    FilterOption(["--lane-id"], metavar="LANE_ID", help="Filter by lane."),
-    FilterOption(["--owner"], metavar="PRINCIPAL", help="Filter by current or final owner."),
-    FilterOption(["--holder"], metavar="HOLDER", help="Filter by current or final holder, as named by 'shampoo who'."),
-    FilterOption(["--search"], metavar="TEXT", help="Filter by text in the payload, ignoring case, or by a short ID."),
+@click.group(
+    cls=Group,
+    commands=[job_actions.job_retry, job_actions.job_run_now, job_actions.job_prioritize, job_actions.job_cancel],
 )
-_BULK = (
-    click.Argument(["job_id"], required=False, callback=_reject_short_id),
-    FilterOption(["--cause"], help="Filter by a cause that 'shampoo failures' lists."),
-    FilterOption(["--error"], help="Filter by text in the last error, ignoring case."),
-    click.Option(
-        ["--yes", "-y"],
-        is_flag=True,
-        help="Do not ask for confirmation. If SHAMPOO_PROJECT is set, jobs of another project then need --project.",
-    ),
-)
-
-
-@click.group(cls=Group)
 def job() -> None:
-    """List, show, retry and cancel jobs, run them now, or read their logs.
+    """List, show, retry, prioritize and cancel jobs, or read their logs.
 
     To create a job, run 'shampoo call job_enqueue --kind KIND --payload TEXT'.
     """
 
 
-@job.command("list", params=[_status_option(STATUSES), *_FILTERS, *PAGING])
+@job.command("list", params=[status_option(STATUSES), *FILTERS, *PAGING])
 def job_list(**options: Any) -> None:
     """List jobs, most recently created first.
 
@@ -120,7 +76,7 @@ def _fetch_jobs(queue: Shampoo, **arguments: Any) -> Page[dict[str, Any]]:
 
 
 @job.command("show")
-@click.argument("job_id", callback=_reject_short_id)
+@click.argument("job_id", callback=reject_short_id)
 @click.option("--payload", is_flag=True, help="Include the payload.")
 def job_show(job_id: str, payload: bool) -> None:
     """Show a job, its result, its attempts, its last five errors and its newest traceback.
@@ -145,7 +101,7 @@ def job_show(job_id: str, payload: bool) -> None:
 
 
 @job.command("log")
-@click.argument("job_id", callback=_reject_short_id)
+@click.argument("job_id", callback=reject_short_id)
 @click.option("--follow", "-f", is_flag=True, help="Keep printing new output until the job ends.")
 def job_log(job_id: str, follow: bool) -> None:
     """Print a job's output, with control characters escaped. A terminal still shows a progress bar.
@@ -200,7 +156,7 @@ def _read_log(job_id: str, follow: bool) -> Iterator[contract.LogEntry]:
             page = read(job_id, cursor=page.cursor)
 
 
-@click.command(cls=Command, params=[_KIND, _PROJECT, _BATCH])
+@click.command(cls=Command, params=[KIND, PROJECT, BATCH])
 @click.option("--status", cls=FilterOption, help=f"Filter by status: {', '.join(triage.FAILURE_STATUSES)}.")
 @click.option("--all", "everything", is_flag=True, help=f"Read all, not only {triage.MAX_GROUPED:,} of each status.")
 def failures(everything: bool, **filters: Any) -> None:
@@ -246,148 +202,6 @@ def _failures_view(causes: Sequence[Mapping[str, Any]]) -> Iterator[RenderableTy
     yield render.pluralize(len(rows), "cause")
 
 
-@job.command("run-now", params=[_status_option(triage.ACTION_STATUSES["run-now"]), *_FILTERS, *_BULK])
-def job_run_now(job_id: str | None, yes: bool, **filters: str | None) -> None:
-    """End the delays of waiting jobs and of their groups.
-
-    Give a JOB_ID, or filters. Filters search every project unless you add --project. They select retrying jobs, and
-    delayed ones only with --status delayed. Pauses and limits still apply.
-    """
-    where = _parse_filter(job_id, filters)
-    queue = connect()
-    if job_id is None:
-        _apply_in_bulk(queue, "run-now", where, yes)
-    else:
-        queue.ops.run_now(job_id)
-        emit({"job_id": job_id, "state": "queued"}, committed=True)
-
-
-@job.command("retry", params=[_status_option(triage.ACTION_STATUSES["retry"]), *_FILTERS, *_BULK])
-def job_retry(job_id: str | None, yes: bool, **filters: str | None) -> None:
-    """Queue failed or exhausted jobs again, with all their attempts.
-
-    Give a JOB_ID, or filters. Filters search every project unless you add --project, and only --cause selects
-    cancelled jobs. With a JOB_ID, a conductor's token also works.
-
-    The dependents that failed only because of a job come back with it. The result lists those that stay failed.
-
-    A job that never ran keeps its delay. To end that delay, or to start a job that is waiting for a retry, use
-    'shampoo job run-now'.
-
-    \b
-    Examples:
-      shampoo job retry JOB_ID
-      shampoo job retry --project shop --kind email --error timeout
-      shampoo job retry --batch BATCH_ID
-    """
-    where = _parse_filter(job_id, filters)
-    queue = connect()
-    if job_id is None:
-        _apply_in_bulk(queue, "retry", where, yes)
-    else:
-        jobs = queue.client() if queue.remote else queue.ops
-        try:
-            result = jobs.retry(job_id).model_dump(exclude_unset=True)
-        except JobNotRetryable as error:
-            error.message += "; if it is retrying or delayed, use 'shampoo job run-now'"
-            raise
-        with suppress(ShampooError):  # the retry is committed, even if the job cannot be read now
-            result["status"] = jobs.job(job_id).status
-        emit(result, committed=True)
-
-
-@job.command("cancel", params=[_status_option(triage.ACTION_STATUSES["cancel"]), *_FILTERS, *_BULK])
-@click.option(
-    "--reason",
-    help=f"Reason to record (1 to 512 characters). Default: '{triage.CANCEL_REASON}', with the time if by filters.",
-)
-def job_cancel(job_id: str | None, reason: str | None, yes: bool, **filters: str | None) -> None:
-    """Mark unfinished jobs as failed, even if they are claimed.
-
-    Give a JOB_ID, or filters. Filters search every project unless you add --project.
-    """
-    where = _parse_filter(job_id, filters)
-    queue = connect()
-    if job_id is None:
-        _apply_in_bulk(queue, "cancel", where, yes, reason=triage.date_cancel_reason() if reason is None else reason)
-    else:
-        queue.ops.cancel(job_id, triage.CANCEL_REASON if reason is None else reason)
-        emit({"job_id": job_id, "state": "failed", "cancelled": True}, committed=True)
-
-
-def _parse_filter(job_id: str | None, filters: Mapping[str, Any]) -> triage.JobFilter:
-    for name, value in filters.items():
-        if value == "" and name != "project":  # an unset shell variable must not select every job
-            raise InvalidArgument(f"{name} must not be empty; omit it instead")
-    where = triage.JobFilter(**filters)
-    if (job_id is None) == (where == triage.JobFilter()):
-        raise click.UsageError("Specify either JOB_ID or filters, such as --kind, --status or --cause.")
-    return where
-
-
-def _confirm(queue: Shampoo, action: str, where: triage.JobFilter, yes: bool) -> triage.Selection:
-    """Select the jobs and ask to confirm their number. Jobs that match only later are not included."""
-    with progress() as report:
-        selection = queue.execute(triage.select_jobs(queue.operator, action, where, report=report))
-    if not selection.events:
-        current().note_nothing_found()
-    if where.cause and not selection.events and is_interactive():
-        streams.log("'job run-now' takes the retrying jobs of a cause, and 'job retry' the failed and exhausted ones")
-    change = triage.describe_action(action, render.pluralize(len(selection.events), "job"))
-    own_project = current().environment.project
-    has_other_projects = own_project is not None and bool(selection.projects - {own_project})
-    if has_other_projects or len(selection.projects) > 1:
-        change += f" in {_describe_projects(selection.projects)}"
-    # SHAMPOO_PROJECT looks like a filter, but it is not one. With --yes, nobody reads the question that shows this.
-    if has_other_projects and yes and where.project is None:
-        name = shlex.quote(str(own_project))
-        raise click.UsageError(
-            f"This would {change}, but SHAMPOO_PROJECT is {name}. To change only that project's jobs, add "
-            f"--project {name}. To change all of them, unset SHAMPOO_PROJECT."
-        )
-    if selection.events and not yes:
-        if not (sys.stdin and sys.stdin.isatty()):
-            raise click.UsageError(f"This would {change}. Add --yes to confirm.")
-        click.confirm(f"{change[0].upper()}{change[1:]}?", abort=True, err=True)
-    return selection
-
-
-def _describe_projects(projects: set[str]) -> str:
-    """Return a phrase such as "2 projects (shop, staging)"."""
-    names = [format_project(project) for project in sorted(projects)]
-    if len(names) > MAX_NAMED_PROJECTS:
-        names = [*names[:MAX_NAMED_PROJECTS], "..."]
-    return f"{render.pluralize(len(projects), 'project')} ({', '.join(names)})"
-
-
-def _apply_in_bulk(queue: Shampoo, action: str, where: triage.JobFilter, yes: bool, **options: str) -> None:
-    """Apply `action` to the jobs that match, once confirmed. Print the count, and the rejections by error code."""
-    bulk = Controls(queue.operator, queue.profile).begin_bulk(action, **options)
-    selection = _confirm(queue, action, where, yes)
-    label = _PAST_TENSE[action]
-    batch = queue.ops.batch(where.batch_id) if action == "retry" and where.batch_id else None
-    try:
-        with progress() as report:
-            for chunk in selection.chunks():
-                queue.execute(bulk.apply(chunk))
-                report(f"jobs {label}", bulk.count, len(selection.events))
-    finally:
-        # Print the counts even after an error or Ctrl-C, because the earlier chunks stay committed.
-        result = warn_about_batch(bulk.result, batch) if batch else bulk.result
-        if result.succeeded or result.rejected or not selection.events:
-            _emit_bulk_result(label, result)
-
-
-def _emit_bulk_result(label: str, result: BulkResult) -> None:
-    summary = {label: len(result.succeeded), "rejected": dict(Counter(code for _, code in result.rejected))}
-    if result.dependents_retried or result.dependents_held_back:
-        summary["dependents_retried"] = len(result.dependents_retried)
-        summary["dependents_held_back"] = dict(result.dependents_held_back)
-    if result.warnings:
-        summary["warnings"] = result.warnings
-    emit(summary, committed=True, failed=bool(result.rejected))
-
-
 @click.group(cls=Group)
 def lane() -> None:
     """List and show lanes.
@@ -402,7 +216,7 @@ def lane() -> None:
     """
 
 
-@lane.command("list", params=[_PROJECT, *PAGING])
+@lane.command("list", params=[PROJECT, *PAGING])
 @click.option("--state", cls=FilterOption, help="Filter by state: open, in_progress, done, failed, cancelled.")
 @click.option("--quorum-id", cls=FilterOption, help="Filter by quorum.")
 @click.option("--assignee", cls=FilterOption, metavar="PRINCIPAL", help="Filter by assignee.")
@@ -412,7 +226,7 @@ def lane_list(**options: Any) -> None:
 
 
 @lane.command("show")
-@click.argument("lane_id", callback=_reject_short_id)
+@click.argument("lane_id", callback=reject_short_id)
 def lane_show(lane_id: str) -> None:
     """Show a lane with all its notes.
 
@@ -512,7 +326,7 @@ def _describe_record(record: Mapping[str, Any]) -> Iterator[RenderableType]:
 
 
 @click.command(cls=Command)
-@click.argument("job_id", required=False, callback=_reject_short_id)
+@click.argument("job_id", required=False, callback=reject_short_id)
 @click.option("--claim", "principal", metavar="PRINCIPAL", help="Explain a claim by this principal instead of a job.")
 @click.option("--kind", cls=FilterOption, help="Kind that the claim requests. Default: any.")
 @click.option("--holder", help="Process that makes the claim.")

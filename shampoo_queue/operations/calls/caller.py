@@ -20,7 +20,16 @@ from shampoo_queue.storage.steps import Operation, ScriptCall, T
 
 # The scripts that `Operator.run_script` may run with a token. It raises `Denied` for the others, because a script that
 # accepts no tokens would report even a valid token as unauthenticated.
-TOKEN_SCRIPTS = ("batch_close", "job_cancel", "job_requeue", "job_revive", "job_run_now", "kind_set", "token_revoke")
+TOKEN_SCRIPTS = (
+    "batch_close",
+    "job_cancel",
+    "job_prioritize",
+    "job_requeue",
+    "job_revive",
+    "job_run_now",
+    "kind_set",
+    "token_revoke",
+)
 
 _MAX_LENGTH_BEFORE_PID = limit("project") - 12
 

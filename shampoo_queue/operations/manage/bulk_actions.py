@@ -1,4 +1,4 @@
-"""Retry, run now or cancel many jobs, chunk by chunk, and add up the results."""
+"""Retry, run now, prioritize or cancel many jobs, chunk by chunk, and add up the results."""
 
 from __future__ import annotations
 

@@ -119,8 +119,10 @@ class Controls(ProfileOperations):
     def _retry_in_bulk(self, job_id: str, *, event: int) -> Operation[dict[str, str]]:
         return retries.decode_dependents((yield from self._requeue(job_id, None, event)))
 
-    def begin_bulk(self, action: str, reason: str = CANCEL_REASON) -> BulkAction:
-        """Return a bulk action that can ``retry``, ``run-now`` or ``cancel`` any number of jobs, chunk by chunk."""
+    def begin_bulk(self, action: str, reason: str = CANCEL_REASON, priority: int | None = None) -> BulkAction:
+        """Return a bulk action that can ``retry``, ``run-now``, ``prioritize`` or ``cancel`` any number of jobs."""
+        if action == "prioritize":
+            return BulkAction(partial(self.prioritize, priority=_check_priority(priority)))
         if action == "cancel":
             return BulkAction(partial(self.cancel, reason=check_reason(reason, min_length=1)))
         return BulkAction(self._retry_in_bulk if action == "retry" else self.run_now)
@@ -135,6 +137,23 @@ class Controls(ProfileOperations):
         """
         check_reason(reason, min_length=1)
         yield from self._operator.run_script("job_cancel", "operator", encode_id(job_id), reason, str(event))
+
+    def prioritize(self, job_id: str, priority: int, *, event: int = 0) -> Operation[None]:
+        """Give a waiting job another priority, from -100 to 100. Higher goes first within the project.
+
+        The job keeps its ID, its dependents and any delay. Jobs of one priority stay in their order of arrival.
+
+        Raises:
+            JobNotFound: The job does not exist.
+            JobNotWaiting: The job is running, exhausted or finished.
+            JobChanged: ``event`` is given and is no longer the job's latest.
+        """
+        _check_priority(priority)
+        yield from self._operator.run_script("job_prioritize", encode_id(job_id), str(priority), str(event))
+
+    def prioritize_many(self, job_ids: Iterable[str] | Mapping[str, int], priority: int) -> Operation[BulkResult]:
+        """Give up to 1,000 jobs a priority independently, in the same way as `retry_many`."""
+        return self.begin_bulk("prioritize", priority=priority).run([job_ids])
 
     def run_now(self, job_id: str, *, event: int = 0) -> Operation[None]:
         """End the delays of a waiting job and of its group. Pauses and limits still apply.
@@ -302,6 +321,11 @@ def check_reason(reason: object, *, min_length: int = 0) -> str:
     if not isinstance(reason, str) or not min_length <= len(reason) <= max_length or not is_unicode(reason):
         raise errors.InvalidArgument(f"reason must be a string of {min_length} to {max_length} characters")
     return reason
+
+
+def _check_priority(priority: object) -> int:
+    most = contract.limit("priority")
+    return check_integer("priority", priority, -most, most)
 
 
 def _check_target(target: str, name: str) -> str:

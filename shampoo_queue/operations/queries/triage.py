@@ -1,4 +1,4 @@
-"""Group failures by cause, and select jobs to retry, run now or cancel in bulk.
+"""Group failures by cause, and select jobs to change in bulk.
 
 Causes are computed when they are read, so workers pay nothing for them.
 """
@@ -27,6 +27,7 @@ FAILURE_STATUSES: tuple[JobStatus, ...] = ("retrying", "exhausted", "failed")
 ACTION_STATUSES: dict[str, tuple[JobStatus, ...]] = {
     "retry": ("exhausted", "failed"),
     "run-now": ("retrying", "delayed"),
+    "prioritize": ("queued", "delayed", "retrying", "blocked", "expired"),
     "cancel": tuple(status for status in STATUSES if status not in ("completed", "failed")),
 }
 CANCEL_REASON = "cancelled by an operator"
@@ -204,7 +205,7 @@ def select_jobs(
     seconds: float = math.inf,
     report: Report = lambda *_: None,
 ) -> Operation[Selection]:
-    """Find the matching jobs to ``retry``, ``run-now`` or ``cancel``, without changing them.
+    """Find the matching jobs to ``retry``, ``run-now``, ``prioritize`` or ``cancel``, without changing them.
 
     Delayed jobs are run now only if the filter names their status, so that no scheduled job starts by accident.
     """
@@ -212,7 +213,7 @@ def select_jobs(
     if where.status not in (None, *eligible):
         raise InvalidArgument(f"for {action}, status must be one of {', '.join(eligible)}")
     statuses: list[JobStatus | None] = [where.status]
-    if not where.status and (action != "cancel" or where.cause):
+    if not where.status and (action in ("retry", "run-now") or where.cause):
         statuses = [status for status in FAILURE_STATUSES if status in eligible]
     # When filtering by status, owner, holder, cause or error, which can change, record each job's latest event. The
     # action then rejects jobs that have changed since. The other filters test values that never change.

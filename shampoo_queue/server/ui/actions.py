@@ -29,7 +29,12 @@ _LANE_CHANGES: dict[str, tuple[ToolScript[Any], list[str], str]] = {
     "review": (lanes.REVIEW, ["decision"], "Review state updated."),
     "merge": (lanes.MERGE, ["outcome", "result_commit"], "Merge outcome recorded."),
 }
-_BULK_MESSAGES = {"retry": "Retried {}", "run-now": "{} due now", "cancel": "Cancelled {}"}
+_BULK_MESSAGES = {
+    "retry": "Retried {}",
+    "run-now": "{} due now",
+    "prioritize": "Changed the priority of {}",
+    "cancel": "Cancelled {}",
+}
 _HELD_BACK_REASONS = {
     "parent_failed": "another of its parents has failed",
     "ttl_expired": "it is too late to start it",
@@ -40,7 +45,7 @@ _MAX_LISTED_JOBS = 20
 
 
 async def update_job(service: ToolService, page: Page, form: Form, job_id: str, action: str) -> Outcome:
-    """Release, fail, retry or cancel a job, or make it due now. The version is a claim's fence, or the last event."""
+    """Change one job, as ``action`` says. The version is a claim's fence, or the last event."""
     user = page.user
     fence = _read_number(form, "fence")
     event = _read_number(form, "event") or 0
@@ -61,6 +66,10 @@ async def update_job(service: ToolService, page: Page, form: Form, job_id: str, 
     if action == "run-now":
         await user.execute(user.controls.run_now(job_id, event=event))
         return Outcome("The job is due now.")
+    if action == "prioritize":
+        priority = _read_priority(form)
+        await user.execute(user.controls.prioritize(job_id, priority, event=event))
+        return Outcome(f"Priority set to {priority}.")
     raise NotFound
 
 
@@ -82,6 +91,12 @@ def _read_number(form: Form, name: str) -> int | None:
     return int(form[name]) if form.get(name) else None
 
 
+def _read_priority(form: Form) -> int:
+    if not re.fullmatch("-?[0-9]{1,18}", form.get("priority", "")):
+        raise InvalidArgument("priority must be an integer")
+    return int(form["priority"])
+
+
 async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
     """Act on the jobs that the confirmation page counted. Its form lists them as ``job_id.event``."""
     if action not in _BULK_MESSAGES:
@@ -89,7 +104,8 @@ async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
     await page.user.verify()
     pairs = re.findall(r"([0-9a-f-]{36})\.([0-9]{1,18})", form.get("jobs", ""))
     reason = form.get("reason") or date_cancel_reason()
-    bulk = page.user.controls.begin_bulk(action, reason)
+    priority = _read_priority(form) if action == "prioritize" else None
+    bulk = page.user.controls.begin_bulk(action, reason, priority)
     batch_id = page.get("batch") if action == "retry" else None
     batch = await page.user.run(batches.get_batch, batch_id) if batch_id else None
     details = []
@@ -105,6 +121,8 @@ async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
     search = URL(f"/ui/bulk/{action}?{page.request.url.query}")
     if action == "cancel":
         search = search.include_query_params(reason=reason)
+    if priority is not None:
+        search = search.include_query_params(priority=priority)
     text = _BULK_MESSAGES[action].format(format_job_count(bulk.count))
     search_again = str(search) if "partial" in form or details else ""
     outcome = Outcome(text, [*details, *result.warnings], address=RESULT_PATH, search_again=search_again)

@@ -76,7 +76,7 @@ async def can_add_note(user: RequestContext, lane: Mapping[str, Any]) -> bool:
 
 
 async def can_operate(user: RequestContext) -> bool:
-    """Return whether the user may retry, run now and cancel the jobs that they can see."""
+    """Return whether the user may retry, run now, prioritize and cancel the jobs that they can see."""
     return user.has_scope("ops:write") and (await user.verify()).conductor
 
 

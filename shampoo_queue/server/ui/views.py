@@ -126,6 +126,7 @@ async def confirm_bulk(page: Page, action: str) -> Response:
         action=action,
         filters=filters,
         reason=page.get("reason") or "",
+        priority=page.get("priority") or "",
         selection=selection,
         snippets=snippets,
     )

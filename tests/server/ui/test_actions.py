@@ -121,14 +121,30 @@ def test_job_page_offers_only_valid_actions(queue: Queue, sign_in: SignIn, role:
     worker.job_claim(kind="expired")
     clock.advance(10_000)
     cancel = {"cancel"} if sees == "all" else set()
-    assert check_actions(live) == cancel
+    assert check_actions(live) == (cancel and {"prioritize", *cancel})
     worker.job_claim(kind="live")
     assert check_actions(live) == ({"release", "fail", *cancel} if sees != "nothing" else set())
-    assert check_actions(expired) == {"own": {"release"}, "all": {"release", "fail", *cancel}, "nothing": set()}[sees]
+    assert (
+        check_actions(expired)
+        == {"own": {"release"}, "all": {"release", "fail", "prioritize", *cancel}, "nothing": set()}[sees]
+    )
     boss.job_complete(job_id=live, outcome="failed")
     assert check_actions(live) == ({"retry"} if sees == "all" else set())
     if sees == "all":
         assert browser.submit(f"/ui/jobs/{live}/retry").startswith("Job requeued")
+
+
+def test_only_a_conductor_changes_the_priority_of_a_visible_job(queue: Queue, sign_in: SignIn) -> None:
+    boss = queue.principal("boss", "p", conductor=True)
+    _, urgent = (boss.enqueue(kind="k", project="p").job_id for _ in range(2))
+    path = f"/ui/jobs/{urgent}/prioritize"
+    ada = sign_in("ada", "p")
+    refused = ((sign_in("eve", "q"), "5"), (sign_in("bob", "p", conductor=False), "5"), (ada, "101"), (ada, "high"))
+    for browser, priority in refused:
+        browser.post(path, event="0", priority=priority)
+        assert boss.job(urgent).priority == 0
+    ada.send(ada.find_form(f"/ui/jobs/{urgent}", "Set priority"), priority="5")
+    assert boss.job_claim().job_id == urgent
 
 
 def test_lane_page_offers_only_valid_actions(queue: Queue, sign_in: SignIn) -> None:
@@ -253,6 +269,7 @@ def build_all_forms(queue: Queue) -> dict[str, dict[str, str]]:
         f"/ui/jobs/{job_id}/retry": {},
         f"/ui/jobs/{job_id}/cancel": {},
         f"/ui/jobs/{job_id}/run-now": {},
+        f"/ui/jobs/{job_id}/prioritize": {"priority": "5"},
         "/ui/bulk/cancel": {"jobs": f"{job_id}.0"},
         "/ui/kinds": {"kind": "k", "action": "pause"},
         f"/ui/lanes/{lane_id}/state": {"state": "in_progress"},

@@ -59,6 +59,10 @@ class Subjects:
         self.queued_job()
         return f"/ui/bulk/cancel?kind={self._kind}"
 
+    def bulk_prioritize(self) -> str:
+        self.queued_job()
+        return f"/ui/bulk/prioritize?kind={self._kind}"
+
     def bulk_retry(self) -> str:
         self.failed_job()
         return f"/ui/bulk/retry?kind={self._kind}"
@@ -153,21 +157,26 @@ def list_forms(browser: Browser, path: str) -> list[PageForm]:
     ]
 
 
+def type_into(field: str) -> str:
+    return "7" if field == "priority" else MARKUP
+
+
 def each_form(browser: Browser, prepare: Callable[[], str]) -> Iterator[PageForm]:
     """Yield each form of a page, filled in, and each for a subject of its own."""
     forms = list_forms(browser, prepare())
     assert forms
     for index in range(len(forms)):
         form = (list_forms(browser, prepare()) if index else forms)[index]
-        form.values |= dict.fromkeys(form.fields, MARKUP)
+        form.values |= {field: type_into(field) for field in form.fields}
         yield form
 
 
 def count_changes(queue: Queue) -> Counter[tuple[str, str]]:
-    """Count the events and the notes of each job, lane, kind and token, and the batches that have ended."""
+    """Count the events, notes and priorities of each job, lane, kind and token, and the batches that have ended."""
     changes = Counter((event.event, event.entity_id) for event in queue.shampoo.history(limit=1_000))
     changes.update({("note", key): len(value) for key, (_, value) in queue.contents().items() if "notes:" in key})
     changes.update(("ended", batch.batch_id) for batch in queue.shampoo.ops.batches().batches if batch.ended)
+    changes.update(("priority", job.job_id) for job in queue.shampoo.ops.jobs().entries if job.priority)
     return changes
 
 
@@ -203,7 +212,9 @@ def test_form_acts_once_when_two_replicas_get_it_and_when_it_is_reloaded(
 
 
 # The other pages' forms name exactly what they change, whatever has happened to it since.
-@pytest.mark.parametrize("name", [name for name in SUBJECTS if name not in ("kind", "principals", "bulk_cancel")])
+@pytest.mark.parametrize(
+    "name", [name for name in SUBJECTS if name not in ("kind", "principals", "bulk_cancel", "bulk_prioritize")]
+)
 def test_outdated_form_changes_nothing_and_keeps_what_was_typed(
     queue: Queue, ada: Browser, subjects: Subjects, name: str
 ) -> None:
@@ -226,14 +237,16 @@ def test_form_that_is_refused_during_a_pause_says_why_and_keeps_what_was_typed(
     forms = list_forms(ada, getattr(subjects, name)())
     queue.shampoo.ops.pause_profile()
     for form in forms:
-        response = ada.send(form, **dict.fromkeys(form.fields, MARKUP))
+        response = ada.send(form, **{field: type_into(field) for field in form.fields})
         assert "paused" in check_page(response).text, form
         assert all(is_kept(response, form, field) for field in form.fields), form
     queue.shampoo.ops.resume_profile()
 
 
 def is_kept(response: httpx2.Response, form: PageForm, field: str) -> bool:
-    return any(each.action == form.action and each.values.get(field) == MARKUP for each in check_page(response).forms)
+    return any(
+        each.action == form.action and each.values.get(field) == type_into(field) for each in check_page(response).forms
+    )
 
 
 def test_typed_text_is_shown_if_its_form_is_gone(ada: Browser, subjects: Subjects) -> None:
