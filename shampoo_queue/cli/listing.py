@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any
 
 import click
 from rich.console import RenderableType
 
-from shampoo_queue.cli import render, streams
+from shampoo_queue.cli import csv_output, render, streams
 from shampoo_queue.cli.invocation import current
-from shampoo_queue.cli.output import emit, is_interactive
+from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.operations.queries.records import Page
 
 PAGE_SIZE = 100
@@ -33,29 +33,60 @@ def print_listing(
     **filters: Any,
 ) -> None:
     """Print the entries that `fetch` returns page by page. `describe` lays them out, given the server's time."""
-    if stream and limit:
-        raise click.UsageError("--all cannot be combined with --limit.")
     entries: list[Mapping[str, Any]] = []
-    limit = limit or DEFAULT_LIMIT
-    found = 0
-    # With `stream`, entries are printed instead of collected, so the loop runs until the last page.
-    while len(entries) < limit:
-        page_size = PAGE_SIZE if stream else min(limit - len(entries), PAGE_SIZE)
-        page = fetch(limit=page_size, cursor=cursor, **filters)
-        found += len(page.entries)
-        for entry in page.entries:
-            if stream:
+    for page in _read_pages(fetch, limit, cursor, stream, filters):
+        if stream:
+            for entry in page.entries:
                 streams.write_json(entry)
-            else:
-                entries.append(entry)
-        cursor = page.cursor
-        if not cursor:
-            break
+        else:
+            entries += page.entries
     if not stream:
         tables = (describe(rows, page.now) for rows in [entries] if rows)
         view = chain(tables, [render.pluralize(len(entries), noun)])
-        emit({render.to_plural(noun): entries, "count": len(entries), "cursor": cursor}, view)
+        emit({render.to_plural(noun): entries, "count": len(entries), "cursor": page.cursor}, view)
+    if page.cursor and is_interactive():
+        streams.log(f"more: --cursor {page.cursor}")
+
+
+def print_csv(
+    noun: str,
+    fetch: Callable[..., Page[Any]],
+    columns: Sequence[str],
+    limit: int | None,
+    cursor: str | None,
+    stream: bool,
+    **filters: Any,
+) -> None:
+    """Like `print_listing`, but print a header and then these columns of each entry as CSV."""
+    if current().json:
+        raise click.UsageError("--csv cannot be combined with --json.")
+    count = 0
+    with progress() as report:
+        for number, page in enumerate(_read_pages(fetch, limit, cursor, stream, filters)):
+            if number == 0:  # only now, so that a rejected filter prints nothing
+                csv_output.write_row(columns)
+            for entry in page.entries:
+                csv_output.write_row(entry[name] for name in columns)
+            count += len(page.entries)
+            report(f"{render.to_plural(noun)} listed", count, 0)
+    if page.cursor:
+        streams.log(f"listed only {render.pluralize(count, noun)}; use --all, or go on with --cursor {page.cursor}")
+
+
+def _read_pages(
+    fetch: Callable[..., Page[Any]], limit: int | None, cursor: str | None, stream: bool, filters: Mapping[str, Any]
+) -> Iterator[Page[Any]]:
+    """Yield at least one page, and go on until there are `limit` entries or, with `stream`, until the last page."""
+    if stream and limit:
+        raise click.UsageError("--all cannot be combined with --limit.")
+    limit = limit or DEFAULT_LIMIT
+    found = 0
+    while stream or found < limit:
+        page = fetch(limit=PAGE_SIZE if stream else min(limit - found, PAGE_SIZE), cursor=cursor, **filters)
+        found += len(page.entries)
+        yield page
+        cursor = page.cursor
+        if not cursor:
+            break
     if not found:
         current().note_nothing_found()
-    if cursor and is_interactive():
-        streams.log(f"more: --cursor {cursor}")

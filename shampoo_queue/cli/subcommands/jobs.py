@@ -16,7 +16,7 @@ from shampoo_queue import Shampoo, contract
 from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.invocation import Command, FilterOption, Group, current
 from shampoo_queue.cli.job_filters import BATCH, FILTERS, KIND, PROJECT, reject_short_id, status_option
-from shampoo_queue.cli.listing import PAGING, print_listing
+from shampoo_queue.cli.listing import PAGING, print_csv, print_listing
 from shampoo_queue.cli.output import emit, is_interactive, progress, retry_during_outage
 from shampoo_queue.cli.render import format_project, format_relative
 from shampoo_queue.cli.shared_options import connect, inspect
@@ -33,6 +33,10 @@ ERROR_PREVIEW_LENGTH = 200
 # How long each read of `job log --follow` waits for output. A closed stdout is only noticed between reads.
 LOG_WAIT_SECONDS = 5
 
+CSV_COLUMNS = (
+    *("job_id", "status", "cancelled", "kind", "project", "batch_id", "group", "priority", "attempts"),
+    *("created_at", "changed_at", "payload_preview", "result", "result_ref", "last_error"),
+)
 # A narrow terminal shows only the first four columns.
 COLUMNS = {
     "job": ("job_id", "status", "kind", "project", "attempts", "owner", "changed_at"),
@@ -52,16 +56,30 @@ def job() -> None:
 
 
 @job.command("list", params=[status_option(STATUSES), *FILTERS, *PAGING])
-def job_list(**options: Any) -> None:
+@click.option(
+    "--csv", "as_csv", is_flag=True, help="Print CSV with each job's result and last error. Add --all for every job."
+)
+def job_list(as_csv: bool, **options: Any) -> None:
     """List jobs, most recently created first.
 
     With --status, claimed and expired jobs are ordered by the end of their lease, delayed and retrying jobs by due
     time, and blocked, failed, exhausted and damaged jobs by when they became so. In those orders, a job that changes
     during the listing may be skipped or appear twice.
 
-    The preview of a payload and --search mask credentials in URLs and headers.
+    The preview of a payload and --search mask credentials in URLs and headers. In CSV, a cell that a spreadsheet would
+    read as a formula starts with an apostrophe.
     """
-    print_listing("job", partial(_fetch_jobs, inspect()), _describe_jobs, **options)
+    if as_csv:
+        print_csv("job", partial(_fetch_csv_rows, inspect()), CSV_COLUMNS, **options)
+    else:
+        print_listing("job", partial(_fetch_jobs, inspect()), _describe_jobs, **options)
+
+
+def _fetch_csv_rows(queue: Shampoo, **arguments: Any) -> Page[dict[str, Any]]:
+    page = _fetch_jobs(queue, **arguments)
+    for entry in page.entries:
+        entry["result"] = entry["result"] and entry["result"].rstrip(" \t")  # time zones follow the JSON as white space
+    return page
 
 
 def _fetch_jobs(queue: Shampoo, **arguments: Any) -> Page[dict[str, Any]]:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import csv
+import io
+import json
 import re
 from collections.abc import Iterator
 from unittest.mock import patch
@@ -309,7 +312,7 @@ def test_long_error_keeps_failures_in_a_table(cli: Cli) -> None:
 
 def test_prompt_covers_only_the_jobs_that_it_counted(cli: Cli) -> None:
     add_jobs(cli, 2)
-    with patch("shampoo_queue.cli.subcommands.jobs.sys"):  # makes stdin look like a terminal
+    with patch("shampoo_queue.cli.subcommands.job_actions.sys"):  # makes stdin look like a terminal
         declined = cli.run("job", "cancel", "--kind", "k", input=b"n\n")
         assert declined.status == 130 and "Cancel 2 jobs?" in declined.err
         with patch("click.confirm", lambda *_, **__: add_jobs(cli)):
@@ -462,7 +465,7 @@ def test_prompt_names_unexpected_projects(
     cli: Cli, projects: list[str], own_project: str | None, question: str
 ) -> None:
     add_retrying_jobs(cli, *projects)
-    with patch("shampoo_queue.cli.subcommands.jobs.sys"):  # makes stdin look like a terminal
+    with patch("shampoo_queue.cli.subcommands.job_actions.sys"):  # makes stdin look like a terminal
         result = cli.run("job", "cancel", "--kind", "k", input=b"y\n", env={"SHAMPOO_PROJECT": own_project})
     assert question in result.err
     assert cli.done("job", "list", "--status", "retrying")["count"] == 0
@@ -487,3 +490,44 @@ def test_yes_does_not_reach_beyond_the_environments_project(cli: Cli, action: st
     assert cli.done(*command, "--project", "staging", env=staging)[label] == 1
     assert cli.done(*command, "--project", "shop", env=staging)[label] == 1
     assert cli.done(*command, env={"SHAMPOO_PROJECT": "blog"})[label] == 1
+
+
+def test_prioritize_one_job_or_those_that_match(cli: Cli) -> None:
+    client = cli.queue.principal("boss", "p", conductor=True)
+    running, first, second, other = (client.enqueue(kind=kind, project="p").job_id for kind in "kkkl")
+    client.job_claim()
+    assert cli.run("job", "prioritize", running, "--priority", "1").error == "1 job_not_waiting"
+    for mistake in ([first], [first, "--priority", "101"], ["--priority", "1"], ["--kind", "k", "--priority", "1"]):
+        assert cli.run("job", "prioritize", *mistake).status == 2
+    assert cli.done("job", "prioritize", "--kind", "k", "--priority", "-5", "-y") == {"prioritized": 2, "rejected": {}}
+    assert cli.done("job", "prioritize", second, "--priority", "5") == {"job_id": second, "priority": 5}
+    assert [claim.job_id for claim in client.claim_many(3)] == [second, other, first]
+
+
+def test_csv_has_every_matching_job_with_its_result_and_error(cli: Cli) -> None:
+    client = cli.queue.principal("boss", "p", conductor=True)
+    client.create_many({"kind": kind, "project": "p"} for kind in "k" * 120 + "l")
+    done, failed = client.claim_many(2)
+    client.complete(done, result={"é": "a,b"})
+    client.fail(failed, reason='no "such"\nfile')
+    rows = {row["job_id"]: row for row in read_csv(cli, "--all", "--kind", "k")}
+    assert len(rows) == 120
+    assert (json.loads(rows[done.job_id]["result"]), rows[done.job_id]["last_error"]) == ({"é": "a,b"}, "")
+    assert (rows[failed.job_id]["status"], rows[failed.job_id]["last_error"]) == ("failed", 'no "such"\nfile')
+    assert "only 50 jobs; use --all" in cli.run("job", "list", "--csv").err
+    assert cli.run("job", "list", "--csv", "--kind", "none").out.startswith(b'"job_id","status"')
+    assert cli.run("job", "list", "--csv", "--status", "wrong").out == b""
+
+
+@pytest.mark.parametrize(
+    "text", ["=1+1", "+1", "-1", "@SUM(A1)", " =1", "\t1", "\n=1", "\uff1d1", "007", "1e5", "9" * 16]
+)
+def test_csv_cells_stay_text(cli: Cli, text: str) -> None:
+    client = cli.queue.principal("boss", "p", conductor=True)
+    client.enqueue(kind="k", project="p")
+    client.job_complete(job_id=client.job_claim().job_id, outcome="completed", result_ref=text)
+    assert [row["result_ref"] for row in read_csv(cli)] == ["'" + text]
+
+
+def read_csv(cli: Cli, *options: str) -> list[dict[str, str]]:
+    return list(csv.DictReader(io.StringIO(cli.run("job", "list", "--csv", *options).out.decode(), newline="")))

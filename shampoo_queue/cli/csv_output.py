@@ -1,0 +1,31 @@
+"""Print rows as CSV that is safe to open in a spreadsheet."""
+
+from __future__ import annotations
+
+import csv
+import io
+import re
+import unicodedata
+from collections.abc import Iterable
+
+from shampoo_queue.cli import streams
+
+_FORMULA = re.compile(r"\t|\s*[-+=@]")
+# Digits that a spreadsheet would change by reading them as a number: 007, 1e5, or more than it can store.
+_FRAGILE_NUMBER = re.compile(r"0[0-9]+|[0-9.]+[eE][-+]?[0-9]+|[0-9]{16,}")
+
+
+def write_row(values: Iterable[object]) -> None:
+    """Write one row to stdout. None is an empty cell."""
+    line = io.StringIO()
+    csv.writer(line, quoting=csv.QUOTE_ALL).writerow(map(_to_cell, values))
+    streams.write_text(line.getvalue())
+
+
+def _to_cell(value: object) -> str:
+    """Return a value as text, behind an apostrophe if a spreadsheet would otherwise run or change it."""
+    text = streams.escape_lines("" if value is None else str(value))
+    # Some spreadsheets also accept the full-width forms of the signs that start a formula.
+    if _FORMULA.match(unicodedata.normalize("NFKC", text)) or _FRAGILE_NUMBER.fullmatch(text):
+        return "'" + text
+    return text
