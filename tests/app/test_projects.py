@@ -141,3 +141,10 @@ def test_running_worker_warns_of_each_new_project(
         app.worker.stop()
         thread.join()
     assert "acme, globex" in list_warnings(caplog)[-1]
+
+
+def test_start_line_names_the_untagged_jobs(queue: Queue, app: App, caplog: pytest.LogCaptureFixture) -> None:
+    queue.principal("w", *PROJECTS)
+    with caplog.at_level("INFO", "shampoo_queue"):
+        app.run(burst=True)
+    assert " projects=default,(untagged) " in caplog.text
