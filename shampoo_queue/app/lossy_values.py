@@ -6,6 +6,8 @@ import json
 import math
 from typing import Any
 
+from pydantic import SecretBytes
+
 from shampoo_queue.app.comparison import ChangedValue
 from shampoo_queue.app.nesting import Path, map_leaves
 
@@ -23,13 +25,20 @@ def check_lossless(value: object, text: str) -> None:
             raise ChangedValue(_SUBJECT, "JSON has no NaN or infinity", "return None instead, or annotate it as float")
         if isinstance(leaf, bytes | bytearray):
             raise ChangedValue(_SUBJECT, "JSON has no bytes", "decode them, or annotate the return type")
-        # A secret's `str` is its mask. That is absent from the text if a serializer reveals or omits the secret.
-        if hasattr(leaf, "get_secret_value") and str(leaf) and json.dumps(str(leaf), ensure_ascii=False) in text:
+        if hasattr(leaf, "get_secret_value") and _shows_mask(leaf, text):
             raise ChangedValue(_SUBJECT, "a pydantic secret would arrive masked", "return the name of the secret")
         return leaf
 
     map_leaves(value, check_leaf)
     json.loads(text, object_pairs_hook=_check_keys)
+
+
+def _shows_mask(secret: object, text: str) -> bool:
+    """Return whether the text has a secret's mask. It does not if a serializer reveals or omits the secret."""
+    mask = str(secret)
+    if isinstance(secret, SecretBytes):
+        mask = mask.removeprefix("b").strip("'")
+    return bool(mask) and json.dumps(mask, ensure_ascii=False) in text
 
 
 def _check_keys(pairs: list[tuple[str, Any]]) -> None:
