@@ -134,8 +134,7 @@ class Outbox:
                 if not (table.has_table(database) and table.select(database).exists()):
                     continue
                 self._connect()
-                for row in table.iterate(table.select_due(database, self._destination, min_age)):
-                    self._send_left(row)
+                self._send_due(database, min_age)
                 has_rows |= table.select(database, self._destination).exists()
                 problems |= _find_stuck(database)
             except SENDER_ERRORS as error:
@@ -160,6 +159,24 @@ class Outbox:
         """Leave new tasks to the sweeps, so that only one request waits for a silent server."""
         self._is_blocked = True
         log.warning("%s", _explain_block(error))
+
+    def _send_due(self, database: str, min_age: timedelta) -> None:
+        """Send a database's rows, oldest first. After `Unavailable`, try only smaller ones, and then raise it.
+
+        A proxy that drops a large request looks like an outage, and that row must not hold up the others for good.
+        """
+        outage = None
+        rows = due = table.select_due(database, self._destination, min_age)
+        row = rows.first()
+        while row:
+            try:
+                self._send_left(row)
+            except Unavailable as error:
+                outage = error
+                rows = table.select_smaller(due, row)
+            row = rows.filter(id__gt=row.id).first()
+        if outage:
+            raise outage
 
     def _send_left(self, row: OutboxRow) -> None:
         job_id = str(row.job_id)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from django.apps import apps
 from django.db import DatabaseError, connections, router, transaction
 from django.db.models import Q, QuerySet
-from django.db.models.functions import Now
+from django.db.models.functions import Length, Now
 
 from shampoo_queue.django.pending import PendingJob
 
@@ -104,6 +104,11 @@ def select_due(database: str, destination: Destination, min_age: timedelta) -> Q
     """Return the rows that nobody has locked, other than new ones that nobody has tried to send."""
     is_left = Q(attempts__gt=0) | Q(created_at__lte=Now() - min_age)
     return select(database, destination).filter(is_left, locked_until__lte=Now())
+
+
+def select_smaller(rows: QuerySet, row: OutboxRow) -> QuerySet:
+    """Return those of the rows whose job is smaller than this one's."""
+    return rows.alias(size=Length("job")).filter(size__lt=len(row.job))
 
 
 def is_committed(row: OutboxRow) -> bool:

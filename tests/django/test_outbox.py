@@ -358,6 +358,22 @@ def test_rejected_row_stays_is_reported_once_and_blocks_no_other(site: Site, sen
     assert list_job_ids(site) == sorted([large.id, small.id])
 
 
+def test_large_row_that_a_proxy_drops_blocks_no_smaller_one(site: Site) -> None:
+    create = PendingJob.create
+
+    def drop_if_large(job: PendingJob, client: Any) -> None:
+        if len(job.payload) > 1000:
+            raise Unavailable
+        create(job, client)
+
+    with commit_without_sending():
+        results = [site.tasks.echo.enqueue("x" * size) for size in (3000, 1, 2000, 2000, 2)]
+    with patch.object(PendingJob, "create", drop_if_large):
+        sweep()
+    assert list_job_ids(site) == sorted([results[1].id, results[4].id])
+    assert [row["attempts"] for row in list_outbox()] == [1, 1, 0]
+
+
 def test_damaged_row_blocks_no_other_and_can_be_discarded(site: Site) -> None:
     with commit_without_sending():
         damaged = site.tasks.echo.enqueue()
