@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from shampoo_queue.worker import django_connections
+from shampoo_queue.worker import django_connections, strays
 from shampoo_queue.worker.hooks import Middleware
 from shampoo_queue.worker.job import Job, record_decision
 from shampoo_queue.worker.swallowed import DecisionScope
@@ -55,7 +55,7 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
         except BaseException as error:
             scope.raise_verdict(error)
             raise
-        if scope:
+        if scope or strays.kept:
             scope.raise_verdict(None)
         return value
     # The inner scope lets middleware see the handler's decision. The outer one is for middleware that swallows it.

@@ -6,12 +6,22 @@ the decisions that it creates. When its handler ends, any that was raised, and n
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+import sys
+from collections.abc import Callable, Sequence
 from functools import cache
 from typing import NamedTuple
 
+from shampoo_queue.worker import strays
 from shampoo_queue.worker.except_clauses import Catch, Position, classify_catch, locate_task_groups
-from shampoo_queue.worker.job import Decision, choose_decision, find_decision, flatten_group, log, record_decision
+from shampoo_queue.worker.job import (
+    Decision,
+    choose_decision,
+    find_decision,
+    flatten_group,
+    list_causes,
+    log,
+    record_decision,
+)
 
 # A job that catches decisions in a loop must not keep them all, because each holds the frames of its traceback.
 MAX_DECISIONS = 1000
@@ -44,12 +54,17 @@ class DecisionScope(list[_Created]):
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         record_decision.reset(self._token)
-        self.raise_verdict(error, record_decision.get())
+        self.raise_verdict(error, record_decision.get(), depth=2)
 
     def raise_verdict(
-        self, error: BaseException | None, record_outside: Callable[[Decision], None] | None = None
+        self, error: BaseException | None, record_outside: Callable[[Decision], None] | None = None, depth: int = 1
     ) -> None:
-        """Raise the decision that takes the place of a return value or of ``error``, if there is one."""
+        """Raise the decision that takes the place of a return value or of ``error``, if there is one.
+
+        ``depth`` is how far up the stack the block's frame is.
+        """
+        if strays.kept:
+            self.extend(_Created(each, []) for each in strays.take_caught_under(sys._getframe(depth)))  # noqa: SLF001
         if error is None and not self:
             return
         if not isinstance(error, Exception | BaseExceptionGroup | None):  # such as a cancellation or Ctrl-C
@@ -88,7 +103,7 @@ class DecisionScope(list[_Created]):
         if not swallowed:
             return raised
         candidates = [*swallowed, raised] if raised is not None else swallowed
-        originals = [each for each in candidates if not any(_is_among(cause, swallowed) for cause in _causes(each))]
+        originals = [each for each in candidates if not any(_is_among(old, swallowed) for old in list_causes(each))]
         verdict = choose_decision(originals or candidates)
         if verdict is not raised:
             _revive(verdict)
@@ -108,15 +123,6 @@ class DecisionScope(list[_Created]):
 
 def _is_among(error: BaseException, others: Sequence[BaseException]) -> bool:
     return any(error is other for other in others)  # not `in`, because a subclass may define equality
-
-
-def _causes(error: BaseException) -> Iterator[BaseException]:
-    """Yield the exceptions that were being handled when this one was raised."""
-    seen = set()  # code that assigns `__context__` can form a cycle
-    while error.__context__ is not None and id(error) not in seen:
-        seen.add(id(error))
-        error = error.__context__
-        yield from flatten_group(error)
 
 
 def _revive(decision: Decision) -> None:

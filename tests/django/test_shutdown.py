@@ -30,6 +30,7 @@ OUTCOMES: dict[str, Any] = {
     "raises its own error": STOPPED,
     "wraps Lost in Fail": STOPPED,
     "wraps Lost in Release": STOPPED,
+    "wraps its own Lost": STOPPED,
     "fails after swallowing Lost": STOPPED,
     "wraps Lost in Defer": {3: ("queued", 0, []), 1: ("queued", 0, [])},
     "fails without noticing": {3: ("failed", 1, ["Fail"]), 1: ("failed", 1, ["Fail"])},

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from shampoo_queue import App, Defer, Fail, Job, Release, current_job
+from shampoo_queue import App, Defer, Fail, Job, Lost, Release, current_job
 from tests.support.servers import wait_until
 
 DECISIONS = {"raises Fail": Fail, "raises Release": Release, "raises Defer": Defer}
@@ -49,6 +49,11 @@ def _end(reaction: str) -> int:
             current_job().progress(0.7)
         except Exception as error:
             raise WRAPPERS[reaction]("could not export") from error
+    if reaction == "wraps its own Lost":
+        try:
+            raise Lost("stopped at row 44")  # noqa: TRY301
+        except Exception:
+            raise Fail("could not export") from None
     if reaction in ("fails after swallowing Lost", "fails without noticing"):
         raise Fail("some rows are missing")
     if reaction == "lets Lost propagate":
