@@ -28,9 +28,9 @@ _PARAMETER = re.compile(r'(?P<separator>[?&#])(?P<name>[^=?&#\s"]++)=(?P<value>[
 _PUNCTUATION = "\\':,)]}>"
 
 # Suffixes of the names of secret headers and fields. There are two patterns because an unquoted "name: value" is masked
-# only for a header. Field names also occur in ordinary messages, such as "invalid token: ...".
+# only for a header or as a whole line. Field names also occur in ordinary messages, such as "invalid token: ...".
 _HEADER = r"authorization|cookie|api[-_]?key|(?<!idempotency)-(?:key|token|secret|password|auth|signature)"
-_FIELD = rf"{_HEADER}|token|secret|password|passwd|(?:access|secret|private)_?key"
+_FIELD = rf"{_HEADER}|token|secret|pass(?:word|wd|phrase)|(?<=[_;])pwd|(?<=db_)pass|(?:access|secret|private)_?key"
 _SECRET_NAME = re.compile(rf"(?:{_FIELD})$", re.IGNORECASE)
 _HINTS = re.compile(rf"""(?=[acpst-])(?:{_FIELD})\\*+["']?\s*+[:=,]|bearer """)
 # Names that are secret only in a URL's query. A short `code` is a country or a status, and not one of OAuth.
@@ -80,6 +80,8 @@ _BARE_VALUE = re.compile(
         (?! \[? b? \\*+["'] | \*\*\* | [>=] | {_CODE} | (?:[a-z]*+[._]){{0,8}} (?P=word) [,)] )   # token=self.token)
         (?: (?:basic|bearer) \ )? [^\s"&]++
     | (?P<number> (?:{_FIELD}) \\*+["'] \s*+ : \s*+ ) [0-9]++
+    | (?P<setting> (?<![^\r\n]) [ \t]*+ [\w.-]*? (?:{_FIELD}) [ ]*+ [:=] [ ]++ )   # a line of a YAML or INI file
+        (?= \S*? [0-9] ) (?= \S*? [a-z] ) [^\s"'.,()\[\]{{}}]++ (?![^\r\n])   # letters and digits, and not code
     | (?P<scheme> \b bearer \ ) [\w.~+/=-]{{16,}}+
     """,
     re.IGNORECASE | re.VERBOSE,
@@ -121,7 +123,7 @@ class StreamMasker:
     An unfinished line is passed on too, up to the first character that may yet turn out to belong to a credential.
     """
 
-    _CONTINUATION = "x" * 16 + ":x@"  # completes any token, and the user and password of any URL
+    _CONTINUATION = "x1" * 8 + ":x@"  # completes any token, and the user and password of any URL
 
     def __init__(self) -> None:
         self._line = ""  # the unfinished line, unmasked
@@ -175,7 +177,7 @@ def _mask(
     if "?" in text or "&" in text or "#" in text:
         text = parameters.sub(partial(_mask_parameter, is_public=is_public), text)
     if has_secret_names:
-        text = _BARE_VALUE.sub(rf"\g<header>\g<field>\g<number>\g<scheme>{MASK}", text)
+        text = _BARE_VALUE.sub(rf"\g<header>\g<field>\g<number>\g<setting>\g<scheme>{MASK}", text)
     return text
 
 

@@ -57,6 +57,11 @@ def test_other_text_is_unchanged(text: str) -> None:
 
 
 STORED = {
+    "db:\n  password: hunter2!\n  port: 5432": "db:\n  password: ***\n  port: 5432",
+    "[default]\r\naws_secret_access_key = hunter2/a+b\r\n": "[default]\r\naws_secret_access_key = ***\r\n",
+    "MYSQL_PWD=hunter2 DB_PASS=hunter2 PWD=/srv": "MYSQL_PWD=*** DB_PASS=*** PWD=/srv",
+    "Server=db;Pwd=hunter2": "Server=db;Pwd=***",
+    "{'passphrase': 'hunter2'}": "{'passphrase': '***'}",
     **{text: masked for text, masked in MASKED.items() if "&b=" not in text},
     "GET /a?page=2&sig=hunter2&q=x": "GET /a?page=2&sig=***&q=x",
     "/a?key=hunter2&amp;X-Amz-Signature=hunter2&app_key=hunter2": "/a?key=***&amp;X-Amz-Signature=***&app_key=***",
@@ -68,6 +73,7 @@ STORED = {
     'f(token=["hunter2", other])\nValueError: no': 'f(token=["***])\nValueError: no',
 }
 HARMLESS = [
+    "    token: Token\n    secret = sha256(a)\n    password = user1.password\nmax_token: 4096\ntoken: 1st is wrong",
     "GET https://example.com/a?page=2&sort_key=name&keyword=x&author=ann&code=US&bypass=1#top=1: 404",
     "connect(host=host, password=password, token=self.access_token, api_key=settings.API_KEY)",
     'login(token=get_token(), secret=os.environ["SECRET"], password=None)',
