@@ -94,9 +94,7 @@ class Runner:
     # If true, do not set up the root logger. The log level also defaults to WARNING unless stderr is a terminal.
     quiet: bool = False
     reload: bool = False
-    own_modules: Sequence[
-        str
-    ] = ()  # modules of the application, whose INFO messages are logged even if it is installed
+    own_modules: Sequence[str] = ()  # the application's, whose INFO messages are logged even if it is installed
     warnings: Sequence[str] = ()  # logged once at start-up, and not by each supervised process
 
     def run(self, load: Loader) -> int:
