@@ -10,6 +10,7 @@ from importlib.metadata import packages_distributions
 from pathlib import Path
 
 _SITE_FOLDERS = ("site-packages", "dist-packages")
+_OUR_PACKAGE = "shampoo_queue"
 
 
 class LibraryFilter(logging.Filter):
@@ -24,7 +25,7 @@ class LibraryFilter(logging.Filter):
 
     def __init__(self, own_modules: Sequence[str], root_level: int) -> None:
         super().__init__()
-        self._own_packages = frozenset(name.partition(".")[0] for name in (*own_modules, __name__))
+        self._own_packages = frozenset(name.partition(".")[0] for name in own_modules) - {"", _OUR_PACKAGE}
         self._root_level = root_level
 
     def filter(self, record: logging.LogRecord) -> bool:
@@ -48,7 +49,11 @@ def _is_library(filename: str, own_packages: frozenset[str]) -> bool:
     if site is None:
         return path.is_relative_to(sysconfig.get_path("stdlib"))
     package = path.relative_to(site).parts[0].removesuffix(".py")
-    return package not in own_packages and not _find_distributions(package) & _find_distributions(*own_packages)
+    if package in (*own_packages, _OUR_PACKAGE):
+        return False
+    # Reading the distributions is slow, and happens inside a job, so do it only for an installed application.
+    installed = [name for name in own_packages if (site / name).exists() or (site / f"{name}.py").exists()]
+    return not (installed and _find_distributions(package) & _find_distributions(*installed))
 
 
 def _find_distributions(*packages: str) -> set[str]:

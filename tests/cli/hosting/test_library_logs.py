@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from shampoo_queue.cli.hosting import library_logs
 from tests.cli.hosting.helpers import COMMAND
 from tests.support.cli import Cli
 from tests.worker.helpers import Harness
@@ -55,6 +57,21 @@ def test_libraries_log_from_warning_up(harness: Harness, tmp_path: Path, runs_in
     assert [line.split()[-1] for line in lines if "info of" in line] == ["app", "billing", "wanted"]
     assert any("warning of chatty" in line for line in lines)
     assert not any(line.startswith("<") for line in lines)
+
+
+def test_distributions_are_not_read_for_an_application_that_is_not_installed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site = tmp_path / "site-packages"
+    (site / "shampoo_queue").mkdir(parents=True)
+    monkeypatch.setattr(library_logs, "_read_distributions", lambda: pytest.fail("read every distribution"))
+    shown = [
+        library_logs.LibraryFilter(["app", "", "shampoo_queue.django"], logging.root.level).filter(
+            logging.makeLogRecord({"name": "speaker", "levelno": logging.INFO, "pathname": str(site / name)})
+        )
+        for name in ("chatty.py", "shampoo_queue/worker.py")
+    ]
+    assert shown == [False, True]
 
 
 def test_every_line_of_the_journal_has_a_priority(harness: Harness, tmp_path: Path) -> None:
