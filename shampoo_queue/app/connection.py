@@ -108,7 +108,7 @@ class LazyConnection:
         if not any(map(os.isatty, STANDARD_STREAMS)):
             raise ConfigurationError(problem)
         self.may_start_server = True
-        log.warning("%s", problem)
+        log.warning("%s. Using the embedded queue for now", problem)
 
     def close(self) -> None:
         """Disconnect until the next use."""

@@ -63,6 +63,7 @@ def test_producer_at_a_terminal_warns_once(
         app.close()
     (warning,) = caplog.messages
     assert "SHAMPOO_URL" in warning
+    assert "Using the embedded queue" in warning
 
 
 @pytest.mark.parametrize(("app", "variable"), [("embedded://", ""), (None, "embedded://")], indirect=["app"])
