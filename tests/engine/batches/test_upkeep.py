@@ -27,7 +27,7 @@ def test_batch_is_refused_while_a_worker_of_version_1_is_live(queue: Queue, clie
     old_spec = json.dumps({"kinds": ["generation"]})
     client.execute(client.caller.run_script("worker_heartbeat", "old", "1", "0", old_spec))
     before = queue.contents()
-    with pytest.raises(UpgradePending, match="Upgrade every worker"):
+    with pytest.raises(UpgradePending, match="Upgrade every worker in 'shampoo who'"):
         client.batch_create("b", project="p")
     assert queue.contents() == before
     clock.advance(31)
@@ -183,3 +183,18 @@ def test_failed_job_can_be_retried_after_its_batch_is_deleted(queue: Queue, clie
     client.retry(job_id)
     assert finish(client, "completed") == [job_id]
     assert stored(client) == []
+
+
+@pytest.mark.parametrize(("outcome", "expected"), [("completed", "queued"), ("failed", "failed")])
+def test_follow_ups_wait_although_version_1_reports_their_batch_as_missing(
+    queue: Queue, client: Client, outcome: CompletionOutcome, expected: str
+) -> None:
+    batch_id, _ = fill(client, 1)
+    follow_ups = follow(client, after=[batch_id]), follow(client, after_any=[batch_id])
+    # This is what its `doctor --repair` writes for a parent that is no job.
+    queue.command("ZADD", queue.key("ended_parents"), 100, f"{batch_id} missing")
+    queue.command("HSET", queue.key("profile"), "next_due", 0)
+    client.job_claim(kind="other")
+    assert statuses(client, *follow_ups) == ["blocked", "blocked"]
+    finish(client, outcome)
+    assert statuses(client, *follow_ups) == [expected, "queued"]
