@@ -173,7 +173,7 @@ async def _read_form(request: Request, page: Page | None) -> Form:
     if _is_cross_site(request):
         raise Denied("the form was submitted from another site")
     if page and not hmac.compare_digest(form.get("csrf", "").encode(), page.csrf.encode()):
-        raise Denied("invalid CSRF token; reload the page and try again")
+        raise Denied("invalid CSRF token; go back, reload that page and try again")
     return form
 
 

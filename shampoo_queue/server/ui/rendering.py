@@ -58,11 +58,13 @@ class Forms:
     outcome: Outcome | None
     root_path: str
 
+    def was_refused(self, action: str) -> bool:
+        """Return whether the form with this action has just been refused."""
+        return self.outcome is not None and self.root_path + self.outcome.form == action.partition("?")[0]
+
     def get_typed(self, action: str) -> dict[str, str]:
         """Return what was typed into the form with this action, if that form has just been refused."""
-        if self.outcome and self.root_path + self.outcome.form == action.partition("?")[0]:
-            return self.outcome.typed
-        return {}
+        return self.outcome.typed if self.outcome and self.was_refused(action) else {}
 
 
 @dataclass(frozen=True, slots=True)

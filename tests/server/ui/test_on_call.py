@@ -95,6 +95,20 @@ def test_retry_warns_if_the_handler_may_still_be_running(
     assert ("may still be running" in ada.get(path).text) == ending[0].isupper()
 
 
+def test_job_that_keeps_changing_is_cancelled_at_the_second_press(boss: Client, sign_in: SignIn) -> None:
+    ada, job_id = sign_in("ada", "p"), boss.enqueue(kind="k", project="p").job_id
+    form = ada.find_form(f"/ui/jobs/{job_id}", "Cancel job")
+    boss.defer(boss.job_claim(), delay_seconds=0)
+    refusal = ada.send(form)
+    assert "Nothing was done" in refusal.text
+    assert "even if the job changes again" in refusal.text
+    assert "may run to its end" in refusal.text
+    form = ada.find_form(str(refusal.url), "Cancel job")
+    boss.job_claim()
+    assert "Job cancelled." in ada.send(form).text
+    assert boss.job(job_id).cancelled
+
+
 @pytest.mark.parametrize("in_bulk", [False, True])
 def test_retry_reports_the_dependents(boss: Client, sign_in: SignIn, in_bulk: bool) -> None:
     parent, other = (boss.enqueue(kind=kind, project="p").job_id for kind in ("parent", "other"))
