@@ -336,6 +336,9 @@ def _use_helpers(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None
     held_back = record(w.job_claim, kind="grouped")
     record(w.finish_many, [JobOutcome(held_back, "deferred", group_delay_seconds=60)])
     record(ops.run_now, held_back.job_id)
+    record(ops.prioritize, held_back.job_id, 5)
+    record(ops.cancel, held_back.job_id, "unwanted")
+    record(ops.prioritize, held_back.job_id, 6)
     for rate in ("10/s", None):
         record(ops.rate_limit_kind, "d", rate)
     record(c.add_schedule, "nightly", "0 3 * * *", project="p")

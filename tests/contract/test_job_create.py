@@ -47,6 +47,7 @@ def test_new_job_is_queued_and_claimable(queue: Queue, clock: Clock) -> None:
     assert read_job(queue.shampoo, job_id) == {
         **dict.fromkeys(STORED_OPTIONS),  # unset, except for those below
         "job_id": job_id,
+        "batch_id": None,
         "kind": "delivery",
         "project": PROJECT,
         "state": "queued",
