@@ -143,7 +143,7 @@ def test_limits_are_reported(queue: Queue, boss: Client, sign_in: SignIn, monkey
     monkeypatch.setattr(triage, "group_failures", partial(triage.group_failures, limit=10))
     queue.create(boss, 101, project="p")
     ada = sign_in("ada", "*")
-    confirmation = follow(ada, check_page(ada.get("/ui/jobs?status=queued")), "/ui/bulk/")
+    confirmation = follow(ada, check_page(ada.get("/ui/jobs?status=queued")), "/ui/bulk/cancel")
     assert "Cancel 100 jobs?" in confirmation.text and "more jobs may match" in confirmation.text
     result = check_page(ada.send(confirmation.forms[-1], reason="bad & import"))
     rest = follow(ada, result, "/ui/bulk/")
