@@ -8,8 +8,9 @@ function Clock.now(prefix)
   deadlines = 'test-deadlines:' .. prefix
   counter = redis.call('EXISTS', prefix .. 'test-commands') == 1 and prefix .. 'test-commands'
   for _, key in ipairs(redis.call('ZRANGE', deadlines, '-inf', now - 1, 'BYSCORE')) do
-    redis.call('DEL', key)
-    redis.call('ZREM', deadlines, key)
+    -- A read-only script may not delete, and leaves that to the next call.
+    redis.pcall('DEL', key)
+    redis.pcall('ZREM', deadlines, key)
   end
   return now
 end

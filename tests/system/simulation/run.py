@@ -20,7 +20,7 @@ from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from tests.support import audit
 from tests.support.queue import Engine, Queue
 from tests.support.retention import prune_jobs, set_retention
-from tests.system.simulation import ahead, retention
+from tests.system.simulation import ahead, batches, retention
 from tests.system.simulation.driver import Driver
 from tests.system.simulation.fairness import Fairness
 from tests.system.simulation.ledger import Ledger
@@ -28,8 +28,8 @@ from tests.system.simulation.loop import Loop, Process, Wait
 from tests.system.simulation.network import Link
 from tests.system.simulation.poller import poll
 from tests.system.simulation.progress import check_progress
-from tests.system.simulation.records import Job, Violation, Worker
-from tests.system.simulation.scenario import ACTIVE_MS, Deployment, JobPlan, Scenario
+from tests.system.simulation.records import Batch, Job, Violation, Worker
+from tests.system.simulation.scenario import ACTIVE_MS, BatchPlan, Deployment, JobPlan, Scenario
 from tests.system.simulation.server import Server
 from tests.system.simulation.usage import Hold
 
@@ -88,10 +88,13 @@ def run_seed(url: str, scripts: Path, seed: int) -> Report:
 def _seeded_ids_and_jitter(seed: int) -> Iterator[None]:
     """Make the IDs and the jitter of a run follow from its seed."""
     ids, jitter = Random(seed), Random(seed)
+
+    def new_id() -> str:
+        return str(uuid.UUID(bytes=ids.randbytes(16), version=4))
+
     with (
-        patch(
-            "shampoo_queue.operations.jobs.creation.new_id", lambda: str(uuid.UUID(bytes=ids.randbytes(16), version=4))
-        ),
+        patch("shampoo_queue.operations.jobs.creation.new_id", new_id),
+        patch("shampoo_queue.operations.batches.new_id", new_id),
         patch("secrets.token_urlsafe", lambda _: ids.randbytes(6).hex()),  # for request IDs
         patch("shampoo_queue.operations.jobs.waiting.uniform", jitter.uniform),
         patch("shampoo_queue.worker.handlers.uniform", jitter.uniform),
@@ -114,6 +117,7 @@ class Simulation:
         self._producer = queue.shampoo.client("producer")
         self._random = random
         self._drivers: list[Driver] = []
+        self._batches: dict[BatchPlan, Batch] = {}
         self._numbers = itertools.count()
 
     @property
@@ -128,6 +132,8 @@ class Simulation:
         for deployment in scenario.deployments:
             for _ in range(deployment.replicas):
                 self.loop.call_later(self._random.randrange(3000), self._start_worker, deployment)
+        for plan in scenario.batches:
+            self._open_batch(plan)
         for at, plans in scenario.arrivals:
             self.loop.call_later(at, self._create, plans)
         for at, name in scenario.incidents:
@@ -145,6 +151,7 @@ class Simulation:
         self._check_commands()
         self._run_for(SETTLE_MS)
         retention.check_survivors(self.ledger, self.loop.now)
+        self._check_batches(is_settled=True)
         self._check_idle_fleet()
         self._check_keys()
 
@@ -172,6 +179,7 @@ class Simulation:
             if self.loop.now % RETENTION_CHECK_MS == 0:
                 retention.check_deletions(self._queue, self.ledger, self.loop.now)
                 retention.check_bounds(self._queue)
+                self._check_batches(is_settled=False)
             if self.calls > MAX_CALLS:
                 raise Violation(f"the fleet spins: it has made {self.calls} calls")
 
@@ -202,20 +210,47 @@ class Simulation:
 
     def _create(self, plans: list[JobPlan]) -> None:
         parents = [self._choose_parent(plan) for plan in plans]
-        results = self.server.administer(self._producer.create_many, list(map(_to_arguments, plans, parents)))
+        arguments = list(map(_to_arguments, plans, parents))
+        for plan, each in zip(plans, arguments, strict=True):
+            if plan.batch:
+                each["batch_id"] = self._batches[plan.batch].id
+        results = self.server.administer(self._producer.create_many, arguments)
         for plan, parent, result in zip(plans, parents, results, strict=True):
             assert isinstance(result, JobCreateResult), result
             job = Job(result.job_id, len(self.ledger.jobs), plan, self.loop.now + plan.delay_ms, parent)
             if plan.ttl_ms:
                 job.start_by = job.due_at + plan.ttl_ms
+            if plan.batch:
+                self._batches[plan.batch].jobs.append(job)
             self.ledger.jobs[job.id] = job
             self.ledger.log(f"create job {job.number}, {job.id}, after {parent}: {plan}")
 
-    def _choose_parent(self, plan: JobPlan) -> Job | None:
+    def _choose_parent(self, plan: JobPlan) -> Job | Batch | None:
+        """A follow-up is never a parent, because a job could then wait for its own batch."""
+        if plan.follows:
+            return self._batches[plan.follows]
         if not plan.has_parent:
             return None
-        candidates = [job for job in self._find_unfinished() if job.plan.project == plan.project]
+        unfinished = self._find_unfinished()
+        candidates = [job for job in unfinished if job.plan.project == plan.project and not job.plan.follows]
         return self._random.choice(candidates) if candidates else None
+
+    # Batches
+
+    def _open_batch(self, plan: BatchPlan) -> None:
+        info = self.server.administer(lambda: self._producer.batch_create(plan.name, project=plan.project))
+        self._batches[plan] = Batch(info.batch_id, plan.name)
+        self.loop.call_later(plan.closes_at, self._close_batch, self._batches[plan])
+
+    def _close_batch(self, batch: Batch) -> None:
+        self.ledger.log(f"close {batch}, {batch.id}")
+        self.server.administer(self._producer.batch_close, batch.id)
+        batch.closed_at = self.loop.now
+
+    def _check_batches(self, *, is_settled: bool) -> None:
+        for batch in self._batches.values():
+            info = self.server.administer(self._producer.batch, batch.id)
+            batches.check_counts(batch, info, self.loop.now, is_settled=is_settled)
 
     # Incidents
 
@@ -352,7 +387,7 @@ def _describe(deployment: Deployment) -> str:
     return str(vars(deployment) | {"handlers": handlers})
 
 
-def _to_arguments(plan: JobPlan, parent: Job | None) -> dict[str, Any]:
+def _to_arguments(plan: JobPlan, parent: Job | Batch | None) -> dict[str, Any]:
     """Return the arguments of `enqueue`. Defaults are left out, because plain jobs take a path of their own."""
     arguments: dict[str, Any] = {"project": plan.project, "kind": plan.kind}
     if plan.priority:

@@ -47,6 +47,15 @@ class Deployment:
         return kind in self.handlers and is_granted and (self.projects is None or project in self.projects)
 
 
+@dataclass(frozen=True)
+class BatchPlan:
+    """A batch, which is open from the start of the run until ``closes_at``."""
+
+    name: str
+    project: str
+    closes_at: int
+
+
 @dataclass
 class JobPlan:
     """A job, and what its handler does.
@@ -68,6 +77,8 @@ class JobPlan:
     group_limit: int = 1
     has_parent: bool = False
     accepts_failure: bool = False  # whether its parent is in `after_any`
+    batch: BatchPlan | None = None
+    follows: BatchPlan | None = None  # the batch that is its parent
     is_poison: bool = False
     is_killed_twice: bool = False
     partner: JobPlan | None = field(default=None, repr=False, compare=False)
@@ -78,7 +89,7 @@ class Scenario:
     """A random scenario. Each feature is absent from many, so that it does not hide the bugs of another.
 
     Attributes:
-        arrivals: Batches of jobs, each after the time at which it is created.
+        arrivals: Lists of jobs, each after the time at which it is created.
         incidents: Names from `FAULTS` and `ROUTINE_INCIDENTS`, each after its time. One that ends in "of short"
             strikes a worker of that principal.
         blocked_loops: When the event loop of a principal's first worker is blocked, and for how long.
@@ -109,6 +120,7 @@ class Scenario:
         self._add_short_jobs()
         self._add_single_slot()
         self.blocked_loops = self._draw_blocked_loops()
+        self.batches = self._draw_batches()
 
     def _chance(self, probability: float) -> bool:
         return self._random.random() < probability
@@ -390,6 +402,28 @@ class Scenario:
                 at = random.choice(times) + random.randrange(20, 300)
                 blocks.append((at, deployment.principal, random.randrange(500, 20_000)))
         return blocks
+
+    def _draw_batches(self) -> list[BatchPlan]:
+        """Put jobs of the scenario into batches, and add follow-ups. Some batches stay empty, or close very late."""
+        random = Random(self.arrivals[0][0] * 3969 + 6)  # its own, as in `_add_ttls`
+        if random.random() >= 0.25:
+            return []
+        jobs = [(at, plan) for at, plans in self.arrivals for plan in plans]
+        batches = []
+        for n in range(random.choice([1, 2, 4])):
+            project = random.choice(jobs)[1].project
+            free = [(at, plan) for at, plan in jobs if plan.project == project and not plan.batch]
+            members = random.sample(free, min(len(free), random.choice([0, 1, 3, 3, 10, 150])))
+            filled_at = max((at for at, _ in members), default=0)
+            batch = BatchPlan(f"b{n}", project, filled_at + random.choice([1, 1, 500, 8000]))
+            batches.append(batch)
+            for _, plan in members:
+                plan.batch = batch
+            kinds = sorted({plan.kind for _, plan in jobs if plan.project == project})
+            for accepts_failure in (False, True):
+                follow_up = JobPlan(project, random.choice(kinds), follows=batch, accepts_failure=accepts_failure)
+                self.arrivals.append((random.randrange(batch.closes_at), [follow_up]))
+        return batches
 
     def _add_ttls(self) -> None:
         """Draw from a generator of their own, which leaves the seeds that have found bugs without any."""

@@ -53,6 +53,10 @@ STATE = "shampoo_queue.worker.state"
 UNLINK_NEWEST_JOB = "unlink(ctx, { { id = call('ZRANGE', ctx.prefix .. 'jobs', -1, -1)[1] }, unpack(jobs) })\n"
 LIFT_DEADLINE = "  if start_by then call('HSET', key, 'start_by', '') end\n  if queue.wakeups > 0"
 TRY_EACH_PROJECT = "local last = #projects\n  if true then return projects[first] and first end"
+BATCH_COUNTS = "engine/lifecycle/batch_counts.lua"
+RELEASE_EARLY = "  Dependencies.parent_ended(ctx, batch.id, 'completed')\n  if pending > 0 then\n"
+JOB_END = "    OnJobEnd.run(ctx, job, state)\n"
+REQUEUE = "if job.after_any and state == 'completed' then Transitions.requeue(ctx, Records.read(ctx, job.id)) end\n"
 FAULTS = {
     "no wake-up": Fault(
         "claimable for 1000 ms", 2, "engine/scheduling/idle_workers.lua", "IdleWorkers.notify(ctx, waiter, 'work')", ""
@@ -108,6 +112,16 @@ FAULTS = {
         "have taken", 6109, "engine/scheduling/reservations.lua", "MAX_RIVALS = 100", "MAX_RIVALS = 1000"
     ),
     "overstated slots": Fault("claimed for a free slot", 5, f"{STATE}.slots.ClaimSpec", "", overstate_free_slots),
+    "joined twice": Fault("but its jobs are", 29, BATCH_COUNTS, "batch.total + #joined / 2", "batch.total + #joined"),
+    "failure as completion": Fault(
+        "but its jobs are", 29, BATCH_COUNTS, "'pending', 'failed')", "'pending', 'completed')"
+    ),
+    "wrong batch status": Fault("should be running", 29, BATCH_COUNTS, "return 'running'", "return 'open'"),
+    "early follow-up": Fault("was claimed although", 29, BATCH_COUNTS, "  if pending > 0 then\n", RELEASE_EARLY),
+    "follow-up twice": Fault(
+        "was claimed although", 29, "engine/lifecycle/transitions.lua", JOB_END, JOB_END + REQUEUE
+    ),
+    "no follow-up": Fault("claimable for", 29, BATCH_COUNTS, "Dependencies.parent_ended(ctx, batch.id, status)", ""),
 }
 
 
