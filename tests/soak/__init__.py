@@ -7,7 +7,7 @@
    Every few seconds the faults pause for a check of `progress`: each worker must start new jobs within ten seconds.
 2. `history` joins the journals (see `decoding`) with the events and deletions that the `recorder` saved. The `checker`
    tests each job and lane for `linearizability` against a sequential `model`, and separately for
-   `invariants` and the `scheduling` rules.
+   `invariants` and the `scheduling` rules. It also checks the counts and follow-ups of `batches`.
 3. `cleanup` runs the consistency checks. `retention` checks that the profile has stayed within its low limits.
 
 A run in which progress was never checked, or no job was deleted, fails.

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import chain, compress, zip_longest
 
+from tests.soak.batches import check_batch_counts, check_follow_ups
 from tests.soak.decoding import DELETED, TOKEN_OWNER
 from tests.soak.history import Entity, History
 from tests.soak.invariants import (
@@ -82,8 +83,11 @@ def _find_violations(history: History, counts: Counter[str]) -> Iterator[Violati
         check_concurrency_limits(history, timeline),
         check_priorities(history, timeline),
         check_scheduling(history, timeline, counts),
+        check_follow_ups(history, timeline, counts),
     ):
         yield Violation(f"job {job_id}", [message])
+    for batch_id, message in check_batch_counts(history, timeline, counts):
+        yield Violation(f"batch {batch_id}", [message])
     for claim in find_missed_claims(history, traces):
         yield Violation("empty claim", [f"a job was claimable throughout {claim}"])
 

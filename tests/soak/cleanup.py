@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from shampoo_queue import JobOutcome, Shampoo, admin
-from shampoo_queue.contract.results import JobInfo
+from shampoo_queue.contract.results import BatchInfo, JobInfo
 from shampoo_queue.contract.states import JobStatus
 from tests.soak.journal import RecordingQueue
 from tests.soak.workload import BATCH_SIZE
@@ -16,8 +16,11 @@ DRAIN_SECONDS = 60.0  # longer than any lease or delay in the workload
 
 
 def finish_remaining_jobs(url: str, profile: str, directory: Path) -> list[str]:
-    """Complete every claimable job and cancel those that can never run, recording the calls in `directory`."""
+    """Close every batch, complete every claimable job and cancel those that can never run. Record it in `directory`."""
     with RecordingQueue.open(url, profile, directory / "cleanup.journal", operator="operator") as queue:
+        for batch in list_batches(queue):
+            if batch.status == "open":
+                queue.ops.batch_close(batch.batch_id)
         client = queue.client("cleanup")
         deadline = time.monotonic() + DRAIN_SECONDS
         while time.monotonic() < deadline:
@@ -40,6 +43,17 @@ def _list_jobs(queue: Shampoo, status: JobStatus) -> Iterator[JobInfo]:
         page = queue.ops.jobs(status=status, cursor=cursor, brief=True)
         yield from page.entries
         cursor = page.cursor
+
+
+def list_batches(queue: Shampoo) -> list[BatchInfo]:
+    """Return every stored batch."""
+    batches: list[BatchInfo] = []
+    cursor: str | None = None
+    while cursor != "":
+        page = queue.ops.batches(cursor=cursor)
+        batches += page.batches
+        cursor = page.cursor
+    return batches
 
 
 def check_consistency(queue: Shampoo) -> list[str]:

@@ -157,6 +157,8 @@ def _decode_finish_and_claim(record: Record, events: Events) -> Iterator[Item]:
         yield from _decode_claims(record, json.loads(encoded_spec), events)
     for (job_id, outcome, fence, _, encoded), result in _split_batch(record, outcomes):
         delay_ms, options = _parse_options(encoded)
+        if fence.startswith("~"):
+            fence, options = "", options._replace(remembered_fence=int(fence[1:]))
         yield Item(job_id, ACTIONS.get(outcome, outcome), result, delay_ms, int(fence or 0), options)
 
 
@@ -217,6 +219,11 @@ def _decode_control(record: Record, events: Events) -> Iterator[Item]:
     yield Item(job_id, record.script.removeprefix("job_"), record.result)
 
 
+def _decode_batch_close(record: Record, events: Events) -> Iterator[Item]:
+    _scope, batch_id, _action = record.arguments
+    yield Item(batch_id, "close", record.result)
+
+
 def _decode_lane_create(record: Record, events: Events) -> Iterator[Item]:
     lane_id, _, assignee, *_ = record.arguments
     yield Item(lane_id, "create", record.result, assignee)
@@ -258,8 +265,8 @@ def _parse_status(status: str) -> str:
 def _parse_options(encoded: str) -> tuple[int, Options]:
     """Return the delay in milliseconds, and the other options."""
     options = json.loads(encoded) if encoded else {}
-    if "after" in options:
-        options["after"] = options["after"].split()
+    for name in options.keys() & {"after", "after_any"}:
+        options[name] = options[name].split()
     return options.get("delay_ms", 0), Options(**{name: options[name] for name in options if name in Options._fields})
 
 
@@ -271,6 +278,7 @@ DECODERS = {
     "job_get": _decode_get,
     "job_cancel": _decode_control,
     "job_requeue": _decode_control,
+    "batch_close": _decode_batch_close,
     "lane_create": _decode_lane_create,
     "lane_set_state": _decode_lane_update,
     "lane_review": _decode_lane_update,

@@ -13,6 +13,7 @@ from itertools import accumulate
 from math import inf
 from typing import NamedTuple
 
+from shampoo_queue.contract import BatchInfo
 from tests.soak.clock import RepeatedTimes
 from tests.soak.decoding import DECODERS, DELETED, Event, Item, Record, find_empty_kinds, merge_repeats
 from tests.soak.model import ACCEPTED, ACTIONS_WITHOUT_EVENT, UNKNOWN, Call
@@ -77,7 +78,12 @@ class EmptyClaim(NamedTuple):
 
 @dataclass
 class History:
-    """Everything recorded in one round."""
+    """Everything recorded in one round.
+
+    Attributes:
+        closed_at: For each batch, the earliest server time at which a call can have closed it.
+        batches: Each batch that is stored after the round.
+    """
 
     jobs: dict[str, Entity] = field(default_factory=lambda: defaultdict(Entity))
     lanes: dict[str, Entity] = field(default_factory=lambda: defaultdict(Entity))
@@ -85,6 +91,8 @@ class History:
     clock: ServerClock = field(default_factory=lambda: ServerClock(()))
     repeated: RepeatedTimes = field(default_factory=RepeatedTimes)
     dropped_calls: int = 0
+    closed_at: dict[str, int] = field(default_factory=dict)
+    batches: dict[str, BatchInfo] = field(default_factory=dict)
 
 
 def build_history(records: Iterable[Record], events: Iterable[Event], repeated: RepeatedTimes) -> History:
@@ -129,6 +137,10 @@ def build_history(records: Iterable[Record], events: Iterable[Event], repeated: 
 def _add_item(
     history: History, record: Record, item: Item, event: Event | None, uncertain_leases: set[tuple[str, int]]
 ) -> None:
+    if item.action == "close":
+        earliest_ms, _ = history.clock.bound(record.start, record.end)
+        history.closed_at[item.entity_id] = min(earliest_ms, history.closed_at.get(item.entity_id, earliest_ms))
+        return
     if _reports_stop(item, event):  # it may have freed a group's slot even if its reply was lost
         earliest_ms, _ = history.clock.bound(record.start, record.end)
         stopped_at = history.jobs[item.entity_id].stopped_at

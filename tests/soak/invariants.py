@@ -181,7 +181,14 @@ def check_priorities(history: History, timeline: list[Phase]) -> Iterator[tuple[
 
 def _waits_only_for_time(phase: Phase) -> bool:
     options = phase.options
-    return phase.state != "finished" and phase.attempts < options.max_attempts and not (options.group or options.after)
+    may_be_held = options.group or options.after or options.after_any
+    return phase.state != "finished" and phase.attempts < options.max_attempts and not may_be_held
+
+
+def may_be_exhausted(history: History, phase: Phase, at_ms: int) -> bool:
+    """Return whether a job in this phase can have had neither attempts left nor a live lease at a time."""
+    is_live = phase.state == "claimed" and history.repeated.highest_before(at_ms) < phase.until
+    return phase.state != "finished" and phase.attempts >= phase.options.max_attempts and not is_live
 
 
 def find_missed_claims(history: History, traces: dict[str, list[Phase]]) -> Iterator[EmptyClaim]:

@@ -38,8 +38,11 @@ class Options(NamedTuple):
     group_limit: int = 1
     unique_key: str = ""
     after: Sequence[str] = ()
+    after_any: Sequence[str] = ()
+    batch_id: str = ""
     result: str = ""
     error: object = None
+    remembered_fence: int = 0  # of the client's own claim; it sends this if it is given no fence
 
 
 class Call(NamedTuple):
@@ -110,6 +113,8 @@ def _apply(job: Job | None, call: Call, now: int) -> tuple[Any, Job | None]:
     if call.action == "create":
         if call.options.after and call.result == "job_not_found":  # `scheduling` checks that a parent was deleted
             return call.result, job
+        if call.options.batch_id and call.result == "batch_closed":  # `batches` checks that it was being closed
+            return call.result, job
         return (
             ("already exists", job) if job else (ACCEPTED, Job("queued", now, call.due_at, call.options.max_attempts))
         )
@@ -174,6 +179,8 @@ def _use_claim(job: Job, call: Call, now: int) -> tuple[Any, Job]:
         return "lease_expired", job
     if not authorized:
         return "job_not_claimed", job
+    if call.options.remembered_fence not in (0, job.fence):
+        return "lease_expired", job
     if call.action == "release" and call.options.error and job.attempts >= job.max_attempts:
         return _finish(job, "failed", now)
     if call.action == "release":

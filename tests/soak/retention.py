@@ -9,6 +9,7 @@ from shampoo_queue.storage.keys import build_key, prefix
 from tests.support.servers import Server
 
 LIMITS = {"keep_jobs": 100, "keep_failed": 30, "keep_history": 500}
+KEEP_BATCHES = 100  # more than a round creates, because their counts are checked at its end
 # A step follows every hundredth event. Each of those jobs can free three held parents, and a trim leaves whole nodes.
 MAX_EXCESS = 400
 MAX_BYTES = 2**20

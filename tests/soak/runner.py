@@ -77,6 +77,7 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
         register_principals(queue)
         for setting, limit in retention.LIMITS.items():
             queue.ops.change_setting(setting, limit)
+        queue.ops.change_setting("keep_batches", retention.KEEP_BATCHES)
         for kind, limit in KIND_LIMITS.items():
             queue.ops.limit_kind(kind, limit)
         queue.ops.rate_limit_kind(RATED_KIND, f"{CLAIMS_PER_SECOND}/s")
@@ -164,7 +165,9 @@ def _alternate_faults_and_checks(
 def _check_round(config: RoundConfig, repeated: clock.RepeatedTimes) -> CheckResult:
     with Shampoo.connect(config.url, profile=config.profile) as queue:
         records = read_journals(Path(config.directory))
-        return check_history(build_history(records, recorder.read_events(queue), repeated))
+        history = build_history(records, recorder.read_events(queue), repeated)
+        history.batches = {batch.batch_id: batch for batch in cleanup.list_batches(queue)}
+        return check_history(history)
 
 
 def _sample_memory(report: Report, fleet: Fleet, server: Server) -> None:

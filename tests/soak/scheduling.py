@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from itertools import chain
 
 from tests.soak.history import Entity, History
-from tests.soak.invariants import Phase
+from tests.soak.invariants import Phase, may_be_exhausted
 from tests.soak.model import Options
-from tests.soak.workload import CLAIMS_PER_SECOND, RATED_KIND
+from tests.soak.workload import CLAIMS_PER_SECOND, FOLLOW_UP_KIND, RATED_KIND
 
 Problems = Iterator[tuple[str, str]]  # job ID and message
 
@@ -27,11 +27,6 @@ def check_scheduling(history: History, timeline: list[Phase], counts: Counter[st
     return chain.from_iterable(check(history, timeline, counts) for check in checks)
 
 
-def _may_be_exhausted(history: History, phase: Phase, at_ms: int) -> bool:
-    is_live = phase.state == "claimed" and history.repeated.highest_before(at_ms) < phase.until
-    return phase.state != "finished" and phase.attempts >= phase.options.max_attempts and not is_live
-
-
 def _check_unique_keys(history: History, timeline: list[Phase], counts: Counter[str]) -> Problems:
     holders: dict[tuple[str, str, str], str] = {}
     latest: dict[str, Phase] = {}
@@ -46,7 +41,7 @@ def _check_unique_keys(history: History, timeline: list[Phase], counts: Counter[
         holder, holders[key] = latest[holders.get(key, job_id)], job_id
         if phase.options.unique_key and holder is not phase:
             counts["reused_keys"] += 1
-            if holder.state != "finished" and not _may_be_exhausted(history, holder, event.at_ms):
+            if holder.state != "finished" and not may_be_exhausted(history, holder, event.at_ms):
                 yield job_id, f"has the unique key of unfinished job {holder.event.entity_id}"
 
 
@@ -57,8 +52,10 @@ def _check_dependencies(history: History, timeline: list[Phase], counts: Counter
     failed_at: dict[str, int] = defaultdict(int)  # by dependent, the event at which a parent last failed it
     for phase in timeline:
         event, job_id, parents = phase.event, phase.event.entity_id, phase.options.after
+        if history.jobs[job_id].kind == FOLLOW_UP_KIND:  # its parent is a batch; see `batches`
+            continue
         for other in (job_id, *parents):
-            if other in latest and _may_be_exhausted(history, latest[other], event.at_ms):
+            if other in latest and may_be_exhausted(history, latest[other], event.at_ms):
                 failed.add(other)
         latest[job_id] = phase
         if phase.state == "finished":

@@ -24,7 +24,7 @@ from shampoo_queue.storage.steps import Operation, T
 from shampoo_queue.worker import Fail, Job, Release, Worker
 from tests.soak import progress
 from tests.soak.journal import Journal
-from tests.soak.workload import LEASE_SECONDS, RARE_KIND, Session
+from tests.soak.workload import FOLLOW_UP_KIND, LEASE_SECONDS, RARE_KIND, Session
 
 
 def run_busy_worker(session: Session) -> None:
@@ -32,6 +32,7 @@ def run_busy_worker(session: Session) -> None:
     handlers = Handlers(session)
     handlers.add_async("handler", concurrency=32, lease_seconds=LEASE_SECONDS)
     handlers.add_async("limited", concurrency=2, lease_seconds=LEASE_SECONDS)
+    handlers.add_async(FOLLOW_UP_KIND, concurrency=2, lease_seconds=LEASE_SECONDS)
     handlers.add_thread("threaded", concurrency=6, lease_seconds=2 * LEASE_SECONDS)
     handlers.add_thread("single", concurrency=2, lease_seconds=LEASE_SECONDS)
     _run_with_probes(session, handlers.worker)

@@ -32,6 +32,8 @@ KINDS = ("batch", "single", "handler", "threaded")
 KIND_LIMITS = {"limited": 3}
 RATED_KIND, CLAIMS_PER_SECOND = "rated", 10  # only claims for any kind take these jobs
 RARE_KIND = "rare"  # for the idle workers
+FOLLOW_UP_KIND = "follow-up"  # the jobs that wait for a batch
+SECONDS_PER_BATCH = 1.0  # at least
 SCHEDULE: dict[str, Any] = {"name": "every-second", "cron": "* * * * * *", "kind": "handler", "project": "p"}
 GROUP_COUNT = 12
 UNIQUE_KEY_COUNT = 20
@@ -100,6 +102,7 @@ class Session:
         self.rng = random.Random(config.seed)
         self.parents: dict[str, deque[str]] = {project: deque(maxlen=50) for project in PROJECTS}
         self.next_burst_at = 0.0
+        self.next_batch_at = 0.0
         self.stopped = threading.Event()
         recorder.use_scripts(config.profile, Path(config.lua_folder))
         self.queue = self._connect()
@@ -131,13 +134,16 @@ class Session:
 
 
 def produce_jobs(session: Session) -> None:
-    """Create jobs, mostly in batches. Read some, and change some behind their workers' backs."""
+    """Create jobs, mostly in bulk and some in batches. Read some, and change some behind their workers' backs."""
     client, rng = session.client, session.rng
     recent = [""]
     pending: deque[str] = deque()
+    batch_id = None
     while not session.stopped.is_set():
         with session.ignore_errors():
-            jobs, job_ids = _generate_batch(session), []
+            batch_id = _advance_batch(session, batch_id)
+        with session.ignore_errors():
+            jobs, job_ids = _generate_jobs(session, batch_id), []
             for job, result in zip(jobs, collect_results(client.create_many, jobs), strict=True):
                 if not isinstance(result, ToolError):
                     job_ids.append(result.job_id)
@@ -152,7 +158,22 @@ def produce_jobs(session: Session) -> None:
                 client.wait(pending.popleft(), timeout=1)
 
 
-def _generate_batch(session: Session) -> list[dict[str, Any]]:
+def _advance_batch(session: Session, batch_id: str | None) -> str | None:
+    """Sometimes close the open batch, or open one with two follow-ups. Return the ID of the batch that is open now."""
+    client = session.client
+    if batch_id and session.rng.random() < 0.5:
+        client.batch_close(batch_id)
+        batch_id = None
+    if not batch_id and time.monotonic() > session.next_batch_at:
+        session.next_batch_at = time.monotonic() + SECONDS_PER_BATCH
+        batch_id = client.batch_create("soak", project="p").batch_id
+        for option in ("after", "after_any"):
+            follow_up: dict[str, Any] = {"kind": FOLLOW_UP_KIND, "project": "p", option: [batch_id]}
+            client.enqueue(**follow_up)
+    return batch_id
+
+
+def _generate_jobs(session: Session, batch_id: str | None) -> list[dict[str, Any]]:
     rng = session.rng
     jobs = [_generate_job(session) for _ in range(rng.randrange(20, 300))]
     if time.monotonic() > session.next_burst_at:  # by time, so that a fast machine builds no backlog
@@ -164,6 +185,9 @@ def _generate_batch(session: Session) -> list[dict[str, Any]]:
     if session.parents["p"] and rng.random() < 0.05:
         for job in jobs[1:FAN_OUT]:
             job |= {"project": "p", "after": [session.parents["p"][-1]]}
+    if batch_id:  # only a small batch is likely to complete
+        for job in [job for job in jobs if job["project"] == "p"][: rng.choice((0, 2, 5, 300))]:
+            job["batch_id"] = batch_id
     return jobs
 
 
