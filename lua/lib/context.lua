@@ -44,6 +44,8 @@
 --   batches_denied        whether the caller's ACL denies the keys of batches; nil until one is read
 -- batch_counts.lua, batch_admission.lua
 --   failures_verified, links_followed, leases_read   how much of their budgets for reading jobs this call has used
+-- creation.lua
+--   admitted              the encoded `options`, `project` and `batch` of the first job whose only option is its batch
 -- slot_timers.lua
 --   next_due              no timer is due before this time; 0 while work that takes several calls is unfinished
 -- rate_waits.lua

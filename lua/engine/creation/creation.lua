@@ -93,6 +93,13 @@ end
 function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
   local options, problem, batch_id, batch
   if encoded_options ~= '' then
+    -- Skip the checks if an earlier job of this call has passed them with the same batch and project.
+    local admitted = ctx.admitted
+    if admitted and admitted.options == encoded_options and admitted.project == project and kind ~= '' then
+      batch = admitted.batch
+      local is_new = Transitions.create(ctx, job_id, batch.project, kind, payload, nil, batch)
+      return is_new and 'written' or 'replayed', job_id
+    end
     batch_id = #encoded_options == ONLY_BATCH_BYTES and ONLY_BATCH_ID[encoded_options]
     if not batch_id then
       options, problem = Options.decode(ctx, encoded_options)
@@ -105,6 +112,7 @@ function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
   if kind == '' or project == '*' then
     return nil, 'INVALID_ARGUMENT job'
   end
+  local given_project = project
   project, problem, batch = authorize(ctx, project, options and options.lane_id, batch_id)
   if project and ctx.is_too_late then
     problem = 'INVALID_ARGUMENT late'
@@ -128,6 +136,10 @@ function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
     local parent = options and options.failed_parent
     if parent then
       Cascade.fail(ctx, Records.read(ctx, job_id), parent.id, parent.status)
+    end
+    -- Other options, and quotas, must be checked for each job.
+    if batch and not (options or ctx.controls or ctx.admitted) then
+      ctx.admitted = { options = encoded_options, project = given_project, batch = batch }
     end
     return 'written', job_id
   end

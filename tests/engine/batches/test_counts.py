@@ -8,6 +8,7 @@ import pytest
 from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract.errors import BatchClosed, InvalidArgument, QuotaExceeded
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses
+from tests.support.bulk import collect_results
 from tests.support.queue import Clock, Queue
 from tests.support.retention import prune_jobs, set_retention, stored_job_ids
 
@@ -24,6 +25,19 @@ def test_batch_goes_from_open_through_running_to_completed(client: Client) -> No
     finish(client, "completed")
     assert counts(client, batch_id) == ("completed", 0, 3, 0)
     assert statuses(client, report) == ["queued"]
+
+
+def test_each_job_of_a_bulk_call_is_checked_and_joins_its_own_batch(client: Client) -> None:
+    (first, _), (second, _), (closed, _) = fill(client, 0, close=False), fill(client, 0, close=False), fill(client, 0)
+    job = {"kind": "k", "batch_id": first}
+    unique = job | {"unique_key": "u"}
+    jobs = [unique, unique, job, job, job | {"project": "q"}, job | {"batch_id": second}, job | {"batch_id": closed}]
+
+    results = collect_results(client.create_many, jobs)
+
+    assert (type(results[4]), type(results[6])) == (InvalidArgument, BatchClosed)
+    assert client.job(results[3].job_id).project == "p"
+    assert [client.batch(batch_id).total for batch_id in (first, second, closed)] == [3, 1, 0]
 
 
 def test_open_batch_does_not_end_when_the_workers_catch_up(client: Client) -> None:
