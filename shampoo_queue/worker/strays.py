@@ -9,17 +9,14 @@ from __future__ import annotations
 import threading
 from collections import OrderedDict
 from types import FrameType
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from shampoo_queue.worker.job import Decision
+from typing import Any
 
 MAX_STRAYS = 100  # each holds the frames of its traceback, and some never reach a job
 
-kept: OrderedDict[int, Decision] = OrderedDict()  # by `id`, oldest first
+kept: OrderedDict[int, Any] = OrderedDict()  # by `id`, oldest first
 
 
-def keep(decision: Decision) -> None:
+def keep(decision: Exception) -> None:
     """Keep a new decision, unless the main thread creates it, as for a module's constant that all jobs share."""
     if threading.current_thread() is threading.main_thread():
         return
@@ -28,7 +25,7 @@ def keep(decision: Decision) -> None:
         kept.popitem(last=False)
 
 
-def take_caught_under(caller: FrameType) -> list[Decision]:
+def take_caught_under(caller: FrameType) -> list[Any]:
     """Remove and return the decisions that have arrived in this frame, or in a function that it has called."""
     caught = [decision for decision in list(kept.values()) if _has_arrived_under(decision, caller)]
     for decision in caught:
@@ -36,7 +33,7 @@ def take_caught_under(caller: FrameType) -> list[Decision]:
     return caught
 
 
-def _has_arrived_under(decision: Decision, caller: FrameType) -> bool:
+def _has_arrived_under(decision: Exception, caller: FrameType) -> bool:
     last = decision.__traceback__
     frame = last.tb_frame if last else None
     while frame and frame is not caller:
