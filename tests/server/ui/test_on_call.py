@@ -95,12 +95,24 @@ def test_retry_warns_if_the_handler_may_still_be_running(
     assert ("may still be running" in ada.get(path).text) == ending[0].isupper()
 
 
+def test_bulk_cancel_says_what_a_retry_cannot_undo(boss: Client, sign_in: SignIn) -> None:
+    boss.enqueue(kind="k", project="p")
+    assert "retention deletes cannot be retried" in sign_in("ada", "p").get("/ui/bulk/cancel?kind=k").text
+
+
+def test_sentences_of_an_explanation_are_set_apart(boss: Client, sign_in: SignIn) -> None:
+    boss.enqueue(kind="k", project="p")
+    job_id = boss.defer(boss.job_claim(), delay_seconds=600).job_id
+    assert "at the latest. Its last holder" in sign_in("ada", "p").get(f"/ui/jobs/{job_id}").text
+
+
 def test_job_that_keeps_changing_is_cancelled_at_the_second_press(boss: Client, sign_in: SignIn) -> None:
     ada, job_id = sign_in("ada", "p"), boss.enqueue(kind="k", project="p").job_id
     form = ada.find_form(f"/ui/jobs/{job_id}", "Cancel job")
     boss.defer(boss.job_claim(), delay_seconds=0)
     refusal = ada.send(form)
     assert "Nothing was done" in refusal.text
+    assert "<details open><summary>Cancel…" in refusal.text
     assert "even if the job changes again" in refusal.text
     assert "may run to its end" in refusal.text
     form = ada.find_form(str(refusal.url), "Cancel job")
