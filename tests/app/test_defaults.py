@@ -20,7 +20,7 @@ def test_decorator_replaces_defaults_and_options_replace_both() -> None:
     plain = app.job(kind="plain")(break_down)
     own = app.job(kind="own", priority=2, no_retry_on=None)(break_down)
     with app.testing() as inline:
-        handles = [plain.enqueue(), own.enqueue(), own.options(priority=3, max_attempts=None).enqueue()]
+        handles = [plain.enqueue(), own.enqueue(), own.options(priority=3, max_attempts=5).enqueue()]
         inline.drain()
         jobs = [handle.info() for handle in handles]
     assert [(job.priority, job.attempts) for job in jobs] == [(1, 1), (2, 3), (3, 5)]

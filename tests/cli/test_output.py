@@ -47,7 +47,7 @@ def test_pipes_never_get_color(cli: Cli, line: str) -> None:
 
 def test_list_falls_back_to_blocks_on_a_narrow_terminal(cli: Cli) -> None:
     wide = plain(on_terminal(cli, "principal", "list", columns=200)).splitlines()
-    assert wide[0].split() == ["name", "live", "conductor", "grants", "created_at"]
+    assert wide[0].split() == ["name", "live", "conductor", "grants", "created_at", "paused"]
     assert wide[1].split()[:4] == ["c", "true", "true", "p"]
     assert wide[-1] == "2 principals"
     narrow = plain(on_terminal(cli, "principal", "list", columns=40)).splitlines()

@@ -2,6 +2,7 @@
 
 from contextlib import closing
 from dataclasses import dataclass
+from functools import cache
 from itertools import count
 from typing import Any
 from unittest.mock import patch
@@ -29,6 +30,7 @@ def record(queue: Queue, mode_name: str) -> Transcript:
     with (
         closing(ClientMode(mode_name)) as mode,
         patch("shampoo_queue.operations.jobs.creation.new_id", side_effect=job_ids),
+        patch("shampoo_queue.operations.jobs.creation.derive_id", cache(lambda _seed: next(job_ids))),
     ):
         results = normalizer.normalize(run_scenario(mode.open(queue, operator="op"), queue.stop_clock()))
     return Transcript(results, read_keys(queue, normalizer), set(queue.events()))

@@ -149,7 +149,8 @@ class RemoteRequest:
             caller["own_claims"] = self._own_claims
         age = {"age_ms": reservation.age_ms} if self.outcome_unknown else {}
         named = {name: _name_fields(value) for name, value in arguments.items()}
-        hints = {name: named.pop(name) for name in OPERATIONS[operation].hints if name in named}
+        hint_names = OPERATIONS[operation].hints if operation in OPERATIONS else ()
+        hints = {name: named.pop(name) for name in hint_names if name in named}
         envelope = {**caller, **age, "request_id": reservation.request_id, "arguments": named}
         body = dump_json(envelope | {"hints": hints} if hints else envelope)
         # These are the only tools that can wait.
