@@ -92,7 +92,7 @@ FAULTS = {
     "one suspect for ever": Fault("refuses suspects", 39, f"{STATE}.slots.SUSPECT_SECONDS", "", 3600),
     "long deferrals": Fault("was deferred for", 2, "engine/claim/suspects.lua", "delay * 1000", "delay * 2000"),
     "retries ahead": Fault("ahead, although it has used", 43, "engine/claim/ahead.lua", "not fence and ", ""),
-    "passing ahead": Fault("starves", 99, "engine/claim/ahead.lua", "batch.steps = 0", "batch.steps = batch.steps - 9"),
+    "passing ahead": Fault("starves", 99, "engine/claim/ahead.lua", "chunk.steps = 0", "chunk.steps = chunk.steps - 9"),
     "ahead with a TTL": Fault("it has a TTL", 28, "engine/claim/ahead.lua", "not start_by and ", ""),
     "long waits": Fault("after waiting for", 73, f"{STATE}.machine.MAX_WAIT_SECONDS", "", 1.0),
     "large allowance": Fault("short runs", 5, f"{STATE}.claim_ahead.AHEAD_SECONDS", "", 0.2),
