@@ -1,4 +1,4 @@
-"""The paging options and the output of commands that list records."""
+"""The paging options and the output of commands that list or show records."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from shampoo_queue.cli import csv_output, render, streams
 from shampoo_queue.cli.invocation import current
 from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.operations.queries.records import Page
+from shampoo_queue.util.masking import mask_credentials
 
+ERROR_PREVIEW_LENGTH = 200
 PAGE_SIZE = 100
 DEFAULT_LIMIT = 50
 PAGING = (
@@ -90,3 +92,20 @@ def _read_pages(
             break
     if not found:
         current().note_nothing_found()
+
+
+def build_row(columns: Sequence[str], entry: Mapping[str, Any], now: str, omit: Sequence[str] = ()) -> dict[str, Any]:
+    """Return an entry's cells, with times relative to `now`. A narrow terminal gets only the first four columns."""
+    if render.terminal_width() < render.WIDE_TERMINAL:
+        columns = columns[:4]
+    row = {name: "" if entry[name] is None else entry[name] for name in columns if name not in omit}
+    row |= {name: render.format_relative(entry[name], now) for name in columns if name.endswith("_at")}
+    return {name.removesuffix("_at").removesuffix("_state"): value for name, value in row.items()}
+
+
+def describe_fields(record: Mapping[str, Any], omit: Sequence[str]) -> RenderableType:
+    """Lay out the fields of a record that are not empty, with the credentials of its repository masked."""
+    shown = {name: value for name, value in record.items() if name not in omit and value not in ("", None, [])}
+    if "repo" in shown:
+        shown["repo"] = mask_credentials(shown["repo"])
+    return render.fields(shown)

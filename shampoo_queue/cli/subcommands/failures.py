@@ -1,0 +1,63 @@
+"""`shampoo failures`, which groups failed jobs by cause."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import click
+from rich.console import RenderableType
+
+from shampoo_queue.cli import render, streams
+from shampoo_queue.cli.invocation import Command, FilterOption
+from shampoo_queue.cli.job_filters import BATCH, KIND, PROJECT
+from shampoo_queue.cli.listing import ERROR_PREVIEW_LENGTH
+from shampoo_queue.cli.output import emit, progress
+from shampoo_queue.cli.shared_options import inspect
+from shampoo_queue.operations.queries import triage
+
+
+@click.command(cls=Command, params=[KIND, PROJECT, BATCH])
+@click.option("--status", cls=FilterOption, help=f"Filter by status: {', '.join(triage.FAILURE_STATUSES)}.")
+@click.option("--all", "everything", is_flag=True, help=f"Read all, not only {triage.MAX_GROUPED:,} of each status.")
+def failures(everything: bool, **filters: Any) -> None:
+    """Group retrying, exhausted and failed jobs by kind and error.
+
+    Errors that differ only in IDs, numbers or quoted values are one cause, unless they name different hosts or their
+    jobs have different labels, as Django's tasks do. Read a traceback with 'shampoo job show JOB_ID'. Start a group's
+    retrying jobs with 'shampoo job run-now --cause CAUSE', and the others with 'shampoo job retry --cause CAUSE'.
+    """
+    queue = inspect()
+    with progress() as report:
+        limit = None if everything else triage.MAX_GROUPED
+        result = queue.execute(triage.group_failures(queue.operator, limit=limit, report=report, **filters))
+    rows = []
+    for group in result.groups:
+        latest = group.jobs[0].model_dump(mode="json")
+        example = {name: latest[name] for name in ("kind", "label", "last_error", "cancelled", "job_id", "changed_at")}
+        counts = {"jobs": group.count, "retrying": group.retrying, "exhausted": group.exhausted}
+        rows.append({"cause": group.cause, **counts, **example})
+    view = _failures_view(rows) if rows and render.terminal_width() >= render.WIDE_TERMINAL else None
+    emit({"causes": rows, "count": len(rows), "partial": result.partial}, view)
+    if result.partial:
+        streams.log(f"only {sum(row['jobs'] for row in rows):,} were counted; use --all or --kind")
+
+
+def _failures_view(causes: Sequence[Mapping[str, Any]]) -> Iterator[RenderableType]:
+    """Yield a table in which errors wrap, so that causes and job IDs stay whole."""
+    rows = []
+    for cause in causes:
+        error = render.cell(cause["last_error"] or "-")
+        error.truncate(ERROR_PREVIEW_LENGTH, overflow="ellipsis")
+        if cause["label"]:
+            error = render.cell(f"{cause['label']}: ") + error
+            # Wrap long words instead of cutting them. A label can be a dotted path, whose end matters most.
+            error.overflow = "fold"
+        if cause["cancelled"]:
+            error.append(" (cancelled)", "dim")
+        for status in ("retrying", "exhausted"):
+            if cause[status]:
+                error.append(f" ({cause[status]:,} {status})", "dim")
+        rows.append({name: cause[name] for name in ("cause", "jobs", "kind", "job_id")} | {"last_error": error})
+    yield render.table(rows, numeric=["jobs"], flexible=["kind", "last_error"])
+    yield render.pluralize(len(rows), "cause")
