@@ -24,7 +24,8 @@ from shampoo_queue.contract.errors import (
     connection_failed,
 )
 from shampoo_queue.transport.retry import is_host_mismatch
-from shampoo_queue.transport.urls import Address, redacted, remove_secrets
+from shampoo_queue.transport.urls import Address, redacted
+from shampoo_queue.util.masking import mask_url_secrets
 from shampoo_queue.util.safe_logger import SafeLogger
 
 log = SafeLogger("shampoo_queue")
@@ -173,7 +174,7 @@ class Route:
 
     def explain(self, error: Exception) -> EngineError | Unavailable:
         """Describe a failure to connect in one line, without secrets."""
-        text = remove_secrets(str(error), self.url)
+        text = mask_url_secrets(str(error), self.url)
         if re.search("NOPERM|no permissions to", text, re.IGNORECASE):
             return EngineError(f"{self.name}: the Redis user lacks a permission ({text}); {ACL_ADVICE}")
         if isinstance(error, AuthenticationError) or re.search(r"NOAUTH|WRONGPASS|invalid username", text):

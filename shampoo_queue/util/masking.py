@@ -1,17 +1,25 @@
-"""Mask credentials in untrusted text, for logs, stored errors, previews and search.
+"""Mask credentials, for logs, stored errors, previews and search.
 
-A job chooses this text, so every pattern must take linear time: a match either fails before the next place where it
+There are three ways: by patterns in any text, by position in a connection URL, and by value if the secrets are known.
+
+A job chooses the text, so every pattern must take linear time: a match either fails before the next place where it
 could start, or succeeds and consumes all that it has read.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Container, Iterable
 from functools import lru_cache, partial
+from typing import AnyStr
+from urllib.parse import unquote
 
 MASK = "***"
 CONTEXT_CHARS = 8_192  # how much text around a cut is read, so that a credential which spans the cut is recognized
+# These two limits bound the search for known secrets in a response. The search blocks the event loop, and its cost can
+# grow with the response's length times the secret's length.
+SEARCHED_BYTES = 8192  # how much of a response is searched
+HEAD_BYTES = 64  # how much of a secret is searched for; the rest is compared only where this part is found
 
 _TOKEN = re.compile(r"(shp_[0-9A-Za-z]{12}_)[0-9A-Za-z*]+|shp_[0-9A-Za-z_*]+")
 
@@ -115,6 +123,65 @@ def mask_start(text: str, max_length: int) -> str:
     """Return the start of a text, masked for storage."""
     end = max_length + CONTEXT_CHARS
     return mask_for_storage(text[:end], truncated=len(text) > end)[:max_length]
+
+
+def mask_url(url: str, public_options: Container[str]) -> str:
+    """Mask a connection URL's credentials, and the value of every option that is not public. It may be malformed."""
+    if "@" in url.partition("?")[2]:
+        # Mask everything after the scheme. With an @ after a ?, the secret can be on either side of the @, as in
+        # redis://:a?b@host and redis://host?password=a@b.
+        return re.sub(r"(//|\?).*", rf"\1{MASK}", url, count=1, flags=re.DOTALL)
+    location, separator, query = re.sub(r"//.*@", f"//{MASK}@", url, count=1, flags=re.DOTALL).partition("?")
+    if not separator:
+        return location
+    options = "&".join(_mask_option(option, public_options) for option in query.split("&"))
+    return f"{location}?{options}"
+
+
+def _mask_option(option: str, public_options: Container[str]) -> str:
+    name, equals, _ = option.partition("=")
+    if not equals:
+        return MASK
+    if name in public_options and "?" not in option:
+        return option
+    return f"{name}={MASK}"
+
+
+def mask_url_secrets(text: str, url: str) -> str:
+    """Mask a connection URL's secrets wherever they appear in a text, percent-encoded or not."""
+    location, _, query = url.partition(";sentinel://")[0].partition("://")[2].partition("?")
+    credentials = location.rpartition("@")[0]
+    secrets = [credentials, credentials.partition(":")[2]]
+    for option in query.split("&"):
+        name, _, value = option.partition("=")
+        if re.search("pass|secret|token", name, re.IGNORECASE):
+            secrets.append(value)
+    for secret in filter(None, secrets):
+        text = _replace_secrets(text, (secret, unquote(secret)), MASK)
+    return text
+
+
+def mask_response(body: bytes, secrets: Iterable[bytes]) -> bytes:
+    """Return the start of an HTTP response's body, with the secrets masked in this order."""
+    text = _replace_secrets(body[:SEARCHED_BYTES], secrets, MASK.encode())
+    if len(body) > SEARCHED_BYTES:
+        # Drop the end too. Truncating the body may have left the start of a secret there, too short to be found.
+        return text[:-HEAD_BYTES]
+    return text
+
+
+def _replace_secrets(text: AnyStr, secrets: Iterable[AnyStr], mask: AnyStr) -> AnyStr:
+    for secret in secrets:
+        head = secret[:HEAD_BYTES]
+        start = text.find(head)
+        while start >= 0:
+            end = start + len(secret)
+            if secret.startswith(text[start:end]):  # the whole secret, or its start if the text ends within it
+                text = text[:start] + mask + text[end:]
+                start = text.find(head, start + len(mask))
+            else:
+                start = text.find(head, start + len(head))
+    return text
 
 
 class StreamMasker:
