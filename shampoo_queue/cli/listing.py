@@ -12,7 +12,7 @@ from rich.console import RenderableType
 from shampoo_queue.cli import csv_output, render, streams
 from shampoo_queue.cli.invocation import current
 from shampoo_queue.cli.output import emit, is_interactive, progress
-from shampoo_queue.operations.queries.records import Page
+from shampoo_queue.operations.queries.paging import Page
 from shampoo_queue.util.masking import mask_credentials
 
 ERROR_PREVIEW_LENGTH = 200

@@ -19,7 +19,7 @@ from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import BatchNotFound, ConfigurationError, InvalidArgument, NotDurable
 from shampoo_queue.contract.text import encode_id
-from shampoo_queue.operations.queries.records import Scope
+from shampoo_queue.operations.queries.scope import Scope
 from shampoo_queue.storage.steps import Operation
 
 T = TypeVar("T")

@@ -17,6 +17,8 @@ from shampoo_queue.operations.manage.registry import RegistryOperations
 from shampoo_queue.operations.manage.settings import Settings
 from shampoo_queue.operations.queries import records, triage
 from shampoo_queue.operations.queries.history import event_before
+from shampoo_queue.operations.queries.lanes import LaneDetails, list_lanes, read_lane
+from shampoo_queue.operations.queries.scope import list_grants
 from shampoo_queue.operations.reports import stats
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.storage.keys import build_key
@@ -48,7 +50,7 @@ class _ClientMethods(Generic[Execute]):
 
     call = Method(tools.call_tool, wrap=track_tool_claims)
     resend = Method(tools.resend, wrap=track_claims)
-    grants = Method(records.list_grants)
+    grants = Method(list_grants)
 
     # The nine core tools (see docs/reference/tools.md)
     job_create = Method(creation.job_create)
@@ -142,10 +144,10 @@ class AsyncClient(_ClientMethods[AsyncExecute], Async):
 class _Queries(ProfileOperations):
     """The queries whose public form differs from their operation."""
 
-    def lane(self, lane_id: str, *, notes_after: int = 0) -> Operation[records.LaneDetails]:
+    def lane(self, lane_id: str, *, notes_after: int = 0) -> Operation[LaneDetails]:
         """Return a lane, with `note_count` and `notes` as in `Client.lane`. Raises `UnknownLane` if it is missing."""
-        lane = yield from records.get_lane(self._operator, lane_id, notes_after=notes_after)
-        return cast(records.LaneDetails, lane)
+        lane = yield from read_lane(self._operator, lane_id, notes_after=notes_after)
+        return cast(LaneDetails, lane)
 
     def failures(
         self,
@@ -215,7 +217,7 @@ class _OpsMethods(Namespace[Execute]):
     lane = Method(_Queries.lane, _Queries)
     jobs = Method(records.list_jobs)
     batch = Method(batches.get_batch)
-    lanes = Method(records.list_lanes)
+    lanes = Method(list_lanes)
     failures = Method(_Queries.failures, _Queries)
     workers = Method(list_workers)
     explain = Method(explain_job)

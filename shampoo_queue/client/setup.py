@@ -27,7 +27,7 @@ from shampoo_queue.contract.errors import (
 from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.manage.registry import RegistryOperations
-from shampoo_queue.operations.queries.records import list_grants
+from shampoo_queue.operations.queries.scope import list_grants
 from shampoo_queue.storage.steps import Operation, ScriptCall, Step, Stream, T
 from shampoo_queue.transport.durability import defer_not_durable
 from shampoo_queue.transport.executor import RedisTransport

@@ -20,8 +20,9 @@ from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.calls.remote import MAX_WAIT_SECONDS, remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.operations.jobs import waiting
-from shampoo_queue.operations.queries import records
-from shampoo_queue.operations.queries.records import Scope, run_query
+from shampoo_queue.operations.queries import paging
+from shampoo_queue.operations.queries.paging import ListingStep, clamp, encode_cursor, fill_page
+from shampoo_queue.operations.queries.scope import Scope, check_choice, check_filters, run_query
 from shampoo_queue.storage.codec import decode_datetime, decode_hash, decode_int, decode_text
 from shampoo_queue.storage.steps import Operation
 
@@ -167,15 +168,15 @@ def list_batches(
         limit: The page size, clamped to 1..100.
         cursor: The previous page's cursor.
     """
-    records.check_choice("status", status, BATCH_STATUSES)
-    filters = json.dumps(records.check_filters(status=status, name=name, project=project))
+    check_choice("status", status, BATCH_STATUSES)
+    filters = json.dumps(check_filters(status=status, name=name, project=project))
 
-    def read(cursor: str, count: int) -> Operation[records.ListingStep[BatchInfo]]:
+    def read(cursor: str, count: int) -> Operation[ListingStep[BatchInfo]]:
         now, stop, rows = yield from run_query(scope, "batch_list", cursor, str(count), filters)
         return now, decode_text(stop), {decode_text(position): decode_batch(row) for position, row in rows}
 
-    size = records.clamp("limit", limit, get_limit("list_max"))
-    page = yield from records.fill_page(read, records.encode_cursor(cursor), size, records.PAGE_SECONDS)
+    size = clamp("limit", limit, get_limit("list_max"))
+    page = yield from fill_page(read, encode_cursor(cursor), size, paging.PAGE_SECONDS)
     return BatchListResult(batches=list(page.entries), cursor=page.cursor, now=page.now)
 
 

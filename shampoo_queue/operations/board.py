@@ -11,7 +11,8 @@ from typing import Any
 from shampoo_queue.contract import limit
 from shampoo_queue.operations import lanes, plans
 from shampoo_queue.operations.calls.caller import Caller
-from shampoo_queue.operations.queries import records
+from shampoo_queue.operations.queries.lanes import decode_listed_lane, decode_note
+from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util.masking import mask_credentials
@@ -77,7 +78,7 @@ def read_column(caller: Caller, /, state: str, review_state: str | None = None, 
     cursor = ""
     for _ in range(MAX_SEARCHED // COLUMN_SIZE):
         _now, rows = yield from caller.run_script("lane_list", *arguments, cursor)
-        page = [records.decode_listed_lane(row) for *row, _cursor in rows]
+        page = [decode_listed_lane(row) for *row, _cursor in rows]
         found += [lane for lane in page if _matches_review(lane, review_state)]
         if len(rows) < COLUMN_SIZE or len(found) >= COLUMN_SIZE:
             break
@@ -90,7 +91,7 @@ def read_column(caller: Caller, /, state: str, review_state: str | None = None, 
     for start in range(0, len(shown), _LANES_PER_CALL):
         batch = shown[start : start + _LANES_PER_CALL]
         lane_ids = [lane["lane_id"] for lane in batch]
-        replies = yield from records.run_query(caller, "lane_cards", str(_PREVIEW_BYTES), *lane_ids)
+        replies = yield from run_query(caller, "lane_cards", str(_PREVIEW_BYTES), *lane_ids)
         cards += [_decode_card(lane, reply) for lane, reply in zip(batch, replies, strict=True) if reply]
     return Column(state, cards, more)
 
@@ -109,7 +110,7 @@ def _decode_card(entry: dict[str, str], reply: list[Any]) -> Card:
         dependency = _decode_fields(dependency_fields) | {"lane_id": lane["depends_on"]}
     note = None
     if note_entry:
-        note = records.decode_note(note_count, note_entry)
+        note = decode_note(note_count, note_entry)
         note["text"] = " ".join(mask_credentials(note["text"], truncated=len(note_entry) == _PREVIEW_BYTES).split())
     running = None
     if job:

@@ -25,6 +25,8 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, R, Reply, ToolScript
 from shampoo_queue.operations.queries import records
+from shampoo_queue.operations.queries.lanes import decode_listed_lane, read_lane
+from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.storage.codec import decode_int, decode_text
 from shampoo_queue.storage.steps import Operation
 
@@ -64,7 +66,7 @@ class _List(ToolScript[LaneListResult]):
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
         _now, rows = reply
-        lanes = [LaneEntry(**records.decode_listed_lane(row)) for *row, _cursor in rows]
+        lanes = [LaneEntry(**decode_listed_lane(row)) for *row, _cursor in rows]
         return {"lanes": lanes, "count": len(lanes)}
 
 
@@ -316,9 +318,7 @@ def lane_note(
 
 def read_version(caller: Caller, lane_id: str) -> Operation[int]:
     """Return the number of a lane's last event, for `change_lane`. Raises `UnknownLane`."""
-    _now, (event,), _count, _notes = yield from records.run_query(
-        caller, "lane_get", encode_id(lane_id), "", "", "last_event"
-    )
+    _now, (event,), _count, _notes = yield from run_query(caller, "lane_get", encode_id(lane_id), "", "", "last_event")
     return decode_int(event)
 
 
@@ -355,11 +355,11 @@ def get_lane(caller: Caller, lane_id: str, *, notes_after: int = 0) -> Operation
     lane = None
     cursor = b"0"
     while cursor:
-        statuses, held, cursor = yield from records.run_query(caller, "lane_jobs", encode_id(lane_id), cursor.decode())
+        statuses, held, cursor = yield from run_query(caller, "lane_jobs", encode_id(lane_id), cursor.decode())
         counts.update(map(decode_text, statuses))
         # `held` is a job of this lane on which the caller has a live lease. That gives it access to the lane.
         if held and not lane:
             with suppress(UnknownLane):
-                lane = yield from records.get_lane(caller, lane_id, held.decode(), notes_after=notes_after)
-    lane = lane or (yield from records.get_lane(caller, lane_id, notes_after=notes_after))
+                lane = yield from read_lane(caller, lane_id, held.decode(), notes_after=notes_after)
+    lane = lane or (yield from read_lane(caller, lane_id, notes_after=notes_after))
     return LaneInfo.model_validate({**lane, "jobs": counts})

@@ -16,6 +16,7 @@ from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.operations import lanes
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.queries import records
+from shampoo_queue.operations.queries.lanes import decode_listed_lane, read_lane
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.steps import Operation
 
@@ -158,9 +159,9 @@ def find_last_note(caller: Caller, lane_id: str, name: str) -> Operation[dict[st
 
     The pages are read from last to first, because that note is usually recent.
     """
-    lane = yield from records.get_lane(caller, lane_id, notes_after=limit("notes"))
+    lane = yield from read_lane(caller, lane_id, notes_after=limit("notes"))
     for end in range(lane["note_count"], 0, -_NOTES_PER_CALL):
-        page = yield from records.get_lane(caller, lane_id, notes_after=max(0, end - _NOTES_PER_CALL))
+        page = yield from read_lane(caller, lane_id, notes_after=max(0, end - _NOTES_PER_CALL))
         notes: list[dict[str, Any]] = [note for note in page["notes"] if note["key"].startswith(f"{name}:")]
         if notes:
             return notes[-1]
@@ -182,7 +183,7 @@ def _list_lanes(caller: Caller, **filters: str) -> Operation[list[Lane]]:
     cursor = ""
     while len(found) < MAX_SEARCHED:
         _now, rows = yield from caller.run_script("lane_list", *arguments, cursor)
-        found += [records.decode_listed_lane(row) for *row, _cursor in rows]
+        found += [decode_listed_lane(row) for *row, _cursor in rows]
         if len(rows) < limit("list_max"):
             break
         cursor = decode_text(rows[-1][-1])

@@ -25,7 +25,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import FIRE_SCHEDULES, remote
 from shampoo_queue.operations.calls.tool_script import gather
 from shampoo_queue.operations.queries.probes import find_rejection
-from shampoo_queue.operations.queries.records import Scope, run_query
+from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import decode_text, format_timestamp
 from shampoo_queue.storage.steps import Operation, Sleep
 

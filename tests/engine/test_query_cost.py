@@ -11,11 +11,7 @@ import pytest
 from shampoo_queue.operations.jobs.workers import list_workers, send_heartbeat
 from shampoo_queue.operations.lanes import get_lane
 from shampoo_queue.operations.queries.history import event_before, job_history, list_events
-from shampoo_queue.operations.queries.records import (
-    list_claims,
-    list_jobs,
-    preview_job,
-)
+from shampoo_queue.operations.queries.records import list_claims, list_jobs, preview_job
 from shampoo_queue.operations.queries.triage import group_failures
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.operations.reports.rates import read_rates

@@ -9,7 +9,8 @@ from shampoo_queue.contract.results import JobClaimResult, JobInfo
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.jobs import bulk
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
-from shampoo_queue.operations.queries.records import Page, list_jobs
+from shampoo_queue.operations.queries.paging import Page
+from shampoo_queue.operations.queries.records import list_jobs
 from shampoo_queue.storage.steps import Operation
 from tests.support.queue import Queue
 

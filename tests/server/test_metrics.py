@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import AsyncShampoo, Shampoo, Unavailable
-from shampoo_queue.operations.queries.records import run_query
+from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.operations.reports.rates import read_totals
 from shampoo_queue.server.metrics import Metrics
 from shampoo_queue.storage.steps import Operation

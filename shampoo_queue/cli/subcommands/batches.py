@@ -33,7 +33,7 @@ from shampoo_queue.contract import BY_NAME, BatchInfo
 from shampoo_queue.contract.states import BATCH_STATUSES
 from shampoo_queue.operations import batch_loading, batches
 from shampoo_queue.operations.jobs.creation import validate_job
-from shampoo_queue.operations.queries.records import Page
+from shampoo_queue.operations.queries.paging import Page
 
 REFRESH_SECONDS = 0.5
 _ENQUEUE = BY_NAME["job_enqueue"]

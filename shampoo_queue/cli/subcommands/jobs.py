@@ -22,7 +22,9 @@ from shampoo_queue.cli.subcommands import job_actions
 from shampoo_queue.contract.errors import BatchNotFound
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.text import strip_colors
-from shampoo_queue.operations.queries.records import STATUSES, Page, read_snippets
+from shampoo_queue.operations.queries.paging import Page
+from shampoo_queue.operations.queries.records import STATUSES
+from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.util.masking import mask_credentials
 
 # How long each read of `job log --follow` waits for output. A closed stdout is only noticed between reads.

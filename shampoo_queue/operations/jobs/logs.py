@@ -12,7 +12,7 @@ from shampoo_queue.operations.calls.arguments import check_fence, check_integer,
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import APPEND_LOG, remote
 from shampoo_queue.operations.jobs.leases import require_fence
-from shampoo_queue.operations.queries.records import Scope, run_query
+from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import decode_datetime, decode_int, decode_text
 from shampoo_queue.storage.steps import Operation, Sleep
 

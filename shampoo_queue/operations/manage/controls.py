@@ -17,7 +17,8 @@ from shampoo_queue.operations.calls.arguments import check_fence, check_integer,
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.jobs import retries
 from shampoo_queue.operations.manage.bulk_actions import BulkAction, BulkResult
-from shampoo_queue.operations.queries.records import check_filters, list_claims, run_query
+from shampoo_queue.operations.queries.records import list_claims
+from shampoo_queue.operations.queries.scope import check_filters, run_query
 from shampoo_queue.operations.queries.triage import CANCEL_REASON, JobFilter, select_jobs
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text
 from shampoo_queue.storage.keys import build_key

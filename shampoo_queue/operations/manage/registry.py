@@ -20,7 +20,8 @@ from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.calls.global_keys import write_global_key
 from shampoo_queue.operations.calls.request_ids import is_final
 from shampoo_queue.operations.manage.controls import ProfileOperations
-from shampoo_queue.operations.queries.records import encode_cursor, run_query
+from shampoo_queue.operations.queries.paging import encode_cursor
+from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_text, decode_timestamp
 from shampoo_queue.storage.steps import Command, Operation, T

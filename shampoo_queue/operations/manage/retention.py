@@ -9,7 +9,7 @@ from typing import Literal, NamedTuple
 
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.manage.settings import Settings, SettingValue
-from shampoo_queue.operations.queries.records import run_query
+from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.steps import Operation
 

@@ -20,8 +20,9 @@ from shampoo_queue.contract.events import INTERNAL_FIELDS
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import is_unicode
 from shampoo_queue.operations.calls.caller import Operator
-from shampoo_queue.operations.queries import records
-from shampoo_queue.operations.queries.records import Page, Scope, check_filters, clamp, encode_cursor, run_query
+from shampoo_queue.operations.queries import paging
+from shampoo_queue.operations.queries.paging import Page, clamp, encode_cursor
+from shampoo_queue.operations.queries.scope import Scope, check_filters, run_query
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util import clock
@@ -129,7 +130,7 @@ def list_events(
     filters = json.dumps(check_filters(event=event, project=project, actor=actor))
     limit = clamp("limit", limit, _MAX_PAGE_SIZE)
     cursor = encode_cursor(cursor)
-    return _read_events(scope, "event_list", cursor, limit, "back", filters, seconds=records.PAGE_SECONDS)
+    return _read_events(scope, "event_list", cursor, limit, "back", filters, seconds=paging.PAGE_SECONDS)
 
 
 def job_history(scope: Scope, job_id: str, *, cursor: str | None = None, limit: int = 100) -> Operation[Page[Event]]:

@@ -16,7 +16,8 @@ from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
 from shampoo_queue.contract.results import JobInfo
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.queries.causes import generalize, identify_cause
-from shampoo_queue.operations.queries.records import STATUSES, Scope, list_jobs, preview_job
+from shampoo_queue.operations.queries.records import STATUSES, list_jobs, preview_job
+from shampoo_queue.operations.queries.scope import Scope
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util import clock

@@ -14,7 +14,7 @@ from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.queries.job_rows import decode_job
-from shampoo_queue.operations.queries.records import Scope, check_filters, run_query
+from shampoo_queue.operations.queries.scope import Scope, check_filters, run_query
 from shampoo_queue.operations.reports.stats import QueueCounts
 from shampoo_queue.operations.schedules import RUNNING_STATUSES, list_schedules
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
@@ -287,7 +287,7 @@ def explain_claim(
         job_id=decode_text(reply.job_id),
         due=sum(pair["due"] for pair in pairs),
         later=sum(pair["later"] for pair in pairs),
-        exhausted=sum(queue.exhausted for queue in queues),
+        exhausted=sum(queue.jobs["exhausted"] for queue in queues),
         damaged=reply.damaged,
         pairs=tuple(pairs[:_MAX_PAIRS]),
         partial=bool(cursor),
@@ -296,8 +296,8 @@ def explain_claim(
 
 
 def _explain_pair(queue: QueueCounts, reason: str, until: str) -> PairExplanation:
-    due = queue.queued + queue.expired
-    later = queue.delayed + queue.retrying + queue.claimed
+    due = queue.sum_jobs("queued", "expired")
+    later = queue.sum_jobs("delayed", "retrying", "claimed")
     if not due:
         reason = _explain_none_due(queue)
         until = decode_timestamp(queue.ready_at_ms or "")
@@ -309,9 +309,9 @@ def _explain_pair(queue: QueueCounts, reason: str, until: str) -> PairExplanatio
 
 
 def _explain_none_due(queue: QueueCounts) -> str:
-    if not (queue.delayed or queue.retrying):
+    if not queue.sum_jobs("delayed", "retrying"):
         return "all_leased"
-    if not queue.claimed:
+    if not queue.jobs["claimed"]:
         return "all_delayed"
     return "none_due"
 
@@ -328,9 +328,9 @@ def _main_reason(pairs: Sequence[PairExplanation]) -> tuple[str, str]:
 
 
 def _explain_no_work(reply: _ClaimReply, queues: Sequence[QueueCounts], kind: str | None) -> str:
-    if any(queue.blocked for queue in queues):
+    if any(queue.jobs["blocked"] for queue in queues):
         return "all_blocked"
-    if any(queue.exhausted for queue in queues):
+    if any(queue.jobs["exhausted"] for queue in queues):
         return "all_exhausted"
     if reply.damaged:
         return "damaged"

@@ -7,7 +7,7 @@ from typing import NotRequired
 from typing_extensions import TypedDict
 
 from shampoo_queue.operations.calls.remote import remote
-from shampoo_queue.operations.queries.records import MAX_QUEUE_PAGES, Scope, run_query
+from shampoo_queue.operations.queries.scope import MAX_QUEUE_PAGES, Scope, run_query
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.steps import Operation
 

@@ -8,6 +8,7 @@ from shampoo_queue.contract.errors import NotFound
 from shampoo_queue.contract.states import BATCH_STATUSES
 from shampoo_queue.operations import batches
 from shampoo_queue.operations.queries import records
+from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.server.ui import choices
 from shampoo_queue.server.ui.filters import format_job_count
 from shampoo_queue.server.ui.forms import Form, refuse_outdated
@@ -45,7 +46,7 @@ async def show_batch(page: Page, batch_id: str) -> Response:
         now=pending.now,
         batch=batch,
         pending=pending.entries,
-        snippets=await page.user.run(records.read_snippets, pending.entries),
+        snippets=await page.user.run(read_snippets, pending.entries),
         can_operate=await choices.can_operate(page.user),
     )
 

@@ -20,6 +20,8 @@ from shampoo_queue.operations.jobs import logs
 from shampoo_queue.operations.jobs.workers import WORKER_STATUSES, list_workers, read_statuses
 from shampoo_queue.operations.manage.registry import Principal, RegistryOperations, Token
 from shampoo_queue.operations.queries import history, probes, records, short_ids, triage
+from shampoo_queue.operations.queries.lanes import read_lane
+from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.operations.reports import explain, rates, stats, unserved
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import charts, choices
@@ -62,7 +64,7 @@ async def show_overview(page: Page) -> Response:
         backlog=backlog[:_OVERVIEW_ROWS],
         claims=claims,
         holders=await page.user.run(read_statuses, [(job.owner or "", job.holder or "") for job in claims.claims]),
-        snippets=await page.user.run(records.read_snippets, claims.claims),
+        snippets=await page.user.run(read_snippets, claims.claims),
         failing=sorted(filter(_count_failures, counts.kinds), key=_count_failures, reverse=True),
         activity=charts.Activity(buckets, window),
         redis=redis_info,
@@ -101,7 +103,7 @@ async def show_failures(page: Page) -> Response:
     for group in failures.groups:
         if group.cause == values.get("cause"):
             detail = await page.user.run(records.preview_job, group.jobs[0].job_id)
-            values["snippets"] = await page.user.run(records.read_snippets, group.jobs)
+            values["snippets"] = await page.user.run(read_snippets, group.jobs)
             values["advice"] = explain.advise_on_expiry(group.jobs[0])
             return page.render("cause.html", now=detail.now, group=group, detail=detail, **values)
     counts = await page.user.run(stats.count_jobs)
@@ -118,7 +120,7 @@ async def confirm_bulk(page: Page, action: str) -> Response:
     where = triage.JobFilter(**_to_arguments(filters))
     query = triage.select_jobs(page.user.caller, action, where, limit=_BULK_JOBS, seconds=_BULK_SEARCH_SECONDS)
     selection = await page.user.execute(query)
-    snippets = await page.user.run(records.read_snippets, selection.sample)
+    snippets = await page.user.run(read_snippets, selection.sample)
     return page.render(
         "bulk.html",
         live=False,
@@ -212,7 +214,7 @@ async def show_jobs(page: Page) -> Response:
         live=not (page.get("cursor") or "search" in filters),  # a search reads every payload
         now=listing.now,
         jobs=listing.entries,
-        snippets=await page.user.run(records.read_snippets, listing.entries),
+        snippets=await page.user.run(read_snippets, listing.entries),
         searched=listing.searched,
         id_matches=id_matches,
         **await _search_kinds_and_errors(page, filters),
@@ -338,10 +340,10 @@ async def show_lane(page: Page, lane_id: str) -> Response:
     before = page.get("before")
     # Read the version first, so that it is never newer than what the page shows.
     version = await page.user.run(lanes.read_version, lane_id)
-    lane = await page.user.run(records.get_lane, lane_id, notes_after=0)
+    lane = await page.user.run(read_lane, lane_id, notes_after=0)
     notes = list(lane["notes"])
     while lane["notes"] and notes[-1]["number"] < lane["note_count"]:
-        lane = await page.user.run(records.get_lane, lane_id, notes_after=notes[-1]["number"])
+        lane = await page.user.run(read_lane, lane_id, notes_after=notes[-1]["number"])
         notes += lane["notes"]
     is_conducted = plans.is_conducted(lane, notes)
     jobs = await page.user.run(records.list_jobs, lane_id=lane_id, limit=_PAGE_SIZE, brief=True)
@@ -356,7 +358,7 @@ async def show_lane(page: Page, lane_id: str) -> Response:
         can_read_notes=await choices.can_read_notes(page.user, lane),
         can_add_note=await choices.can_add_note(page.user, lane),
         jobs=jobs,
-        snippets=await page.user.run(records.read_snippets, jobs.entries),
+        snippets=await page.user.run(read_snippets, jobs.entries),
         events=await page.user.run(history.lane_history, lane_id, cursor=before),
         before=before,
         choices=choices.list_lane_choices(page.user, await page.user.verify(), lane, is_conducted=is_conducted),

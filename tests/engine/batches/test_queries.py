@@ -140,6 +140,6 @@ def test_rare_statuses_are_listed_without_reading_the_whole_batch(queue: Queue, 
         batch_id, (job_id, *_) = fill(client, size, max_attempts=1)
         client.job_claim(kind="k", lease_seconds=1)
     clock.advance(2)
-    with patch("shampoo_queue.operations.queries.records.PAGE_SECONDS", 0):  # a page takes one script call
+    with patch("shampoo_queue.operations.queries.paging.PAGE_SECONDS", 0):  # a page takes one script call
         page = queue.shampoo.ops.jobs(batch_id=batch_id, status="exhausted")
     assert ([job.job_id for job in page.entries], page.cursor) == ([job_id], "")

@@ -6,7 +6,7 @@ import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.queries.history import Event, job_history, lane_history, list_events
-from shampoo_queue.operations.queries.records import Scope
+from shampoo_queue.operations.queries.scope import Scope
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.helpers import PROJECT_A, WILDCARD
 from tests.support.queue import Clock, Queue

@@ -12,15 +12,10 @@ from shampoo_queue.contract.results import JobInfo
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
-from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.history import job_history, lane_history, list_events
-from shampoo_queue.operations.queries.records import (
-    STATUSES,
-    list_claims,
-    list_jobs,
-    list_lanes,
-    preview_job,
-)
+from shampoo_queue.operations.queries.lanes import list_lanes
+from shampoo_queue.operations.queries.paging import Page
+from shampoo_queue.operations.queries.records import STATUSES, list_claims, list_jobs, preview_job
 from shampoo_queue.operations.reports.stats import count_jobs
 from shampoo_queue.storage.steps import Operation
 from tests.operations.helpers import MISSING_ID, PROJECT_A, WILDCARD, all_jobs, read_pages
@@ -124,7 +119,7 @@ def test_jobs_of_a_lane_are_listed_in_creation_order(queue: Queue) -> None:
 
 
 def test_search_returns_a_short_page_at_its_deadline(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(records, "PAGE_SECONDS", 0)
+    monkeypatch.setattr("shampoo_queue.operations.queries.paging.PAGE_SECONDS", 0)
     conductor = add_principals(queue)["boss"]
     rare = queue.create(conductor, kind="rare", project="a")
     conductor.create_many([{"kind": "k", "project": "a"}] * 600)
@@ -139,7 +134,7 @@ def test_paging_has_no_gaps_or_duplicates_while_jobs_change(queue: Queue) -> Non
     unchanged = queue.create(clients["boss"], 30, kind="l", project="a")
     changing = queue.create(clients["boss"], 30, project="a")
 
-    def read_and_change(cursor: str | None) -> records.Page[JobInfo]:
+    def read_and_change(cursor: str | None) -> Page[JobInfo]:
         page = queue.shampoo.ops.jobs(limit=rng.randint(1, 10), cursor=cursor)
         for claim in clients["a"].claim_many(rng.randint(1, 6), kind="k"):
             clients["a"].release(claim)
@@ -163,7 +158,7 @@ def test_cursor_survives_removing_the_listed_jobs(unaudited: Queue, status: JobS
     assert len(set(expected)) == 300
     remove = partial(ops.cancel_many, reason="r") if status == "delayed" else ops.retry_many
 
-    def read_and_remove(cursor: str | None) -> records.Page[JobInfo]:
+    def read_and_remove(cursor: str | None) -> Page[JobInfo]:
         page = ops.jobs(status=status, limit=45, cursor=cursor)
         assert not remove(ids(page.entries[-3:])).rejected
         return page

@@ -11,13 +11,8 @@ from shampoo_queue.contract import tokens
 from shampoo_queue.contract.errors import JobNotFound, Unauthenticated, UnknownLane
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.queries.history import events_after, job_history, lane_history, list_events
-from shampoo_queue.operations.queries.records import (
-    get_job,
-    get_lane,
-    list_claims,
-    list_jobs,
-    list_lanes,
-)
+from shampoo_queue.operations.queries.lanes import list_lanes, read_lane
+from shampoo_queue.operations.queries.records import get_job, list_claims, list_jobs
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.operations.reports.rates import read_kind_rates, read_rates
 from shampoo_queue.operations.reports.stats import count_jobs
@@ -40,7 +35,7 @@ QUERIES: dict[str, Callable[..., Operation[Any]]] = {
     "get_job": partial(get_job, job_id=MISSING_ID),
     "explain_job": partial(explain_job, job_id=MISSING_ID),
     "job_history": partial(job_history, job_id=MISSING_ID),
-    "get_lane": partial(get_lane, lane_id=MISSING_ID),
+    "read_lane": partial(read_lane, lane_id=MISSING_ID),
     "lane_history": partial(lane_history, lane_id=MISSING_ID),
 }
 
@@ -158,13 +153,13 @@ def test_lane_queries_follow_lane_list_visibility(queue: Queue) -> None:
     lane_id = conductor.lane_create(quorum_id=quorum_id, repo="r").lane_id
     conductor.lane_set_state(lane_id=lane_id, state="in_progress")
     for caller in map(Caller, ("boss", "star", "participant", "ungranted-conductor")):
-        lane = run(get_lane(caller, lane_id))
+        lane = run(read_lane(caller, lane_id))
         assert (lane["lane_id"], lane["state"], lane["repo"]) == (lane_id, "in_progress", "r")
         for page in (run(lane_history(caller, lane_id)), run(list_events(caller, event="lane."))):
             assert [event.event for event in page.entries] == ["lane.state_changed", "lane.created"]
     for caller in map(Caller, ("a", "all", "ungranted-participant")):
         assert run(list_events(caller, event="lane.")).entries == ()
-        for query in (get_lane, lane_history):
+        for query in (read_lane, lane_history):
             with pytest.raises(UnknownLane) as error:
                 run(query(caller, lane_id))
             assert error.value.message == "unknown_lane"

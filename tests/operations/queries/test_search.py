@@ -6,8 +6,9 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.queries import records, triage
-from shampoo_queue.operations.queries.records import list_jobs, read_snippets
+from shampoo_queue.operations.queries import triage
+from shampoo_queue.operations.queries.records import list_jobs
+from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.operations.queries.short_ids import find_ids
 from tests.support.queue import Queue
 
@@ -100,7 +101,7 @@ def test_snippets_are_short_and_masked(queue: Queue, boss: Client) -> None:
 def test_steps_are_bounded_in_jobs_and_bytes(
     unaudited: Queue, monkeypatch: pytest.MonkeyPatch, count: int, size: int, steps: list[int]
 ) -> None:
-    monkeypatch.setattr("shampoo_queue.operations.queries.records.PAGE_SECONDS", 0)
+    monkeypatch.setattr("shampoo_queue.operations.queries.paging.PAGE_SECONDS", 0)
     boss = unaudited.principal("boss", "a", conductor=True)
     oldest = create(boss, "needle")
     boss.create_many([{"kind": "k", "project": "a", "payload": "x" * size}] * (count - 1))
@@ -122,7 +123,7 @@ def test_search_pauses_before_it_masks_or_decodes_a_payload(
     async def sleep(seconds: float) -> None:
         pauses.append(seconds)
 
-    monkeypatch.setattr(records, "MASK_SECONDS", 0)
+    monkeypatch.setattr("shampoo_queue.operations.queries.search.MASK_SECONDS", 0)
     monkeypatch.setattr(queue.shampoo.transport, "_sleep", sleep)
     assert len(search(boss, "text")) == 3
     assert len(pauses) == 3 * pauses_each

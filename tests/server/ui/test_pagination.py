@@ -42,7 +42,7 @@ def test_empty_page_links_to_older_results(queue: Queue, sign_in: SignIn, monkey
     ada, boss = sign_in("ada", "p"), queue.principal("boss", "p", conductor=True)
     (rare,) = queue.create(boss, 1, kind="rare", project="p")
     queue.create(boss, 1_100, kind="other", project="p")
-    monkeypatch.setattr("shampoo_queue.operations.queries.records.PAGE_SECONDS", 0.0)
+    monkeypatch.setattr("shampoo_queue.operations.queries.paging.PAGE_SECONDS", 0.0)
     path, pages = "/ui/jobs?kind=rare", 0
     while rare not in (text := ada.get(path).text):
         message = ParsedPage(text).text

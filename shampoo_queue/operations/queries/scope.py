@@ -1,0 +1,56 @@
+"""What every query starts with: a scope, and checked filters.
+
+A principal sees only what its grants cover: a hidden entry looks like a missing one and leaves no gap in a page. An
+operator sees everything. Any query can raise `Unauthenticated`, `Unavailable` or `InvalidArgument`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from shampoo_queue import contract
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.text import encode_id
+from shampoo_queue.operations.calls.arguments import is_unicode
+from shampoo_queue.operations.calls.caller import Caller, CallHeader, Operator
+from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.storage.steps import Operation, ScriptCall
+
+Scope = Caller | Operator
+MAX_QUEUE_PAGES = 20
+"""Queries read 250 combinations of project and kind per call, and stop after this many calls unless thorough."""
+
+
+def run_query(scope: Scope, script: str, *arguments: str) -> Operation[Any]:
+    """Run a repeatable script whose first argument selects principal or operator scope."""
+    if isinstance(scope, Operator):
+        return (yield ScriptCall(script, (*CallHeader(scope.operator), "operator", *arguments)))
+    return (yield from scope.run_script(script, "", *arguments))
+
+
+@remote("grant.list.v1", "lane_list")
+def list_grants(caller: Caller) -> Operation[list[str]]:
+    """Return the caller's own grants, sorted."""
+    projects = yield from run_query(caller, "grant_list")
+    return sorted(project.decode(errors="replace") for project in projects)
+
+
+def check_filters(**filters: Any) -> dict[str, str]:
+    """Validate text filters, and return those that are not None as the scripts expect them."""
+    given = {name: value for name, value in filters.items() if value is not None}
+    max_length = contract.limit("project")
+    for name, value in given.items():
+        # Reject an empty filter, so that an unset shell variable cannot widen a query. An empty project is valid:
+        # it selects untagged work.
+        if value == "" and name != "project":
+            raise InvalidArgument(f"{name} must not be empty; omit it to match everything")
+        if not isinstance(value, str) or not is_unicode(value) or len(value) > max_length:
+            raise InvalidArgument(f"{name} must be a string of at most {max_length} characters")
+    return given | {name: encode_id(given[name]) for name in ("lane_id", "batch_id", "quorum_id") if name in given}
+
+
+def check_choice(name: str, value: str | None, choices: Sequence[str]) -> None:
+    """Raise `InvalidArgument` unless a filter is None or one of the choices."""
+    if value is not None and value not in choices:
+        raise InvalidArgument(f"{name} must be {', '.join(choices[:-1])} or {choices[-1]}")
