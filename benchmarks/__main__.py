@@ -15,6 +15,7 @@ from benchmarks.queues import QUEUES
 
 BENCHMARKS = {
     "peers": comparison.measure_peers,
+    "ratios": comparison.measure_ratios,
     "production": comparison.measure_production,
     "latency": comparison.measure_latency,
     "memory": comparison.measure_memory,
@@ -37,16 +38,17 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--queues", nargs="+", choices=QUEUES, default=list(QUEUES), help="default: all")
     parser.add_argument("--server", default="redis-server", help="server binary (default: %(default)s)")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplier for job counts (default: 1)")
-    parser.add_argument("--rounds", type=int, default=3, help="repetitions of timed measurements (default: 3)")
+    parser.add_argument("--rounds", type=int, help="repetitions of timed measurements (default: 3; 6 for ratios)")
     parser.add_argument("--baseline", type=Path, help="checkout that `startup` compares with (default: this one)")
     parser.add_argument("--publish", action="store_true", help="write the results to docs/performance.md")
     args = parser.parse_args(argv)
     if args.publish and "shampoo" not in args.queues:
         parser.error("--publish compares other queues with shampoo; add it to --queues")
     binary = os.path.abspath(args.server) if os.sep in args.server else args.server
-    options = Options(binary, args.queues, args.scale, args.rounds, args.baseline)
     try:
         for name in [args.benchmark] if args.benchmark else BENCHMARKS:
+            rounds = args.rounds or (6 if name == "ratios" else 3)
+            options = Options(binary, args.queues, args.scale, rounds, args.baseline)
             conditions = report.describe_run(options)
             table = BENCHMARKS[name](options)
             print(f"## {name}\n\n{format_table(table)}\n")

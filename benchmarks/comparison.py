@@ -7,13 +7,17 @@ import statistics
 import sys
 import time
 from collections.abc import Callable
-from operator import itemgetter
+from dataclasses import replace
+from operator import itemgetter, truediv
 from typing import TypeVar
 
 from benchmarks.harness import Options, Row, Table, choose_cores, median_row, on_core, run_relay, run_server
 from benchmarks.queues import QUEUES, Deployment, Queue, RunningWorker
 
 T = TypeVar("T")
+S = TypeVar("S")
+OURS = ("shampoo", "shampoo-async")
+RIVALS = ("bullmq", "dramatiq", "blitzq")
 WARM_UP_JOBS = 5
 ACKNOWLEDGE_SECONDS = 1.0
 JOB_SECONDS = 0.005
@@ -43,6 +47,37 @@ def measure_drain(options: Options) -> Table:
     return _run_rounds(
         options, options.rounds, measure, median_row, score=itemgetter("drain/s"), server_core=server_core
     )
+
+
+def measure_ratios(options: Options) -> Table:
+    """Measure our drain rates as multiples of those of the `RIVALS`. The server and the worker each have a core."""
+    server_core, worker_core = choose_cores()
+
+    def measure(deployment: Deployment) -> float:
+        jobs = options.scaled(40_000 * deployment.queue.job_share)
+        deployment.fill(jobs)
+        with deployment.run_worker(jobs, core=worker_core) as worker:
+            return _wait_for_rate(worker)
+
+    chosen = replace(options, queues=[name for name in OURS + RIVALS if name in options.queues])
+    return compare_rounds(
+        _run_rounds(chosen, options.rounds, measure, list[float], score=statistics.median, server_core=server_core)
+    )
+
+
+def compare_rounds(rates: dict[str, list[float]]) -> Table:
+    """Return each queue's median rate, and for ours the median ratio to each rival's rate in the same round.
+
+    The machine's speed drifts between rounds, and a ratio within one round cancels most of that.
+    """
+    table = {}
+    for name, rounds in rates.items():
+        row = {"drain/s": statistics.median(rounds)}
+        for rival in RIVALS:
+            if name in OURS and rival in rates:
+                row[f"x {QUEUES[rival].title}"] = statistics.median(map(truediv, rounds, rates[rival]))
+        table[QUEUES[name].label] = row
+    return table
 
 
 def measure_unpinned(options: Options) -> Table:
@@ -126,12 +161,12 @@ def _run_rounds(
     options: Options,
     rounds: int,
     measure: Callable[[Deployment], T],
-    summarize: Callable[[list[T]], Row],
+    summarize: Callable[[list[T]], S],
     *,
-    score: Callable[[Row], float] | None = None,
+    score: Callable[[S], float] | None = None,
     keep_finished: bool = False,
     server_core: int | None = None,
-) -> Table:
+) -> dict[str, S]:
     """Measure each queue once per round on a new server. Shuffling spreads machine noise evenly.
 
     With ``score``, each variant of a queue is measured, and the one whose summary scores highest is reported.
@@ -145,7 +180,7 @@ def _run_rounds(
             print(f"round {number}/{rounds}: {name}", file=sys.stderr)
             with run_server(*on_core(server_core, [options.server])) as server:
                 results[name, queue].append(measure(Deployment(queue, server, keep_finished=keep_finished)))
-    table: Table = {}
+    table: dict[str, S] = {}
     for (name, _), measurements in results.items():
         row = summarize(measurements)
         if name not in table or (score and score(row) > score(table[name])):

@@ -13,11 +13,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from benchmarks.harness import Process, Server, on_core, run_command
+from benchmarks.harness import BenchmarkError, Process, Server, on_core, run_command
 from shampoo_queue import __version__
 
 HERE = Path(__file__).parent
-ENVIRONMENTS = HERE.parent / "build" / "benchmarks"
+ENVIRONMENTS = HERE.parent / "build" / "benchmarks" / str(sys.implementation.cache_tag)
 WORKER_TIMEOUT_SECONDS = 180
 
 
@@ -35,6 +35,12 @@ class Queue:
     charted: bool = True
     threaded_worker: str | None = None  # with 8 threads, for jobs that wait, if `worker` has fewer
     tries_threads: bool = False  # whether no-op jobs also run on `threaded_worker`, and the better result counts
+    min_python: tuple[int, int] = (3, 11)
+
+    @property
+    def label(self) -> str:
+        """The heading of the queue's row in a table."""
+        return f"{self.title} {self.version}, {self.setup}"
 
     def list_variants(self) -> list[Queue]:
         """Return the setups to measure with no-op jobs."""
@@ -62,14 +68,19 @@ _DRAMATIQ = "env dramatiq_queue_prefetch=1000 dramatiq with_dramatiq -p 1 --skip
 _HUEY = "huey_consumer with_huey.huey -q"
 
 QUEUES = {
-    "shampoo": Queue(_APP, f"{_WORK} --log-level warning", has_bulk=True, setup="8 threads"),
-    "shampoo-async": Queue(_APP, f"env BENCH_ASYNC=1 {_WORK} --log-level warning", has_bulk=True, setup="200 tasks"),
-    "shampoo-logged": Queue(_APP, _WORK, has_bulk=True, setup="8 threads, a log line per job", charted=False),
-    "shampoo-async-logged": Queue(
-        _APP, f"env BENCH_ASYNC=1 {_WORK}", has_bulk=True, setup="200 tasks, a log line per job", charted=False
-    ),
+    "shampoo": Queue(_APP, _WORK, has_bulk=True, setup="8 threads"),
+    "shampoo-async": Queue(_APP, f"env BENCH_ASYNC=1 {_WORK}", has_bulk=True, setup="200 tasks"),
     "shampoo-raw": Queue(_RAW, f"{_RAW} threads", has_bulk=True, setup="raw API, 8 threads"),
     "shampoo-raw-async": Queue(_RAW, f"{_RAW} async", has_bulk=True, setup="raw API, 200 tasks", charted=False),
+    "blitzq": Queue(
+        "python with_blitzq.py",
+        "python with_blitzq.py work",
+        "blitzq.txt",
+        has_bulk=True,
+        title="BlitzQ",
+        setup="reliable mode, 200 tasks",
+        min_python=(3, 12),
+    ),
     "bullmq": Queue(
         "node with_bullmq.js",
         "node with_bullmq.js work",
@@ -128,7 +139,13 @@ QUEUES = {
 
 
 def install(queue: Queue) -> Path:
-    """Return the queue's environment, building it if it is missing or its pinned versions changed."""
+    """Return the queue's environment, building it if it is missing or its pinned versions changed.
+
+    Every queue runs on this process's Python, so that none gains from a faster interpreter.
+    """
+    if sys.version_info < queue.min_python:
+        needed = ".".join(map(str, queue.min_python))
+        raise BenchmarkError(f"{queue.title} needs Python {needed}. Run on that, or choose others with --queues")
     if queue.requirements is None:
         return Path(sys.prefix)
     pins = HERE / "requirements" / queue.requirements

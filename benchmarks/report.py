@@ -91,9 +91,7 @@ def publish(benchmark: str, table: Table, conditions: Conditions) -> None:
     if benchmark == "peers":
         charted = {name: row for name, row in table.items() if QUEUES[name].charted}
         (DOCS / "images" / "benchmarks.svg").write_text("\n".join(_draw_chart(charted)) + "\n", "utf-8")
-        rows = {
-            f"{QUEUES[name].title} {QUEUES[name].version}, {QUEUES[name].setup}": row for name, row in table.items()
-        }
+        rows = {QUEUES[name].label: row for name, row in table.items()}
         results = f"{format_table(rows)}\n\n{_list_losses(table)}"
         if "bullmq" in table:
             settings += f" BullMQ ran on Node {_read_output('node', '--version')}."

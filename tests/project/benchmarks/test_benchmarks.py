@@ -25,6 +25,7 @@ def run(benchmark: str, queue: str) -> None:
     "benchmark, queue, column",
     [
         ("peers", "shampoo", "drain/s"),
+        ("ratios", "shampoo", "drain/s"),
         ("production", "shampoo", "5 ms jobs/s"),
         ("latency", "shampoo-async", "p50 ms"),
         ("memory", "shampoo", "bytes per finished job"),
@@ -96,6 +97,14 @@ def test_memory_is_published_in_whole_bytes_and_our_equal_setups_share_a_row(pag
         "Celery": "0",
         "Huey": "0",
     }
+
+
+def test_ratios_are_medians_of_the_ratios_within_each_round(page: Path) -> None:
+    table = comparison.compare_rounds({"shampoo": [10, 40, 90], "bullmq": [5, 40, 30]})
+    report.publish("ratios", table, report.Conditions("A.", ""))
+
+    text = page.read_text("utf-8")
+    assert re.search(r"\| drain/s \| x BullMQ \|\n.*\n.*8 threads \| +40 \| +2 \|\n.*Node \| +30 \| +- \|", text)
 
 
 def test_broken_peer_fails_the_benchmark(monkeypatch: pytest.MonkeyPatch) -> None:
