@@ -24,7 +24,7 @@ def load_library(queue: Shampoo) -> str:
 
     Without Redis Functions, only the redis-cli commands are installed, in a key. Return that key's name instead.
     """
-    if not queue.transport.scripting.uses_functions:
+    if not queue.transport.locator.scripting.uses_functions:
         command = scripts.cli_install_command(queue.profile, as_function=False)
         queue.execute(run_step(Command(command)))
         return command[1]

@@ -21,7 +21,7 @@ class UpgradeConnection(Shampoo):
     async def _start(self) -> None:
         if self.remote:
             raise ConfigurationError(NEEDS_REDIS)
-        self.transport.accepted_schemas += keys.UPGRADABLE_SCHEMAS
+        self.transport.handshake.accepted_schemas += keys.UPGRADABLE_SCHEMAS
         await super()._start()
 
 

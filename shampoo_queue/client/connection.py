@@ -82,7 +82,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             self.principal = environment.principal or ""  # `_identify` replaces this with the token's principal
         else:
             self._transport = self.transport = self._transport_type(target, profile, retry_seconds, level)
-            self.warnings = self.transport.warnings
+            self.warnings = self.transport.handshake.warnings
             self.rollbacks = self.transport.rollbacks
             self.default_principal = DefaultPrincipal(
                 self.transport,

@@ -146,7 +146,7 @@ class RequestContext:
         except errors.ConfigurationError as error:
             # The message may describe the deployment, so only the log gets it.
             _warn_once_per_minute(str(error))
-            schema = self.queue.transport.schema
+            schema = self.queue.transport.handshake.schema
             if schema not in (0, keys.SCHEMA):
                 problem = f"the profile uses schema {schema}; this server needs schema {keys.SCHEMA}"
                 raise errors.Unavailable(f"{problem}: {advise_on_schema(schema)}") from None

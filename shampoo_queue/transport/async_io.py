@@ -21,8 +21,9 @@ from shampoo_queue.transport.base import PerLoop
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.transport.executor import CHECK_SECONDS, RedisTransport, split_calls
 from shampoo_queue.transport.pipeline import Pipeline
+from shampoo_queue.transport.redis_py import GET_CONNECTION_ARGS, has_unread_data
 from shampoo_queue.transport.retry import Call, ClientClosedError
-from shampoo_queue.transport.topology import GET_CONNECTION_ARGS, Endpoint, Pools
+from shampoo_queue.transport.topology import Endpoint, Pools
 from shampoo_queue.util.clock import now
 
 MAX_SHARED_PIPELINES = 8
@@ -218,9 +219,7 @@ class _Session:
             return None
         usable = False
         try:
-            # Before redis-py 8, the method is named `can_read_destructive`.
-            can_read = getattr(connection, "can_read", None) or connection.can_read_destructive
-            usable = connection.is_connected and not await can_read()
+            usable = connection.is_connected and not await has_unread_data(connection)
         except (RedisError, OSError):
             pass
         finally:
@@ -269,7 +268,7 @@ class _Session:
         # client would keep using a dead node.
         last = pipeline.calls[-1]
         if last.cancelled and last.unresolved and self._transport.route.may_fail_over():
-            await self._transport.recover(last.reply)
+            await self._transport.locator.recover(last.reply)
 
     def _finish(self, pipeline: Pipeline, task: asyncio.Task[None]) -> None:
         self._shared_tasks.discard(task)

@@ -21,10 +21,14 @@ CLEANUP_SECONDS = 0.5
 
 
 class Transport(ABC):
-    """Performs the steps of operations. ``url`` names the server, without secrets."""
+    """Performs the steps of operations."""
 
     asynchronous = False
-    url: str
+
+    @property
+    @abstractmethod
+    def url(self) -> str:
+        """The server's name, without secrets."""
 
     async def run(self, operation: Operation[T]) -> T:
         """Run an operation and return its result. If interrupted, try once to send its cleanup call."""
@@ -64,10 +68,15 @@ class Transport(ABC):
         """Send a step once and ignore the outcome."""
 
     async def _sleep(self, seconds: float) -> None:
-        if self.asynchronous:
-            await asyncio.sleep(seconds)
-        else:
-            time.sleep(seconds)
+        await sleep(seconds, asynchronous=self.asynchronous)
+
+
+async def sleep(seconds: float, *, asynchronous: bool) -> None:
+    """Wait, and suspend only if the transport is asynchronous."""
+    if asynchronous:
+        await asyncio.sleep(seconds)
+    else:
+        time.sleep(seconds)
 
 
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:

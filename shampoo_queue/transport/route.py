@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import ipaddress
+import math
 import re
 import socket
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
+from functools import lru_cache
 from typing import Any
 
 import redis
@@ -23,6 +23,7 @@ from shampoo_queue.contract.errors import (
     Unavailable,
     connection_failed,
 )
+from shampoo_queue.transport.redis_py import choose_hostname_check
 from shampoo_queue.transport.retry import is_host_mismatch
 from shampoo_queue.transport.urls import Address, redacted
 from shampoo_queue.util.masking import mask_url_secrets
@@ -34,9 +35,6 @@ log = SafeLogger("shampoo_queue")
 # is still unknown.
 Node = Address | None
 
-# A value of the option `ssl_check_hostname`. `create_pool` turns it into true for a host name, and false for an IP
-# address.
-CHECK_NAMES_ONLY = object()
 GREETING_SECONDS = 0.5
 _PROTECTED_MODE = "running in protected mode"  # as Redis and Valkey word it
 DEFAULT_OPTIONS = {
@@ -59,30 +57,14 @@ def create_pool(library: Any, node: Node, options: dict[str, Any]) -> Any:
         return library.ConnectionPool(**options | {"connection_class": library.UnixDomainSocketConnection})
     if node:
         options["host"], options["port"] = node
-    if options.get("ssl_check_hostname") is CHECK_NAMES_ONLY:
-        is_exempt = node is not None and _is_ip_address(node[0])
-        options["ssl_check_hostname"] = not is_exempt
-        if is_exempt:
-            warn_of_unchecked_addresses()
+    choose_hostname_check(options, node)
     return library.ConnectionPool(**options)
 
 
-def _is_ip_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
-
-
-@cache
-def warn_of_unchecked_addresses() -> None:
-    """Log the warning once per process, however many nodes and clients there are."""
-    log.warning(
-        "with redis-py 5, a Sentinel or Cluster node that is reached by IP address may show any host's certificate: "
-        "add ssl_check_hostname=true to the URL if the certificates list those addresses, "
-        "or ssl_check_hostname=false to check no host"
-    )
+@lru_cache(maxsize=256)
+def warn_once(warning: str) -> None:
+    """Log a warning once per process, however many clients connect to the server."""
+    log.warning(warning)
 
 
 def start_thread(function: Callable[..., None], *arguments: Any, may_block: bool = True) -> threading.Thread:
@@ -123,6 +105,11 @@ class Route:
         self.name = redacted(url)  # the URL without secrets, for messages
         # Building a connection also makes an invalid option fail now, and not on first use.
         self.socket_timeout = self.create_pool(node).make_connection().socket_timeout
+
+    @property
+    def max_block_seconds(self) -> float:
+        """The longest that a command may block, so that it returns before the socket times out."""
+        return 0.8 * (self.socket_timeout or math.inf)
 
     def create_pool(self, node: Node) -> Any:
         """Return a redis-py connection pool for a node, without connecting."""

@@ -13,7 +13,7 @@ from redis import exceptions
 
 from shampoo_queue.contract.errors import Internal, JobNotFound, NotDurable, Unavailable
 from shampoo_queue.storage.steps import BlockingPop, Effect, ScriptCall, Step, Stream, run_step
-from shampoo_queue.transport import executor, pipeline, retry
+from shampoo_queue.transport import executor, locator, pipeline, retry
 from shampoo_queue.transport.base import run_blocking
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.transport.sync_io import SyncTransport
@@ -45,7 +45,10 @@ class Simulator:
         self._replies = deque(replies)
         level = DurabilityLevel.parse(durability, 1)
         transport = SyncTransport("memory://simulated", "p", retry_seconds, level)
-        with patch.multiple(transport, _send_pipeline=self._send_pipeline, _sleep=self._sleep, recover=self._recover):
+        with (
+            patch.multiple(transport, _send_pipeline=self._send_pipeline, _sleep=self._sleep),
+            patch.object(transport.locator, "recover", self._recover),
+        ):
             return run_blocking(transport.run(run_step(step)))
 
     async def _sleep(self, seconds: float) -> None:
@@ -79,7 +82,7 @@ class Simulator:
 @pytest.fixture
 def simulator(monkeypatch: pytest.MonkeyPatch) -> Simulator:
     simulator = Simulator()
-    for module in (executor, retry):
+    for module in (executor, locator, retry):
         monkeypatch.setattr(module, "now", lambda: simulator.now)
     return simulator
 

@@ -59,7 +59,7 @@ def test_two_versions_run_side_by_side(queue: Queue, tmp_path: Path) -> None:
     for version in (1, 2, 1):
         queue.use_scripts(write_sources(tmp_path / str(version), {"lib/a": f"return function() return {version} end"}))
         assert queue.run_script("main") == [version]
-    assert queue.shampoo.transport.scripting.uses_functions
+    assert queue.shampoo.transport.locator.scripting.uses_functions
 
 
 def test_every_module_is_used() -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from shampoo_queue import ConfigurationError, Shampoo
-from shampoo_queue.transport import executor
+from shampoo_queue.transport import executor, locator
 from tests.support.client_modes import ClientMode
 from tests.support.servers import HOST
 from tests.transport.helpers import StartServer, drop_connections, run_one_job, spin
@@ -63,7 +63,7 @@ def url_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_write_to_a_paused_server_follows_the_file(
     start_server: StartServer, mode: ClientMode, url_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(executor, "URL_FILE_SECONDS", math.inf)
+    monkeypatch.setattr(locator, "URL_FILE_SECONDS", math.inf)
     old, new = start_server(), start_server()
     url_file.write_text(old.url)
     shampoo = mode.connect(None)
@@ -76,7 +76,7 @@ def test_write_to_a_paused_server_follows_the_file(
 def test_reads_follow_the_file_to_another_server_but_keep_a_working_password(
     start_server: StartServer, mode: ClientMode, url_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(executor, "URL_FILE_SECONDS", 0)
+    monkeypatch.setattr(locator, "URL_FILE_SECONDS", 0)
     old, new = start_server("--requirepass", "first"), start_server()
     run_one_job(mode.connect(new.url))
     url_file.write_text(f"redis://:first@{HOST}:{old.port}")

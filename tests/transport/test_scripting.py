@@ -115,7 +115,7 @@ def test_replica_serves_a_read_only_user(server: Server, shampoo: Shampoo, loade
     server.call("REPLICAOF", HOST, free_port())
     server.call("ACL", "SETUSER", "default", "-@write", "+function|load")
     assert len(shampoo.registry.principals()) == 1
-    assert shampoo.transport.scripting.uses_functions == loaded
+    assert shampoo.transport.locator.scripting.uses_functions == loaded
 
 
 def test_mode_can_be_forced(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:

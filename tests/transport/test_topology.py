@@ -14,7 +14,7 @@ import redis.asyncio
 
 from shampoo_queue import ConfigurationError, EngineError, Shampoo
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.transport.route import warn_of_unchecked_addresses
+from shampoo_queue.transport.redis_py import warn_of_unchecked_addresses
 from tests.support.client_modes import ClientMode
 from tests.support.deployment import CONFIGS
 from tests.support.servers import HOST, Cluster, free_port, valkey, wait_until
