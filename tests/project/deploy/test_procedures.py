@@ -550,7 +550,7 @@ def test_repair_after_a_move_by_replication_from_sentinel(binary: str, tmp_path:
             "delete the line": lambda _: file.write_text(re.sub(r"(?m)^replicaof .*", "", file.read_text())),
         }
         with run_load(target.url) as load:
-            follow(MOVE, "Repair a move from Sentinel that followed 1.5.0's advice", actions, skipped)
+            follow("docs/how-to/repair.md", "Detach a server from its former sentinels", actions, skipped)
         restart_everything(source, target)
         assert bool(count_lost(target, load.created)) == bool(skipped)
 
