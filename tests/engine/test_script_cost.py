@@ -132,6 +132,7 @@ def metered(queue: Queue, folder: Path, claim_prefix: str = "") -> Iterator[Coun
 def measure(engine: Engine, folder: Path, size: int, claim_prefix: str) -> Counter[str]:
     """Return the costs of the workload on a backlog of this size."""
     with closing(Queue(engine)) as queue:
+        queue.stop_clock()  # the statistics get more rows with each new minute, and with each new range of durations
         quorum_id = fill(queue, size)
         with metered(queue, folder, claim_prefix) as costs:
             run_workload(queue, quorum_id)
