@@ -43,6 +43,13 @@ class Loop:
         if process:
             self._resume(process, value)
 
+    def notify_soon(self, wait: Wait, value: object) -> None:
+        """End a wait now, so that its timeout cannot come first, but resume its process after the current callback."""
+        process = wait.process
+        wait.process = None
+        if process:
+            self.call_later(0, self._resume, process, value)
+
     def run_for(self, duration_ms: int) -> None:
         end = self.now + duration_ms
         while self._events and self._events[0][0] <= end:

@@ -93,7 +93,7 @@ class Server:
                 self.wakeups_to_lose -= 1
                 self._on_fault()
             else:
-                self._loop.call_later(0, self._loop.notify, self._blocked.pop(key.decode()), notification)
+                self._loop.notify_soon(self._blocked.pop(key.decode()), notification)
             popped = self._send(self._pop_any())
 
     def _set_clock(self) -> Command:
