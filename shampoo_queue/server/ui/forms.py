@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 
@@ -9,7 +10,7 @@ from starlette.datastructures import URL
 from starlette.responses import Response
 
 from shampoo_queue.contract import limit
-from shampoo_queue.contract.errors import CallError, JobChanged, ParentFailed, Unauthenticated
+from shampoo_queue.contract.errors import CallError, InvalidArgument, JobChanged, ParentFailed, Unauthenticated
 from shampoo_queue.server.safe_logging import report_internal_error
 from shampoo_queue.server.ui.outcomes import Outcome, identify_submission
 from shampoo_queue.server.ui.rendering import Page, check_address, redirect
@@ -47,6 +48,21 @@ async def submit(page: Page, form: Form, action: Action, path_params: Mapping[st
 def read_text(form: Form, name: str) -> str:
     """Return a text field. Browsers send every line break as CRLF."""
     return form.get(name, "").replace("\r\n", "\n").rstrip()
+
+
+def read_number(form: Form, name: str) -> int | None:
+    """Return a field that holds a version, or None if it is empty. Raises `InvalidArgument`."""
+    text = form.get(name, "")
+    if not re.fullmatch("[0-9]{0,18}", text):
+        raise InvalidArgument(f"{name} must be an integer")
+    return int(text) if text else None
+
+
+def read_priority(form: Form) -> int:
+    """Return the field ``priority``. Raises `InvalidArgument`."""
+    if not re.fullmatch("-?[0-9]{1,18}", form.get("priority", "")):
+        raise InvalidArgument("priority must be an integer")
+    return int(form["priority"])
 
 
 def describe_error(error: CallError) -> Outcome:

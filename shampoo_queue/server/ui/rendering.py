@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 import secrets
+import time
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -18,7 +19,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.staticfiles import StaticFiles
 
-from shampoo_queue.contract.errors import CallError
+from shampoo_queue.contract.errors import CallError, NotFound
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS
 from shampoo_queue.server.ui.filters import (
@@ -30,6 +31,7 @@ from shampoo_queue.server.ui.filters import (
     build_plan_url,
 )
 from shampoo_queue.server.ui.outcomes import Outcome, Outcomes
+from shampoo_queue.storage.codec import format_timestamp
 
 HOME_PATH = "/ui/"
 HEADERS = DEFAULT_HEADERS | {
@@ -170,3 +172,16 @@ def check_address(address: str) -> str:
     if has_way_out or not _ADDRESS.fullmatch(address) or path.startswith(("/ui/sign-in", "/ui/sign-out")):
         return HOME_PATH
     return address
+
+
+async def show_not_found(page: Page, rest: str) -> Response:
+    """Show the 404 page. A path with a trailing slash redirects instead."""
+    if rest.endswith("/") and ".." not in rest:
+        return redirect(page.request, f"/ui/{quote(rest.rstrip('/'))}")
+    await page.user.verify()
+    raise NotFound("there is no such page")
+
+
+def format_now() -> str:
+    """Return this machine's time, for pages whose queries do not return the Redis time."""
+    return format_timestamp(time.time_ns() // 1_000_000)

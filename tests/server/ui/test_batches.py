@@ -8,7 +8,7 @@ from html import unescape
 import pytest
 
 from shampoo_queue import Client
-from shampoo_queue.server.ui import batches
+from shampoo_queue.server.ui.pages import batches
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses
 from tests.server.ui.helpers import MARKUP, Browser, SignIn, check_page, read_flash
 from tests.support.cli import Cli
@@ -50,7 +50,7 @@ def test_list_shows_progress_and_batches_that_were_left_open(clock: Clock, ada: 
 
 
 def test_older_batches_are_on_the_next_page(ada: Browser, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batches, "_PAGE_SIZE", 1)
+    monkeypatch.setattr(batches, "PAGE_SIZE", 1)
     older, newer = (fill(client, 0)[0] for _ in range(2))
     page = ada.get(find_link(ada, "/ui/batches", "Older")).text
     assert older in page and newer not in page

@@ -140,7 +140,7 @@ def test_retry_reports_the_dependents(boss: Client, sign_in: SignIn, in_bulk: bo
 def test_bulk_cancellation_without_a_reason_is_one_cause_of_its_own(
     queue: Queue, boss: Client, sign_in: SignIn, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shampoo_queue.server.ui.views._BULK_JOBS", 100)
+    monkeypatch.setattr("shampoo_queue.server.ui.pages.bulk._BULK_JOBS", 100)
     earlier, *_ = queue.create(boss, 102, project="p")
     ada = sign_in("ada", "p")
     ada.send(ada.find_form(f"/ui/jobs/{earlier}", "Cancel job"))
@@ -151,7 +151,7 @@ def test_bulk_cancellation_without_a_reason_is_one_cause_of_its_own(
 
 
 def test_limits_are_reported(queue: Queue, boss: Client, sign_in: SignIn, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shampoo_queue.server.ui.views._BULK_JOBS", 100)
+    monkeypatch.setattr("shampoo_queue.server.ui.pages.bulk._BULK_JOBS", 100)
     monkeypatch.setattr(triage, "group_failures", partial(triage.group_failures, limit=10))
     queue.create(boss, 101, project="p")
     ada = sign_in("ada", "*")

@@ -340,7 +340,7 @@ def test_static_files_support_conditional_requests(sign_in: SignIn, anonymous: B
         assert first.headers["x-content-type-options"] == "nosniff"
         assert anonymous.get(f"/ui/static/{name}", If_None_Match=first.headers["etag"]).status_code == 304
     ada = sign_in("ada", "*")
-    for name in ("missing.css", "%2e%2e", "%2e%2e/views.py", "..%2fviews.py", "%00", "x" * 5_000):
+    for name in ("missing.css", "%2e%2e", "%2e%2e/login.py", "..%2flogin.py", "%00", "x" * 5_000):
         assert ada.get(f"/ui/static/{name}").status_code == 404
 
 

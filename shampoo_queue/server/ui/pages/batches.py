@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from starlette.responses import Response
 
-from shampoo_queue.contract.errors import NotFound
+from shampoo_queue.contract.errors import BatchNotFound, Denied, NotFound
 from shampoo_queue.contract.states import BATCH_STATUSES
+from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations import batches
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.search import read_snippets
+from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import choices
+from shampoo_queue.server.ui.addresses import PAGE_SIZE
 from shampoo_queue.server.ui.filters import format_job_count
 from shampoo_queue.server.ui.forms import Form, refuse_outdated
 from shampoo_queue.server.ui.outcomes import Outcome
 from shampoo_queue.server.ui.rendering import Page
 from shampoo_queue.util import clock
 
-_PAGE_SIZE = 50
 _PENDING_ROWS = 10
 _CANCEL_SECONDS = 2  # The upkeep cancels the jobs that a request leaves.
 
@@ -25,7 +29,7 @@ async def show_batches(page: Page) -> Response:
     """Show one page of batches with their progress, newest first."""
     filters = page.read_filters("status", "name", "project")
     cursor = page.get("cursor")
-    listing = await page.user.run(batches.list_batches, limit=_PAGE_SIZE, cursor=cursor, **filters)
+    listing = await page.user.run(batches.list_batches, limit=PAGE_SIZE, cursor=cursor, **filters)
     return page.render(
         "batches.html",
         live=not cursor,
@@ -70,3 +74,10 @@ async def update_batch(page: Page, form: Form, batch_id: str, action: str) -> Ou
         batch = await page.user.execute(batches.cancel_some(operator, batch_id))
     details = [] if batch.ended else [f"The queue is cancelling the remaining {format_job_count(batch.pending)}."]
     return Outcome("Batch cancelled.", details)
+
+
+async def is_batch(user: RequestContext, text: str) -> bool:
+    """Return whether the text is the ID of a batch that the user can see."""
+    with suppress(BatchNotFound, Denied):  # Redis denies it if the server's ACL lacks the keys of batches
+        return bool(encode_id(text) == text and await user.run(batches.get_batch, text))
+    return False

@@ -1,0 +1,124 @@
+"""A bulk action: its confirmation, its form and its result."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import replace
+
+from starlette.datastructures import URL
+from starlette.responses import Response
+
+from shampoo_queue.contract.errors import (
+    ERRORS_BY_CODE,
+    Denied,
+    NotFound,
+    Unavailable,
+)
+from shampoo_queue.operations import batches
+from shampoo_queue.operations.manage.bulk_actions import warn_about_batch
+from shampoo_queue.operations.queries import triage
+from shampoo_queue.operations.queries.search import read_snippets
+from shampoo_queue.operations.queries.triage import Selection, date_cancel_reason
+from shampoo_queue.server.ui import choices
+from shampoo_queue.server.ui.addresses import JOB_FILTERS, to_arguments
+from shampoo_queue.server.ui.filters import (
+    format_job_count,
+)
+from shampoo_queue.server.ui.forms import Form, read_priority
+from shampoo_queue.server.ui.outcomes import RESULT_PATH, Outcome
+from shampoo_queue.server.ui.pages.job import add_dependents
+from shampoo_queue.server.ui.rendering import Page, format_now
+
+_BULK_JOBS = 10_000
+_BULK_SEARCH_SECONDS = 20
+_BULK_MESSAGES = {
+    "retry": "Retried {}",
+    "run-now": "{} due now",
+    "prioritize": "Changed the priority of {}",
+    "cancel": "Cancelled {}",
+}
+
+
+async def confirm_bulk(page: Page, action: str) -> Response:
+    """Count the jobs that a bulk action would change, and ask for confirmation."""
+    if action not in triage.ACTION_STATUSES:
+        raise NotFound
+    if not await choices.can_operate(page.user):
+        raise Denied("bulk actions require a conductor's token with the ops:write scope")
+    filters = page.read_filters(*JOB_FILTERS, "cause", "error")
+    where = triage.JobFilter(**to_arguments(filters))
+    query = triage.select_jobs(page.user.caller, action, where, limit=_BULK_JOBS, seconds=_BULK_SEARCH_SECONDS)
+    selection = await page.user.execute(query)
+    snippets = await page.user.run(read_snippets, selection.sample)
+    return page.render(
+        "bulk.html",
+        live=False,
+        now=format_now(),
+        action=action,
+        filters=filters,
+        reason=page.get("reason") or "",
+        priority=page.get("priority") or "",
+        selection=selection,
+        snippets=snippets,
+    )
+
+
+async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
+    """Act on the jobs that the confirmation page counted."""
+    if action not in _BULK_MESSAGES:
+        raise NotFound
+    await page.user.verify()
+    reason = form.get("reason") or date_cancel_reason()
+    priority = read_priority(form) if action == "prioritize" else None
+    bulk = page.user.controls.begin_bulk(action, reason, priority)
+    batch = None
+    if action == "retry" and (batch_id := page.get("batch")):
+        batch = await page.user.run(batches.get_batch, batch_id)
+
+    problems = []
+    try:
+        await page.user.execute(bulk.run(_read_selection(form).chunks()))
+    except Unavailable as error:
+        if not bulk.count:
+            raise
+        problems.append(f"Stopped early, and a few more jobs may have been changed: {error.message}.")
+    result = warn_about_batch(bulk.result, batch) if batch else bulk.result
+    problems += _describe_skipped(result.rejected)
+
+    text = _BULK_MESSAGES[action].format(format_job_count(bulk.count))
+    outcome = Outcome(text, [*problems, *result.warnings], address=RESULT_PATH)
+    if problems or "partial" in form:
+        outcome = replace(outcome, search_again=_build_confirmation_url(page, action, reason, priority))
+    return add_dependents(outcome, len(result.dependents_retried), dict(result.dependents_held_back))
+
+
+def _read_selection(form: Form) -> Selection:
+    """Return the jobs in a confirmation's form, which lists each as ``job_id.event``."""
+    pairs = re.findall(r"([0-9a-f-]{36})\.([0-9]{1,18})", form.get("jobs", ""))
+    return Selection({job_id: int(event) for job_id, event in pairs})
+
+
+def _describe_skipped(rejected: Iterable[tuple[str, str]]) -> list[str]:
+    """Return a sentence for each error among pairs of a job's ID and an error code."""
+    counts = Counter(ERRORS_BY_CODE[code].base_message for _, code in rejected)
+    return [f"{format_job_count(count)} skipped: {message}." for message, count in counts.items()]
+
+
+def _build_confirmation_url(page: Page, action: str, reason: str, priority: int | None) -> str:
+    """Return the address that confirms the same action again, for the jobs that still match."""
+    url = URL(f"/ui/bulk/{action}?{page.request.url.query}")
+    if action == "cancel":
+        url = url.include_query_params(reason=reason)
+    if priority is not None:
+        url = url.include_query_params(priority=priority)
+    return str(url)
+
+
+async def show_result(page: Page) -> Response:
+    """Show the outcome of a bulk action, or that a form is still being carried out."""
+    await page.user.verify()
+    if not page.outcome:
+        raise NotFound("this result is no longer kept; History has what was changed")
+    return page.render("result.html", live=bool(page.outcome.running), outcome=page.outcome)

@@ -1,0 +1,33 @@
+"""The pages of failures, grouped by cause."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from starlette.responses import Response
+
+from shampoo_queue.operations.queries import records, triage
+from shampoo_queue.operations.queries.search import read_snippets
+from shampoo_queue.operations.reports import explain, stats
+from shampoo_queue.server.ui import choices
+from shampoo_queue.server.ui.addresses import (
+    to_arguments,
+)
+from shampoo_queue.server.ui.rendering import Page
+
+
+async def show_failures(page: Page) -> Response:
+    """Show failures by cause or, with ``cause``, one group and its latest error."""
+    filters = page.read_filters("status", "kind", "project", "batch")
+    failures = await page.user.run(triage.group_failures, **to_arguments(filters))
+    values: dict[str, Any] = page.read_filters("cause") | {"failures": failures, "filters": filters}
+    values["statuses"] = triage.FAILURE_STATUSES
+    values["can_operate"] = await choices.can_operate(page.user)
+    for group in failures.groups:
+        if group.cause == values.get("cause"):
+            detail = await page.user.run(records.preview_job, group.jobs[0].job_id)
+            values["snippets"] = await page.user.run(read_snippets, group.jobs)
+            values["advice"] = explain.advise_on_expiry(group.jobs[0])
+            return page.render("cause.html", now=detail.now, group=group, detail=detail, **values)
+    counts = await page.user.run(stats.count_jobs)
+    return page.render("failures.html", now=counts.now, counts=counts, **values)

@@ -1,0 +1,129 @@
+"""The pages and forms of one job. A form names the version that its page showed, and does nothing to a newer one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from itertools import groupby, islice
+
+from starlette.responses import Response
+
+from shampoo_queue.contract import LogEntry, limit
+from shampoo_queue.contract.errors import (
+    JobNotFound,
+    NotFound,
+)
+from shampoo_queue.operations.jobs import logs
+from shampoo_queue.operations.queries import history, records
+from shampoo_queue.operations.queries.triage import CANCEL_REASON
+from shampoo_queue.operations.reports import explain
+from shampoo_queue.server.service import ToolService
+from shampoo_queue.server.ui import choices
+from shampoo_queue.server.ui.filters import (
+    build_batch_url,
+    format_job_count,
+)
+from shampoo_queue.server.ui.forms import Form, read_number, read_priority
+from shampoo_queue.server.ui.outcomes import Outcome
+from shampoo_queue.server.ui.pages.batches import is_batch
+from shampoo_queue.server.ui.rendering import Page, redirect
+
+_PAYLOAD_PREVIEW_BYTES = 16_384
+# Enough pages to read a log of the maximum size, even if each page is one entry short of full. Without a limit,
+# `show_log` might never finish for a job that keeps writing.
+_MAX_LOG_PAGES = limit("log") // (limit("log_page") - limit("log_entry")) + 1
+_HELD_BACK_REASONS = {
+    "parent_failed": "another of its parents has failed",
+    "ttl_expired": "it is too late to start it",
+    "unique_key_in_use": "another job has its unique key",
+    "quota_exceeded": "its project is at its quota",
+}
+_MAX_LISTED_JOBS = 20
+
+
+async def show_job(page: Page, job_id: str) -> Response:
+    """Show a job's fields, latest output, payload and history, and explain whether it can be claimed."""
+    before = page.get("before")
+    try:
+        detail = await page.user.run(records.preview_job, job_id, payload_bytes=_PAYLOAD_PREVIEW_BYTES)
+    except JobNotFound:
+        if await is_batch(page.user, job_id):  # a job's page links to its parents without knowing which are batches
+            return redirect(page.request, build_batch_url(job_id))
+        raise
+    explanation = await page.user.run(explain.observe_job, job_id)
+    role = await page.user.verify()
+    group_delayed = bool(explanation.group_delayed_until)
+    latest = await page.user.run(history.job_history, job_id)
+    return page.render(
+        "job.html",
+        now=detail.now,
+        job=detail.job,
+        detail=detail,
+        explanation=explanation,
+        output=_join_attempts((await page.user.run(logs.job_log, job_id)).entries),
+        events=await page.user.run(history.job_history, job_id, cursor=before) if before else latest,
+        may_still_run=choices.may_still_run(detail.job, latest.entries),
+        before=before,
+        actions=choices.list_job_actions(page.user, role, detail.job, group_delayed=group_delayed),
+    )
+
+
+async def show_log(page: Page, job_id: str) -> Response:
+    """Show all that is kept of a job's log."""
+    log = await page.user.run(logs.job_log, job_id, cursor="0")
+    entries = list(log.entries)
+    dropped = log.dropped
+    for _ in range(_MAX_LOG_PAGES - 1):
+        log = await page.user.run(logs.job_log, job_id, cursor=log.cursor)
+        if not log.entries:
+            break
+        entries += log.entries
+        dropped = dropped or log.dropped
+    return page.render("log.html", live=False, job_id=job_id, output=_join_attempts(entries), dropped=dropped)
+
+
+def _join_attempts(entries: Sequence[LogEntry]) -> list[tuple[int, str]]:
+    """Return the number and the output of each attempt in turn."""
+    attempts = groupby(entries, key=lambda entry: entry.attempt)
+    return [(attempt, "".join(entry.text for entry in group)) for attempt, group in attempts]
+
+
+async def update_job(service: ToolService, page: Page, form: Form, job_id: str, action: str) -> Outcome:
+    """Change one job, as ``action`` says. The version is a claim's fence, or the last event."""
+    user = page.user
+    fence = read_number(form, "fence")
+    event = read_number(form, "event") or 0
+    if action == "release":
+        await service.call(user, "job_release", {"job_id": job_id}, fence=fence, interface="ui")
+        return Outcome("Job released.")
+    if action == "fail":
+        arguments = {"job_id": job_id, "outcome": "failed", "result_ref": form.get("result_ref", "")}
+        await service.call(user, "job_complete", arguments, fence=fence, interface="ui")
+        return Outcome("Job marked as failed.")
+    if action == "retry":
+        result = await user.execute(user.controls.retry(job_id, fence=fence, event=event))
+        outcome = Outcome("Job requeued and its attempts reset.", result.warnings)
+        return add_dependents(outcome, result.dependents_retried, result.dependents_held_back)
+    if action == "cancel":
+        await user.execute(user.controls.cancel(job_id, form.get("reason") or CANCEL_REASON, event=event))
+        return Outcome("Job cancelled.")
+    if action == "run-now":
+        await user.execute(user.controls.run_now(job_id, event=event))
+        return Outcome("The job is due now.")
+    if action == "prioritize":
+        priority = read_priority(form)
+        await user.execute(user.controls.prioritize(job_id, priority, event=event))
+        return Outcome(f"Priority set to {priority}.")
+    raise NotFound
+
+
+def add_dependents(outcome: Outcome, retried: int, held_back: Mapping[str, str]) -> Outcome:
+    """Add what a retry did to the jobs that had failed with their parents."""
+    details = list(outcome.details)
+    if retried:
+        details.append(f"Also retried: {format_job_count(retried)} that had failed with a parent.")
+    if held_back:
+        details.append(f"Not retried: {format_job_count(len(held_back))} that had failed with a parent.")
+    listed = islice(held_back.items(), _MAX_LISTED_JOBS)
+    jobs = {job_id: f"stays failed, because {_HELD_BACK_REASONS.get(code, code)}" for job_id, code in listed}
+    return replace(outcome, details=details, jobs=jobs)

@@ -1,0 +1,72 @@
+"""The pages of kinds, and the form that pauses or resumes one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from starlette.responses import Response
+
+from shampoo_queue.contract.errors import (
+    NotFound,
+)
+from shampoo_queue.operations.queries import triage
+from shampoo_queue.operations.reports import rates, stats, unserved
+from shampoo_queue.server.ui import charts, choices
+from shampoo_queue.server.ui.addresses import read_window
+from shampoo_queue.server.ui.forms import Form
+from shampoo_queue.server.ui.outcomes import Outcome
+from shampoo_queue.server.ui.rendering import Page
+
+
+async def show_kinds(page: Page) -> Response:
+    """Show each kind's counts, activity, limits and pause or, with ``kind``, the page of one kind."""
+    counts = await page.user.run(stats.count_jobs)
+    role = await page.user.verify()
+    kinds: dict[str, dict[str, Any]] = {row["kind"]: dict(row) for row in counts.kinds}
+    # Add the paused or limited kinds that have no jobs, which `count_jobs` omits.
+    if role.all_projects:
+        controls = await page.user.execute(page.user.controls.controls())
+        paused = controls["paused_kinds"]
+        limits = controls["limited_kinds"]
+        rate_limits = controls["rate_limits"]
+        for kind in (*paused, *limits, *rate_limits):
+            kinds.setdefault(kind, {"paused": kind in paused, "limit": limits.get(kind), "rate": rate_limits.get(kind)})
+    values: dict[str, Any] = {"now": counts.now, "partial": counts.partial}
+    values["can_pause"] = role.all_projects and await choices.can_operate(page.user)
+    chosen = page.get("kind")
+    if chosen:
+        return await _show_kind(page, chosen, kinds.get(chosen, {}), values)
+    summaries = {kind: charts.Summary(each) for kind, each in (await page.user.run(rates.read_kind_rates)).items()}
+    for kind, summary in summaries.items():
+        # List a kind with recent activity, even if retention has deleted all its jobs.
+        if any(summary.totals.values()):
+            kinds.setdefault(kind, {})
+    return page.render("kinds.html", kinds=kinds, summaries=summaries, no_activity=charts.Summary([]), **values)
+
+
+async def _show_kind(page: Page, kind: str, row: Mapping[str, Any], values: Mapping[str, Any]) -> Response:
+    window = read_window(page)
+    buckets = (await page.user.run(rates.read_kind_rates, window, kind))[kind]
+    return page.render(
+        "kind.html",
+        kind=kind,
+        row=row,
+        unserved=[each for each in await page.user.run(unserved.list_unserved) if each["kind"] == kind],
+        activity=charts.Activity(buckets, window),
+        failures=await page.user.run(triage.group_failures, kind=kind),
+        **values,
+    )
+
+
+async def update_kind(page: Page, form: Form) -> Outcome:
+    """Pause or resume a kind."""
+    user = page.user
+    kind = form.get("kind", "")
+    if form.get("action") == "pause":
+        changed = await user.execute(user.controls.pause("kind", kind))
+        return Outcome("Kind paused. Running jobs continue." if changed else "The kind was already paused.")
+    if form.get("action") == "resume":
+        changed = await user.execute(user.controls.resume("kind", kind))
+        return Outcome("Kind resumed." if changed else "The kind was not paused.")
+    raise NotFound

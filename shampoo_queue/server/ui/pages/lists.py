@@ -1,0 +1,43 @@
+"""The pages that are one list and have no form: schedules, workers and the history."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from shampoo_queue.operations import schedules
+from shampoo_queue.operations.jobs.workers import WORKER_STATUSES, list_workers
+from shampoo_queue.operations.queries import history
+from shampoo_queue.server.ui.addresses import (
+    PAGE_SIZE,
+    describe_paging,
+)
+from shampoo_queue.server.ui.rendering import Page
+
+_EVENT_PREFIXES = ("job.", "lane.", "principal.", "quorum.", "task.", "token.", "kind.")
+
+
+async def show_schedules(page: Page) -> Response:
+    """Show the schedules, and why any of them is stopped."""
+    rows = await page.user.run(schedules.list_schedules)
+    return page.render("schedules.html", schedules=rows)
+
+
+async def show_workers(page: Page) -> Response:
+    """Show the live workers and other lease holders."""
+    listing = await page.user.run(list_workers)
+    return page.render("workers.html", now=listing.now, listing=listing, meanings=WORKER_STATUSES)
+
+
+async def show_history(page: Page) -> Response:
+    """Show one page of events, newest first."""
+    filters = page.read_filters("event", "project", "actor")
+    listing = await page.user.run(history.list_events, limit=PAGE_SIZE, cursor=page.get("cursor"), **filters)
+    paging = describe_paging(page, filters, listing.cursor)
+    return page.render(
+        "history.html",
+        live=not page.get("cursor"),
+        now=listing.now,
+        events=listing.entries,
+        prefixes=_EVENT_PREFIXES,
+        **paging,
+    )
