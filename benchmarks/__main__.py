@@ -7,13 +7,15 @@ import logging
 import os
 import signal
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 from benchmarks import batches, comparison, cost, depth, lowering, pump, remote, report, scale, startup, typed
-from benchmarks.harness import BenchmarkError, Options, format_table
+from benchmarks.harness import BenchmarkError, Options, Table, format_table
 from benchmarks.queues import QUEUES
+from benchmarks.width.run import measure_width
 
-BENCHMARKS = {
+BENCHMARKS: dict[str, Callable[[Options], Table | str]] = {
     "peers": comparison.measure_peers,
     "ratios": comparison.measure_ratios,
     "production": comparison.measure_production,
@@ -28,6 +30,7 @@ BENCHMARKS = {
     "typed": typed.measure_typed,
     "batches": batches.measure_batches,
     "startup": startup.measure_startup,
+    "width": measure_width,
 }
 
 
@@ -40,15 +43,18 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--scale", type=float, default=1.0, help="multiplier for job counts (default: 1)")
     parser.add_argument("--rounds", type=int, help="repetitions of timed measurements (default: 3; 6 for ratios)")
     parser.add_argument("--baseline", type=Path, help="checkout that `startup` compares with (default: this one)")
+    parser.add_argument("--rows", default="", metavar="REGEX", help="rows of `width`, such as 'batch.*HTTP'")
     parser.add_argument("--publish", action="store_true", help="write the results to docs/performance.md")
     args = parser.parse_args(argv)
     if args.publish and "shampoo" not in args.queues:
         parser.error("--publish compares other queues with shampoo; add it to --queues")
+    if args.publish and args.rows:
+        parser.error("--publish writes the whole table; leave out --rows")
     binary = os.path.abspath(args.server) if os.sep in args.server else args.server
     try:
         for name in [args.benchmark] if args.benchmark else BENCHMARKS:
             rounds = args.rounds or (6 if name == "ratios" else 3)
-            options = Options(binary, args.queues, args.scale, rounds, args.baseline)
+            options = Options(binary, args.queues, args.scale, rounds, args.baseline, args.rows)
             conditions = report.describe_run(options)
             table = BENCHMARKS[name](options)
             print(f"## {name}\n\n{format_table(table)}\n")

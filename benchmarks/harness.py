@@ -40,6 +40,7 @@ class Options:
     scale: float
     rounds: int
     baseline: Path | None = None
+    rows: str = ""
 
     def scaled(self, jobs: float) -> int:
         """Apply ``--scale`` to a job count."""
@@ -205,8 +206,10 @@ def median_row(rows: Sequence[Row]) -> Row:
     return {column: statistics.median(row[column] for row in rows) for column in rows[0]}
 
 
-def format_table(table: Table) -> str:
-    """Format results as an aligned Markdown table, with a dash where a row lacks a column."""
+def format_table(table: Table | str) -> str:
+    """Format results as an aligned Markdown table, with a dash where a row lacks a column. Text stays as it is."""
+    if isinstance(table, str):
+        return table
     columns = list(dict.fromkeys(column for row in table.values() for column in row))
     lines = [["", *columns], ["---", *["---:"] * len(columns)]]
     lines += [[label, *(format_number(row.get(column)) for column in columns)] for label, row in table.items()]

@@ -78,17 +78,17 @@ def describe_run(options: Options) -> Conditions:
     return Conditions(environment, settings)
 
 
-def publish(benchmark: str, table: Table, conditions: Conditions) -> None:
+def publish(benchmark: str, table: Table | str, conditions: Conditions) -> None:
     """Replace the text between the benchmark's markers, if the page has them, and record where it was measured."""
     path = DOCS / "performance.md"
     page = path.read_text("utf-8")
     if f"<!-- results: {benchmark} -->" not in page:
         return
-    if benchmark == "memory":
+    if benchmark == "memory" and isinstance(table, dict):
         table = _summarize_memory(table)
     results = format_table(table)
     settings = conditions.settings
-    if benchmark == "peers":
+    if benchmark == "peers" and isinstance(table, dict):
         charted = {name: row for name, row in table.items() if QUEUES[name].charted}
         (DOCS / "images" / "benchmarks.svg").write_text("\n".join(_draw_chart(charted)) + "\n", "utf-8")
         rows = {QUEUES[name].label: row for name, row in table.items()}

@@ -1,0 +1,402 @@
+"""What a row acts on, and how to tell that the call did its work. Preparing and checking are not measured."""
+
+from __future__ import annotations
+
+import json
+import math
+import time
+import uuid
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from benchmarks.harness import BenchmarkError
+from benchmarks.width.handlers import KIND
+from benchmarks.width.profile import HOUR, RARE_CRON, RARE_KIND, RARE_TEXT, Profile
+from shampoo_queue import AttemptError
+from shampoo_queue.conductor.plan import MAX_TASKS
+from shampoo_queue.contract.results import JobClaimResult
+from shampoo_queue.operations.jobs.workers import send_heartbeat
+from shampoo_queue.operations.reports.stats import read_info
+from shampoo_queue.server.metrics import CACHE_SECONDS
+
+PAGE = 50
+
+
+@dataclass(frozen=True)
+class Case:
+    """The input of one call, and what must be true after it."""
+
+    arguments: dict[str, Any] = field(default_factory=dict)  # of a tool
+    extras: dict[str, Any] = field(default_factory=dict)  # what other calls need
+    shows: Sequence[str] = ()  # texts that the output must contain
+    is_done: Callable[[], object] = lambda: True
+
+    @property
+    def values(self) -> dict[str, Any]:
+        """The arguments and the extras."""
+        return self.arguments | self.extras
+
+    def check(self, output: str) -> None:
+        """Raise `BenchmarkError` unless the call did its work."""
+        for text in self.shows:
+            if text not in output:
+                raise BenchmarkError(f"the output lacks {text!r}: {output[-1000:]}")
+        if not self.is_done():
+            raise BenchmarkError(f"the call did not do its work: {output[-1000:]}")
+
+
+Prepare = Callable[[Profile], Case]
+
+
+def _make_name() -> str:
+    return f"tâche-{uuid.uuid4().hex[:8]}"
+
+
+def _make_job(profile: Profile, **options: Any) -> dict[str, Any]:
+    return {"kind": _make_name(), "project": profile.project, "payload": profile.inputs.make_payload(), **options}
+
+
+def _claim(profile: Profile, **options: Any) -> JobClaimResult:
+    job = _make_job(profile, **options)
+    profile.create([job])
+    return profile.client.job_claim(kind=job["kind"])
+
+
+def _count(profile: Profile, kind: str, status: str) -> int:
+    kinds: list[Any] = list(profile.queue.ops.status().kinds)
+    return sum(row[status] for row in kinds if row["kind"] == kind)
+
+
+def _has_status(profile: Profile, job_id: str, status: str) -> Callable[[], bool]:
+    return lambda: profile.client.job(job_id).status == status
+
+
+# One job
+
+
+def new_job(profile: Profile, status: str = "queued", **options: Any) -> Case:
+    job = _make_job(profile, **options)
+    return Case(
+        job,
+        is_done=lambda: (
+            [each.status for each in profile.queue.ops.jobs(limit=1).entries if each.kind == job["kind"]] == [status]
+        ),
+    )
+
+
+def new_delayed_job(profile: Profile) -> Case:
+    return new_job(profile, "delayed", delay_seconds=HOUR, group="customer-1", unique_key="größe", priority=3)
+
+
+def new_dependent(profile: Profile) -> Case:
+    parents = profile.create(profile.inputs.make_jobs(20, project=profile.project))
+    return new_job(profile, "blocked", after=parents)
+
+
+def backlog(profile: Profile) -> Case:
+    claimed = profile.queue.ops.status().jobs["claimed"]
+    return Case(is_done=lambda: profile.queue.ops.status().jobs["claimed"] == claimed + 1)
+
+
+def job_to_complete(profile: Profile) -> Case:
+    job_id = str(_claim(profile).job_id)
+    return Case({"job_id": job_id, "outcome": "completed"}, is_done=_has_status(profile, job_id, "completed"))
+
+
+def job_to_release(profile: Profile) -> Case:
+    claim = _claim(profile)
+    job_id = str(claim.job_id)
+    return Case({"job_id": job_id}, {"fence": claim.meta.fence}, is_done=_has_status(profile, job_id, "queued"))
+
+
+def job_to_cancel(profile: Profile) -> Case:
+    [job_id] = profile.create([_make_job(profile)])
+    return Case({"job_id": job_id}, is_done=_has_status(profile, job_id, "failed"))
+
+
+def job_to_retry(profile: Profile) -> Case:
+    claim = _claim(profile)
+    profile.client.fail(claim)
+    return Case({"job_id": claim.job_id}, is_done=_has_status(profile, str(claim.job_id), "queued"))
+
+
+def failed_job(profile: Profile) -> Case:
+    claim = _claim(profile)
+    profile.client.fail(claim, error=AttemptError("OSError", "the disk is full", profile.inputs.make_text()))
+    return Case({"job_id": claim.job_id}, shows=["the disk is full"])
+
+
+def job_with_events(profile: Profile) -> Case:
+    claim = _claim(profile)
+    profile.client.release(claim)
+    return Case({"job_id": claim.job_id}, shows=["job.created", "job.claimed", "job.released"])
+
+
+def job_with_log(profile: Profile) -> Case:
+    claim = _claim(profile)
+    lines = [f"step {number} of 200" for number in range(200)]
+    for number, line in enumerate(lines):
+        profile.client.append_log(claim, number, f"{line}: {profile.inputs.make_text()[:100]}\n")
+    return Case({"job_id": claim.job_id, "cursor": "0"}, shows=lines)
+
+
+def job_behind_a_group(profile: Profile) -> Case:
+    group = _make_name()
+    _claim(profile, group=group)
+    [job_id] = profile.create([_make_job(profile, group=group)])
+    return Case({"job_id": job_id}, shows=["group_full"])
+
+
+# Many jobs: a quarter of the profile's size, in all its projects
+
+
+def _make_many(profile: Profile, **options: Any) -> list[dict[str, Any]]:
+    return list(profile.inputs.make_jobs(profile.size // 4, kind=KIND, **options))
+
+
+def _expect_all(profile: Profile, status: str, **extras: Any) -> Case:
+    return Case(extras={"kind": KIND, **extras}, is_done=lambda: _count(profile, KIND, status) == profile.size // 4)
+
+
+def new_jobs(profile: Profile) -> Case:
+    return _expect_all(profile, "queued", jobs=_make_many(profile))
+
+
+def jobs_to_run(profile: Profile) -> Case:
+    profile.create(_make_many(profile))
+    return _expect_all(profile, "completed")
+
+
+def groups_to_run(profile: Profile) -> Case:
+    profile.create(job | {"group": f"customer-{n % 10}"} for n, job in enumerate(_make_many(profile)))
+    return _expect_all(profile, "completed")
+
+
+def delayed_jobs_to_run(profile: Profile) -> Case:
+    profile.create(_make_many(profile, delay_seconds=0.2))
+    time.sleep(0.2)
+    return _expect_all(profile, "completed")
+
+
+def graph_to_run(profile: Profile) -> Case:
+    """Five layers of jobs, each of which waits for three jobs of the layer before."""
+    jobs = _make_many(profile, project=profile.project)
+    layer = profile.create(jobs[::5])
+    for start in range(1, 5):
+        layer = profile.create([job | {"after": profile.inputs.random.sample(layer, 3)} for job in jobs[start::5]])
+    return _expect_all(profile, "completed")
+
+
+def jobs_to_retry(profile: Profile) -> Case:
+    profile.finish(len(profile.create(_make_many(profile))), kind=KIND, failing=1)
+    return _expect_all(profile, "queued")
+
+
+def jobs_to_cancel(profile: Profile) -> Case:
+    profile.create(_make_many(profile))
+    return _expect_all(profile, "failed")
+
+
+def jobs_to_run_now(profile: Profile) -> Case:
+    profile.create(_make_many(profile, delay_seconds=HOUR))
+    return _expect_all(profile, "queued")
+
+
+# Listings
+
+
+def newest_jobs(profile: Profile) -> Case:
+    return Case({"limit": PAGE}, shows=profile.create(profile.inputs.make_jobs(PAGE)))
+
+
+def jobs_of_a_rare_kind(profile: Profile) -> Case:
+    return Case({"kind": RARE_KIND}, shows=profile.oldest_jobs)
+
+
+def newest_failures(profile: Profile) -> Case:
+    job_ids = profile.create(profile.inputs.make_jobs(10, kind=KIND))
+    profile.finish(len(job_ids), kind=KIND, failing=1)
+    return Case({"status": "failed", "limit": PAGE}, shows=job_ids)
+
+
+def oldest_payload(profile: Profile) -> Case:
+    return Case(extras={"text": RARE_TEXT}, shows=profile.oldest_jobs)
+
+
+def all_jobs(profile: Profile) -> Case:
+    """The oldest jobs and a new one, which mark both ends of the profile."""
+    return Case(shows=[*profile.oldest_jobs, *profile.create([_make_job(profile)])])
+
+
+def counts(profile: Profile) -> Case:
+    profile.queue.ops.pause("kind", RARE_KIND)  # so that even the overview names it
+    return Case(shows=[RARE_KIND])
+
+
+def overview(profile: Profile) -> Case:
+    time.sleep(CACHE_SECONDS)  # so that the server has to count
+    return counts(profile)
+
+
+def metrics(_profile: Profile) -> Case:
+    time.sleep(CACHE_SECONDS)  # so that the server has to count
+    return Case(shows=["shampoo_up 1.0"])
+
+
+def causes(_profile: Profile) -> Case:
+    return Case(shows=["TimeoutError", "KeyError", "ValueError", "HTTPError"])
+
+
+def workers(profile: Profile) -> Case:
+    holders = [f"host-{number}/4711" for number in range(profile.size // 100)]
+    for holder in holders:
+        _, kind = profile.inputs.random.choice(profile.inputs.queues)
+        client = profile.queue.client(holder=holder)
+        client.execute(send_heartbeat(client.caller, holder, [kind], 8, 0))
+    return Case(shows=holders)
+
+
+# Lanes
+
+
+def _create_lane(profile: Profile) -> str:
+    return profile.client.lane_create(quorum_id=profile.quorums[0]).lane_id
+
+
+def new_lane(profile: Profile) -> Case:
+    branch = _make_name()
+    arguments = {"quorum_id": profile.quorums[0], "branch": branch}
+    return Case(arguments, is_done=lambda: profile.queue.ops.lanes(limit=1).entries[0]["branch"] == branch)
+
+
+def newest_lane(profile: Profile) -> Case:
+    return Case(shows=[_create_lane(profile)])
+
+
+def lane_to_start(profile: Profile) -> Case:
+    lane_id = _create_lane(profile)
+    arguments = {"lane_id": lane_id, "state": "in_progress"}
+    return Case(arguments, is_done=lambda: profile.client.lane(lane_id).state == "in_progress")
+
+
+def lane_to_approve(profile: Profile) -> Case:
+    lane_id = _create_lane(profile)
+    profile.client.lane_review(lane_id=lane_id, decision="submit")
+    arguments = {"lane_id": lane_id, "decision": "approve"}
+    return Case(arguments, is_done=lambda: profile.client.lane(lane_id).review_state == "approved")
+
+
+def lane_to_merge(profile: Profile) -> Case:
+    approval = lane_to_approve(profile).arguments
+    lane_id = approval["lane_id"]
+    profile.client.lane_review(**approval)
+    profile.client.lane_set_state(lane_id=lane_id, state="in_progress")
+    profile.client.lane_set_state(lane_id=lane_id, state="done")
+    arguments = {"lane_id": lane_id, "outcome": "merged", "result_commit": "c0ffee1"}
+    return Case(arguments, is_done=lambda: profile.client.lane(lane_id).merge_state == "merged")
+
+
+def lane_with_notes(profile: Profile) -> Case:
+    branch = _make_name()
+    lane_id = profile.client.lane_create(quorum_id=profile.quorums[0], branch=branch).lane_id
+    profile.create(profile.inputs.make_jobs(10, project=profile.project, lane_id=lane_id))
+    for _ in range(10):
+        profile.client.lane_note(lane_id=lane_id, text=profile.inputs.make_text())
+    return Case({"lane_id": lane_id}, shows=[branch])
+
+
+# Batches
+
+
+def new_batch(profile: Profile) -> Case:
+    lines = [job["payload"] for job in _make_many(profile)]
+    path = profile.directory / "lines.txt"
+    path.write_text("\n".join(lines), "utf-8")
+    return _expect_all(profile, "queued", name=_make_name(), project=profile.project, lines=lines, path=path)
+
+
+def _load_batch(profile: Profile) -> tuple[str, list[str]]:
+    batch_id = profile.client.batch_create(_make_name(), project=profile.project).batch_id
+    job_ids = profile.create(_make_many(profile, project=profile.project, batch_id=batch_id))
+    profile.client.batch_close(batch_id)
+    return batch_id, job_ids
+
+
+def running_batch(profile: Profile) -> Case:
+    batch_id, job_ids = _load_batch(profile)
+    profile.finish(len(job_ids) // 2, kind=KIND, failing=0.1)
+    return Case({"batch_id": batch_id}, shows=[profile.client.batch(batch_id).name, "running"])
+
+
+def completed_batch(profile: Profile) -> Case:
+    batch_id, job_ids = _load_batch(profile)
+    profile.finish(len(job_ids), kind=KIND)
+    return Case({"batch_id": batch_id}, shows=[job_ids[0], job_ids[-1]])
+
+
+def batch_to_retry(profile: Profile) -> Case:
+    batch_id, job_ids = _load_batch(profile)
+    profile.finish(len(job_ids), kind=KIND, failing=1)
+    return _expect_all(profile, "queued", batch_id=batch_id)
+
+
+def batch_to_cancel(profile: Profile) -> Case:
+    return _expect_all(profile, "failed", batch_id=_load_batch(profile)[0])
+
+
+def newest_batch(profile: Profile) -> Case:
+    return Case(shows=[profile.client.batch_create(_make_name(), project=profile.project).batch_id])
+
+
+# Schedules and principals
+
+
+def new_schedule(profile: Profile) -> Case:
+    name = uuid.uuid4().hex
+    values = {"name": name, "cron": RARE_CRON, "kind": KIND, "project": profile.project}
+    return Case(values, is_done=lambda: name in [each["name"] for each in profile.client.schedules()])
+
+
+def all_schedules(profile: Profile) -> Case:
+    return Case(shows=profile.schedules)
+
+
+def new_grant(profile: Profile) -> Case:
+    principal, project = profile.principals[0], _make_name()
+    values = {"principal": principal, "project": project}
+    return Case(values, is_done=lambda: project in profile.queue.client(principal).grants())
+
+
+def first_principals(profile: Profile) -> Case:
+    return Case(shows=profile.principals[:10])
+
+
+# Maintenance
+
+
+def sound_profile(profile: Profile) -> Case:
+    """A check finds nothing here, so its work shows only in a command for each job."""
+
+    def count_commands() -> int:
+        return int(profile.queue.execute(read_info("stats"))["total_commands_processed"])
+
+    before = count_commands()
+    return Case(is_done=lambda: count_commands() - before > profile.size)
+
+
+def jobs_to_prune(profile: Profile) -> Case:
+    profile.queue.ops.change_setting("keep_jobs", 10)
+    return Case(is_done=lambda: profile.queue.ops.status().jobs["completed"] <= 10)
+
+
+def plan_file(profile: Profile) -> Case:
+    """A task for every 400 jobs, up to the limit. Each comes after the three before it."""
+    names = [f"task-{number}" for number in range(min(MAX_TASKS, math.ceil(profile.size / 400)))]
+    lines = ['repo = "https://git.example/shop.git"']
+    for number, name in enumerate(names):
+        prompt = json.dumps(profile.inputs.make_text(), ensure_ascii=False)
+        lines += [f"[tasks.{name}]", f"prompt = {prompt}", f"after = {json.dumps(names[max(0, number - 3) : number])}"]
+    path = profile.directory / "plan.toml"
+    path.write_text("\n".join(lines), "utf-8")
+    return Case(extras={"path": path}, shows=names)
