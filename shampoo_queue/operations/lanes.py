@@ -26,7 +26,7 @@ from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, R, Reply, ToolScript
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.lanes import decode_listed_lane, read_lane
-from shampoo_queue.operations.queries.scope import run_query
+from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import decode_int, decode_text
 from shampoo_queue.storage.steps import Operation
 
@@ -341,7 +341,7 @@ def change_lane(
 
 
 @remote("lane.get.v1", "lane_get")
-def get_lane(caller: Caller, lane_id: str, *, notes_after: int = 0) -> Operation[LaneInfo]:
+def get_lane(scope: Scope, lane_id: str, *, notes_after: int = 0) -> Operation[LaneInfo]:
     """Return a lane with its job counts and notes. This reads every job of the lane; `job(job_id).lane` does not.
 
     Args:
@@ -355,11 +355,11 @@ def get_lane(caller: Caller, lane_id: str, *, notes_after: int = 0) -> Operation
     lane = None
     cursor = b"0"
     while cursor:
-        statuses, held, cursor = yield from run_query(caller, "lane_jobs", encode_id(lane_id), cursor.decode())
+        statuses, held, cursor = yield from run_query(scope, "lane_jobs", encode_id(lane_id), cursor.decode())
         counts.update(map(decode_text, statuses))
         # `held` is a job of this lane on which the caller has a live lease. That gives it access to the lane.
         if held and not lane:
             with suppress(UnknownLane):
-                lane = yield from read_lane(caller, lane_id, held.decode(), notes_after=notes_after)
-    lane = lane or (yield from read_lane(caller, lane_id, notes_after=notes_after))
+                lane = yield from read_lane(scope, lane_id, held.decode(), notes_after=notes_after)
+    lane = lane or (yield from read_lane(scope, lane_id, notes_after=notes_after))
     return LaneInfo.model_validate({**lane, "jobs": counts})

@@ -15,6 +15,7 @@ from shampoo_queue.cli.job_filters import PROJECT, reject_short_id
 from shampoo_queue.cli.listing import PAGING, build_row, describe_fields, print_listing
 from shampoo_queue.cli.output import emit
 from shampoo_queue.cli.shared_options import connect, inspect
+from shampoo_queue.operations.lanes import get_lane
 
 COLUMNS = ("lane_id", "state", "review_state", "merge_state", "project", "assignee", "created_at")
 
@@ -45,24 +46,25 @@ def lane_list(**options: Any) -> None:
 @lane.command("show")
 @click.argument("lane_id", callback=reject_short_id)
 def lane_show(lane_id: str) -> None:
-    """Show a lane with all its notes.
+    """Show a lane with its job counts and all its notes.
 
     It also works with a token.
     """
     queue = connect()
-    record = _read_lane(queue, lane_id, notes_after=0)
+    found = queue.client().lane(lane_id) if queue.remote else queue.execute(get_lane(queue.operator, lane_id))
+    record = found.model_dump(mode="json")
     while len(record["notes"]) < record["note_count"]:
-        page = _read_lane(queue, lane_id, notes_after=len(record["notes"]))
-        if not page["notes"]:  # the notes have expired since the first read
+        notes = _read_notes(queue, lane_id, after=len(record["notes"]))
+        if not notes:  # they have expired since the first read
             break
-        record["notes"] += page["notes"]
+        record["notes"] += notes
     emit(record, _describe_lane(record))
 
 
-def _read_lane(queue: Shampoo, lane_id: str, *, notes_after: int) -> dict[str, Any]:
+def _read_notes(queue: Shampoo, lane_id: str, *, after: int) -> Sequence[Mapping[str, Any]]:
     if queue.remote:
-        return queue.client().lane(lane_id, notes_after=notes_after).model_dump(mode="json")
-    return dict(queue.ops.lane(lane_id, notes_after=notes_after))
+        return [note.model_dump(mode="json") for note in queue.client().lane(lane_id, notes_after=after).notes]
+    return queue.ops.lane(lane_id, notes_after=after)["notes"]  # this does not count the jobs again
 
 
 def _describe_lanes(lanes: Sequence[Mapping[str, Any]], now: str) -> RenderableType:
@@ -73,7 +75,8 @@ def _describe_lanes(lanes: Sequence[Mapping[str, Any]], now: str) -> RenderableT
 
 
 def _describe_lane(record: Mapping[str, Any]) -> Iterator[RenderableType]:
-    yield describe_fields(record, omit=("notes",))
+    jobs = ", ".join(f"{count:,} {status}" for status, count in record["jobs"].items() if count)
+    yield describe_fields({**record, "jobs": jobs or "none"}, omit=("notes",))
     for note in record["notes"]:
         label = f" ({note['key']})" if note["key"] else ""
         yield ""

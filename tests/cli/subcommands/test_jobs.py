@@ -189,6 +189,16 @@ def test_lane_show_prints_every_note(cli: Cli) -> None:
     assert "  first\n  second" in output and "\x1b[2J" not in output
 
 
+def test_lane_show_counts_the_jobs(cli: Cli) -> None:
+    conductor = cli.queue.shampoo.client("c")
+    lane_id = conductor.lane_create(quorum_id=cli.queue.shampoo.registry.quorum_open("p")).lane_id
+    conductor.create_many([{"kind": "k", "lane_id": lane_id}] * 120)
+    conductor.job_claim()
+    counts = cli.done("lane", "show", lane_id)["jobs"]
+    assert counts == cli.done("call", "lane_get", "--as", "c", "--lane-id", lane_id)["jobs"]
+    assert "119 queued, 1 claimed" in plain(on_terminal(cli, "lane", "show", lane_id))
+
+
 def test_lane_list_and_show(cli: Cli) -> None:
     quorum_id = cli.queue.shampoo.registry.quorum_open("p")
     conductor = cli.queue.shampoo.client("c")
