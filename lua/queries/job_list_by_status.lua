@@ -28,6 +28,9 @@ local INDEXES = {
   failed = { failed = 'all' },
 }
 
+-- The sorted sets that together have the failed jobs of all queues, with the scores that they have in `failed`.
+local ALL_FAILED = { 'finished:failed', 'finished:never_ran', 'held' }
+
 -- Returns the first number in [low, high) that fails the test, or `high`.
 local function bisect(low, high, test)
   while low < high do
@@ -104,6 +107,11 @@ return Script.query(function(ctx, direction, cursor, count, filters, queue_curso
   local queues = {}
   if filters.status == 'damaged' then
     advance(merge, open_range(ctx, merge, ctx.prefix .. 'damaged', 'all'))
+  elseif filters.status == 'failed' and ctx.has_wildcard and not (filters.project or filters.kind) then
+    for _, index in ipairs(ALL_FAILED) do
+      advance(merge, open_range(ctx, merge, ctx.prefix .. index, 'all'))
+    end
+    queue_cursor = ''
   else
     queues, queue_cursor = Stats.queues(ctx, queue_cursor, filters.project, filters.kind)
   end

@@ -1,5 +1,6 @@
 """Shared helpers for the query, retention and claim tests."""
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from itertools import count
 from typing import Any, NamedTuple, TypeVar
@@ -38,6 +39,12 @@ def read_pages(read: Callable[..., Page[T]], **filters: Any) -> list[T]:
 def all_jobs(queue: Queue, caller: Caller, **filters: Any) -> list[JobInfo]:
     """Return every job that a principal can list."""
     return read_pages(lambda **options: queue.shampoo.execute(list_jobs(caller, brief=True, **options)), **filters)
+
+
+def count_commands(queue: Queue) -> int:
+    """Return how many commands the server has run on data, those inside scripts included."""
+    stats = queue.command("INFO", "commandstats").decode()
+    return sum(map(int, re.findall(r"^cmdstat_(?!hello)[hzx]\w+:calls=(\d+)", stats, re.MULTILINE)))
 
 
 def after_each_step(operation: Operation[T], callback: Callable[[int], object]) -> Operation[T]:

@@ -23,7 +23,7 @@ from shampoo_queue.contract.errors import BatchNotFound
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.contract.text import strip_colors
 from shampoo_queue.operations.queries.paging import Page
-from shampoo_queue.operations.queries.records import STATUSES
+from shampoo_queue.operations.queries.records import STATUSES, JobListing
 from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.util.masking import mask_credentials
 
@@ -52,7 +52,7 @@ def job() -> None:
 @click.option(
     "--csv", "as_csv", is_flag=True, help="Print CSV with each job's result and last error. Add --all for every job."
 )
-def job_list(as_csv: bool, **options: Any) -> None:
+def job_list(as_csv: bool, limit: int | None, cursor: str | None, stream: bool, **filters: Any) -> None:
     """List jobs, most recently created first.
 
     With --status, claimed and expired jobs are ordered by the end of their lease, delayed and retrying jobs by due
@@ -62,21 +62,23 @@ def job_list(as_csv: bool, **options: Any) -> None:
     The preview of a payload and --search mask credentials in URLs and headers. In CSV, a cell that a spreadsheet would
     read as a formula starts with an apostrophe.
     """
+    queue = inspect()
+    listing = JobListing(queue.operator, **filters)
     if as_csv:
-        print_csv("job", partial(_fetch_csv_rows, inspect()), CSV_COLUMNS, **options)
+        print_csv("job", partial(_fetch_csv_rows, queue, listing), CSV_COLUMNS, limit, cursor, stream)
     else:
-        print_listing("job", partial(_fetch_jobs, inspect()), _describe_jobs, **options)
+        print_listing("job", partial(_fetch_jobs, queue, listing), _describe_jobs, limit, cursor, stream)
 
 
-def _fetch_csv_rows(queue: Shampoo, **arguments: Any) -> Page[dict[str, Any]]:
-    page = _fetch_jobs(queue, **arguments)
+def _fetch_csv_rows(queue: Shampoo, listing: JobListing, limit: int, cursor: str | None) -> Page[dict[str, Any]]:
+    page = _fetch_jobs(queue, listing, limit, cursor)
     for entry in page.entries:
         entry["result"] = entry["result"] and entry["result"].rstrip(" \t")  # time zones follow the JSON as white space
     return page
 
 
-def _fetch_jobs(queue: Shampoo, **arguments: Any) -> Page[dict[str, Any]]:
-    page = queue.ops.jobs(**arguments)
+def _fetch_jobs(queue: Shampoo, listing: JobListing, limit: int, cursor: str | None) -> Page[dict[str, Any]]:
+    page = queue.execute(listing.read_page(limit, cursor))
     snippets = queue.execute(read_snippets(queue.operator, page.entries))
     entries = tuple(job.model_dump(mode="json") for job in page.entries)
     for entry in entries:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -23,17 +23,16 @@ from shampoo_queue.operations.queries.lanes import read_lane
 from shampoo_queue.operations.queries.paging import MAX_PAGE_SIZE, ListingStep, Page, clamp, encode_cursor, fill_page
 from shampoo_queue.operations.queries.scope import Scope, check_choice, check_filters, run_query
 from shampoo_queue.operations.queries.search import PayloadSearch
+from shampoo_queue.operations.queries.status_merge import ASCENDING, DESCENDING, StatusMerge
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
 from shampoo_queue.storage.steps import Operation
 
 STATUSES: tuple[JobStatus, ...] = get_args(JobStatus)
 """A job's status is derived from its stored state, due time, lease and attempts."""
 
-_ASCENDING = 1
-_DESCENDING = -1
 # The statuses that are listed from their own indexes, and the direction in which each is listed.
-_INDEX_ORDER = {"delayed": _ASCENDING, "retrying": _ASCENDING} | dict.fromkeys(
-    ("blocked", "claimed", "expired", "exhausted", "failed", "damaged"), _DESCENDING
+_INDEX_ORDER = {"delayed": ASCENDING, "retrying": ASCENDING} | dict.fromkeys(
+    ("blocked", "claimed", "expired", "exhausted", "failed", "damaged"), DESCENDING
 )
 # Few jobs have these statuses, so their indexes find a batch's jobs sooner than reading a large batch would.
 _RARE_STATUSES = ("claimed", "expired", "retrying", "exhausted", "damaged")
@@ -140,31 +139,56 @@ def list_jobs(
         cursor: The previous page's cursor. In those orders, a job that changes between pages can be skipped.
         brief: Do not read results, errors, attempt logs, progress or lanes, which makes a long scan faster.
     """
-    check_choice("status", status, STATUSES)
-    where = check_filters(
-        status=status, kind=kind, project=project, lane_id=lane_id, batch_id=batch_id, owner=owner, holder=holder
-    )
-    filters = json.dumps(where)
-    limit = clamp("limit", limit, MAX_PAGE_SIZE)
-    details = "" if brief else "details"
-    by_status = status in (_RARE_STATUSES if batch_id else _INDEX_ORDER) and not lane_id
-    read = partial(_read_in_order, scope, filters, details)
-    if status and by_status:
-        read = partial(_read_by_status, scope, filters, details, _INDEX_ORDER[status])
-    # List damaged jobs without a time limit. All projects share their index, so the cursor of a page that ended early
-    # could reveal the ID of a job that the caller may not see.
-    seconds = math.inf if by_status and status == "damaged" else paging.PAGE_SECONDS
-    cursor = encode_cursor(cursor, with_job_id=by_status)
-    if search is None:
-        page = yield from fill_page(read, cursor, limit, seconds)
-    else:
-        searcher = PayloadSearch(scope, read, search)
-        page = yield from fill_page(searcher.read, cursor, limit, seconds)
-        page = replace(page, searched=searcher.searched)
-    if brief:
-        return page
-    jobs = yield from _add_lanes(scope, page.entries)
-    return replace(page, entries=jobs)
+    filters = {"kind": kind, "project": project, "lane_id": lane_id, "batch_id": batch_id}
+    listing = JobListing(scope, status=status, search=search, brief=brief, owner=owner, holder=holder, **filters)
+    return (yield from listing.read_page(limit, cursor))
+
+
+class JobListing:
+    """One pass over the pages of `list_jobs`, whose arguments it takes.
+
+    For several pages, this is cheaper than `list_jobs`, which must visit every queue again for each page of a status.
+    """
+
+    def __init__(
+        self,
+        scope: Scope,
+        *,
+        status: JobStatus | None = None,
+        search: str | None = None,
+        brief: bool = False,
+        **filters: str | None,
+    ) -> None:
+        check_choice("status", status, STATUSES)
+        where = check_filters(status=status, **filters)
+        details = "" if brief else "details"
+        self._scope = scope
+        self._search = search
+        self._brief = brief
+        self._by_status = status in (_RARE_STATUSES if "batch_id" in where else _INDEX_ORDER) and "lane_id" not in where
+        self._read: Callable[[str, int], Operation[ListingStep[JobInfo]]]
+        if status and self._by_status:
+            self._read = StatusMerge(scope, json.dumps(where), details, _INDEX_ORDER[status]).read
+        else:
+            self._read = partial(_read_in_order, scope, json.dumps(where), details)
+        # List damaged jobs without a time limit. All projects share their index, so the cursor of a page that ended
+        # early could reveal the ID of a job that the caller may not see.
+        self._seconds = math.inf if self._by_status and status == "damaged" else paging.PAGE_SECONDS
+
+    def read_page(self, limit: int, cursor: str | None) -> Operation[Page[JobInfo]]:
+        """Return the next page. After the first, ``cursor`` must be that of the previous page."""
+        limit = clamp("limit", limit, MAX_PAGE_SIZE)
+        cursor = encode_cursor(cursor, with_job_id=self._by_status)
+        if self._search is None:
+            page = yield from fill_page(self._read, cursor, limit, self._seconds)
+        else:
+            searcher = PayloadSearch(self._scope, self._read, self._search)
+            page = yield from fill_page(searcher.read, cursor, limit, self._seconds)
+            page = replace(page, searched=searcher.searched)
+        if self._brief:
+            return page
+        jobs = yield from _add_lanes(self._scope, page.entries)
+        return replace(page, entries=jobs)
 
 
 def list_pending_jobs(scope: Scope, batch_id: str, count: int) -> Operation[Page[JobInfo]]:
@@ -180,40 +204,6 @@ def _read_in_order(
     return now, decode_text(stop), {decode_text(position): decode_job(*job) for position, *job in rows}
 
 
-def _read_by_status(
-    scope: Scope, filters: str, details: str, direction: int, cursor: str, count: int
-) -> Operation[ListingStep[JobInfo]]:
-    """Read the next jobs of a status from all queues, and merge them in index order.
-
-    Each script call covers some of the queues, and reports where it stopped. The result ends at the earliest of those
-    positions, because there may be unread jobs beyond it.
-    """
-    rows = {}
-    stops = set()
-    queues = ""
-    while True:
-        now, stop, page, next_queues = yield from run_query(
-            scope, "job_list_by_status", str(direction), cursor, str(count), filters, queues, details
-        )
-        rows.update({decode_text(position): job for position, *job in page})
-        stops.add(decode_text(stop))
-        queues = decode_text(next_queues)
-        if not queues:
-            break
-    jobs = {}
-    for position in sorted({*rows, *stops} - {""}, key=_index_position, reverse=direction == _DESCENDING):
-        if position in rows:
-            jobs[position] = decode_job(*rows[position])
-        if position in stops:
-            return now, position, jobs
-    return now, "", jobs
-
-
-def _index_position(cursor: str) -> tuple[int, str]:
-    score, _, job_id = cursor.partition(":")
-    return int(score), job_id
-
-
 def list_claims(scope: Scope, *, limit: int | None = 100, **filters: str | None) -> Operation[ClaimList]:
     """Return claimed jobs in brief, whether their leases are live or expired.
 
@@ -226,7 +216,7 @@ def list_claims(scope: Scope, *, limit: int | None = 100, **filters: str | None)
     more = False
     for status in ("claimed", "expired", "exhausted"):
         where = json.dumps(check_filters(status=status, state="claimed", **filters))
-        read = partial(_read_by_status, scope, where, "", _ASCENDING)
+        read = StatusMerge(scope, where, "", ASCENDING).read
         # With a limit, read only one page of exhausted jobs. Their index also holds jobs that were released on their
         # last attempt, so searching all of it for claimed jobs could take long.
         seconds = 0 if limit and status == "exhausted" else math.inf

@@ -16,7 +16,8 @@ from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
 from shampoo_queue.contract.results import JobInfo
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations.queries.causes import generalize, identify_cause
-from shampoo_queue.operations.queries.records import STATUSES, list_jobs, preview_job
+from shampoo_queue.operations.queries.paging import MAX_PAGE_SIZE
+from shampoo_queue.operations.queries.records import STATUSES, JobListing, preview_job
 from shampoo_queue.operations.queries.scope import Scope
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.steps import Operation
@@ -33,8 +34,7 @@ ACTION_STATUSES: dict[str, tuple[JobStatus, ...]] = {
 }
 CANCEL_REASON = "cancelled by an operator"
 MAX_GROUPED = 5_000
-# How long `group_failures` reads each status, unless asked for all jobs. With thousands of projects and kinds, each
-# page is slow.
+# How long `group_failures` reads each status, unless asked for all jobs.
 _GROUP_SECONDS = 5
 _SAMPLE_SIZE = 20
 _MAX_TRACED_GROUPS = 100
@@ -119,20 +119,12 @@ def group_failures(
     oldest: dict[str, JobInfo] = {}  # by cause
     partial = False
     for listed in statuses:
+        listing = JobListing(scope, status=listed, kind=kind, project=project, batch_id=batch_id, brief=True)
         cursor = None
         count = 0
         deadline = clock.now() + (_GROUP_SECONDS if limit else math.inf)
         while cursor != "" and count != limit and clock.now() < deadline:
-            page = yield from list_jobs(
-                scope,
-                status=listed,
-                kind=kind,
-                project=project,
-                batch_id=batch_id,
-                limit=limit - count if limit else 100,
-                cursor=cursor,
-                brief=True,
-            )
+            page = yield from listing.read_page(limit - count if limit else MAX_PAGE_SIZE, cursor)
             cursor = page.cursor
             count += len(page.entries)
             report(f"{listed} jobs read", count, 0)
@@ -232,12 +224,13 @@ def select_jobs(
     deadline = clock.now() + seconds
     started_at = None
     for status in reversed(statuses):
+        listing = JobListing(scope, status=status, brief=True, **filters)
         cursor = None
         while cursor != "":
             if len(selection.events) >= limit or clock.now() >= deadline:
                 selection.partial = True
                 return selection
-            page = yield from list_jobs(scope, status=status, limit=100, cursor=cursor, brief=True, **filters)
+            page = yield from listing.read_page(MAX_PAGE_SIZE, cursor)
             cursor = page.cursor
             started_at = started_at or datetime.fromisoformat(page.now)
             jobs = [job for job in page.entries if job.status in eligible and where.matches_error(job)]
