@@ -121,12 +121,11 @@ end
 
 -- Like `projects`, but at a constant cost: returns false for a principal with more than about ten grants.
 function Auth.few_projects(ctx)
-  if ctx.projects ~= nil then
-    return ctx.projects
+  if ctx.few_projects == nil then
+    local fields = call('HRANDFIELD', ctx.principal_key, TEXT[FEW_FIELDS + 1])
+    ctx.few_projects = #fields <= FEW_FIELDS and projects_in(fields)
   end
-  local fields = call('HRANDFIELD', ctx.principal_key, TEXT[FEW_FIELDS + 1])
-  ctx.projects = #fields <= FEW_FIELDS and projects_in(fields)
-  return ctx.projects
+  return ctx.few_projects
 end
 
 return Auth

@@ -18,7 +18,7 @@
 -- auth.lua
 --   actor                 the caller's client ID, or an operator's name
 --   operator, conductor, has_wildcard   the caller's rights
---   principal_key, granted_project, grants, projects   the caller's Redis key, and caches of its grants
+--   principal_key, granted_project, grants, projects, few_projects   the caller's Redis key, and caches of its grants
 -- idempotency.lua
 --   request_id, slot, digest   the call's identity. call_close and waiter_leave change it to store a record that
 --                         makes a delayed copy of an earlier call fail
@@ -56,6 +56,8 @@
 -- idle_workers.lua
 --   has_idle_workers      false if it is certain that there are none
 --   wake_budget           how many more idle workers this call may wake, and how many more it may skip
+-- scope.lua
+--   scope_digest, named_projects   caches of the digest of the claim's projects, and of the set of those that it names
 -- subscriptions.lua
 --   searched_bytes        how much this call has read in search of idle workers
 -- timer_wakeups.lua
@@ -69,6 +71,8 @@
 -- retention.lua
 --   steps_due             how many retention steps follow the call; any module adds to it
 --   is_retry              finished.lua sets it if the call has retried a failed job
+-- bookmarks.lua
+--   bookmarks             a cache of the claim's encoded bookmarks, by kind
 -- claims.lua
 --   spec                  the claim spec while a claim is choosing jobs, for groups.lua
 -- metrics.lua

@@ -215,6 +215,33 @@ def test_enqueue_cost_does_not_grow_with_other_tenants_waiters(engine: Engine, t
     assert many == few
 
 
+def measure_claims(engine: Engine, folder: Path, grants: int, busy: int, strangers: int) -> Counter[str]:
+    """Return the cost of a worker's claims, when other projects wait before and behind its `busy` ones."""
+    kinds, own, others = ["k", "l", "m"], [f"p{n}" for n in range(grants)], [f"o{n}" for n in range(2 * strangers)]
+    with closing(Queue(engine)) as queue:
+        queue.stop_clock()
+        worker, stranger = queue.principal("w", *own, conductor=True), queue.principal("o", *others, conductor=True)
+        for client, projects in ((stranger, others[::2]), (worker, own[:busy] * 5), (stranger, others[1::2])):
+            client.create_many({"kind": kind, "project": project} for project in projects for kind in kinds)
+        assert worker_claim(worker, kinds, waiter="w").claims
+        queue.command("DEL", queue.key("metrics_recent"))  # so that no measured call has to empty it
+        with metered(queue, folder) as costs:
+            for _ in range(6):
+                assert worker_claim(worker, kinds, waiter="w").claims
+        return costs
+
+
+@pytest.mark.parametrize("busy", [1, 20])
+@pytest.mark.parametrize(("grants", "strangers"), [(900, 0), (900, 1), (30, 300)])
+def test_claim_cost_grows_neither_with_grants_nor_with_other_projects(
+    engine: Engine, tmp_path: Path, busy: int, grants: int, strangers: int
+) -> None:
+    small = measure_claims(engine, tmp_path / "small", 30, busy, min(1, strangers))
+    large = measure_claims(engine, tmp_path / "large", grants, busy, strangers)
+    assert small["finish_and_claim elements"]
+    assert {name: (small[name], cost) for name, cost in large.items() if cost > small[name] * TOLERANCE} == {}
+
+
 @pytest.mark.parametrize("kinds", [["sync"], ["sync", "email"], [""]], ids=["one kind", "two kinds", "any kind"])
 @pytest.mark.integration
 def test_limited_job_costs_the_same_however_many_projects_wait(

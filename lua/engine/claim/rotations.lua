@@ -4,8 +4,7 @@
 -- A project's score is its position. All positions come from one counter, so the lowest has waited longest. Suppose
 -- that `email` has project A at 10 and B at 30, and `report` has A at 20. The turns then go to A, A and B.
 --
--- Only the front of each rotation is read, so 1,000 waiting projects cost about as much as 20 projects. If the front
--- has a project outside the caller's grants, the claim looks up the caller's projects instead, with one ZMSCORE.
+-- Only a page of each rotation is read (see rotation_pages.lua), so 1,000 waiting projects cost about as much as 20.
 --
 -- A claim keeps a table for each rotation that it reads:
 --   kind        its kind, or '' for the rotation that covers all kinds
@@ -16,37 +15,53 @@
 --   room        how many jobs of the kind the caller could take when the page was read
 --   is_closed   set by claims.lua when no further project can get a slot of the kind's limit
 --   next_shares for each project, how many jobs ahead.lua allows in that project's next turn
-local Auth = require('lib.auth')
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
-local Queues = require('engine.store.queues')
+local RotationPages = require('engine.claim.rotation_pages')
+local Scope = require('engine.scheduling.scope')
 
 local call = redis.call
 local int = Codec.int
 local TEXT = Codec.TEXT
 local max = math.max
 local min = math.min
-local BEFORE_PARKED = '(' .. int(Queues.PARKED)
-local FEW_PROJECTS = 16
 local ROTATIONS_PER_STEP = 50
 local Rotations = {}
 
--- Returns the projects that the claim names. If the claim names none, returns the caller's granted projects, or false
--- if the caller has the wildcard grant or too many grants to list cheaply.
+-- Returns the projects of the claim's scope (see scope.lua), or false if it has too many to list cheaply.
 function Rotations.listed_projects(ctx, spec)
-  return spec.projects or not ctx.has_wildcard and Auth.few_projects(ctx)
+  return not Scope.is_all(ctx, spec) and Scope.few_projects(ctx, spec)
 end
 
--- Returns the set of the kinds that have work, or nil if there are more than FEW_PROJECTS projects to check. For a
+-- Returns the first projects of the claim's scope that have work: all of them, or more than Scope.FEW. Parked projects
+-- (see `Queues.park`) may be left out.
+local function projects_with_work(ctx, spec)
+  if Scope.is_all(ctx, spec) then
+    return call('ZRANGE', ctx.prefix .. 'rotation:', '0', TEXT[Scope.FEW])
+  end
+  local projects = {}
+  for n, entry in ipairs(RotationPages.read(ctx, spec, '', 0, Scope.FEW + 1)) do
+    projects[n] = entry.project
+  end
+  return projects
+end
+
+-- Returns the set of the kinds that may have work, or nil if there are more than Scope.FEW projects to check. For a
 -- worker with 200 kinds and 3 projects, 3 ZMSCORE commands save reading up to 200 empty rotations.
 local function kinds_with_work(ctx, spec, kinds)
-  local projects = Rotations.listed_projects(ctx, spec)
-    or call('ZRANGE', ctx.prefix .. 'rotation:', '0', TEXT[FEW_PROJECTS])
-  if #projects > FEW_PROJECTS then
+  local listed = Rotations.listed_projects(ctx, spec)
+  local projects = listed or projects_with_work(ctx, spec)
+  if #projects > Scope.FEW then
     return nil
   end
   local found = { [''] = true }
+  if ctx.controls and not listed and not Scope.is_all(ctx, spec) then
+    -- A parked project is missing from `projects`, but it has jobs only of limited kinds.
+    for _, kind in ipairs(Controls.limited_kinds(ctx)) do
+      found[kind] = true
+    end
+  end
   for _, project in ipairs(projects) do
     for n, bound in ipairs(call('ZMSCORE', ctx.prefix .. 'kinds:' .. project, unpack(kinds))) do
       if bound then
@@ -76,56 +91,11 @@ function Rotations.open(ctx, chunk)
   return rotations
 end
 
-local function is_later(a, b)
-  return a.position > b.position
-end
-
--- Returns a page for a caller whose projects are known, by looking each of them up.
-local function look_up_page(key, projects, after, size)
-  local page = {}
-  if not projects[1] then
-    return page
-  end
-  for n, score in ipairs(call('ZMSCORE', key, unpack(projects))) do
-    local position = tonumber(score) or 0
-    if position > after and position < Queues.PARKED then
-      page[#page + 1] = { project = projects[n], position = position }
-    end
-  end
-  if not page[2] then
-    return page
-  end
-  table.sort(page, is_later)
-  return { unpack(page, max(1, #page - size + 1)) }
-end
-
--- Returns the next `size` entries of a rotation that belong to the caller's projects, in reverse order. Leaves out the
--- projects that `Queues.park` has hidden.
-local function read_page(ctx, spec, rotation, size)
-  local key = ctx.prefix .. 'rotation:' .. rotation.kind
-  -- If the caller's projects are known, look them up instead of scanning the rotation. This also keeps the response
-  -- time from revealing whether other projects have work.
-  local listed = Rotations.listed_projects(ctx, spec)
-  if listed then
-    return look_up_page(key, listed, rotation.after, size)
-  end
-  local after = '(' .. int(rotation.after)
-  local entries = call('ZRANGE', key, after, BEFORE_PARKED, 'BYSCORE', 'LIMIT', '0', TEXT[size], 'WITHSCORES')
-  local page = {}
-  for n = #entries - 1, 1, -2 do
-    if not Auth.covers(ctx, entries[n]) then
-      return look_up_page(key, Auth.projects(ctx), rotation.after, size)
-    end
-    page[#page + 1] = { project = entries[n], position = tonumber(entries[n + 1]) }
-  end
-  return page
-end
-
--- Like `read_page`, but leaves out paused projects. A paused project keeps its position, so it ends up at the front of
--- the rotation. We therefore read one extra entry per paused project, and the result may be longer than `size`.
+-- Returns a rotation's next page, without paused projects. A paused project keeps its position, so it ends up at the
+-- front of the rotation. We therefore read one extra entry per paused project, and the page may be longer than `size`.
 local function read_unpaused(ctx, spec, rotation, size)
   local paused = Controls.count_paused_projects(ctx)
-  local page = read_page(ctx, spec, rotation, size + paused)
+  local page = RotationPages.read(ctx, spec, rotation.kind, rotation.after, size + paused)
   if paused == 0 then
     return page
   end

@@ -14,10 +14,10 @@
 --   idle:<ID>                       the names of the subscription's lists of idle workers, by expiry. A list's name is
 --                                   made of the kinds for which its workers have no free slot (see `full_kinds`)
 --   waiting:<ID>:<digest>           one such list: `<waiter> <client ID>` by expiry (see idle_workers.lua)
-local Auth = require('lib.auth')
 local ClaimSpec = require('engine.scheduling.claim_spec')
 local Codec = require('lib.codec')
 local Expiring = require('lib.expiring')
+local Scope = require('engine.scheduling.scope')
 
 local call = redis.call
 local concat = table.concat
@@ -52,8 +52,8 @@ end
 
 -- Records that the caller is a live worker for the claim spec's queues. Returns the subscription's ID.
 function Subscriptions.renew(ctx, spec)
-  local projects = spec.projects or ctx.has_wildcard and ANY_PROJECT or Auth.few_projects(ctx) or Auth.projects(ctx)
-  local id = sha1(#projects .. '\t' .. concat(projects, '\t') .. '\n' .. concat(spec.kinds, '\t')):sub(1, 20)
+  local is_all = Scope.is_all(ctx, spec)
+  local id = sha1((is_all and '*' or Scope.digest(ctx, spec)) .. '\n' .. concat(spec.kinds, '\t')):sub(1, 20)
   local key = ctx.prefix .. 'subscription:' .. id
   if is_fresh(ctx, key) then
     return id
@@ -62,7 +62,7 @@ function Subscriptions.renew(ctx, spec)
   for _, kind in ipairs(spec.kinds) do
     Expiring.add(ctx, ctx.prefix .. 'kind_subscribers:' .. kind, id, ctx.now + TTL_MS, TTL_MS)
   end
-  for _, project in ipairs(projects) do
+  for _, project in ipairs(is_all and ANY_PROJECT or Scope.projects(ctx, spec)) do
     Expiring.add(ctx, ctx.prefix .. 'project_subscribers:' .. project, id, ctx.now + TTL_MS, TTL_MS)
   end
   return id
