@@ -24,6 +24,7 @@ from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.habits import OPTION_HINTS
 from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.operations.jobs.outcomes import check_result
+from shampoo_queue.util.reading import BYTE_ORDER_MARK
 from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.util.type_names import advise_on_type
 from shampoo_queue.worker import Fail, Result
@@ -213,7 +214,7 @@ class Codec:
             UnknownArgument: The payload may be meant for a newer version of the function.
             Fail: It is invalid in another way, so a retry would not help.
         """
-        text = payload or "{}"
+        text = payload.removeprefix(BYTE_ORDER_MARK) or "{}"
         try:
             arguments: dict[str, Any] = self._formats.arguments.decode(text)
         except zones.UnknownZone as error:

@@ -14,8 +14,7 @@ import click
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import InvalidArgument
-
-_BYTE_ORDER_MARK = "\ufeff"
+from shampoo_queue.util.reading import BYTE_ORDER_MARK
 
 
 class InputFile(click.File):
@@ -48,7 +47,9 @@ def read_payloads(text: TextIO) -> Iterator[tuple[int, str]]:
     """
     for number, payload in _read_lines(text):
         if "\0" in payload:
-            raise InvalidArgument(f"line {number}: it has a NUL character; save the input as UTF-8 text")
+            raise InvalidArgument(
+                f"line {number}: it has a NUL character, as UTF-16 does; save the input as UTF-8 text"
+            )
         yield number, payload
 
 
@@ -74,12 +75,12 @@ def count_payloads(text: TextIO) -> int:
 def _read_lines(text: TextIO) -> Iterator[tuple[int, str]]:
     """Yield the lines that are not blank. Stop at one that no payload can hold, of which only the start is read."""
     max_length = limit("payload")
-    read_line = partial(text.readline, max_length + len(_BYTE_ORDER_MARK + "\n"))
+    read_line = partial(text.readline, max_length + len(BYTE_ORDER_MARK + "\n"))
     number = 0
     try:
         for number, line in enumerate(iter(read_line, ""), 1):
             # Any line can start with a byte order mark, because `cat` joins files that each have one.
-            payload = line.removeprefix(_BYTE_ORDER_MARK).removesuffix("\n")
+            payload = line.removeprefix(BYTE_ORDER_MARK).removesuffix("\n")
             if len(payload) > max_length:
                 yield number, payload
                 return

@@ -21,6 +21,7 @@ from shampoo_queue.contract.errors import BatchNotFound, ConfigurationError, Inv
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.queries.scope import Scope
 from shampoo_queue.storage.steps import Operation
+from shampoo_queue.util.reading import Unreadable, decode, decode_document, read_bytes
 
 T = TypeVar("T")
 AS_OPERATOR = "act as an operator, even if SHAMPOO_PRINCIPAL is set"
@@ -131,8 +132,8 @@ def parse_int(text: str) -> int | str:
     return -number if text.startswith("-") else number
 
 
-def read_stdin(name: str, max_bytes: int, encoding: str = "utf-8") -> str:
-    """Read the argument `name` from stdin, without newline translation.
+def read_stdin(name: str, limit_name: str, *, verbatim: bool) -> str:
+    """Read the argument `name` from stdin, without newline translation. `verbatim` also keeps a byte order mark.
 
     Raises:
         InvalidArgument: The input is unreadable, too large or not UTF-8.
@@ -140,14 +141,12 @@ def read_stdin(name: str, max_bytes: int, encoding: str = "utf-8") -> str:
     if sys.stdin is None:
         raise InvalidArgument(f"cannot read {name} from stdin: it is closed")
     try:
-        content = sys.stdin.buffer.read(max_bytes + 1)
-        if len(content) > max_bytes:
-            raise InvalidArgument(f"{name} is larger than {max_bytes:,} UTF-8 bytes")
-        return content.decode(encoding)
+        content = read_bytes(sys.stdin.buffer, limit_name)
+        return decode(content, "utf-8") if verbatim else decode_document(content)
     except OSError as error:
         raise InvalidArgument(f"cannot read {name} from stdin: {error.strerror}") from None
-    except UnicodeDecodeError as error:
-        raise InvalidArgument(f"{name} is not valid UTF-8 at byte {error.start + 1} of stdin") from None
+    except Unreadable as error:
+        raise InvalidArgument(f"cannot read {name} from stdin: {error}") from None
 
 
 def raise_open_file_limit() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 import tomllib
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
@@ -13,8 +14,10 @@ from typing import Any
 from shampoo_queue.conductor.agents import Commands
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.contract.strict_json import TOO_DEEP, is_too_deep
 from shampoo_queue.contract.text import NO_CONTROLS, SHORT_ID_LENGTH
 from shampoo_queue.util import git
+from shampoo_queue.util.reading import read_file
 
 MAX_TASKS = 50
 DEFAULT_ROUNDS = 5
@@ -25,6 +28,8 @@ PLAN_KEYS = ("repo", "base", "target", "rounds", *STEPS, "tasks")
 TASK_KEYS = ("prompt", "after", *STEPS)
 
 _NAME = re.compile(r"\w[\w.-]{0,63}", re.ASCII)
+_KEY_PART = r"""[ \t]*+ (?: [\w-]++ | "(?:[^"\\\n]|\\.)*+" | '[^'\n]*+' ) [ \t]*+"""
+_DEEP_KEY = re.compile(rf"(?: \. {_KEY_PART} ){{{limit('nesting')}}}", re.VERBOSE | re.ASCII)
 
 
 @dataclass(frozen=True)
@@ -98,14 +103,23 @@ def load_plan(path: Path) -> Plan:
     Raises:
         ConfigurationError: The file is unreadable or invalid. The message names the task and the key.
     """
+    text = read_file(path, "plan_file")
     try:
-        return _parse_plan(tomllib.loads(path.read_bytes().decode()), path)
-    except OSError as error:
-        raise ConfigurationError(f"cannot read {path}: {error.strerror}") from None
-    except (UnicodeDecodeError, tomllib.TOMLDecodeError) as error:
-        raise ConfigurationError(f"{path} is not valid TOML: {error}") from None
+        return _parse_plan(_parse_toml(text), path)
     except ConfigurationError as error:
         raise ConfigurationError(f"{path}: {error}") from None
+    except ValueError as error:  # also from `int`, which limits how many digits it parses
+        raise ConfigurationError(f"{path} is not valid TOML: {error}") from None
+
+
+def _parse_toml(text: str) -> dict[str, Any]:
+    # Look for a key with too many dots first, because tomllib's memory grows with the square of their number.
+    if not _DEEP_KEY.search(text):
+        with suppress(RecursionError):
+            table = tomllib.loads(text)
+            if not is_too_deep(table):
+                return table
+    raise ConfigurationError(f"it is {TOO_DEEP}")
 
 
 def _parse_plan(table: dict[str, Any], path: Path) -> Plan:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import json
 import re
 from collections import Counter
@@ -11,8 +10,10 @@ from functools import lru_cache
 from typing import Any, NoReturn
 
 from shampoo_queue.contract.errors import BadRequest
+from shampoo_queue.contract.limits import limit
 
-_MAX_DEPTH = 64
+_MAX_DEPTH = limit("nesting")
+TOO_DEEP = f"nested too deeply (over {_MAX_DEPTH} levels)"
 _MAX_STRUCTURE_BYTES = 64 * 1024
 # An unterminated string matches to the end of the input, which keeps the scan linear.
 _STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+\\?+"?+', re.DOTALL)
@@ -27,7 +28,7 @@ class InvalidJson(ValueError):
 
 
 def load_object(text: str, parse_int: Callable[[str], Any]) -> dict[str, Any]:
-    """Parse a JSON object. ``parse_int`` converts its integers, which can be too long for `int`.
+    """Parse a JSON object, after any byte order mark. ``parse_int`` converts integers, which can be too long for `int`.
 
     This uses the standard library because orjson rejects escaped lone surrogates, which must reach argument validation
     to be reported as ``invalid_argument``.
@@ -36,35 +37,38 @@ def load_object(text: str, parse_int: Callable[[str], Any]) -> dict[str, Any]:
         InvalidJson: The text is malformed, is not an object, or has duplicate keys.
     """
     try:
-        document = _decoder(parse_int).decode(text)
+        document = _decoder(parse_int).decode(text.removeprefix("\ufeff"))
     except json.JSONDecodeError:
         raise InvalidJson("not a JSON document") from None
     except RecursionError:
-        raise InvalidJson("nested too deeply") from None
+        raise InvalidJson(TOO_DEEP) from None
     if not isinstance(document, dict):
         raise InvalidJson("not a JSON object")
     return document
 
 
+def load_document(text: str, parse_int: Callable[[str], Any] = int) -> dict[str, Any]:
+    """Like `load_object`, with the limit on nesting that applies to everything but a payload."""
+    document = load_object(text, parse_int)
+    if text.count("{") + text.count("[") > _MAX_DEPTH and is_too_deep(document):
+        raise InvalidJson(TOO_DEEP)
+    return document
+
+
 def parse_object(body: bytes) -> dict[str, Any]:
-    """Parse a request body like `load_object`, with limits on its depth and number of values. Raises `BadRequest`."""
+    """Parse a request body like `load_document`, with a limit on its number of values. Raises `BadRequest`."""
     if not body:
         raise BadRequest("the body is empty; send a JSON object, {} for no arguments")
-    if body.startswith(codecs.BOM_UTF8):
-        raise BadRequest("the body begins with a byte order mark")
     if len(body) > _MAX_STRUCTURE_BYTES and _has_too_many_values(body):
         raise BadRequest(f"the body has more than {_MAX_STRUCTURE_BYTES:,} bytes outside of its strings")
     try:
-        document = load_object(body.decode(), int)
+        return load_document(body.decode())
     except UnicodeDecodeError:
         raise BadRequest("the body is not UTF-8") from None
     except InvalidJson as error:
         raise BadRequest(f"invalid body: {error}") from None
     except ValueError:  # `int` limits how many digits it parses
         raise BadRequest("a number has too many digits") from None
-    if body.count(b"{") + body.count(b"[") > _MAX_DEPTH:
-        _check_depth(document)
-    return document
 
 
 def _has_too_many_values(body: bytes) -> bool:
@@ -74,12 +78,10 @@ def _has_too_many_values(body: bytes) -> bool:
     return len(_STRING.sub(b"", body).translate(None, b" \t\r\n")) > _MAX_STRUCTURE_BYTES
 
 
-def _check_depth(container: dict[str, Any] | list[Any], depth: int = 1) -> None:
-    if depth > _MAX_DEPTH:
-        raise BadRequest(f"invalid body: nested too deeply (over {_MAX_DEPTH} levels)")
-    for value in container.values() if isinstance(container, dict) else container:
-        if isinstance(value, dict | list):
-            _check_depth(value, depth + 1)
+def is_too_deep(container: dict[str, Any] | list[Any], depth: int = 1) -> bool:
+    """Return whether parsed JSON or TOML exceeds the limit on nesting."""
+    values = container.values() if isinstance(container, dict) else container
+    return depth > _MAX_DEPTH or any(is_too_deep(each, depth + 1) for each in values if isinstance(each, dict | list))
 
 
 @lru_cache

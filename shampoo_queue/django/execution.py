@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import traceback
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from importlib import import_module
@@ -36,6 +35,7 @@ from shampoo_queue.django.payloads import (
     update_result,
 )
 from shampoo_queue.django.policies import list_cron_tasks, pick
+from shampoo_queue.util.shortening import format_traceback, summarize_error
 from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result, django_connections
 from shampoo_queue.worker.handler_results import trim_traceback
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, Handler, RetryFilter, backoff_seconds
@@ -240,9 +240,9 @@ def _call(result: TaskResult) -> Any:
 
 
 def _describe(error: BaseException) -> AttemptError:
-    # Use `TracebackException` for the message too, because it copes with an exception whose `__str__` raises.
-    summary = traceback.TracebackException(type(error), error, trim_traceback(error))
-    return AttemptError(class_path(type(error)), str(summary), "".join(summary.format()))
+    # Use the summary for the message too, because it copes with an exception whose `__str__` raises.
+    summary = summarize_error(error, trim_traceback(error))
+    return AttemptError(class_path(type(error)), str(summary), format_traceback(summary) + "\n")
 
 
 def _remember(backend: ShampooBackend, job: Job, ending: _Ending) -> None:

@@ -16,6 +16,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.django.compat import Task, TaskApi, TaskError, TaskResult, api_of
 from shampoo_queue.django.discovery import find_task, safe_exception_path
 from shampoo_queue.django.pending import PendingJob
+from shampoo_queue.util.reading import BYTE_ORDER_MARK
 
 MAX_PATH_LENGTH = 1000
 
@@ -74,7 +75,7 @@ def read_task_path(payload_json: str) -> str | None:
 
 def _decode_payload(payload_json: str) -> Payload:
     try:
-        return Payload.model_validate(json.loads(payload_json))
+        return Payload.model_validate(json.loads(payload_json.removeprefix(BYTE_ORDER_MARK)))
     except (ValueError, RecursionError):
         # Hide the original error, because its message can quote the payload.
         raise UnknownTask('the payload must be a JSON object such as {"task": "shop.tasks.report"}') from None

@@ -21,6 +21,7 @@ from urllib.parse import unquote_to_bytes
 
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
 from shampoo_queue.util.masking import is_secret_name
+from shampoo_queue.util.reading import BYTE_ORDER_MARK
 
 METHODS = ("DELETE", "GET", "PATCH", "POST", "PUT")
 DEFAULT_PORTS = {"http": 80, "https": 443}
@@ -115,6 +116,7 @@ class Delivery:
 
 def parse(payload: str, *, needs_uri: bool = True) -> Delivery:
     """Return the request that a payload describes, or raise `BadPayload`."""
+    payload = payload.removeprefix(BYTE_ORDER_MARK)  # also for the receiver, if the payload itself is sent
     try:
         # Pass `len` as a cheap stand-in for `int`, which is slow on huge integers. No field that we read is a number.
         fields = load_object(payload, parse_int=len)

@@ -15,7 +15,8 @@ from standardwebhooks import Webhook
 
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError
-from shampoo_queue.contract.strict_json import InvalidJson, load_object
+from shampoo_queue.contract.strict_json import InvalidJson, load_document
+from shampoo_queue.util.reading import decode_document, open_file, read_bytes
 from shampoo_queue.util.safe_logger import SafeLogger
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.telemetry import lifecycle_log
@@ -81,7 +82,7 @@ class Signer:
         self._keys = _parse_secrets(secrets)
         self._path: str | None = None
         self._checked_at = -RELOAD_SECONDS
-        self._last_read: bytes | None = None  # None if the file was unreadable
+        self._last_read: str | None = None  # None if the file was unreadable
 
     @classmethod
     def none(cls) -> Signer:
@@ -171,13 +172,10 @@ def build_headers(keys: list[Key], delivery_id: str, body: bytes) -> list[tuple[
     return headers
 
 
-def _read_file(path: str) -> tuple[bytes, bool]:
-    """Return the secrets file's content, and whether to advise ``chmod 600``."""
-    try:
-        with open(path, "rb") as file:
-            return file.read(), _needs_chmod(file.fileno())
-    except OSError as error:
-        raise ConfigurationError(f"the secrets file cannot be read: {error.strerror}") from None
+def _read_file(path: str) -> tuple[str, bool]:
+    """Return the secrets file's text, and whether to advise ``chmod 600``."""
+    with open_file(path, "the secrets file") as file:
+        return decode_document(read_bytes(file, "file")), _needs_chmod(file.fileno())
 
 
 def _needs_chmod(descriptor: int) -> bool:
@@ -191,13 +189,11 @@ def _needs_chmod(descriptor: int) -> bool:
     return is_own_file and is_shared and not os.fstatvfs(descriptor).f_flag & os.ST_RDONLY
 
 
-def _parse_file(content: bytes, needs_chmod: bool) -> dict[str, Any]:
+def _parse_file(content: str, needs_chmod: bool) -> dict[str, Any]:
     if needs_chmod:
         log.warning("the secrets file is accessible to other users: chmod 600 it")
     try:
-        return load_object(content.decode(), parse_int=len)
-    except UnicodeDecodeError:
-        raise ConfigurationError("invalid secrets file: not UTF-8") from None
+        return load_document(content, parse_int=len)
     except InvalidJson as error:
         raise ConfigurationError(f"invalid secrets file: {error}") from None
 

@@ -12,11 +12,12 @@ import orjson
 from starlette.requests import Request
 from starlette.responses import Response
 
+from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import CallError, TooLarge, UnsupportedMediaType
 from shampoo_queue.server.budgets import Ticket
 
 # Large enough for a 1 MiB payload in the worst case: JSON escapes each NUL character as 6 bytes, which makes 6 MiB.
-MAX_BODY_BYTES = 8 * 1024 * 1024
+MAX_BODY_BYTES = limit("request")
 DEFAULT_HEADERS = {"cache-control": "no-store", "x-content-type-options": "nosniff"}
 ERROR_HEADERS = {
     413: {"connection": "close"},

@@ -7,24 +7,28 @@ Redis on every call.
 from __future__ import annotations
 
 import asyncio
-import json
 import math
 import re
 from contextlib import suppress
+from http import HTTPStatus
+from http.client import HTTPException
 from pathlib import Path
 from typing import Any
+from urllib import request
 from urllib.parse import urlsplit
 
 import jwt
 
 from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
+from shampoo_queue.contract.strict_json import InvalidJson, load_document
 from shampoo_queue.contract.tokens import SCOPES
 from shampoo_queue.server.auth import Identity
 from shampoo_queue.server.safe_logging import log
 from shampoo_queue.storage import keys
 from shampoo_queue.transport.urls import is_loopback
 from shampoo_queue.util.clock import now
+from shampoo_queue.util.reading import Unreadable, decode_document, read_bytes, read_file
 
 # The key type and curve of each algorithm. Symmetric algorithms are excluded because the key set is public.
 ALGORITHMS = {"RS256": ("RSA", None), "ES256": ("EC", "P-256"), "EdDSA": ("OKP", "Ed25519")}
@@ -117,8 +121,8 @@ class JwtVerifier:
 class _KeyCache:
     """The issuer's signing keys.
 
-    PyJWKClient fetches them. Its own cache is off, because it would reject every token during an issuer outage and
-    would not throttle failed fetches.
+    PyJWKClient is not used, because it reads a reply of any size. Its cache would also reject every token during an
+    issuer outage, and would not throttle failed fetches.
     """
 
     def __init__(self, source: str) -> None:
@@ -166,15 +170,26 @@ class _KeyCache:
             try:
                 self._keys = await asyncio.wait_for(asyncio.to_thread(self._load), FETCH_SECONDS)
                 self._loaded_at = now()
-            except (OSError, *_PARSE_ERRORS) as error:
+            except (ConfigurationError, Unreadable, InvalidJson) as error:
+                log.warning("cannot load the JWT key set: %s", error)
+            except (OSError, HTTPException, *_PARSE_ERRORS) as error:
                 # Log only the error's type, because its message may quote the response body.
                 log.warning("cannot load the JWT key set: %s", type(error).__name__)
 
+    def _read(self) -> str:
+        if urlsplit(self._source).scheme not in ("http", "https"):
+            return read_file(self._source, "file", allow_pipe=False)
+        # Follow no redirect, which could lead to plain HTTP.
+        opener = request.OpenerDirector()
+        for handler in (request.ProxyHandler(), request.HTTPHandler(), request.HTTPSHandler()):
+            opener.add_handler(handler)
+        with opener.open(self._source, timeout=FETCH_SECONDS) as response:
+            if response.status != HTTPStatus.OK:
+                raise ConfigurationError(f"the issuer answered with status {response.status}")
+            return decode_document(read_bytes(response, "file"))
+
     def _load(self) -> list[jwt.PyJWK]:
-        if urlsplit(self._source).scheme in ("http", "https"):
-            document = jwt.PyJWKClient(self._source, cache_jwk_set=False, timeout=FETCH_SECONDS).fetch_data()
-        else:
-            document = json.loads(Path(self._source).read_bytes())
+        document = load_document(self._read())
         entries = [entry for entry in document["keys"] if isinstance(entry, dict) and entry.get("use", "sig") == "sig"]
         usable = []
         for entry in entries[:_MAX_KEYS]:

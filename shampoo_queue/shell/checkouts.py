@@ -40,6 +40,7 @@ from shampoo_queue.util.git import (
 )
 from shampoo_queue.util.jitter import uniform
 from shampoo_queue.util.process_tree import is_running, list_session
+from shampoo_queue.util.reading import decode, read_bytes
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Fail, Job, Release
 
@@ -517,7 +518,8 @@ def _find_named(root: Path, name: str) -> list[Path]:
 
 def _read_git_link(link: Path) -> Path:
     """Return the directory that a `.git` file points to."""
-    target = link.read_text().removeprefix("gitdir: ").rstrip("\n")
+    with open(link, "rb") as file:
+        target = decode(read_bytes(file, "setting_file")).removeprefix("gitdir: ").rstrip("\r\n")
     return Path(os.path.realpath(link.parent / target))
 
 

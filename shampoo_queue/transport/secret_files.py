@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 from shampoo_queue.contract.errors import ConfigurationError
+from shampoo_queue.util.reading import Unreadable, decode_document, open_file, read_bytes
 
 
 class FileSecret(str):
@@ -26,21 +27,25 @@ def read_secret(path: str, variable: str) -> FileSecret:
     """
     # Keep an absolute path, so that the file can be read again after the process changes its working directory.
     path = os.path.abspath(path)
-    problem = "its first line is empty"
+    if path in _last_read and not os.path.isfile(path):  # a pipe is read only once, because opening it could block
+        return _last_read[path]
     try:
-        with open(path, encoding="utf-8-sig") as file:
-            secret = FileSecret(file.readline().strip())
-        if secret:
-            secret.path = path
-            secret.variable = variable
-            _last_read[path] = secret
-    except OSError as error:
-        problem = str(error.strerror)
-    except UnicodeDecodeError:
-        problem = "not a UTF-8 text file"
-    if path not in _last_read:
-        raise ConfigurationError(f"cannot read {variable}: {problem}")
+        _last_read[path] = _read_first_line(path, variable)
+    except ConfigurationError:
+        if path not in _last_read:
+            raise
     return _last_read[path]
+
+
+def _read_first_line(path: str, variable: str) -> FileSecret:
+    with open_file(path, variable) as file:
+        line = decode_document(read_bytes(file, "setting_file", one_line=True))
+        secret = FileSecret(line.partition("\r")[0].strip())
+        if not secret:
+            raise Unreadable("its first line is empty")
+    secret.path = path
+    secret.variable = variable
+    return secret
 
 
 def reread(value: str) -> str:

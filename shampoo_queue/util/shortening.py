@@ -1,4 +1,4 @@
-"""Shorten the text of an error, so that a traceback keeps the job's own frames and the final error.
+"""Format and shorten the text of an error, so that a traceback keeps the job's own frames and the final error.
 
 A path does not tell which code is the job's, because that can be installed like any library. So every package keeps its
 outermost and innermost frames first: of 3 frames in `shop` and 40 in `sqlalchemy`, only the middle of the 40 is lost.
@@ -8,12 +8,18 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import groupby
+from traceback import TracebackException
+from types import TracebackType
 from typing import NamedTuple
 
 import orjson
 
+# The most that is kept of an exception's message or notes. It is more than is ever logged or stored, so that a later
+# cut drops this one, where half of a credential may be left.
+MAX_TEXT_LENGTH = 100_000
+_MAX_TRACEBACK_LENGTH = 1_000_000
 _GAP = "  [truncated]\n"
 # A long message in a traceback can be cut down to this fraction of the size limit, to leave room for the frames.
 _LONG_PART_SHARE = 1 / 8
@@ -34,8 +40,52 @@ class _Part(NamedTuple):
     package: str = ""  # a frame's installed package, or else its file; empty for other parts
 
 
+def summarize_error(error: BaseException, frames: TracebackType | None) -> TracebackException:
+    """Return the summary of an exception, with its long texts cut, and those of its causes and members.
+
+    They are cut before they are formatted, which makes several copies of each.
+    """
+    summary = TracebackException(type(error), error, frames, compact=True)
+    pending = [summary]
+    while pending:
+        part = pending.pop()
+        pending += filter(None, [part.__cause__, part.__context__, *(part.exceptions or ())])
+        fields = vars(part)
+        notes = fields["__notes__"]
+        if notes and isinstance(notes, list) and all(isinstance(note, str) for note in notes):
+            fields["__notes__"] = [_join_ends(notes, "\n", MAX_TEXT_LENGTH)]
+        # These are the message and, for a `SyntaxError`, its line of source.
+        fields |= {name: keep_ends(value) for name, value in fields.items() if isinstance(value, str)}
+    return summary
+
+
+def format_traceback(summary: TracebackException) -> str:
+    """Return a traceback without its final newline. A very long chain of exceptions loses its middle."""
+    return _join_ends(summary.format(), "", _MAX_TRACEBACK_LENGTH).rstrip()
+
+
+def keep_ends(text: str, length: int = MAX_TEXT_LENGTH) -> str:
+    """Return a text with no more than `length` of its characters, from both ends."""
+    if len(text) <= length:
+        return text
+    return f"{text[: length // 2]} [truncated] {text[len(text) - length // 2 :]}"
+
+
+def _join_ends(pieces: Iterable[str], separator: str, length: int) -> str:
+    """Return `keep_ends` of the joined pieces, without holding them all."""
+    kept: list[str] = []
+    size = 0
+    for piece in pieces:
+        kept.append(keep_ends(piece, length))
+        size += len(piece)
+        if size > 2 * length:
+            kept, size = [keep_ends(separator.join(kept), length)], length
+    return keep_ends(separator.join(kept), length)
+
+
 def shorten_traceback(text: str, max_bytes: int) -> str:
     """Return text that takes at most `max_bytes` in JSON. Text without a traceback keeps both of its ends."""
+    text = keep_ends(text, _MAX_TRACEBACK_LENGTH)
     if _measure(text) <= max_bytes:
         return text
     parts = [part for part in _split(text) if part.text]
@@ -117,11 +167,11 @@ def _order_by_importance(parts: list[_Part]) -> list[int]:
 
 def cut_middle(text: str, max_bytes: int) -> str:
     """Return both ends of a text, in at most `max_bytes` of JSON."""
-    shortened = text
-    keep = len(text) // 2
+    shortened = keep_ends(text, max_bytes)  # before `_measure`, for which orjson reserves many times a text's size
+    keep = min(len(text), max_bytes) // 2
     while _measure(shortened) > max_bytes:
         keep = keep * max_bytes // _measure(shortened)
-        shortened = f"{text[:keep]} [truncated] {text[len(text) - keep :]}"
+        shortened = keep_ends(text, 2 * keep)
     return shortened
 
 

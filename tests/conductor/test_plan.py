@@ -93,3 +93,24 @@ def test_the_command_reports_an_unreadable_plan_before_any_write(queue: Queue, t
 
     assert result.status == 2 and "cannot read" in result.err
     assert queue.events() == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "a = " + "[" * 64 + "]" * 64,
+        "a = " + "[" * 5_000 + "]" * 5_000,
+        "a = " + "{ a = " * 5_000,
+        "a" + ".a" * 100_000 + " = 1",
+        "[a" + ' . "a"' * 100_000 + "]",
+    ],
+    ids=["just over", "arrays", "tables", "dotted key", "heading"],
+)
+def test_deep_nesting_is_refused(tmp_path: Path, text: str) -> None:
+    with pytest.raises(ConfigurationError, match=r"search.toml: it is nested too deeply \(over 64 levels\)"):
+        load(tmp_path, REPO + text)
+
+
+def test_brackets_and_sentences_of_a_prompt_are_not_nesting(tmp_path: Path) -> None:
+    prompt = "[" * 100 + "Edit a.b.py. Test it. " * 100 + "." * 100
+    assert load(tmp_path, f'\ufeff{REPO}tasks.a.prompt = "{prompt}"').tasks[0].prompt == prompt

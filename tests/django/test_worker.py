@@ -112,6 +112,17 @@ def test_retry_waits_for_the_backoff(site: Site, clock: Clock) -> None:
     assert (result.status, result.attempts) == ("SUCCESSFUL", 2)
 
 
+def test_huge_error_is_cut_before_the_receivers_get_it(site: Site) -> None:
+    lengths = []
+
+    def receive(task_result: Any, **_: Any) -> None:
+        lengths.append(len(task_result.errors[0].traceback))
+
+    site.tasks.api.signals.task_finished.connect(receive)
+    assert site.run(site.tasks.fail, "verbose").status == "FAILED"
+    assert 0 < lengths[0] < 200_000
+
+
 def test_reason_and_error_are_masked(site: Site) -> None:
     result = site.run(site.tasks.fail, "secret")
     assert site.client.job(result.id).reason == "OSError: password=***"

@@ -79,7 +79,7 @@ def test_uri_is_split_without_normalizing_the_path(uri: str, origin: Origin, tar
     [
         ("", "not a JSON document"),
         ("not json", "not a JSON document"),
-        pytest.param("[" * 100_000, "nested too deeply", id="nested"),
+        pytest.param("[" * 100_000, "nested too deeply (over 64 levels)", id="nested"),
         ("[]", "not a JSON object"),
         ("{}", "uri is missing"),
         ('{"uri": "http://example.com", "uri": "http://example.org"}', "duplicate key in a JSON object"),
@@ -253,3 +253,7 @@ def test_accepted_uri_has_an_unambiguous_host(uri: str) -> None:
     assert f"{delivery.origin.scheme}://" == uri[: len(delivery.origin.scheme) + 3]
     assert not set(delivery.origin.host) & set("@/\\?#[]% ")
     assert delivery.target.startswith("/")
+
+
+def test_byte_order_mark_is_ignored_and_not_sent() -> None:
+    assert parse("\ufeff" + make_payload()).body == make_payload().encode()

@@ -259,7 +259,7 @@ def test_delayed_copy_of_an_empty_claim_takes_no_job(client: Any, queue: Queue, 
 def test_cancelled_claim_is_deferred(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     client.enqueue(kind="k")
 
-    def interrupt(http: httpx2.Client, request: httpx2.Request) -> None:
+    def interrupt(http: httpx2.Client, request: httpx2.Request, stream: bool) -> None:
         monkeypatch.undo()
         http.send(request)
         raise KeyboardInterrupt

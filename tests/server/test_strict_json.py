@@ -33,7 +33,6 @@ INVALID = {
     ],
     "duplicate key": [b'{"k":1,"k":2}', b'{"k":1,"\\u006b":2}', b'{"x":{"a":1,"a":1}}'],
     "NaN and Infinity": [b'{"a":NaN}', b'{"a":Infinity}', b'{"a":-Infinity}'],
-    "byte order mark": [b"\xef\xbb\xbf{}"],
     "not UTF-8": ["{}".encode("utf-16"), b'{"a":"\xff"}', b'{"a":"\xed\xa0\x80"}', b'{"a":"\xc0\xaf"}'],
     "digits": [b'{"a":' + b"1" * 4_301 + b"}", b'{"a":-' + b"1" * 5_000 + b"}"],
     "nested too deeply": [b'{"x":' * 64 + b"{}" + b"}" * 64, b'{"x":' + b"[" * 30_000 + b"]" * 30_000 + b"}"],
@@ -46,6 +45,10 @@ def test_invalid_body_is_rejected_with_a_reason(message: str) -> None:
     for body in INVALID[message]:
         with pytest.raises(errors.BadRequest, match=message):
             parse_object(body)
+
+
+def test_byte_order_mark_is_ignored_only_at_the_start() -> None:
+    assert parse_object('\ufeff{"payload": "\ufeffa"}'.encode()) == {"payload": "\ufeffa"}
 
 
 @given(VALUES, st.booleans())

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
+import gzip
 import socket
 import ssl
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from shampoo_queue import Shampoo
+from shampoo_queue import AsyncShampoo, Shampoo
+from shampoo_queue.contract import LIMITS
 from shampoo_queue.contract.errors import ShampooError, Unavailable
 from tests.server.helpers import write_certificate
 
@@ -109,3 +113,16 @@ def test_plain_http_never_goes_through_a_proxy(peer: Peer, monkeypatch: pytest.M
     monkeypatch.setenv("no_proxy", "")
     peer.claim("http")
     assert respond_and_close(peer.accept(), b"").startswith(b"POST /v1/")  # a proxy would get the whole URL
+
+
+@pytest.mark.parametrize("asynchronous", [False, True])
+def test_reply_beyond_the_limit_is_refused(peer: Peer, monkeypatch: pytest.MonkeyPatch, asynchronous: bool) -> None:
+    async def claim() -> object:
+        async with AsyncShampoo.connect(f"http://{peer.address}", token="t", retry_seconds=0) as queue:
+            return await queue.client().job_claim()
+
+    monkeypatch.setitem(LIMITS, "reply", replace(LIMITS["reply"], value=1_000))
+    call = peer.threads.submit(asyncio.run, claim()) if asynchronous else peer.claim("http")
+    respond_and_close(peer.accept(), OK + b"Content-Encoding: gzip\r\n\r\n" + gzip.compress(b" " * 1_001))
+    with pytest.raises(Unavailable, match="the server's reply: it is larger than the limit of 1,000 bytes"):
+        call.result()

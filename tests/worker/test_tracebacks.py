@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import tracemalloc
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import pairwise
 from typing import Any
 
 import pytest
 
 from shampoo_queue.worker import Fail, Job, Release, Worker
+from shampoo_queue.worker.handler_results import HandlerResult
 from tests.worker.handlers import Gate
 from tests.worker.helpers import Harness, WorkerClock, each_pool, make_worker
 
@@ -286,3 +289,42 @@ def test_reason_from_the_error_of_job_finish_is_masked(harness: Harness) -> None
     error = {"type": "Error", "message": "password=s3cret"}
     harness.client.call("job_finish", {"job_id": job_id, "outcome": "failed", "error": error})
     assert harness.last_reason(job_id) == "Error: password=***"
+
+
+def with_notes(*notes: str) -> Exception:
+    error = ValueError("short")
+    error.__notes__ = list(notes)
+    return error
+
+
+def chain_of(text: str) -> Exception:
+    errors = [ValueError(text) for _ in range(300)]
+    for cause, error in pairwise(errors):
+        error.__cause__ = cause
+    return errors[-1]
+
+
+HUGE: dict[str, Callable[[str], Exception]] = {
+    "message": ValueError,
+    "note": with_notes,
+    "many notes": lambda text: with_notes(*[text[:1_000]] * 50_000),
+    "chain": chain_of,
+    "group": lambda text: ExceptionGroup("several", [ValueError(text)] * 3),
+    "source line": lambda text: SyntaxError("bad", ("a.py", 1, 1, text)),
+    "reason": Fail,
+}
+
+
+@pytest.mark.parametrize("shape", HUGE)
+def test_huge_exception_is_never_copied(shape: str) -> None:
+    text = "start " + "x" * 50_000_000
+    error = HUGE[shape](text)
+    tracemalloc.start()
+    try:
+        result = HandlerResult.from_error(error)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < len(text)
+    assert "start xxx" in result.traceback_text
+    assert len(result.traceback_text) < 1_100_000

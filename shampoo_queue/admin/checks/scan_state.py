@@ -10,6 +10,7 @@ from typing import Literal
 from pydantic import TypeAdapter
 
 from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.strict_json import InvalidJson, load_document
 
 CODES = {
     "wrong_type": "A key has the wrong Redis type.",
@@ -154,9 +155,11 @@ class ScanState:
         return json.dumps(asdict(self), default=list)
 
     @classmethod
-    def from_json(cls, text: str | bytes) -> ScanState:
+    def from_json(cls, text: str) -> ScanState:
         """Restore a state that `to_json` saved, or raise `InvalidArgument`."""
         try:
-            return TypeAdapter(cls).validate_python(json.loads(text))
+            return TypeAdapter(cls).validate_python(load_document(text))
+        except InvalidJson as error:
+            raise InvalidArgument(f"cannot resume: this is not the saved state of a scan: {error}") from None
         except ValueError:
             raise InvalidArgument("cannot resume: this is not the saved state of a scan") from None

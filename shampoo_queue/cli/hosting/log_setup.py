@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 import logging
 import sys
-import time
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
+from types import TracebackType
 from typing import TextIO
 
 import click
@@ -16,6 +16,7 @@ import click
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.hosting.library_logs import LibraryFilter
 from shampoo_queue.util import systemd
+from shampoo_queue.util.shortening import MAX_TEXT_LENGTH, format_traceback, keep_ends, summarize_error
 
 _STANDARD_FIELDS = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
@@ -51,8 +52,8 @@ class LogHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         try:
             traceback = ""
-            if record.exc_info:
-                traceback = record.exc_text or logging.Formatter().formatException(record.exc_info)
+            if record.exc_info and record.exc_info[1] is not None:
+                traceback = record.exc_text or _format_exception(*record.exc_info[1:])
             priority = systemd.format_priority(record.levelno) if self._is_journal else ""
             if self._as_json:
                 streams.write_stderr(priority + _format_json(record, traceback), self.stream)
@@ -77,9 +78,15 @@ class LogHandler(logging.Handler):
                     logger.addHandler(self)
 
 
+def _format_exception(error: BaseException, frames: TracebackType | None) -> str:
+    """Return a traceback of bounded size. It is masked before its last cut, which could split a credential."""
+    text = format_traceback(summarize_error(error, frames))
+    return keep_ends(streams.redact(text), MAX_TEXT_LENGTH // 2) if len(text) > MAX_TEXT_LENGTH else text
+
+
 @lru_cache(maxsize=1)  # a busy worker logs thousands of lines with the same time
 def _format_second(timestamp: int) -> str:
-    return time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(timestamp))
+    return datetime.fromtimestamp(timestamp, UTC).astimezone().isoformat()
 
 
 def _format_json(record: logging.LogRecord, traceback: str) -> str:

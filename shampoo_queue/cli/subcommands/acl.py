@@ -16,6 +16,7 @@ from shampoo_queue.cli.output import emit
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.storage import keys
+from shampoo_queue.util.reading import read_file
 
 _GITIGNORE = "*.acl\n*.password\n*.secret.conf\n"
 _FOLDER = click.Argument(["folder"], metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
@@ -136,10 +137,7 @@ def _find_acl_files(folder: Path) -> list[str]:
 
 def _read(path: Path) -> str:
     """Read an ACL file without losing a byte, because a password need not be valid UTF-8."""
-    try:
-        return os.fsdecode(path.read_bytes())
-    except OSError as error:
-        raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from None
+    return read_file(path, "file", allow_pipe=False, errors="surrogateescape")
 
 
 def _write(folder: Path, installation: Installation, existing: Collection[str]) -> list[str]:

@@ -23,6 +23,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.events import label_event
 from shampoo_queue.operations.queries.history import list_events
 from shampoo_queue.storage.steps import T
+from shampoo_queue.util.reading import read_file
 
 PAGE_SIZE = contract.limit("history_page")
 DEFAULT_LIMIT = 100
@@ -190,10 +191,10 @@ def _read_cursor(path: str) -> str | None:
     with files.file_errors(path):
         if not Path(path).exists():
             return None
-        cursor = Path(path).read_bytes().strip()
-    if not cursor.isdigit():
+    cursor = read_file(path, "setting_file", allow_pipe=False).strip()
+    if not (cursor.isascii() and cursor.isdigit()):
         raise InvalidArgument(f"{path} does not contain an event ID; it was left unchanged")
-    return cursor.decode()
+    return cursor
 
 
 def _parse_line_cursor(path: str, cursor: str) -> str:

@@ -15,9 +15,10 @@ from shampoo_queue.cli.invocation import Command, FilterOption, Group, SharedOpt
 from shampoo_queue.cli.output import emit, is_interactive
 from shampoo_queue.cli.shared_options import caller_options, connect_client, parse_int, read_stdin
 from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownTool
-from shampoo_queue.contract.strict_json import InvalidJson, load_object
+from shampoo_queue.contract.strict_json import InvalidJson, load_document
 from shampoo_queue.contract.validation import describe_limits, non_null_schema
 from shampoo_queue.operations.tools import call_tool
+from shampoo_queue.util.reading import BYTE_ORDER_MARK
 
 # The potentially large arguments, for which "-" means stdin, and the names of their limits.
 STDIN_LIMITS = {"payload": "payload", "result": "result", "result_ref": "result_ref", "text": "note"}
@@ -26,8 +27,6 @@ CREATORS = ("job_create", "job_enqueue", "batch_create")
 # The tools that act on a claim. The others accept --fence and ignore it.
 FENCED_TOOLS = ("job_complete", "job_release", "job_renew", "job_finish", "job_defer")
 METAVARS = {"string": "TEXT", "integer": "NUMBER", "number": "NUMBER", "boolean": "true|false"}
-# The most bytes that --args reads from stdin. It allows for JSON escaping, which can turn one payload byte into six.
-MAX_ARGS_BYTES = 8 * contract.limit("payload")
 
 # For each tool that searches, the field that is empty or false if it finds nothing.
 _FOUND_FIELDS = {
@@ -214,9 +213,9 @@ def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str
         names = ", ".join(f"--{name.replace('_', '-')}" for name in options)
         raise click.UsageError(f"--args cannot be combined with {names}.")
     if text == "-":
-        text = read_stdin("--args", MAX_ARGS_BYTES, "utf-8-sig")
+        text = read_stdin("--args", "request", verbatim=False)
     try:
-        return load_object(text, parse_int)
+        return load_document(text, parse_int)
     except InvalidJson as error:
         problem = str(error)
         if error.key is not None:
@@ -226,15 +225,15 @@ def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str
 
 def parse_value(tool: contract.Tool, name: str, text: str) -> Any:
     """Parse an option's value, which is JSON unless the argument is text or an integer."""
-    if text == "-" and _reads_stdin(tool, name):
-        text = read_stdin(name, contract.limit(STDIN_LIMITS[name]))
     json_type = non_null_schema(tool, name).get("type")
+    if text == "-" and _reads_stdin(tool, name):
+        text = read_stdin(name, STDIN_LIMITS[name], verbatim=json_type == "string")
     if json_type == "string":
         return text
     if json_type == "integer":
         return parse_int(text)
     try:
-        return json.loads(text)
+        return json.loads(text.removeprefix(BYTE_ORDER_MARK))
     except (ValueError, RecursionError):
         example = {"array": '["a", "b"]', "boolean": "false", "number": "0.5"}.get(str(json_type), '{"key": "value"}')
         raise InvalidArgument(f"{name} must be JSON, such as '{example}'") from None

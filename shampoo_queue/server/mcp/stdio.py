@@ -14,12 +14,13 @@ import anyio.to_thread
 import orjson
 from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStream
 from mcp.shared.message import ServerMessageMetadata, SessionMessage
-from mcp_types import JSONRPCNotification, JSONRPCRequest
+from mcp_types import PARSE_ERROR, JSONRPCNotification, JSONRPCRequest
 
 from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.connection import MAX_RETRY_SECONDS
 from shampoo_queue.client.environment import DEFAULT_NAME
-from shampoo_queue.contract import ALL_TOOLS, TOOLS, Tool
+from shampoo_queue.contract import ALL_TOOLS, TOOLS, Tool, limit
+from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.operations import tools
 from shampoo_queue.operations.calls.caller import default_holder
 from shampoo_queue.server.auth import Identity
@@ -28,6 +29,8 @@ from shampoo_queue.server.service import ToolService
 from shampoo_queue.transport.secret_files import reread
 
 DRAIN_SECONDS = 10.0  # how long to wait for running calls after stdin is closed
+# A line that is too large is skipped. At this many times the limit it may never end, so the server stops instead.
+_ENDLESS_FACTOR = 8
 
 
 async def serve_local(
@@ -96,9 +99,10 @@ class StdioTransport:
         self._reader = reader
         self._writer = writer
         self._pending = 0
+        self._error: ConfigurationError | None = None
 
     async def serve(self, tools: Iterable[Tool]) -> None:
-        """Handle requests until end of input."""
+        """Handle requests until end of input. Raises `ConfigurationError` if the input is not made of lines."""
         server = create_server(tools)
         to_server, incoming = anyio.create_memory_object_stream[SessionMessage | Exception](0)
         outgoing, from_server = anyio.create_memory_object_stream[SessionMessage](0)
@@ -106,11 +110,16 @@ class StdioTransport:
             tasks.start_soon(self._read_messages, to_server)
             tasks.start_soon(self._write_messages, from_server)
             await server.run(incoming, outgoing, server.create_initialization_options())
+        if self._error:
+            raise self._error
 
     async def _read_messages(self, to_server: MemoryObjectSendStream[SessionMessage | Exception]) -> None:
         async with to_server:
-            while line := await anyio.to_thread.run_sync(self._reader.readline, abandon_on_cancel=True):
+            while True:
                 try:
+                    line = await anyio.to_thread.run_sync(self._read_line, abandon_on_cancel=True)
+                    if not line:
+                        break
                     if line.strip():
                         await to_server.send(self._accept(line))
                 except MalformedMessage as error:
@@ -118,6 +127,18 @@ class StdioTransport:
             with anyio.move_on_after(DRAIN_SECONDS):
                 while self._pending > 0:
                     await anyio.sleep(0.01)
+
+    def _read_line(self) -> bytes:
+        """Return the next line, or nothing at the end. Skip one that is too large, and raise `MalformedMessage`."""
+        problem = f"a message is larger than the limit of {limit('request'):,} bytes"
+        for skipped in range(_ENDLESS_FACTOR):
+            piece = self._reader.readline(limit("request") + 1)
+            if piece.endswith(b"\n") or len(piece) <= limit("request"):
+                if skipped:
+                    raise MalformedMessage(PARSE_ERROR, problem)
+                return piece
+        self._error = ConfigurationError(f"cannot read stdin: {problem}")
+        return b""
 
     def _accept(self, line: bytes) -> SessionMessage:
         message = parse_message(line)

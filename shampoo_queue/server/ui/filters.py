@@ -18,6 +18,7 @@ from shampoo_queue.operations.batches import format_rate
 from shampoo_queue.operations.plans import awaits_review, is_abandoned, parse_branch
 from shampoo_queue.operations.queries.triage import describe_action
 from shampoo_queue.util.masking import mask_credentials
+from shampoo_queue.util.reading import BYTE_ORDER_MARK
 from shampoo_queue.util.screen import render_output
 
 # Characters that Python considers printable but that render as nothing: fillers and variation selectors.
@@ -86,7 +87,7 @@ def indent_json(text: str) -> str:
     Only whitespace is changed. `json.dumps` would also rewrite numbers, such as 1.10 to 1.1.
     """
     try:
-        if not isinstance(json.loads(text), dict | list):
+        if not isinstance(json.loads(text.removeprefix(BYTE_ORDER_MARK)), dict | list):
             return text
     except (ValueError, RecursionError):
         return text

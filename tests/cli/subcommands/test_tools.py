@@ -177,7 +177,7 @@ def test_stdin_payload_size_limit(cli: Cli) -> None:
     assert payload_of(cli, create(cli, "--payload", "-", input=largest)).encode() == largest
     before = cli.queue.contents()
     result = cli.run("call", "job_create", "--as", "c", "--kind", "k", "--payload", "-", input=largest + b"x")
-    assert result.err == "invalid_argument: invalid argument: payload is larger than 1,048,576 UTF-8 bytes\n"
+    assert result.err.endswith(": cannot read payload from stdin: it is larger than the limit of 1,048,576 bytes\n")
     assert (result.status, cli.queue.contents()) == (1, before)
 
 
@@ -186,7 +186,7 @@ def test_stdin_must_be_utf8(cli: Cli, content: bytes) -> None:
     before = cli.queue.contents()
     result = cli.run("call", "job_create", "--as", "c", "--kind", "k", "--payload", "-", input=content)
     assert result.error == "1 invalid_argument"
-    assert "payload is not valid UTF-8 at byte" in result.err
+    assert result.err.endswith("; save it as UTF-8\n")
     assert cli.queue.contents() == before
 
 
@@ -216,7 +216,7 @@ def test_args_fits_a_fully_escaped_maximum_payload(cli: Cli) -> None:
 
 def test_args_size_limit(cli: Cli) -> None:
     result = cli.run("call", "job_claim", "--as", "w", "--args", "-", input=b" " * (8 * MIB + 1))
-    assert result.err == "invalid_argument: invalid argument: --args is larger than 8,388,608 UTF-8 bytes\n"
+    assert result.err.endswith(": cannot read --args from stdin: it is larger than the limit of 8,388,608 bytes\n")
 
 
 @pytest.mark.parametrize(

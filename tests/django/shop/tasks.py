@@ -56,6 +56,8 @@ def fail(how: str) -> Any:
         sys.exit("gone")
     if how == "secret":
         raise OSError("password=s3cret")
+    if how == "verbose":
+        raise OSError("x" * 50_000_000)
     returned = {"object": object(), "nan": float("nan"), "huge": "x" * 2**21}
     returned |= {"keys": {7: 3}, "bytes": b"\xff", "surrogate": "\ud800"}
     if how in returned:

@@ -303,6 +303,24 @@ def test_unusable_key_set_is_unavailable(broken: dict[str, Any]) -> None:
             verify_all(create_verifier(endpoint.url), RSA.sign())
 
 
+def test_key_set_may_have_a_byte_order_mark(jwks_file: Path, tmp_path: Path) -> None:
+    with serve_jwks() as endpoint:
+        endpoint.body = b"\xef\xbb\xbf" + jwks_file.read_bytes()
+        (tmp_path / "keys").write_bytes(endpoint.body)
+        for source in (endpoint.url, tmp_path / "keys"):
+            assert verify_all(create_verifier(source), RSA.sign()) != [None]
+
+
+def test_oversized_key_set_is_refused(jwks_file: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    with serve_jwks() as endpoint:
+        endpoint.body = jwks_file.read_bytes().ljust(2**24 + 1)
+        (tmp_path / "keys").write_bytes(endpoint.body)
+        for source in (endpoint.url, tmp_path / "keys"):
+            with pytest.raises(Unavailable):
+                verify_all(create_verifier(source), RSA.sign())
+    assert caplog.text.count("larger than the limit of 16,777,216 bytes") == 2
+
+
 def test_redirects_are_not_followed() -> None:
     with serve_jwks() as evil, serve_jwks() as endpoint:
         evil.body = endpoint.body = key_set(RSA)

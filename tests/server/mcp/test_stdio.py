@@ -71,6 +71,18 @@ def test_malformed_lines_do_not_end_the_session() -> None:
     call_tool.assert_awaited_once_with("job_create", {"kind": "k", "payload": payload})
 
 
+def test_message_beyond_the_limit_is_skipped_whole() -> None:
+    at_limit = encode("ping", 1).rjust(MAX_BODY_BYTES)
+    responses = exchange(AsyncMock(), b" " * 2 * MAX_BODY_BYTES + encode("ping", 2) + at_limit)
+    assert [response["id"] for response in responses] == [None, 1]
+    assert responses[0]["error"]["message"] == "a message is larger than the limit of 8,388,608 bytes"
+
+
+def test_endless_line_ends_the_session() -> None:
+    with open("/dev/zero", "rb") as zeros, pytest.raises(errors.ConfigurationError, match="larger than the limit"):
+        asyncio.run(StdioTransport(AsyncMock(), zeros, io.BytesIO()).serve(contract.TOOLS))
+
+
 def test_cancelled_call_does_not_delay_exit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.server.mcp.stdio.DRAIN_SECONDS", 3_600)
     requests = encode_create(1) + encode("notifications/cancelled", requestId=1) + encode("ping", 2)
