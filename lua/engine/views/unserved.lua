@@ -15,13 +15,6 @@ local Subscriptions = require('engine.scheduling.subscriptions')
 local call = redis.call
 local Unserved = {}
 
-local function has_live_lease(ctx, queue)
-  local function has(index)
-    return call('ZCOUNT', Queues.key(ctx, index, queue), '(' .. ctx.now_text, '+inf') > 0
-  end
-  return has('leases') or has('last_leases')
-end
-
 local function is_at_limit(ctx, kind)
   ctx.kind_blockers = ctx.kind_blockers or {}
   if ctx.kind_blockers[kind] == nil then
@@ -39,7 +32,7 @@ function Unserved.count(ctx, queue)
   if is_stopped then
     return 0
   end
-  local _, due, grouped = Stats.count(ctx, queue)
+  local due, grouped, _, others = Stats.count_due(ctx, queue)
   -- Return 0 if every due job is held back by its concurrency group, because a worker could not claim any of them.
   if due <= grouped and call('ZCARD', Queues.key(ctx, 'ready', queue)) == 0 then
     return 0
@@ -49,7 +42,7 @@ function Unserved.count(ctx, queue)
   if pause and not is_at_limit(ctx, queue.kind) then
     return due, pause
   end
-  local is_served = has_live_lease(ctx, queue)
+  local is_served = others.claimed > 0
     or Metrics.was_claimed_lately(ctx, queue)
     or Subscriptions.has_live_worker(ctx, queue)
     or Fleet.serves(ctx, queue)

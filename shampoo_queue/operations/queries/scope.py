@@ -7,7 +7,7 @@ operator sees everything. Any query can raise `Unauthenticated`, `Unavailable` o
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import InvalidArgument
@@ -15,6 +15,7 @@ from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import is_unicode
 from shampoo_queue.operations.calls.caller import Caller, CallHeader, Operator
 from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
 from shampoo_queue.storage.steps import Operation, ScriptCall
 
 Scope = Caller | Operator
@@ -34,6 +35,20 @@ def list_grants(caller: Caller) -> Operation[list[str]]:
     """Return the caller's own grants, sorted."""
     projects = yield from run_query(caller, "grant_list")
     return sorted(project.decode(errors="replace") for project in projects)
+
+
+class Rights(NamedTuple):
+    """What decides which entries a principal sees. ``version`` also tells of a change that has been undone."""
+
+    conductor: bool
+    grants: list[str]
+    version: int
+
+
+def read_rights(caller: Caller) -> Operation[tuple[Rights, str]]:
+    """Return the caller's rights, with the grants sorted, and the server's time."""
+    now, last_event, conductor, grants = yield from run_query(caller, "rights_get")
+    return Rights(bool(conductor), sorted(map(decode_text, grants)), decode_int(last_event)), decode_timestamp(now)
 
 
 def check_filters(**filters: Any) -> dict[str, str]:

@@ -21,6 +21,7 @@ from shampoo_queue.server.ui.forms import Action, Form, submit
 from shampoo_queue.server.ui.outcomes import Outcomes
 from shampoo_queue.server.ui.rendering import HEADERS, HOME_PATH, Page, check_address, read_address, redirect, render
 from shampoo_queue.server.ui.sessions import SESSION_SECONDS, Sessions, clear_cookie
+from shampoo_queue.server.ui.shared_queries import SharedQueries, SharedResults
 from shampoo_queue.transport.urls import is_loopback
 
 SIGN_IN_PATH = "/ui/sign-in"
@@ -40,6 +41,7 @@ class Login:
         self._auth = service.auth
         self._backend = service.backend
         self._sessions = Sessions(service.backend)
+        self._results = SharedResults()
 
     async def sign_in(self, request: Request) -> Response:
         """Show the sign-in form, or exchange a token or the code of a `SignInLink` for a session."""
@@ -159,7 +161,9 @@ class Login:
         token, csrf = session
         request.state.token_id = token.token_id
         user = await self._auth.restore(token)
-        return Page(request, user, csrf, Outcomes(self._backend, user, csrf))
+        outcomes = Outcomes(self._backend, user, csrf)
+        shared = SharedQueries(self._results, user, outcomes, is_refresh="part" in request.query_params)
+        return Page(request, user, csrf, outcomes, shared)
 
 
 async def _read_form(request: Request, page: Page | None) -> Form:

@@ -19,6 +19,7 @@ from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.redis_clients import Backend
 from shampoo_queue.server.ui.sessions import SESSION_SECONDS, keep_newest
 from shampoo_queue.storage import keys
+from shampoo_queue.storage.codec import decode_text
 
 RESULT_PATH = "/ui/result"
 MAX_OUTCOMES = 200  # per principal
@@ -64,6 +65,7 @@ class Outcomes:
         self._backend = backend
         self._user = user
         self._csrf = csrf
+        self._last_form_key = keys.build_key(keys.GLOBAL_PROFILE, "session", f"last-form-{user.identity.profile}")
 
     async def read(self, submission_id: str) -> Outcome | None:
         """Return the outcome of a submission, if it is still kept."""
@@ -83,8 +85,13 @@ class Outcomes:
         profile, client_id = self._user.identity.principal
         await keep_newest(self._backend, (f"{profile}/forms", client_id), key, MAX_OUTCOMES)
         outcome = await act()
+        await self._backend.execute(write_global_key("SET", self._last_form_key, mine.running, "EX", SESSION_SECONDS))
         await self._write(key, outcome)
         return outcome
+
+    async def read_last_form(self) -> str:
+        """Return a value that changes whenever a form of any user of the profile has been carried out."""
+        return decode_text(await self._backend.send_command("GET", self._last_form_key) or b"")
 
     async def _wait(self, submission_id: str, outcome: Outcome) -> Outcome:
         with suppress(TimeoutError):

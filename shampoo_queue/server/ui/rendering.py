@@ -31,6 +31,7 @@ from shampoo_queue.server.ui.filters import (
     build_plan_url,
 )
 from shampoo_queue.server.ui.outcomes import Outcome, Outcomes
+from shampoo_queue.server.ui.shared_queries import SharedQueries
 from shampoo_queue.storage.codec import format_timestamp
 
 HOME_PATH = "/ui/"
@@ -77,6 +78,7 @@ class Page:
     user: RequestContext
     csrf: str
     outcomes: Outcomes
+    shared: SharedQueries
     outcome: Outcome | None = None
 
     def get(self, name: str) -> str | None:

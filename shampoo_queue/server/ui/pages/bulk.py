@@ -10,12 +10,7 @@ from dataclasses import replace
 from starlette.datastructures import URL
 from starlette.responses import Response
 
-from shampoo_queue.contract.errors import (
-    ERRORS_BY_CODE,
-    Denied,
-    NotFound,
-    Unavailable,
-)
+from shampoo_queue.contract.errors import ERRORS_BY_CODE, Denied, NotFound, Unavailable
 from shampoo_queue.operations import batches
 from shampoo_queue.operations.manage.bulk_actions import warn_about_batch
 from shampoo_queue.operations.queries import triage
@@ -23,9 +18,7 @@ from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.operations.queries.triage import Selection, date_cancel_reason
 from shampoo_queue.server.ui import choices
 from shampoo_queue.server.ui.addresses import JOB_FILTERS, to_arguments
-from shampoo_queue.server.ui.filters import (
-    format_job_count,
-)
+from shampoo_queue.server.ui.filters import format_job_count
 from shampoo_queue.server.ui.forms import Form, read_priority
 from shampoo_queue.server.ui.outcomes import RESULT_PATH, Outcome
 from shampoo_queue.server.ui.pages.job import add_dependents

@@ -10,16 +10,14 @@ from shampoo_queue.operations.queries import records, triage
 from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.operations.reports import explain, stats
 from shampoo_queue.server.ui import choices
-from shampoo_queue.server.ui.addresses import (
-    to_arguments,
-)
+from shampoo_queue.server.ui.addresses import to_arguments
 from shampoo_queue.server.ui.rendering import Page
 
 
 async def show_failures(page: Page) -> Response:
     """Show failures by cause or, with ``cause``, one group and its latest error."""
     filters = page.read_filters("status", "kind", "project", "batch")
-    failures = await page.user.run(triage.group_failures, **to_arguments(filters))
+    failures = await page.shared.run(triage.group_failures, **to_arguments(filters))
     values: dict[str, Any] = page.read_filters("cause") | {"failures": failures, "filters": filters}
     values["statuses"] = triage.FAILURE_STATUSES
     values["can_operate"] = await choices.can_operate(page.user)
@@ -29,5 +27,7 @@ async def show_failures(page: Page) -> Response:
             values["snippets"] = await page.user.run(read_snippets, group.jobs)
             values["advice"] = explain.advise_on_expiry(group.jobs[0])
             return page.render("cause.html", now=detail.now, group=group, detail=detail, **values)
-    counts = await page.user.run(stats.count_jobs)
-    return page.render("failures.html", now=counts.now, counts=counts, **values)
+    values["now"] = page.shared.as_of
+    if failures.partial:
+        values["counts"] = await page.shared.run(stats.count_jobs)
+    return page.render("failures.html", **values)

@@ -9,20 +9,14 @@ from itertools import groupby, islice
 from starlette.responses import Response
 
 from shampoo_queue.contract import LogEntry, limit
-from shampoo_queue.contract.errors import (
-    JobNotFound,
-    NotFound,
-)
+from shampoo_queue.contract.errors import JobNotFound, NotFound
 from shampoo_queue.operations.jobs import logs
 from shampoo_queue.operations.queries import history, records
 from shampoo_queue.operations.queries.triage import CANCEL_REASON
 from shampoo_queue.operations.reports import explain
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.ui import choices
-from shampoo_queue.server.ui.filters import (
-    build_batch_url,
-    format_job_count,
-)
+from shampoo_queue.server.ui.filters import build_batch_url, format_job_count
 from shampoo_queue.server.ui.forms import Form, read_number, read_priority
 from shampoo_queue.server.ui.outcomes import Outcome
 from shampoo_queue.server.ui.pages.batches import is_batch

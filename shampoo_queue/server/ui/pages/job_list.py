@@ -14,12 +14,7 @@ from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.operations.reports import stats
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import choices
-from shampoo_queue.server.ui.addresses import (
-    JOB_FILTERS,
-    PAGE_SIZE,
-    describe_paging,
-    to_arguments,
-)
+from shampoo_queue.server.ui.addresses import JOB_FILTERS, PAGE_SIZE, describe_paging, to_arguments
 from shampoo_queue.server.ui.filters import build_batch_url, build_job_url, build_lane_url
 from shampoo_queue.server.ui.pages.batches import is_batch
 from shampoo_queue.server.ui.rendering import Page, redirect
@@ -38,10 +33,9 @@ async def show_jobs(page: Page) -> Response:
     id_matches = short_ids.IdMatches()
     if not page.get("cursor"):
         id_matches = await page.user.run(short_ids.find_ids, filters.get("search", ""))
-    query = records.list_jobs(
-        page.user.caller, brief=True, limit=PAGE_SIZE, cursor=page.get("cursor"), **to_arguments(filters)
+    listing = await page.shared.run(
+        records.list_jobs, brief=True, limit=PAGE_SIZE, cursor=page.get("cursor"), **to_arguments(filters)
     )
-    listing = await page.user.execute(query)
     bulk_actions: Mapping[str, Any] = {}
     if await choices.can_operate(page.user):
         bulk_actions = triage.ACTION_STATUSES
@@ -70,8 +64,10 @@ async def _search_kinds_and_errors(page: Page, filters: Mapping[str, str]) -> di
     text = filters.get("search", "").lower()
     if not text or page.get("cursor"):
         return {"matching_kinds": [], "matching_causes": []}
-    counts = await page.user.run(stats.count_jobs)
-    failures = await page.user.run(triage.group_failures, **to_arguments(page.read_filters("kind", "project", "batch")))
+    counts = await page.shared.run(stats.count_jobs)
+    failures = await page.shared.run(
+        triage.group_failures, **to_arguments(page.read_filters("kind", "project", "batch"))
+    )
     causes = [
         group
         for group in failures.groups

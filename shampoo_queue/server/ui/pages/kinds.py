@@ -7,9 +7,7 @@ from typing import Any
 
 from starlette.responses import Response
 
-from shampoo_queue.contract.errors import (
-    NotFound,
-)
+from shampoo_queue.contract.errors import NotFound
 from shampoo_queue.operations.queries import triage
 from shampoo_queue.operations.reports import rates, stats, unserved
 from shampoo_queue.server.ui import charts, choices
@@ -21,7 +19,7 @@ from shampoo_queue.server.ui.rendering import Page
 
 async def show_kinds(page: Page) -> Response:
     """Show each kind's counts, activity, limits and pause or, with ``kind``, the page of one kind."""
-    counts = await page.user.run(stats.count_jobs)
+    counts = await page.shared.run(stats.count_jobs)
     role = await page.user.verify()
     kinds: dict[str, dict[str, Any]] = {row["kind"]: dict(row) for row in counts.kinds}
     # Add the paused or limited kinds that have no jobs, which `count_jobs` omits.
@@ -37,7 +35,7 @@ async def show_kinds(page: Page) -> Response:
     chosen = page.get("kind")
     if chosen:
         return await _show_kind(page, chosen, kinds.get(chosen, {}), values)
-    summaries = {kind: charts.Summary(each) for kind, each in (await page.user.run(rates.read_kind_rates)).items()}
+    summaries = {kind: charts.Summary(each) for kind, each in (await page.shared.run(rates.read_kind_rates)).items()}
     for kind, summary in summaries.items():
         # List a kind with recent activity, even if retention has deleted all its jobs.
         if any(summary.totals.values()):
@@ -47,14 +45,14 @@ async def show_kinds(page: Page) -> Response:
 
 async def _show_kind(page: Page, kind: str, row: Mapping[str, Any], values: Mapping[str, Any]) -> Response:
     window = read_window(page)
-    buckets = (await page.user.run(rates.read_kind_rates, window, kind))[kind]
+    buckets = (await page.shared.run(rates.read_kind_rates, window, kind))[kind]
     return page.render(
         "kind.html",
         kind=kind,
         row=row,
-        unserved=[each for each in await page.user.run(unserved.list_unserved) if each["kind"] == kind],
+        unserved=[each for each in await page.shared.run(unserved.list_unserved) if each["kind"] == kind],
         activity=charts.Activity(buckets, window),
-        failures=await page.user.run(triage.group_failures, kind=kind),
+        failures=await page.shared.run(triage.group_failures, kind=kind),
         **values,
     )
 

@@ -7,9 +7,7 @@ from typing import Any, NamedTuple
 from starlette.responses import Response
 
 from shampoo_queue.contract import LANE_STATES
-from shampoo_queue.contract.errors import (
-    NotFound,
-)
+from shampoo_queue.contract.errors import NotFound
 from shampoo_queue.operations import board, lanes, plans
 from shampoo_queue.operations.calls.tool_script import ToolScript
 from shampoo_queue.operations.queries import history, records

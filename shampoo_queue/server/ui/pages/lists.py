@@ -7,10 +7,7 @@ from starlette.responses import Response
 from shampoo_queue.operations import schedules
 from shampoo_queue.operations.jobs.workers import WORKER_STATUSES, list_workers
 from shampoo_queue.operations.queries import history
-from shampoo_queue.server.ui.addresses import (
-    PAGE_SIZE,
-    describe_paging,
-)
+from shampoo_queue.server.ui.addresses import PAGE_SIZE, describe_paging
 from shampoo_queue.server.ui.rendering import Page
 
 _EVENT_PREFIXES = ("job.", "lane.", "principal.", "quorum.", "task.", "token.", "kind.")
@@ -24,7 +21,7 @@ async def show_schedules(page: Page) -> Response:
 
 async def show_workers(page: Page) -> Response:
     """Show the live workers and other lease holders."""
-    listing = await page.user.run(list_workers)
+    listing = await page.shared.run(list_workers)
     return page.render("workers.html", now=listing.now, listing=listing, meanings=WORKER_STATUSES)
 
 

@@ -14,9 +14,7 @@ from shampoo_queue.operations.queries import probes, records, triage
 from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.operations.reports import rates, stats, unserved
 from shampoo_queue.server.ui import charts
-from shampoo_queue.server.ui.addresses import (
-    read_window,
-)
+from shampoo_queue.server.ui.addresses import read_window
 from shampoo_queue.server.ui.rendering import Page
 
 _OVERVIEW_ROWS = 10
@@ -24,10 +22,10 @@ _OVERVIEW_ROWS = 10
 
 async def show_overview(page: Page) -> Response:
     """Show job counts, throughput, active leases, the backlog and Redis health."""
-    counts = await page.user.run(stats.count_jobs)
-    claims = await page.user.execute(records.list_claims(page.user.caller, limit=_OVERVIEW_ROWS))
+    counts = await page.shared.run(stats.count_jobs)
+    claims = await page.shared.run(records.list_claims, limit=_OVERVIEW_ROWS)
     window = read_window(page)
-    buckets = await page.user.run(rates.read_rates, window=window)
+    buckets = await page.shared.run(rates.read_rates, window=window)
     backlog = sorted((row for row in counts.kinds if row["oldest_since"]), key=lambda row: str(row["oldest_since"]))
     started_at = time.perf_counter()
     role = await page.user.verify()
@@ -40,7 +38,7 @@ async def show_overview(page: Page) -> Response:
         now=counts.now,
         counts=counts,
         rejection=await page.user.queue.execute(probes.find_rejection()),
-        unserved=await page.user.run(unserved.list_unserved),
+        unserved=await page.shared.run(unserved.list_unserved),
         paused=await _list_paused(page, counts, sees_all=role.all_projects),
         backlog=backlog[:_OVERVIEW_ROWS],
         claims=claims,

@@ -6,9 +6,7 @@ from urllib.parse import urlencode
 
 from starlette.responses import Response
 
-from shampoo_queue.contract.errors import (
-    NotFound,
-)
+from shampoo_queue.contract.errors import NotFound
 from shampoo_queue.operations import plans
 from shampoo_queue.server.ui import choices
 from shampoo_queue.server.ui.filters import build_plan_url
