@@ -18,12 +18,13 @@ from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.operations.reports import stats
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import shared_queries
+from shampoo_queue.server.ui.outcomes import Outcomes
 from tests.server.ui.helpers import Browser, SignIn
 from tests.support.http_server import RunningServer
 from tests.support.queue import Engine, Queue
 
 REFRESH = "/ui/kinds?part=live"
-SCANS = {"count_jobs", "list_unserved", "list_claims", "group_failures", "list_jobs", "list_workers"}
+SCANS = {"count_jobs", "list_unserved", "_list_first_claims", "group_failures", "list_jobs", "list_workers"}
 
 
 @dataclass
@@ -81,7 +82,7 @@ def read_kinds(browser: Browser, path: str = REFRESH) -> set[str]:
 
 
 def read_time(browser: Browser, path: str) -> str:
-    return re.findall(r'data-now="([^"]+)"', browser.get(path).text)[0]
+    return browser.get(path).text.partition('data-now="')[2].partition('"')[0]
 
 
 @pytest.mark.usefixtures("shop")
@@ -90,7 +91,7 @@ def test_principals_with_equal_grants_share_a_refresh(queue: Queue, sign_in: Sig
     ann, bob = sign_in("ann", "a", "b"), sign_in("bob", "b", "a", scope="ops:read")
     clock = queue.stop_clock()
     counted_at = read_time(ann, f"/ui/{page}part=live")
-    assert SCANS & set(spy.queries)
+    assert counted_at and SCANS & set(spy.queries)
     spy.queries.clear()
     clock.advance(1)
     assert read_time(bob, f"/ui/{page}part=live") == counted_at
@@ -163,14 +164,14 @@ def test_requests_that_arrive_during_a_count_share_one(
 ) -> None:
     first, *others = [sign_in(f"user{number}", "a") for number in range(4)]
     arrivals = threading.Semaphore(0)
-    read_last_form = shared_queries.Outcomes.read_last_form
+    read_last_form = Outcomes.read_last_form
 
     async def note_arrival(outcomes: Any) -> str:
         arrivals.release()
         return await read_last_form(outcomes)
 
     def let_others_arrive() -> None:
-        monkeypatch.setattr(shared_queries.Outcomes, "read_last_form", note_arrival)
+        monkeypatch.setattr(Outcomes, "read_last_form", note_arrival)
         pages.extend(pool.submit(read_kinds, browser, path) for browser in others)
         assert all(arrivals.acquire(timeout=60) for _ in others)
         if error:

@@ -33,7 +33,8 @@ async def show_jobs(page: Page) -> Response:
     id_matches = short_ids.IdMatches()
     if not page.get("cursor"):
         id_matches = await page.user.run(short_ids.find_ids, filters.get("search", ""))
-    listing = await page.shared.run(
+    run = page.shared.run if "status" in filters else page.user.run  # most statuses have an index for each queue
+    listing = await run(
         records.list_jobs, brief=True, limit=PAGE_SIZE, cursor=page.get("cursor"), **to_arguments(filters)
     )
     bulk_actions: Mapping[str, Any] = {}
