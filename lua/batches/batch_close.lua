@@ -6,12 +6,12 @@
 -- Errors:    DENIED, BATCH_NOT_FOUND
 -- Cost:      O(log N) per job, for a bounded number of jobs, and one step of cascade.lua
 -- Retry:     returns the batch as it is now
-local Auth = require('lib.auth')
 local BatchCounts = require('engine.lifecycle.batch_counts')
 local BatchUpkeep = require('engine.lifecycle.batch_upkeep')
 local BatchViews = require('engine.views.batch_views')
 local Batches = require('engine.store.batches')
 local Cascade = require('engine.lifecycle.cascade')
+local Guards = require('entry.guards')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Script = require('entry.script')
@@ -30,15 +30,9 @@ local function cancel(ctx, batch)
 end
 
 return Script.scoped(Index.buffered(function(ctx, batch_id, action)
-  if not ctx.conductor then
-    return nil, 'DENIED role'
-  end
-  local batch, problem = Batches.get_visible(ctx, batch_id)
+  local batch, problem = Guards.read_managed_batch(ctx, batch_id)
   if not batch then
     return nil, problem
-  end
-  if not (ctx.operator_action or Auth.granted(ctx, batch.project)) then
-    return nil, 'DENIED grant'
   end
   -- Report a batch that needs no change as 'replayed', so that the client still checks that the change is durable.
   if ctx.replay or Batches.has_ended(batch) or action == 'close' and batch.closed_at then

@@ -9,9 +9,9 @@
 -- Errors:    INVALID_ARGUMENT, DENIED, BATCH_NOT_FOUND, BATCH_CLOSED
 -- Cost:      that of job_create
 -- Retry:     runs again, and skips the lines that are loaded
-local Auth = require('lib.auth')
 local Batches = require('engine.store.batches')
 local Creation = require('engine.creation.creation')
+local Guards = require('entry.guards')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
 local Options = require('engine.store.options')
@@ -36,23 +36,6 @@ local function is_within_limits(args, first, encoded_options)
   return bytes <= Limits.chunk_bytes
 end
 
-local function find_batch(ctx, batch_id)
-  if not ctx.conductor then
-    return nil, 'DENIED role'
-  end
-  local batch, problem = Batches.get_visible(ctx, batch_id)
-  if not batch then
-    return nil, problem
-  end
-  if not Auth.granted(ctx, batch.project) then
-    return nil, 'DENIED grant'
-  end
-  if batch.closed_at then
-    return nil, 'BATCH_CLOSED'
-  end
-  return batch
-end
-
 return Script.tool(
   Index.buffered(function(ctx, args, first)
     local batch_id, project, kind, encoded_options, position = unpack(args, first, first + LEADING_ARGUMENTS - 1)
@@ -61,9 +44,12 @@ return Script.tool(
     if not (Options.in_range(position, 0, math.huge) and is_within_limits(args, first, encoded_options)) then
       return nil, 'INVALID_ARGUMENT lines'
     end
-    local batch, problem = find_batch(ctx, batch_id)
+    local batch, problem = Guards.read_managed_batch(ctx, batch_id)
     if not batch then
       return nil, problem
+    end
+    if batch.closed_at then
+      return nil, 'BATCH_CLOSED'
     end
 
     -- Go to the first line that is not loaded yet. The argument before it is the digest of all lines before it.

@@ -6,9 +6,9 @@
 --            JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
 -- Cost:      O(1) per claim, for at most Limits.chunk_jobs claims
 -- Retry:     runs again, and stores the same progress for the claims that are still live
+local Guards = require('entry.guards')
 local Limits = require('limits')
 local Options = require('engine.store.options')
-local Records = require('engine.store.records')
 local Script = require('entry.script')
 
 local ARGUMENTS_PER_CLAIM = 3
@@ -17,12 +17,8 @@ local function report(ctx, job_id, fence, progress)
   if #progress > Limits.progress then
     return 'INVALID_ARGUMENT progress'
   end
-  local job = Records.read_visible(ctx, job_id)
-  if not job then
-    return 'JOB_NOT_FOUND'
-  end
-  local problem = Records.check_lease(ctx, job, fence)
-  if problem or progress == '' then
+  local job, problem = Guards.read_leased_job(ctx, job_id, fence)
+  if not job or progress == '' then
     return problem
   end
   -- Store the attempt's fencing token with the progress. `Views.progress` ignores progress from another attempt, so the

@@ -8,13 +8,12 @@
 -- Cost:      O(log N)
 -- Retry:     with a request ID, returns the live lease's end without renewing; without a request ID, renews again.
 --            Either way, fails if the lease has ended since the first call
-local Fences = require('engine.store.fences')
+local Guards = require('entry.guards')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
 local Options = require('engine.store.options')
 local Queues = require('engine.store.queues')
-local Records = require('engine.store.records')
 local Script = require('entry.script')
 local int = require('lib.codec').int
 
@@ -44,12 +43,8 @@ return Script.tool(Index.buffered(function(ctx, job_id, fence, lease_ms, progres
   if progress and #progress > Limits.progress then
     return nil, 'INVALID_ARGUMENT progress'
   end
-  local job = Records.read_visible(ctx, job_id)
+  local job, problem = Guards.read_leased_job(ctx, job_id, fence)
   if not job then
-    return nil, 'JOB_NOT_FOUND'
-  end
-  local problem = Records.check_lease(ctx, job, Fences.resolve(ctx, job, fence, false))
-  if problem then
     return nil, problem
   end
   if ctx.replay then

@@ -6,9 +6,9 @@
 -- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED
 -- Cost:      O(log N), plus deleting old entries and up to 32 other logs to stay within the size limits
 -- Retry:     runs again, but an entry is ignored unless its fence and sequence number come after the newest entry's
+local Guards = require('entry.guards')
 local Limits = require('limits')
 local Logs = require('engine.store.logs')
-local Records = require('engine.store.records')
 local Script = require('entry.script')
 
 local MAX_DIGITS = 15
@@ -23,12 +23,8 @@ return Script.tool(function(ctx, job_id, fence, sequence, text)
   if #text > Limits.log_entry then
     return nil, 'INVALID_ARGUMENT text'
   end
-  local job = Records.read_visible(ctx, job_id)
+  local job, problem = Guards.read_leased_job(ctx, job_id, fence)
   if not job then
-    return nil, 'JOB_NOT_FOUND'
-  end
-  local problem = Records.check_lease(ctx, job, fence)
-  if problem then
     return nil, problem
   end
   if text ~= '' then

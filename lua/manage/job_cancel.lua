@@ -7,32 +7,19 @@
 -- Errors:    DENIED, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_CHANGED
 -- Cost:      O(log N), and one step of cascade.lua
 -- Retry:     returns the first result
-local Auth = require('lib.auth')
 local Cascade = require('engine.lifecycle.cascade')
+local Guards = require('entry.guards')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Records = require('engine.store.records')
 local Script = require('entry.script')
 local Transitions = require('engine.lifecycle.transitions')
 
-return Script.scoped(Index.buffered(function(ctx, job_id, reason, event)
-  if not ctx.conductor then
-    return nil, 'DENIED role'
-  end
-  if ctx.replay then
-    return { 'replayed' }
-  end
-  local job = Records.read_visible(ctx, job_id)
-  if not job then
-    return nil, 'JOB_NOT_FOUND'
-  end
-  if not (ctx.operator_action or Auth.granted(ctx, job.project)) then
-    return nil, 'DENIED grant'
-  end
+local function cancel(ctx, job, reason, event)
   if Records.is_finished(job) then
     return nil, 'JOB_ALREADY_TERMINAL'
   end
-  if event and event ~= '0' and event ~= job.last_event then
+  if Guards.has_changed_since(job, event) then
     return nil, 'JOB_CHANGED'
   end
 
@@ -40,4 +27,6 @@ return Script.scoped(Index.buffered(function(ctx, job_id, reason, event)
   Idempotency.store(ctx, '')
   Cascade.step(ctx)
   return { 'written' }
-end))
+end
+
+return Script.scoped(Index.buffered(Guards.job_action(cancel)))

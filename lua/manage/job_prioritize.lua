@@ -7,6 +7,7 @@
 -- Cost:      O(log N), and one step of unblocking the group's kinds
 -- Retry:     returns the first result
 local Groups = require('engine.scheduling.groups')
+local Guards = require('entry.guards')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
@@ -36,33 +37,22 @@ local function move(ctx, job, priority)
   Groups.unblock(ctx, job.project, job.group)
 end
 
-return Script.operator(
-  Index.buffered(function(ctx, job_id, priority, event)
-    if not ctx.conductor then
-      return nil, 'DENIED role'
-    end
-    if ctx.replay then
-      return { 'replayed' }
-    end
-    priority = tonumber(priority:match('^-?%d+$') or '')
-    if not priority or math.abs(priority) > Limits.priority then
-      return nil, 'INVALID_ARGUMENT priority'
-    end
-    local job = Records.read_visible(ctx, job_id)
-    if not job then
-      return nil, 'JOB_NOT_FOUND'
-    end
-    if event ~= '0' and event ~= job.last_event then
-      return nil, 'JOB_CHANGED'
-    end
-    if not (Records.is_waiting(ctx, job) and Records.has_attempts_left(job)) then
-      return nil, 'JOB_NOT_WAITING'
-    end
+local function prioritize(ctx, job, priority, event)
+  priority = tonumber(priority:match('^-?%d+$') or '')
+  if not priority or math.abs(priority) > Limits.priority then
+    return nil, 'INVALID_ARGUMENT priority'
+  end
+  if Guards.has_changed_since(job, event) then
+    return nil, 'JOB_CHANGED'
+  end
+  if not (Records.is_waiting(ctx, job) and Records.has_attempts_left(job)) then
+    return nil, 'JOB_NOT_WAITING'
+  end
 
-    call('HSET', job.key, 'priority', int(priority), 'extended', '1')
-    move(ctx, job, priority)
-    Idempotency.store(ctx, '')
-    return { 'written' }
-  end),
-  { tokens = true }
-)
+  call('HSET', job.key, 'priority', int(priority), 'extended', '1')
+  move(ctx, job, priority)
+  Idempotency.store(ctx, '')
+  return { 'written' }
+end
+
+return Script.operator(Index.buffered(Guards.job_action(prioritize)), { tokens = true })

@@ -8,8 +8,8 @@
 --            QUOTA_EXCEEDED
 -- Cost:      O(log N), one step of revival.lua, and one of cascade.lua
 -- Retry:     returns the first result
-local Auth = require('lib.auth')
 local Cascade = require('engine.lifecycle.cascade')
+local Guards = require('entry.guards')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Records = require('engine.store.records')
@@ -17,20 +17,7 @@ local Revival = require('engine.lifecycle.revival')
 local Script = require('entry.script')
 local Transitions = require('engine.lifecycle.transitions')
 
-return Script.scoped(Index.buffered(function(ctx, job_id, fence, event)
-  if not ctx.conductor then
-    return nil, 'DENIED role'
-  end
-  if ctx.replay then
-    return { 'replayed', ctx.replay }
-  end
-  local job = Records.read_visible(ctx, job_id)
-  if not job then
-    return nil, 'JOB_NOT_FOUND'
-  end
-  if not (ctx.operator_action or Auth.granted(ctx, job.project)) then
-    return nil, 'DENIED grant'
-  end
+local function requeue(ctx, job, fence, event)
   local is_retryable = job.state == 'failed' or Records.is_exhausted(ctx, job)
   -- A parent's retry has brought the job back already. Its own retry succeeds once, even if it has run since, so that a
   -- script can retry a parent and then the dependents that it saw fail.
@@ -45,7 +32,7 @@ return Script.scoped(Index.buffered(function(ctx, job_id, fence, event)
   if not is_retryable then
     return nil, 'JOB_NOT_RETRYABLE'
   end
-  if event and event ~= '0' and event ~= job.last_event then
+  if Guards.has_changed_since(job, event) then
     return nil, 'JOB_CHANGED'
   end
   local problem = Revival.admit(ctx, job)
@@ -59,4 +46,6 @@ return Script.scoped(Index.buffered(function(ctx, job_id, fence, event)
   Idempotency.store(ctx, report)
   Cascade.step(ctx)
   return { 'written', report }
-end))
+end
+
+return Script.scoped(Index.buffered(Guards.job_action(requeue)))

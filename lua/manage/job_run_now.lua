@@ -11,9 +11,9 @@
 local Blockers = require('engine.views.blockers')
 local Events = require('lib.events')
 local Groups = require('engine.scheduling.groups')
+local Guards = require('entry.guards')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
-local Records = require('engine.store.records')
 local Script = require('entry.script')
 local Transitions = require('engine.lifecycle.transitions')
 local Views = require('engine.views.views')
@@ -27,54 +27,40 @@ local function resume_group(ctx, job, resume)
   resume(ctx, job.project, job.group)
 end
 
-return Script.operator(
-  Index.buffered(function(ctx, job_id, event)
-    if not ctx.conductor then
-      return nil, 'DENIED role'
-    end
-    if ctx.replay then
-      return { 'replayed' }
-    end
-    local job = Records.read_visible(ctx, job_id)
-    if not job then
-      return nil, 'JOB_NOT_FOUND'
-    end
-    local is_guarded = event and event ~= '0'
-    if is_guarded and event ~= job.last_event then
-      return nil, 'JOB_CHANGED'
-    end
-    local status = Views.job(ctx, job_id).status
-    local is_group_delayed = WAITING[status] and Blockers.group_delay_end(ctx, job)
-    local has_timer = status == 'delayed' or status == 'retrying'
-    local is_delayed = has_timer or is_group_delayed
-    if is_guarded and status == 'queued' and not is_delayed then
-      return { 'unchanged' }
-    end
-    local is_held = not is_delayed
-      and WAITING[status]
-      and job.group
-      and Groups.has_stopping(ctx, job.project, job.group)
-    if not (is_delayed or is_held) then
-      return nil, 'JOB_NOT_DELAYED'
-    end
+local function run_now(ctx, job, event)
+  if Guards.has_changed_since(job, event) then
+    return nil, 'JOB_CHANGED'
+  end
+  local status = Views.job(ctx, job.id).status
+  local is_group_delayed = WAITING[status] and Blockers.group_delay_end(ctx, job)
+  local has_timer = status == 'delayed' or status == 'retrying'
+  local is_delayed = has_timer or is_group_delayed
+  local is_guarded = event and event ~= '0'
+  if is_guarded and status == 'queued' and not is_delayed then
+    return { 'unchanged' }
+  end
+  local is_held = not is_delayed and WAITING[status] and job.group and Groups.has_stopping(ctx, job.project, job.group)
+  if not (is_delayed or is_held) then
+    return nil, 'JOB_NOT_DELAYED'
+  end
 
-    if is_group_delayed then
-      resume_group(ctx, job, Groups.end_delay)
-    end
-    if is_held then
-      resume_group(ctx, job, Groups.drop_stopping)
-    end
-    if has_timer then
-      Transitions.expedite(ctx, job)
-    end
-    -- A job that is blocked by its parents has no timer yet, so just delete its `due_at`. Do not use
-    -- `Transitions.expedite`, which would register the job with its parents again. If a parent has just failed, the job
-    -- would then stay blocked, because cascade.lua skips the dependents that were registered after the failure.
-    if status == 'blocked' then
-      redis.call('HDEL', job.key, 'due_at')
-    end
-    Idempotency.store(ctx, '')
-    return { 'written' }
-  end),
-  { tokens = true }
-)
+  if is_group_delayed then
+    resume_group(ctx, job, Groups.end_delay)
+  end
+  if is_held then
+    resume_group(ctx, job, Groups.drop_stopping)
+  end
+  if has_timer then
+    Transitions.expedite(ctx, job)
+  end
+  -- A job that is blocked by its parents has no timer yet, so just delete its `due_at`. Do not use
+  -- `Transitions.expedite`, which would register the job with its parents again. If a parent has just failed, the job
+  -- would then stay blocked, because cascade.lua skips the dependents that were registered after the failure.
+  if status == 'blocked' then
+    redis.call('HDEL', job.key, 'due_at')
+  end
+  Idempotency.store(ctx, '')
+  return { 'written' }
+end
+
+return Script.operator(Index.buffered(Guards.job_action(run_now)), { tokens = true })

@@ -6,7 +6,7 @@
 -- Cost:      O(participants)
 -- Retry:     returns the first result. The client chooses the ID, so even after the stored result has expired, a resent
 --            call does not duplicate the quorum.
-local Auth = require('lib.auth')
+local Guards = require('entry.guards')
 local Idempotency = require('lib.idempotency')
 local Limits = require('limits')
 local Registry = require('lib.registry')
@@ -20,11 +20,9 @@ return Script.scoped(function(ctx, quorum_id, project, ...)
   if ctx.replay then
     return { 'replayed', ctx.replay }
   end
-  if not ctx.conductor then
-    return nil, 'DENIED role'
-  end
-  if not (ctx.operator or Auth.granted(ctx, project)) then
-    return nil, 'DENIED grant'
+  local denial = Guards.check_conductor(ctx, project)
+  if denial then
+    return nil, denial
   end
   if Registry.read(ctx, 'quorum', quorum_id) then
     return { 'replayed', quorum_id }

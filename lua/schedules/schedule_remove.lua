@@ -5,16 +5,14 @@
 -- Errors:    DENIED
 -- Cost:      O(log N)
 -- Retry:     runs again, and replies 'unchanged' unless the schedule has been set again in between
-local Auth = require('lib.auth')
+local Guards = require('entry.guards')
 local Schedules = require('engine.lifecycle.schedules')
 local Script = require('entry.script')
 
 return Script.scoped(function(ctx, project, name)
-  if not ctx.conductor then
-    return nil, 'DENIED role'
-  end
-  if not (ctx.operator or Auth.granted(ctx, project)) then
-    return nil, 'DENIED grant'
+  local denial = Guards.check_conductor(ctx, project)
+  if denial then
+    return nil, denial
   end
   return { Schedules.remove(ctx, Schedules.read(ctx, Schedules.id(project, name))) }
 end)

@@ -5,9 +5,9 @@
 -- Errors:    INVALID_ARGUMENT, DENIED, QUOTA_EXCEEDED
 -- Cost:      O(log N + Limits.schedules)
 -- Retry:     runs again. Setting the same cron expression again does not skip or repeat a tick.
-local Auth = require('lib.auth')
 local Codec = require('lib.codec')
 local Events = require('lib.events')
+local Guards = require('entry.guards')
 local Limits = require('limits')
 local Options = require('engine.store.options')
 local Schedules = require('engine.lifecycle.schedules')
@@ -36,11 +36,9 @@ return Script.tool(function(ctx, project, name, tick, declared, cron, timezone, 
   then
     return nil, 'INVALID_ARGUMENT schedule'
   end
-  if not ctx.conductor then
-    return nil, 'DENIED role'
-  end
-  if not Auth.granted(ctx, project) then
-    return nil, 'DENIED grant'
+  local denial = Guards.check_conductor(ctx, project)
+  if denial then
+    return nil, denial
   end
   local old = Schedules.read(ctx, Schedules.id(project, name))
   local index = ctx.prefix .. 'schedules'
