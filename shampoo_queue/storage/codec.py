@@ -22,7 +22,7 @@ def _format_seconds(seconds: int) -> str:
 
 def decode_timestamp(value: object) -> str:
     """Format a stored timestamp. Return an empty string if it is missing or corrupt."""
-    milliseconds = decode_text(value)
+    milliseconds = to_text(value)
     if milliseconds.isascii() and milliseconds.isdigit() and len(milliseconds) < 15:
         return format_timestamp(int(milliseconds))
     return ""
@@ -36,14 +36,19 @@ def decode_datetime(value: object) -> datetime:
 
 def decode_int(value: object) -> int:
     """Parse a stored non-negative integer. Return 0 if it is missing or corrupt."""
-    digits = decode_text(value)
+    digits = to_text(value)
     if digits.isascii() and digits.isdigit() and len(digits) < 19:
         return int(digits)
     return 0
 
 
-def decode_text(value: Any) -> str:
-    """Decode a reply as text. Invalid UTF-8, which only corrupt data contains, becomes replacement characters."""
+def decode_text(reply: bytes) -> str:
+    """Decode a string reply. Invalid UTF-8, which only corrupt data contains, becomes replacement characters."""
+    return reply.decode("utf-8", "replace")
+
+
+def to_text(value: object) -> str:
+    """Return the text of a reply of any type, or of a field that is decoded already."""
     if isinstance(value, bytes):
         return value.decode("utf-8", "replace")
     return str(value)
@@ -52,15 +57,15 @@ def decode_text(value: Any) -> str:
 def decode_hash(reply: Any) -> dict[str, str]:
     """Decode field-value pairs: a flat list in RESP2, a map in RESP3. An error or None has no fields."""
     if isinstance(reply, dict):
-        return {decode_text(name): decode_text(value) for name, value in reply.items()}
+        return {to_text(name): to_text(value) for name, value in reply.items()}
     if isinstance(reply, list):
-        return {decode_text(name): decode_text(value) for name, value in zip(reply[::2], reply[1::2], strict=True)}
+        return {to_text(name): to_text(value) for name, value in zip(reply[::2], reply[1::2], strict=True)}
     return {}
 
 
 def decode_info(reply: Any) -> dict[str, str]:
     """Decode the reply to INFO into its fields. An error or None has no fields."""
-    if not isinstance(reply, bytes | str):
+    if not isinstance(reply, bytes):
         return {}
     lines = decode_text(reply).splitlines()
     return dict(line.split(":", 1) for line in lines if ":" in line)

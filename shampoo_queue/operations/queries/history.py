@@ -23,7 +23,7 @@ from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.queries import paging
 from shampoo_queue.operations.queries.paging import Page, clamp, encode_cursor
 from shampoo_queue.operations.queries.scope import Scope, check_filters, run_query
-from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp
+from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp, to_text
 from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util import clock
 
@@ -95,9 +95,9 @@ def decode_event(entry: Any) -> dict[str, str]:
 
 
 def event_id(entry: Any) -> int:
-    """Return the event ID of a raw stream entry."""
+    """Return the event ID of a stream entry, which is raw or, in the doctor, decoded."""
     stream_id, _ = entry
-    return decode_int(decode_text(stream_id).partition("-")[2])
+    return decode_int(to_text(stream_id).partition("-")[2])
 
 
 def read_event(entry: Any) -> Event:
