@@ -427,10 +427,10 @@ class JobInfo(ToolReply):
     group: str | None
     group_limit: int | None
     unique_key: str | None
-    unique_until: str | None = None
-    label: str | None = None
+    unique_until: str | None
+    label: str | None
     after: list[str]
-    after_any: list[str] = []
+    after_any: list[str]
     blocked_by: list[str]
 
     attempts: int
@@ -439,7 +439,7 @@ class JobInfo(ToolReply):
     fence: int | None
     lease_until: Timestamp | None
     due_at: Timestamp | None
-    start_by: Timestamp | None = None
+    start_by: Timestamp | None
     created_at: Timestamp
     changed_at: Timestamp
     last_event: int

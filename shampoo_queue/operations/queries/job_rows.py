@@ -38,12 +38,12 @@ _DECODERS_BY_TYPE: dict[object, Callable[[str], object]] = {
     JobStatus: str,
     JobState | None: lambda text: text if text in JOB_STATES else None,
 }
-# The `JobInfo` fields that are decoded from a job's row: the required fields, the stored options, `batch_id` and
-# `start_by`. All but the first can be optional in the model, because an older server's replies lack them.
+# The `JobInfo` fields that are decoded from a job's row. A field is optional in the model if a server of version 1.x,
+# which may share the queue, does not send it.
 _DECODERS = {
     name: _DECODERS_BY_TYPE[field.annotation]
     for name, field in JobInfo.model_fields.items()
-    if field.is_required() or name in (*STORED_OPTIONS, "batch_id", "start_by")
+    if field.is_required() or name in (*STORED_OPTIONS, "batch_id")
 }
 
 

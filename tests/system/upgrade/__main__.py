@@ -15,30 +15,29 @@ from tests.system.upgrade.migration import migrate, read_schema
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def check_out(repository: Path, ref: str, target: Path) -> None:
+def check_out(ref: str, target: Path) -> None:
     """Write the files of a commit to a new folder, without touching the repository."""
     git = require("git")
     resolved = subprocess.run(
-        [git, "rev-parse", "--verify", "--quiet", f"{ref}^{{commit}}"], cwd=repository, capture_output=True, text=True
+        [git, "rev-parse", "--verify", "--quiet", f"{ref}^{{commit}}"], cwd=ROOT, capture_output=True, text=True
     )
     if resolved.returncode:
         raise click.UsageError(f"{ref!r} is not a commit: name a tag, branch or hash, as in FROM=HEAD~1")
-    subprocess.run([git, "clone", "--quiet", "--shared", "--no-checkout", repository, target], check=True)
+    subprocess.run([git, "clone", "--quiet", "--shared", "--no-checkout", ROOT, target], check=True)
     subprocess.run([git, "checkout", "--quiet", "--detach", resolved.stdout.strip()], cwd=target, check=True)
 
 
 @click.command()
 @click.argument("ref")
-@click.option("--repository", type=click.Path(exists=True, path_type=Path), default=ROOT, help="Where REF is.")
 @click.option("--jobs", type=click.IntRange(1, 200), default=40, help="Jobs per producer and kind, roughly.")
-def main(ref: str, repository: Path, jobs: int) -> None:
+def main(ref: str, jobs: int) -> None:
     """Check an upgrade from the commit REF to the working tree.
 
     With the same schema, producers, workers and servers of both share a queue. Otherwise a profile is converted.
     """
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name).resolve()
-        check_out(repository, ref, folder / "old")
+        check_out(ref, folder / "old")
         try:
             if read_schema(folder / "old") == read_schema(ROOT):
                 click.echo(run_together(folder / "old", ROOT, folder, jobs))

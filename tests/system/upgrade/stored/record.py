@@ -13,7 +13,7 @@ import click
 from tests.support.programs import require
 from tests.support.servers import wait_until
 from tests.system.upgrade import sample
-from tests.system.upgrade.__main__ import ROOT, check_out
+from tests.system.upgrade.__main__ import check_out
 from tests.system.upgrade.stored.folder import CLI, CONDUCT, HERE, REPO, WORK, Folder
 
 PLAN = f"""\
@@ -76,7 +76,7 @@ def main(commit: str) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         folder = Folder(Path(scratch, "user").resolve(), Path(scratch, "tree").resolve())
         folder.path.mkdir()
-        check_out(ROOT, commit, folder.tree)
+        check_out(commit, folder.tree)
         with folder.start("default", "-c", KEEP_OPEN) as server:
             assert server.stdout
             server.stdout.readline()
