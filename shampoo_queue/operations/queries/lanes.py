@@ -76,7 +76,7 @@ def read_lane(
             raise InvalidArgument(f"notes_after must be from 0 to {contract.limit('notes')}")
         after = str(notes_after)
     _now, row, count, entries = yield from run_query(scope, "lane_get", encode_id(lane_id), job_id, after, *fields)
-    lane = _decode_lane(LaneRecord.model_fields, (lane_id, *row))
+    lane = _decode_lane(LaneRecord.model_fields, (lane_id.encode(), *row))
     if notes_after is None:
         return lane
     notes = [decode_note(number, entry) for number, entry in enumerate(entries, notes_after + 1)]
