@@ -12,7 +12,7 @@ from functools import cache
 from typing import NamedTuple
 
 from shampoo_queue.worker import strays
-from shampoo_queue.worker.except_clauses import Catch, Position, classify_catch, locate_task_groups
+from shampoo_queue.worker.except_clauses import Catch, classify_catch
 from shampoo_queue.worker.job import (
     Decision,
     choose_decision,
@@ -22,6 +22,7 @@ from shampoo_queue.worker.job import (
     log,
     record_decision,
 )
+from shampoo_queue.worker.task_groups import Position, locate_task_groups
 
 # A job that catches decisions in a loop must not keep them all, because each holds the frames of its traceback.
 MAX_DECISIONS = 1000
