@@ -40,6 +40,12 @@ _PUNCTUATION = "\\':,)]}>"
 _HEADER = r"authorization|cookie|api[-_]?key|(?<!idempotency)-(?:key|token|secret|password|auth|signature)"
 _FIELD = rf"{_HEADER}|token|secret|pass(?:word|wd|phrase)|(?<=[_;])pwd|(?<=db_)pass|(?:access|secret|private)_?key"
 _SECRET_NAME = re.compile(rf"(?:{_FIELD})$", re.IGNORECASE)
+# The end of a variable's name such as STRIPE_KEY, unless the word before it shows that it is only an identifier.
+_IDENTIFYING_WORDS = (
+    "CACHE DEDUP FOREIGN GROUP IDEMPOTENCY LOCK LOOKUP OBJECT PARTITION PRIMARY PUBLIC ROUTING SHARD SORT UNIQUE"
+)
+_NOT_IDENTIFYING = "".join(f"(?<!{word})" for word in _IDENTIFYING_WORDS.split())
+_NAME = rf"{_FIELD}|(?-i:(?=_KEY){_NOT_IDENTIFYING}_KEY)"
 _HINTS = re.compile(rf"""(?=[acpst-])(?:{_FIELD})\\*+["']?\s*+[:=,]|bearer """)
 # Names that are secret only in a URL's query. A short `code` is a country or a status, and not one of OAuth.
 _SECRET_PARAMETER = re.compile(
@@ -67,7 +73,7 @@ _CODE = r"""
 _QUOTED_VALUE = re.compile(
     rf"""
     (?P<name>
-        (?: (?:{_FIELD}) (?:\\*+["'])? \s*+ (?:=>|[:=])
+        (?: (?:{_NAME}) (?:\\*+["'])? \s*+ (?:=>|[:=])
           | (?:{_HEADER}) \\*+["'] \s*+ , (?: \s*+ \\*+["']value\\*+["'] \s*+ : )?   # a pair, or a name and a value
         ) \s*+ (?P<list> \[ \s*+ )? b? (?P<quote> \\*+["'] )
     )
@@ -84,24 +90,62 @@ _BARE_VALUE = re.compile(
         (?: authorization | cookie | (?<![\w/-]) (?!-) [\w-]*? (?:{_HEADER}) )   # not /run/api-token or --tls-key
         : [ \t]*+
     ) (?! \[? b? \\*+["'] | {_CODE} ) (?: =\\*+"[^"\r\n]*+"? | [^"\r\n=]++ | = )++
-    | (?P<field> (?P<word> {_FIELD} ) = )
+    | (?P<field> (?P<word> {_NAME} ) = )
         (?! \[? b? \\*+["'] | \*\*\* | [>=] | {_CODE} | (?:[a-z]*+[._]){{0,8}} (?P=word) [,)] )   # token=self.token)
         (?: (?:basic|bearer) \ )? [^\s"&]++
     | (?P<number> (?:{_FIELD}) \\*+["'] \s*+ : \s*+ ) [0-9]++
-    | (?P<setting> (?<![^\r\n]) [ \t]*+ [\w.-]*? (?:{_FIELD}) [ ]*+ [:=] [ ]++ )   # a line of a YAML or INI file
+    | (?P<setting> (?<![^\r\n]) [ \t]*+ [\w.-]*? (?:{_NAME}) [ ]*+ [:=] [ ]++ )   # a line of a YAML or INI file
         (?= \S*? [0-9] ) (?= \S*? [a-z] ) [^\s"'.,()\[\]{{}}]++ (?![^\r\n])   # letters and digits, and not code
     | (?P<scheme> \b bearer \ ) [\w.~+/=-]{{16,}}+
     """,
     re.IGNORECASE | re.VERBOSE,
 )
 
+# The value of an option in a command line, unless it is a variable.
+_QUOTE = r"""\\{0,3} ["']"""
+_ARGUMENT = rf"""
+    (?! (?:{_QUOTE})? {_CODE} )
+    (?: (?P<quote> {_QUOTE} ) (?=\S) (?: \\(?P=quote) | (?!(?P=quote)) . )++ | (?P<word> [^\s"]++ ) )
+"""
+# What follows an option's name in a sentence or in a help text.
+_PROSE = """
+    is | are | was | and | or | to | for | with | without | in | on | if | when | as | not | must | may | can | cannot
+    | has | does | needs | requires | takes | expects | instead | option | flag | argument
+    | TEXT | VALUE | PASSWORD | TOKEN
+"""
+_SECRET_OPTION = re.compile(
+    rf"""
+    (?P<option>
+        -- (?<![\w-]--) (?! no- | ask- ) (?:\w++-)*?
+        (?: pass(?:word|wd|phrase) | token | secret | (?:api|access|secret)-?key ) [ ]   # a help text has more spaces
+    )
+    (?! [-<\[(=] | (?:{_PROSE}) [,.:;\])]? (?!\S) ) {_ARGUMENT}
+    """,
+    re.VERBOSE,
+)
+# Other programs have a `-u` too, so it is searched for only from `curl` to the end of that command.
+_CURL_COMMAND = re.compile(r"\bcurl\b (?: \\\n | (?! [|&;] [ ]++ [\w./-]++ [ ] ) . )*+", re.VERBOSE)
+_CURL_USER = re.compile(
+    rf"""
+    (?P<option> (?<![^\s"']) (?: (?: -[a-zA-Z]*[uU] | --(?:proxy-)?user ) (?: [ ]++ | = | {_QUOTE} , [ ]*+ ) | -u ) )
+    (?= (?:{_QUOTE})? [^\s:"']*+ : (?! {_CODE} ) ) {_ARGUMENT}
+    """,
+    re.VERBOSE,
+)
+# The address of a MySQL database in Go, as in user:password@tcp(host:3306)/shop.
+_GO_DSN = re.compile(
+    r"""(?P<user> (?<![^\s"]) [^\s":]*+ : ) (?! \\*+/\\*+/ | %[sv]@ ) [^\s"]+ (?= @ (?:tcp[46]?|unix) (?:\(|\Z) )""",
+    re.VERBOSE,
+)
+
 
 def mask_credentials(text: str, *, truncated: bool = False, is_public: Callable[[str], bool] | None = None) -> str:
     """Replace credentials with ``***``, in linear time.
 
-    This covers the user, password and query values of URLs, access tokens, and the values of headers and fields with
-    names such as ``Authorization``, ``Cookie``, ``X-Api-Key`` or ``password``. The text may be plain, JSON, JSON within
-    JSON or a Python ``repr``, and may end in the middle of a value. A secret in a URL's path is not recognized.
+    This covers the user, password and query values of URLs, access tokens, ``curl -u``, and the values of headers,
+    fields and options with names such as ``Authorization``, ``Cookie``, ``STRIPE_KEY`` or ``--password``. The text may
+    be plain, JSON, JSON within JSON or a Python ``repr``, and may end in the middle of a value. A secret in a URL's
+    path is not recognized.
 
     Args:
         truncated: The text is the start of a longer one. What looks like a host at its very end is then masked too,
@@ -190,7 +234,7 @@ class StreamMasker:
     An unfinished line is passed on too, up to the first character that may yet turn out to belong to a credential.
     """
 
-    _CONTINUATION = "x1" * 8 + ":x@"  # completes any token, and the user and password of any URL
+    _CONTINUATION = "x1" * 8 + ":x@tcp"  # completes any token, and the user and password of any URL or DSN
 
     def __init__(self) -> None:
         self._line = ""  # the unfinished line, unmasked
@@ -233,7 +277,7 @@ def _mask(
     if "shp_" in text:
         text = _TOKEN.sub(lambda match: f"{match[1] or 'shp_'}{MASK}", text)
     # Search for keywords first. Most text has none, and can skip the much slower `_QUOTED_VALUE` and `_BARE_VALUE`.
-    has_secret_names = _HINTS.search(text.lower())
+    has_secret_names = "_KEY" in text or _HINTS.search(text.lower())
     if has_secret_names:
         text = _QUOTED_VALUE.sub(rf"\g<name>{MASK}\g<end>", text)
     if "/" in text:
@@ -245,6 +289,12 @@ def _mask(
         text = parameters.sub(partial(_mask_parameter, is_public=is_public), text)
     if has_secret_names:
         text = _BARE_VALUE.sub(rf"\g<header>\g<field>\g<number>\g<setting>\g<scheme>{MASK}", text)
+    if "--" in text:
+        text = _SECRET_OPTION.sub(_mask_argument, text)
+    if "curl" in text:
+        text = _CURL_COMMAND.sub(lambda command: _CURL_USER.sub(_mask_argument, command[0]), text)
+    if "@tcp" in text or "@unix" in text:
+        text = _GO_DSN.sub(rf"\g<user>{MASK}", text)
     return text
 
 
@@ -284,6 +334,17 @@ def _prefix(pattern: re.Pattern[str], text: str) -> str:
 def _mask_parameter(match: re.Match[str], is_public: Callable[[str], bool] | None) -> str:
     if is_public and is_public(match["name"]):
         return match[0]
-    value = match["value"]
-    punctuation = value[len(value.rstrip(_PUNCTUATION)) :]
-    return f"{match['separator']}{match['name']}={MASK}{punctuation}"
+    return f"{match['separator']}{match['name']}={_mask_word(match['value'])}"
+
+
+def _mask_argument(match: re.Match[str]) -> str:
+    if match["quote"]:
+        return match["option"] + match["quote"] + MASK
+    if not match["word"].rstrip(_PUNCTUATION):  # such as a backslash that continues the line
+        return match[0]
+    return match["option"] + _mask_word(match["word"])
+
+
+def _mask_word(word: str) -> str:
+    """Return the mask, and the punctuation at the end of the word."""
+    return MASK + word[len(word.rstrip(_PUNCTUATION)) :]

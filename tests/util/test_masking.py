@@ -29,6 +29,18 @@ MASKED = {
     "API_KEY=hunter2 ./run": "API_KEY=*** ./run",
     "rejected Bearer hunter2hunter2hunter2.": "rejected Bearer ***",
     "shp_0123456789ab_hunter2 expired": "shp_0123456789ab_*** expired",
+    "curl -u ann:hunter2 https://example.com": "curl -u *** https://example.com",
+    "curl -H 'Accept: a; q=1' -sSu 'ann:a hunter2' -v": "curl -H 'Accept: a; q=1' -sSu '***' -v",
+    'curl --user "hunter2:" -uann:hunter2;a|b --proxy-user=a:hunter2': 'curl --user "***" -u*** --proxy-user=***',
+    "Command '['curl', '-u', 'ann:hunter2', '-v']' failed": "Command '['curl', '-u', '***', '-v']' failed",
+    "Command 'mysql --password hunter2' failed": "Command 'mysql --password ***' failed",
+    r'login --db-password "a\" hunter2" --api-key hunter -v': 'login --db-password "***" --api-key *** -v',
+    "login --token 'hunter2": "login --token '***",
+    "STRIPE_KEY=hunter2 AWS_KEY='a hunter2' ./run": "STRIPE_KEY=*** AWS_KEY='***' ./run",
+    "environ({'STRIPE_KEY': 'hunter2', 'CACHE_KEY': 'a'})": "environ({'STRIPE_KEY': '***', 'CACHE_KEY': 'a'})",
+    "open ann:hunter2@tcp(db:3306)/shop: refused": "open ann:***@tcp(db:3306)/shop: refused",
+    "DSN=ann:a@b/hunter2@unix(/run/db)/shop": "DSN=ann:***@unix(/run/db)/shop",
+    "mysql://ann:hunter2@tcp(db)/shop": "mysql://***@tcp(db)/shop",
 }
 
 
@@ -83,7 +95,21 @@ HARMLESS = [
     "password='' PGPASSWORD=$PASSWORD psql",
     "serving \x1b[36mhttp://localhost:8000\x1b[0m for ann@example.com",
     "flags = a&b==c ? x : y;",
+    "CACHE_KEY=user:1 SORT_KEY=name APP_PRIMARY_KEY='id' KEY=a MONKEY=b cache_key=c STRIPE_KEY=$KEY STRIPE_KEY_ID=d",
+    "sort -u a:b; docker run -u 1000:1000 --user 0:0 image",
+    "curl -s https://example.com | sort -u a:b && curl -V; docker run -u 1000:1000 image\nchown -u a:b",
+    'curl -u ann -u "$USER:$PASSWORD" --url https://example.com --user-agent a:b',
+    "--password is required; pass --token or --api-key, and --tls-key must be readable",
+    "usage: login [--password PASSWORD] [--token <token>] --secret TEXT --token --verbose",
+    'login --password "$PASSWORD" --password-file a.txt --no-password shop --password \\\n',
+    'dial tcp(db:3306) as ann@tcp(db) at 12:30, with "%s:%s@tcp(%s)/%s"',
 ]
+
+
+def test_user_of_curl_is_masked_on_a_continued_line() -> None:
+    assert (
+        mask_for_storage("curl -v \\\n  -u ann:hunter2 \\\n  example.com") == "curl -v \\\n  -u *** \\\n  example.com"
+    )
 
 
 @pytest.mark.parametrize(("text", "masked"), [*STORED.items(), *zip(HARMLESS, HARMLESS, strict=True)])
@@ -133,11 +159,13 @@ def test_no_prefix_of_a_payload_shows_part_of_a_credential() -> None:
     [
         *("?", "?a", "&a=", ":", "://a:b ", "@", " ", "\\", '"', "=\\", "]", "a.", "port"),
         *("token", "token=", "-key", "cookie:", "token':['", "bearer "),
+        *("curl ", " -u", "-u'", "u", "; a", "-", "a-", " --token ", "_KEY", "A_KEY=", "a:", "@tcp", "'"),
     ],
 )
 def test_masking_takes_linear_time(unit: str) -> None:
     """Quadratic time would exceed the test's timeout."""
     starts = ["", "://", "?a=", "Cookie: ", "token", "token=", "://a:{", '"token": ["', '"token": ']
+    starts += ["curl ", "curl -", "curl -u ", "curl ;", "--", '--token "', "--token ", "@tcp( ", "@tcp( a:", "A_KEY "]
     for start in starts:
         text = f"https://ann:hunter2@host/ {start}{unit * (200_000 // len(unit))}"
         assert "hunter" not in mask_credentials(text) + mask_for_storage(text)
