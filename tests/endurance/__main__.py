@@ -5,50 +5,39 @@ Exits with status 0 if every check passed, 1 if one failed, and 2 if the run was
 
 from __future__ import annotations
 
-import argparse
-import random
 import shutil
-import signal
 import sys
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
 from tests.endurance.runner import Options, Run
+from tests.support.long_run.runner import create_parser, parse_options, run_and_exit
 
 MAX_PRINTED_PROBLEMS = 10
 
 
-def _parse_options() -> Options:
-    parser = argparse.ArgumentParser(prog="python -m tests.endurance", description=__doc__)
-    parser.add_argument("--minutes", type=float, default=60, help="duration (default: 60)")
+def _parse_options(argv: list[str]) -> Options:
+    parser = create_parser("tests.endurance", __doc__, minutes=60, server="redis-server")
     parser.add_argument("--rate", type=float, default=1000, help="required jobs a second (default: 1000)")
-    parser.add_argument("--seed", type=int, default=random.randrange(2**32), help="decides the order of the kills")
-    parser.add_argument("--server", default="redis-server", help="server binary (default: redis-server)")
     parser.add_argument(
         "--retention", type=float, default=1, help="scales the default limits, so that a short run reaches them"
     )
     parser.add_argument("--output", type=Path, default=Path("build"), help="for the report and plot (default: build)")
-    args = parser.parse_args()
-    binary = shutil.which(args.server)
-    if binary is None:
-        parser.error(f"{args.server} is not on PATH")
+    args = parse_options(parser, argv)
     if args.minutes < 1 or args.rate <= 0 or args.retention <= 0:
         parser.error("--minutes must be at least 1, and --rate and --retention must be positive")
-    return Options(args.minutes, args.rate, args.seed, binary, args.retention, args.output)
+    return Options(args.minutes, args.rate, args.seed, args.server, args.retention, args.output)
 
 
-def main() -> int:
+def main(argv: list[str]) -> int:
     """Run the fleet and return the exit status. The logs are kept unless the run ends without a failure."""
-    options = _parse_options()
+    options = _parse_options(argv)
     options.output.mkdir(parents=True, exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix="endurance-"))
-    print(f"seed {options.seed}; logs in {directory}; report and plot in {options.output}", file=sys.stderr)
-    try:
-        with ExitStack() as stack:
-            verdicts = Run(stack, options, directory).run()
-    except KeyboardInterrupt:
-        return 128 + signal.SIGINT
+    print(f"logs in {directory}; report and plot in {options.output}", file=sys.stderr)
+    with ExitStack() as stack:
+        verdicts = Run(stack, options, directory).run()
     for name, verdict in verdicts.items():
         print(f"{verdict.result:9} {name}: {verdict.summary}")
         for problem in verdict.problems[:MAX_PRINTED_PROBLEMS]:
@@ -61,6 +50,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.default_int_handler)  # unwind, so that the fleet is stopped
-    sys.exit(main())
+    run_and_exit(main)

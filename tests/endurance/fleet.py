@@ -1,17 +1,13 @@
-"""Start, kill and measure the processes."""
+"""The processes of the endurance run, and how they are measured."""
 
 from __future__ import annotations
 
 import base64
 import json
 import os
-import subprocess
-import sys
 from collections import Counter
-from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from urllib.request import ProxyHandler, Request, build_opener
 
 import psutil
 from redis.exceptions import RedisError
@@ -21,9 +17,9 @@ from tests.endurance import ledger
 from tests.endurance.checks import MIB, Reading
 from tests.endurance.workload import HEADROOM, PRIMARY, PROBE_PROJECT, PROJECTS, SHARES
 from tests.support.deployment import SentinelGroup
-from tests.support.servers import HOST, Server, free_port, spawn, wait_until
+from tests.support.long_run.fleet import Fleet, fetch
+from tests.support.servers import HOST, Server, free_port
 
-ROOT = Path(__file__).parents[2]
 DURABILITY = "replicated:1"
 # Three servers that write, rewrite and load an append-only file leave two cores too little time for the fleet.
 # A killed server therefore has at most the snapshot of its last full sync, and only replication keeps the jobs.
@@ -36,64 +32,14 @@ WORKERS = {
     "worker-idle": (),
 }
 PRODUCERS = {"producer": ("direct", "threaded", "delivery"), "producer-http": ("remote",)}
-_OPENER = build_opener(ProxyHandler({}))
 
 
-def _fetch(url: str, headers: dict[str, str] | None = None) -> str:
-    with _OPENER.open(Request(url, headers=headers or {}), timeout=5) as response:
-        return str(response.read().decode())
-
-
-class Program:
-    """A Python process, with the methods of a `Server`. It is ready once `port`, if it has one, says so."""
-
-    def __init__(self, arguments: Sequence[str], env: Mapping[str, str], log: Path, port: int | None) -> None:
-        self._command = [sys.executable, "-m", *arguments]
-        self._env = env
-        self._log = log
-        self._port = port
-        self._process: subprocess.Popen[bytes] | None = None
-
-    @property
-    def pid(self) -> int:
-        """The process ID, while it is started."""
-        process = self._process
-        if process is None:
-            raise RuntimeError("the program is not running")
-        return process.pid
-
-    @property
-    def running(self) -> bool:
-        """Whether the process is alive."""
-        return self._process is not None and self._process.poll() is None
-
-    def start(self) -> None:
-        """Start the process and wait until it is ready."""
-        self._process = spawn(self._command, self._log, self._env)
-        wait_until(self._is_ready, f"the process is ready; see {self._log}")
-
-    def kill(self) -> None:
-        """Send SIGKILL and wait for the process to exit."""
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
-
-    def _is_ready(self) -> bool:
-        if not self.running:
-            raise RuntimeError(f"a process exited as it started; see {self._log}")
-        if self._port:
-            _fetch(f"http://{HOST}:{self._port}/readyz")
-        return True
-
-
-class Fleet:
-    """Every process of the run, by name. Closing `stack` stops them."""
+class EnduranceFleet(Fleet):
+    """A Sentinel group, and the services and producers that use it."""
 
     def __init__(self, stack: ExitStack, binary: str, directory: Path) -> None:
-        self._stack = stack
-        self._directory = directory
+        super().__init__(stack, directory)
         self.redis = stack.enter_context(SentinelGroup(binary, directory, *NO_PERSISTENCE))
-        self.members: dict[str, Server | Program] = {}
         for prefix, servers in (("redis", self.redis.nodes), ("sentinel", self.redis.sentinels)):
             self.members |= {f"{prefix}-{number}": server for number, server in enumerate(servers, 1)}
         self.queue = Shampoo.connect(self.redis.url, profile="default", durability=DURABILITY, retry_seconds=2)
@@ -101,17 +47,15 @@ class Fleet:
         self.queue.registry.add_principal("app", conductor=True, grants=[*PROJECTS, PROBE_PROJECT])
         self._metrics_token = self.queue.registry.issue_token("app", scope="metrics").token
         self._serve_port = free_port()
-        self._receiver_port = free_port()
-        self.receiver_url = f"http://{HOST}:{self._receiver_port}"
         token = self.queue.registry.issue_token("app").token
         self._http_env = {"SHAMPOO_URL": f"http://{HOST}:{self._serve_port}", "SHAMPOO_TOKEN": token}
 
     def start_services(self) -> None:
         """Start everything but the producers."""
-        self._start("receiver", ["tests.endurance.receiver", str(self._receiver_port)], self._receiver_port)
+        self.start_receiver("tests.endurance.receiver")
         serve = ["shampoo_queue.cli", "serve", "--log-level", "warning", "--port", str(self._serve_port)]
-        self._start("serve", serve, self._serve_port)
-        secrets = self._directory / "secrets.json"
+        self.start_program("serve", serve, self._serve_port)
+        secrets = self.directory / "secrets.json"
         secrets.touch(0o600)
         secrets.write_text(json.dumps({"*": base64.b64encode(os.urandom(32)).decode()}))
         pump = ["pump", "--secrets", str(secrets), "--allow-network", f"{HOST}/32", "--retry-schedule", "2s,5s,10s,30s"]
@@ -124,7 +68,9 @@ class Fleet:
         """Offer a little more than `rate` jobs a second in total."""
         for name, streams in PRODUCERS.items():
             rates = [f"{stream}={SHARES[stream] * rate * HEADROOM}" for stream in streams]
-            self._start(name, ["tests.endurance.producer", str(started_at), str(seconds), self.receiver_url, *rates])
+            self.start_program(
+                name, ["tests.endurance.producer", str(started_at), str(seconds), self.receiver_url, *rates]
+            )
 
     def find_name(self, target: str) -> str:
         """Return the name of the process that a planned kill is aimed at."""
@@ -134,7 +80,7 @@ class Fleet:
 
     def scrape(self) -> str:
         """Return the metrics. Raises `OSError`."""
-        return _fetch(f"http://{HOST}:{self._serve_port}/metrics", {"Authorization": f"Bearer {self._metrics_token}"})
+        return fetch(f"http://{HOST}:{self._serve_port}/metrics", {"Authorization": f"Bearer {self._metrics_token}"})
 
     def measure(self) -> dict[str, Reading]:
         """Return a reading of each process that answers, and one of the primary's data, which outlives them all."""
@@ -161,19 +107,19 @@ class Fleet:
 
     def _start_worker(self, name: str, arguments: list[str]) -> None:
         port = free_port()
-        self._start(name, ["shampoo_queue.cli", *arguments, "--log-level", "warning", f"--health-port={port}"], port)
+        self.start_program(
+            name, ["shampoo_queue.cli", *arguments, "--log-level", "warning", f"--health-port={port}"], port
+        )
 
-    def _start(self, name: str, arguments: list[str], port: int | None = None) -> None:
-        env = {key: value for key, value in os.environ.items() if not key.startswith("SHAMPOO_")}
-        env |= {"PYTHONPATH": str(ROOT), ledger.DIRECTORY_VARIABLE: str(self._directory), "SHAMPOO_HOLDER": name}
+    def build_environment(self, name: str) -> dict[str, str]:
+        environment = super().build_environment(name) | {ledger.DIRECTORY_VARIABLE: str(self.directory)}
         if name.endswith("-http"):
-            env |= self._http_env
-        else:
-            env |= {"SHAMPOO_URL": self.redis.url, "SHAMPOO_PRINCIPAL": "app", "SHAMPOO_DURABILITY": DURABILITY}
-        program = Program(arguments, env, self._directory / f"{name}.log", port)
-        self.members[name] = program
-        self._stack.callback(program.kill)
-        program.start()
+            return environment | self._http_env
+        return environment | {
+            "SHAMPOO_URL": self.redis.url,
+            "SHAMPOO_PRINCIPAL": "app",
+            "SHAMPOO_DURABILITY": DURABILITY,
+        }
 
 
 def _measure_process(pid: int, sockets: Counter[int]) -> Reading:

@@ -6,7 +6,6 @@ import json
 import os
 import sys
 import threading
-import time
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -22,11 +21,13 @@ from shampoo_queue.contract.limits import limit
 from shampoo_queue.server.metrics import CACHE_SECONDS
 from tests.endurance import checks, plot
 from tests.endurance.checks import Fault, Probe, Sample, Tally, Verdict
-from tests.endurance.fleet import WORKERS, Fleet
+from tests.endurance.fleet import WORKERS, EnduranceFleet
 from tests.endurance.ledger import Reader
 from tests.endurance.workload import PRIMARY, PROBE_PROJECT, PROJECTS, SCHEDULES, SHARES, plan_kills
 from tests.soak.progress import DELAYS_SECONDS
 from tests.support.commit import find_commit
+from tests.support.long_run.runner import describe_server
+from tests.support.long_run.schedule import Schedule
 
 SAMPLE_SECONDS = 5.0
 REPORT_SECONDS = 30.0
@@ -52,16 +53,16 @@ class Run:
     def __init__(self, stack: ExitStack, options: Options, directory: Path) -> None:
         self._options = options
         self._seconds = options.minutes * 60
-        self._fleet = Fleet(stack, options.server, directory)
+        self._fleet = EnduranceFleet(stack, options.server, directory)
         self._client = self._fleet.queue.client("app")
-        info = self._fleet.redis.primary.call("INFO", "server")
-        server = f"Valkey {info['valkey_version']}" if "valkey_version" in info else f"Redis {info['redis_version']}"
+        server = describe_server(self._fleet.redis.primary)
         self._header = asdict(options) | {"commit": find_commit(), "server": server, "cpu_count": os.cpu_count()}
         del self._header["output"]
         self._limits = {
             name: round(limit(name) * options.retention) for name in ("keep_jobs", "keep_failed", "keep_history")
         }
-        self._started_at = time.monotonic()
+        self._schedule = Schedule(self._watch, poll_seconds=0.2)
+        self._now = self._schedule.now
         self._report_at = REPORT_SECONDS
         self._steady_at: float | None = None
         self._stopping = threading.Event()
@@ -90,8 +91,8 @@ class Run:
         self._client.add_schedule(
             "stored", "* * * * * *", kind="tick", project=PROJECTS[1], payload={"schedule": "stored"}
         )
-        self._started_at = time.monotonic()
-        self._fleet.start_producers(self._started_at, self._seconds, self._options.rate)
+        self._schedule.restart()
+        self._fleet.start_producers(self._schedule.started_at, self._seconds, self._options.rate)
         try:
             self._run_under_faults()
             ended = self._drain()
@@ -100,19 +101,14 @@ class Run:
             raise
         return self._write_report({"jobs": ended})
 
-    def _now(self) -> float:
-        return time.monotonic() - self._started_at
-
     def _run_under_faults(self) -> None:
         tasks = {self._probe: 1.0, self._scrape: SAMPLE_SECONDS, self._sample: SAMPLE_SECONDS}
         with ThreadPoolExecutor(len(tasks)) as pool:
             try:
                 self._threads = [pool.submit(self._repeat, task, period) for task, period in tasks.items()]
-                for at, target in plan_kills(list(self._fleet.members), self._seconds, self._options.seed):
-                    self._watch_until(at)
-                    if self._now() < self._seconds:
-                        self._kill(target)
-                self._watch_until(self._seconds)
+                plan = plan_kills(list(self._fleet.members), self._seconds, self._options.seed)
+                self._schedule.follow(plan, self._kill, until=self._seconds)
+                self._schedule.wait_until(self._seconds)
             finally:
                 self._stopping.set()
 
@@ -120,17 +116,13 @@ class Run:
         while not self._stopping.wait(period - self._now() % period) and self._now() < self._seconds:
             task()
 
-    def _watch_until(self, at: float) -> None:
-        while True:
-            for thread in self._threads:
-                if thread.done():
-                    thread.result()
-            for name, member in self._fleet.members.items():
-                if not member.running:
-                    raise RuntimeError(f"{name} exited by itself")
-            if self._now() >= at:
-                return
-            time.sleep(0.2)
+    def _watch(self) -> None:
+        for thread in self._threads:
+            if thread.done():
+                thread.result()
+        for name, member in self._fleet.members.items():
+            if not member.running:
+                raise RuntimeError(f"{name} exited by itself")
 
     def _kill(self, target: str) -> None:
         redis = self._fleet.redis
@@ -199,11 +191,11 @@ class Run:
         self._early_starts = []
         for name, number, attempt, at in starts:
             if name in self._ticks:
-                self._ticks[name].append(at - self._started_at)
+                self._ticks[name].append(at - self._schedule.started_at)
             elif number not in self._probes:  # its enqueue has not returned yet, or was never acknowledged
                 self._early_starts.append((name, number, attempt, at))
             elif self._probes[number].started_at is None:
-                self._probes[number].started_at = at - self._started_at
+                self._probes[number].started_at = at - self._schedule.started_at
                 self._probes[number].attempt = attempt
 
     def _drain(self) -> Verdict:
@@ -214,12 +206,12 @@ class Run:
         empty_polls = 0
         unfinished: dict[str, int] = {}
         while empty_polls < 2 and self._now() < deadline:
-            self._watch_until(self._now() + 1.3)  # out of step with the schedule in code, whose jobs keep coming
+            self._schedule.wait(1.3)  # out of step with the schedule in code, whose jobs keep coming
             counts = self._fleet.queue.ops.status().jobs
             unfinished = {status: counts[status] for status in UNFINISHED}
             empty_polls = 0 if any(unfinished.values()) else empty_polls + 1
         self._read_ledger()
-        self._watch_until(self._now() + CACHE_SECONDS)
+        self._schedule.wait(CACHE_SECONDS)
         return checks.check_jobs(self._tallies, self._count_finished(), unfinished)
 
     def _count_finished(self) -> Counter[str]:

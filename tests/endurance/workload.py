@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
+from tests.support.long_run.schedule import Entry, spread
+
 PROJECTS = ("shop", "billing", "search", "mail")
 PROBE_PROJECT = "probes"
 SCHEDULES = ("in-code", "stored")
@@ -20,7 +22,7 @@ LATE_KILLS = (0.78, 0.92)
 FULL_PLAN_SECONDS = 1200
 
 
-def plan_kills(names: Sequence[str], seconds: float, seed: int) -> list[tuple[float, str]]:
+def plan_kills(names: Sequence[str], seconds: float, seed: int) -> list[Entry]:
     """Return the time and the target of each kill, in order.
 
     Every process dies early and again late. The life in between is over half of the run and spans the failovers, so a
@@ -30,7 +32,5 @@ def plan_kills(names: Sequence[str], seconds: float, seed: int) -> list[tuple[fl
     is_full = seconds >= FULL_PLAN_SECONDS
     plan = [(share * seconds, PRIMARY) for share in (FAILOVERS if is_full else FAILOVERS[1::2])]
     for first, last in (EARLY_KILLS, LATE_KILLS) if is_full else (EARLY_KILLS,):
-        for index, name in enumerate(rng.sample(names, len(names))):
-            share = first + (last - first) * (index + rng.random()) / len(names)
-            plan.append((share * seconds, name))
+        plan += spread(rng, names, first * seconds, last * seconds)
     return sorted(plan)

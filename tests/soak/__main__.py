@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import argparse
 import gc
 import json
 import os
-import random
-import shlex
 import shutil
-import signal
-import sys
 import tempfile
 import time
 from collections import Counter
@@ -22,38 +17,26 @@ from tests.soak.faults import FAULTS
 from tests.soak.progress import BOUND_SECONDS
 from tests.soak.runner import Report, run_soak
 from tests.support.commit import find_commit
-from tests.support.servers import valkey
+from tests.support.long_run.runner import create_parser, parse_options, run_and_exit
 
 MAX_PRINTED_VIOLATIONS = 5
 
 
 def main(argv: list[str]) -> int:
     """Run the soak test and return the exit status."""
-    parser = argparse.ArgumentParser(prog="python -m tests.soak", description=__doc__)
-    parser.add_argument("--minutes", type=float, default=3, help="duration (default: 3)")
-    parser.add_argument("--seed", type=int, help="repeats the random choices of a run, but not its timing")
+    parser = create_parser("tests.soak", __doc__, minutes=3, server=None)
     parser.add_argument("--faults", nargs="*", choices=FAULTS, default=list(FAULTS), help="default: all")
-    parser.add_argument("--server", help="server binary, such as redis-server (default: the embedded Valkey)")
     parser.add_argument("--scripting", choices=("auto", "functions", "evalsha"), help="how scripts are loaded")
     parser.add_argument("--report", type=Path, help="write a JSON report to this file after every round")
-    args = parser.parse_args(argv)
-    binary = shutil.which(args.server) if args.server else valkey()
-    if binary is None:
-        parser.error(f"{args.server} is not on PATH")
-    if args.minutes <= 0:
-        parser.error("--minutes must be positive")
+    args = parse_options(parser, argv)
     if args.scripting:
         os.environ["SHAMPOO_SCRIPTING"] = args.scripting  # the client processes inherit it
-    if args.seed is None:
-        args.seed = random.randrange(2**32)
-        argv = [*argv, "--seed", str(args.seed)]
-    print(f"to repeat this run: {parser.prog} {shlex.join(argv)}", flush=True)
 
     directory = Path(tempfile.mkdtemp(prefix="soak-"))
     report, started = Report(), time.monotonic()
     run = {"commit": find_commit(), "script_digest": scripts.library().digest, "seed": args.seed}
     try:
-        for report in run_soak(directory, binary, args.minutes * 60, args.seed, args.faults):
+        for report in run_soak(directory, args.server, args.minutes * 60, args.seed, args.faults):
             print(f"after round {report.rounds}: {_format_counts(report.counts)}", flush=True)
             if args.report:
                 totals = {"seconds": round(time.monotonic() - started), **vars(report)}
@@ -89,6 +72,5 @@ def _format_counts(counts: Counter[str]) -> str:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # unwind, so that child processes are stopped
     gc.freeze()  # collections need not visit the imported modules
-    sys.exit(main(sys.argv[1:]))
+    run_and_exit(main)

@@ -9,8 +9,9 @@ from collections import Counter
 from collections.abc import Sequence
 
 from tests.soak import clock
-from tests.soak.fleet import ClientProcess, Fleet
+from tests.soak.fleet import ClientProcess, SoakFleet
 from tests.soak.workload import MAX_STALL_SECONDS
+from tests.support.long_run.schedule import Schedule
 from tests.support.servers import Server
 
 # Name to relative frequency.
@@ -33,8 +34,11 @@ MAX_CLOCK_STEP_MS = 500
 class FaultInjector:
     """Injects the enabled faults one after another, and counts them."""
 
-    def __init__(self, fleet: Fleet, server: Server, enabled: Sequence[str], seed: int) -> None:
-        self._fleet, self._server, self._enabled = fleet, server, enabled
+    def __init__(self, fleet: SoakFleet, server: Server, enabled: Sequence[str], seed: int) -> None:
+        self._fleet = fleet
+        self._server = server
+        self._enabled = {name: FAULTS[name] for name in enabled}
+        self._schedule = Schedule(lambda: self._resume_clients(time.monotonic()), poll_seconds=0.02)
         self._rng = random.Random(seed)
         self._resume_at: dict[ClientProcess, float] = {}
         self.counts: Counter[str] = Counter()
@@ -47,22 +51,16 @@ class FaultInjector:
 
     def run(self, seconds: float) -> None:
         """Inject faults for about `seconds`, and leave every process running."""
-        deadline = time.monotonic() + seconds
-        while (due := time.monotonic() + self._rng.expovariate(1 / MEAN_INTERVAL_SECONDS)) < deadline and self._enabled:
-            self._sleep_until(due)
-            self._inject(*self._rng.choices(self._enabled, [FAULTS[name] for name in self._enabled]))
+        self._schedule.restart()
+        plan = self._schedule.draw(self._rng, self._enabled, MEAN_INTERVAL_SECONDS)
+        self._schedule.follow(plan, self._inject, until=seconds)
         for name in self._enabled:
             if not self.counts[name]:  # even a short run includes every fault
                 self._inject(name)
-                self._sleep_until(time.monotonic() + 0.2)
-        self._sleep_until(deadline)
+                self._schedule.wait(0.2)
+        self._schedule.wait_until(seconds)
         self._resume_clients(float("inf"))
         self._fleet.await_http_server()  # Its outage lasts until it has started again, which takes long under load.
-
-    def _sleep_until(self, deadline: float) -> None:
-        while (now := time.monotonic()) < deadline:
-            self._resume_clients(now)
-            time.sleep(0.02)
 
     def _resume_clients(self, now: float) -> None:
         for client, resume_at in list(self._resume_at.items()):

@@ -1,18 +1,18 @@
-"""Start, stop and restart the client processes."""
+"""The client processes of the soak test, which run a workload in rounds."""
 
 from __future__ import annotations
 
 import multiprocessing
 import os
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
-from urllib.request import urlopen
 
 from tests.soak.decoding import TOKEN_OWNER
 from tests.soak.process import run_rounds
 from tests.soak.workload import RoundConfig, name_process
-from tests.support.servers import wait_until
+from tests.support.long_run.fleet import Fleet, fetch
+from tests.support.servers import HOST, wait_until
 
 # (workload, principal). Some processes share a principal, so that only fencing tokens distinguish their claims.
 LONG_LIVED = (("producer", "c1"), ("batch", "w1"), ("idle", "w3"), ("lanes", "c1"), ("pump", "w3"), ("busy", "w3"))
@@ -41,9 +41,20 @@ class ClientProcess:
         self._arguments = workload, principal, self.log, dict(os.environ)
         self._sessions = 0
         self.crashes: list[str] = []
-        self._spawn()
 
-    def _spawn(self) -> None:
+    @property
+    def pid(self) -> int:
+        """The process ID, once it is started."""
+        assert self.process.pid
+        return self.process.pid
+
+    @property
+    def running(self) -> bool:
+        """Whether the process is alive."""
+        return self.process.is_alive()
+
+    def start(self) -> None:
+        """Start a process that waits for a round."""
         self._pipe, child_pipe = PROCESSES.Pipe()
         with child_pipe:
             self.process = PROCESSES.Process(target=run_rounds, args=(child_pipe, *self._arguments))
@@ -62,8 +73,8 @@ class ClientProcess:
 
     def send_signal(self, number: int) -> None:
         """Signal the process, unless it has exited."""
-        if self.process.pid and self.process.is_alive():
-            os.kill(self.process.pid, number)
+        if self.running:
+            os.kill(self.pid, number)
 
     def expect(self, message: str) -> bool:
         """Wait for a message. Return False if the process exits first or is killed for hanging."""
@@ -83,10 +94,10 @@ class ClientProcess:
 
     def replace(self) -> None:
         """Kill the process, and start one that waits for a round."""
-        if not self.process.is_alive():
+        if not self.running:
             self.record_crash()
         self.kill()
-        self._spawn()
+        self.start()
 
     def record_crash(self) -> None:
         """Note that the process has exited or hung."""
@@ -98,13 +109,15 @@ class ClientProcess:
         self.process.join()
 
 
-class Fleet:
+class SoakFleet(Fleet):
     """All client processes and ``shampoo serve``. The long-lived ones are never killed, so that memory leaks show."""
 
-    def __init__(self, directory: Path) -> None:
-        self.long_lived = [ClientProcess(*spec, directory) for spec in LONG_LIVED]
-        self.killable = [ClientProcess(*spec, directory) for spec in KILLABLE]
-        self.http_server = ClientProcess("serve", "operator", directory)
+    def __init__(self, stack: ExitStack, directory: Path) -> None:
+        super().__init__(stack, directory)
+        self.start_receiver()
+        self.long_lived = [self._start_client(*spec) for spec in LONG_LIVED]
+        self.killable = [self._start_client(*spec) for spec in KILLABLE]
+        self.http_server = self._start_client("serve", "operator")
         self.clients = self.long_lived + self.killable
         self.processes = [self.http_server, *self.clients]
         self.worker_names = [client.name for client in self.clients if client.workload in PROBED_WORKLOADS]
@@ -121,8 +134,8 @@ class Fleet:
         """Wait until ``shampoo serve`` answers. Raises `TimeoutError`."""
 
         def answers() -> bool:
-            with urlopen(f"http://127.0.0.1:{self._http_port}/livez", timeout=TIMEOUT_SECONDS):
-                return True
+            fetch(f"http://{HOST}:{self._http_port}/livez")
+            return True
 
         wait_until(answers, f"the HTTP server answers; see {self.http_server.log}", TIMEOUT_SECONDS)
 
@@ -136,7 +149,6 @@ class Fleet:
         self.http_server.replace()  # last, because its workers need it to shut down
         return [crash for process in self.processes for crash in process.crashes]
 
-    def close(self) -> None:
-        """Kill every process."""
-        for process in self.processes:
-            process.kill()
+    def _start_client(self, workload: str, principal: str) -> ClientProcess:
+        client = ClientProcess(workload, principal, self.directory)
+        return self.start(client.name, client)

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import gc
-import os
 import shutil
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import closing, suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import psutil
 from redis import ResponseError
 
 from shampoo_queue import Shampoo
@@ -20,11 +20,10 @@ from tests.soak import cleanup, clock, recorder, retention
 from tests.soak.checker import CheckResult, Violation, check_history
 from tests.soak.decoding import TOKEN_OWNER
 from tests.soak.faults import FaultInjector
-from tests.soak.fleet import PROCESSES, Fleet
+from tests.soak.fleet import PROCESSES, SoakFleet
 from tests.soak.history import build_history
 from tests.soak.journal import RecordingQueue, read_journals
 from tests.soak.progress import ProgressChecks
-from tests.soak.receiver import run_receiver
 from tests.soak.workload import (
     CLAIMS_PER_SECOND,
     KIND_LIMITS,
@@ -34,6 +33,7 @@ from tests.soak.workload import (
     open_quorum,
     register_principals,
 )
+from tests.support.long_run.runner import describe_server
 from tests.support.servers import Server, free_port
 
 PROFILE = "soak"
@@ -70,10 +70,10 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
     recorder.use_scripts(PROFILE, lua)
     with (
         Server(binary, directory, *SERVER_OPTIONS) as server,
-        run_receiver() as webhook_url,
-        closing(Fleet(directory)) as fleet,
+        ExitStack() as stack,
         Shampoo.connect(server.url, profile=PROFILE) as queue,
     ):
+        fleet = SoakFleet(stack, directory)
         register_principals(queue)
         for setting, limit in retention.LIMITS.items():
             queue.ops.change_setting(setting, limit)
@@ -83,7 +83,7 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
         queue.ops.rate_limit_kind(RATED_KIND, f"{CLAIMS_PER_SECOND}/s")
         token = queue.registry.issue_token(TOKEN_OWNER).token
         injector = FaultInjector(fleet, server, faults, seed)
-        report = Report(*_describe_server(server), faults=injector.counts)
+        report = Report(describe_server(server), _find_scripting(server), faults=injector.counts)
         journals = directory / "journals"
         deadline = time.monotonic() + seconds
         while not report.violations and (remaining := deadline - time.monotonic()) > 0:
@@ -96,7 +96,7 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
                 directory=str(journals),
                 seed=f"{seed}-{report.rounds}",
                 quorum_id=open_quorum(queue),
-                webhook_url=webhook_url,
+                webhook_url=f"{fleet.receiver_url}/",
                 lua_folder=str(lua),
                 http_port=free_port(),
                 token=token,
@@ -114,18 +114,16 @@ def run_soak(directory: Path, binary: str, seconds: float, seed: int, faults: Se
             yield report
 
 
-def _describe_server(server: Server) -> tuple[str, str]:
-    """Return the server's name and version, and the scripting mode that it has seen in use."""
-    info = server.call("INFO", "server", "commandstats")
-    name = "valkey" if "valkey_version" in info else "redis"
-    return f"{name} {info[f'{name}_version']}", "evalsha" if "cmdstat_evalsha" in info else "functions"
+def _find_scripting(server: Server) -> str:
+    """Return the scripting mode that the server has seen in use."""
+    return "evalsha" if "cmdstat_evalsha" in server.call("INFO", "commandstats") else "functions"
 
 
 def _run_round(
     queue: Shampoo,
     server: Server,
     config: RoundConfig,
-    fleet: Fleet,
+    fleet: SoakFleet,
     injector: FaultInjector,
     progress: ProgressChecks,
     seconds: float,
@@ -149,7 +147,12 @@ def _run_round(
 
 
 def _alternate_faults_and_checks(
-    server: Server, config: RoundConfig, fleet: Fleet, injector: FaultInjector, progress: ProgressChecks, seconds: float
+    server: Server,
+    config: RoundConfig,
+    fleet: SoakFleet,
+    injector: FaultInjector,
+    progress: ProgressChecks,
+    seconds: float,
 ) -> list[str]:
     """Return a message for each retention limit that was found exceeded."""
     overruns: list[str] = []
@@ -170,7 +173,7 @@ def _check_round(config: RoundConfig, repeated: clock.RepeatedTimes) -> CheckRes
         return check_history(history)
 
 
-def _sample_memory(report: Report, fleet: Fleet, server: Server) -> None:
+def _sample_memory(report: Report, fleet: SoakFleet, server: Server) -> None:
     sizes = retention.measure_bounded_keys(server, PROFILE)
     report.memory["bounded keys"].append(sizes.total())
     if sizes.total() > retention.MAX_BYTES:
@@ -179,7 +182,5 @@ def _sample_memory(report: Report, fleet: Fleet, server: Server) -> None:
     report.memory["stored data"].append(info["used_memory_dataset"])
     report.memory["server"].append(info["used_memory_rss"])
     for client in fleet.long_lived:
-        statm = Path(f"/proc/{client.process.pid}/statm")
-        if statm.exists():
-            _, resident_pages, *_ = statm.read_text().split()
-            report.memory[client.name].append(int(resident_pages) * os.sysconf("SC_PAGE_SIZE"))
+        with suppress(psutil.NoSuchProcess):
+            report.memory[client.name].append(psutil.Process(client.pid).memory_info().rss)
