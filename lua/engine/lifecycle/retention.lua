@@ -35,6 +35,7 @@ local Records = require('engine.store.records')
 
 local int = Codec.int
 local NUMBER = Codec.NUMBER
+local checked = Records.checked
 local call = redis.call
 local try_call = redis.pcall
 local unpack = unpack
@@ -73,6 +74,7 @@ local FIELDS = {
   'never_ran_pruned',
   unpack(SETTINGS),
 }
+local JOB_FIELDS = { 'state', 'project', 'kind', 'bytes', 'lane_id', 'has_dependents', 'log', 'batch_id', 'changed_at' }
 local SETTING_OF = { completed = 'keep_jobs', failed = 'keep_failed' }
 -- For each setting, the fraction of `maxmemory` above which its default normally drops to the minimum (see `has_room`).
 -- The fraction is lower for completed jobs (`keep_jobs`), so that they are deleted before failed jobs.
@@ -143,28 +145,16 @@ end
 -- still read it. Returns false, and adds nothing, if the retention limits allow the job to stay.
 local function select_job(ctx, selection, excess, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
-  local reply = try_call(
-    'HMGET',
-    key,
-    'state',
-    'project',
-    'kind',
-    'bytes',
-    'changed_at',
-    'lane_id',
-    'has_dependents',
-    'log',
-    'batch_id'
-  )
-  local state, project, kind, bytes, changed_at, lane_id, has_dependents, log, batch_id = unpack(Records.checked(reply))
+  local is_excess = selection.count < selection.unreserved and (excess.jobs > 0 or excess.bytes > 0)
+  -- The last field is the job's age, which matters only if the other limits let the job stay.
+  local reply = try_call('HMGET', key, unpack(JOB_FIELDS, 1, is_excess and #JOB_FIELDS - 1 or #JOB_FIELDS))
+  local state, project, kind, bytes, lane_id, has_dependents, log, batch_id, changed_at = unpack(checked(reply))
   -- If the job's hash is missing, incomplete or in another state, have only its index entry removed. A wrong index
   -- entry must never cause an unfinished job to be deleted.
   if state ~= selection.state or not (project and kind) then
     return true
   end
-  local is_too_old = (tonumber(changed_at) or 0) <= excess.before
-  local is_reserved = selection.count >= selection.unreserved
-  if (is_reserved or excess.jobs <= 0 and excess.bytes <= 0) and not is_too_old then
+  if not is_excess and (tonumber(changed_at) or 0) > excess.before then
     return false
   end
   bytes = NUMBER[bytes] or 0
@@ -183,7 +173,8 @@ local function select_job(ctx, selection, excess, job_id)
     job.blocked_by = call('HGET', key, 'blocked_by')
   end
   local is_read = has_dependents and Finished.has_readers(ctx, job_id, state)
-  table.insert(is_read and selection.to_hold or selection.to_delete, job)
+  local list = is_read and selection.to_hold or selection.to_delete
+  list[#list + 1] = job
   return true
 end
 
@@ -231,11 +222,13 @@ end
 local function unlink(ctx, jobs)
   local prefix = ctx.prefix
   local keys = {}
-  for n, job in ipairs(jobs) do
-    keys[4 * n - 3] = prefix .. 'job:' .. job.id
-    keys[4 * n - 2] = prefix .. 'payload:' .. job.id
-    keys[4 * n - 1] = prefix .. 'errors:' .. job.id
-    keys[4 * n] = prefix .. 'result:' .. job.id
+  for n = 1, #jobs do
+    local job = jobs[n]
+    local job_id = job.id
+    keys[4 * n - 3] = prefix .. 'job:' .. job_id
+    keys[4 * n - 2] = prefix .. 'payload:' .. job_id
+    keys[4 * n - 1] = prefix .. 'errors:' .. job_id
+    keys[4 * n] = prefix .. 'result:' .. job_id
     if job.has_log then
       Logs.delete(ctx, job.project, job.id)
     end
@@ -271,9 +264,9 @@ end
 local function delete(ctx, profile, state, index, jobs)
   unlink(ctx, jobs)
   local job_ids = {}
-  for n, job in ipairs(jobs) do
-    job_ids[n] = job.id
-    unindex(ctx, job, state)
+  for n = 1, #jobs do
+    job_ids[n] = jobs[n].id
+    unindex(ctx, jobs[n], state)
   end
   try_call('ZREM', ctx.prefix .. 'jobs', unpack(job_ids))
   local field = index .. '_pruned'

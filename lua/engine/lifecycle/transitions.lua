@@ -23,6 +23,7 @@ local Unique = require('engine.store.unique')
 
 local call = redis.call
 local int = Codec.int
+local NUMBER = Codec.NUMBER
 local TEXT = Codec.TEXT
 local NONE = Options.NONE
 local FINISH_EVENTS = { completed = 'job.completed', failed = 'job.failed' }
@@ -135,7 +136,6 @@ local function write_job(ctx, key, project, kind, event, payload, ...)
     'last_event', event,
     'bytes', TEXT[#payload],
     'created_at', ctx.now_text,
-    'enqueued', ctx.is_job_create and '0' or '1',
     ...
   )
 end
@@ -161,10 +161,12 @@ function Transitions.create(ctx, job_id, project, kind, payload, options, batch)
   -- Use SETNX, because its integer reply is cheaper than the status reply of SET.
   call('SETNX', ctx.prefix .. 'payload:' .. job_id, payload)
   if batch then
-    write_job(ctx, key, project, kind, event, payload, 'batch_id', batch.id)
+    write_job(ctx, key, project, kind, event, payload, 'enqueued', '1', 'batch_id', batch.id)
     BatchCounts.join(batch, job_id, event)
-  else
+  elseif ctx.is_job_create then
     write_job(ctx, key, project, kind, event, payload)
+  else
+    write_job(ctx, key, project, kind, event, payload, 'enqueued', '1')
   end
   Counters.stored(queue, 1, #payload)
   Finished.make_room(ctx, #payload, event)
@@ -184,7 +186,7 @@ end
 -- The result is then too low.
 local function run_time(ctx, job)
   if job.state == 'claimed' and job.owner == ctx.actor then
-    return ctx.now - (tonumber(job.fence) or ctx.now)
+    return ctx.now - (job.fence and NUMBER[job.fence] or ctx.now)
   end
 end
 
@@ -216,7 +218,7 @@ function Transitions.finish(ctx, job, state, result_ref, options)
   Index.remove(ctx, queue, job)
   Finished.add(ctx, queue, job, state, event)
   count_finish(ctx, queue, job, state, options)
-  if awaits_first_run(ctx, job) then
+  if job.due_at and awaits_first_run(ctx, job) then
     call('HSET', job.key, 'due_at', int(job.due_at))
   end
   if job.extended or job.batch_id then

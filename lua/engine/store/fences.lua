@@ -9,7 +9,7 @@ local Fences = {}
 -- Returns the fence to check the call against, or '' for none. `may_override` says whether the call may act on
 -- another principal's claim.
 function Fences.resolve(ctx, job, fence, may_override)
-  if byte(fence) ~= REMEMBERED then
+  if fence == job.fence or byte(fence) ~= REMEMBERED then
     return fence
   end
   local would_act = job.state == 'claimed' and (job.owner == ctx.actor or may_override)

@@ -11,7 +11,7 @@
 --   last_event            the number of its latest event in the history
 --   bytes                 the total size in bytes of its payload, stored errors and result
 -- Written at creation, but not by version 1.x
---   enqueued              '0' if the tool job_create made the job, or '1' if an extension or a schedule did
+--   enqueued              a flag: an extension or a schedule made the job, and not the tool job_create
 -- Written at creation, if given. All but the last three are in JobOptions.STORED, from contract/options.py
 --   priority              from -100 to 100; higher goes first. Absent means 0. job_prioritize can change it
 --   max_attempts          how many runs the job may have. Absent means 5, but a worker's claim may then set it
@@ -172,7 +172,7 @@ function Records.read_visible(ctx, job_id)
 end
 
 function Records.has_live_lease(ctx, job)
-  return job.state == 'claimed' and (tonumber(job.lease_until) or 0) > ctx.now
+  return job.state == 'claimed' and (job.lease_until and NUMBER[job.lease_until] or 0) > ctx.now
 end
 
 function Records.is_finished(job)
@@ -198,7 +198,8 @@ function Records.attempt_limit(max_attempts, refunded)
 end
 
 function Records.has_attempts_left(job)
-  return to_count(job.attempts) < Records.attempt_limit(job.max_attempts, job.refunded)
+  local limit = job.max_attempts and Records.attempt_limit(job.max_attempts, job.refunded) or Limits.attempts
+  return to_count(job.attempts) < limit
 end
 
 -- Whether an error that is reported now adds 1 to `refunded`, so that this run does not count toward the limit of 5
