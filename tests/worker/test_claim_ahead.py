@@ -111,6 +111,40 @@ def test_waiting_jobs_start_in_order_without_a_call_and_count_against_the_allowa
         driver.finish(lease)
 
 
+def with_long_line() -> tuple[Driver, Lease]:
+    """Return a worker with 150 jobs in line and no call in flight, and the job in its only slot."""
+    driver = Driver(one_slot())
+    run_jobs(driver, 300, 0.0)
+    (running,) = driver.start(*(claim() for _ in range(100)))
+    running = run_next(driver, running)
+    driver.reply(*(claim() for _ in range(52)))
+    return driver, running
+
+
+def run_next(driver: Driver, running: Lease) -> Lease:
+    driver.finish(running)
+    ((lease,),) = (command.leases for command in driver.take(Start))
+    lease.begin(driver.now)
+    return lease
+
+
+def test_outcomes_gather_while_over_a_full_batch_is_in_line() -> None:
+    driver, running = with_long_line()
+    for _ in range(50):
+        running = run_next(driver, running)
+    command = driver.reply()
+    assert len(command.outcomes) == 50
+    assert command.spec and command.spec.ahead == (100,)
+
+
+def test_outcome_behind_a_long_line_is_sent_after_5_ms() -> None:
+    driver, running = with_long_line()
+    run_next(driver, running)
+    assert driver.machine.wake_at == driver.now + 0.005
+    driver.advance(0.005)
+    assert len(driver.reply().outcomes) == 1
+
+
 def test_full_worker_does_not_poll_for_jobs_ahead() -> None:
     driver, _, _ = with_waiting_jobs(0)
     driver.advance(1)

@@ -6,7 +6,7 @@ A line costs more CPU time than a quick job. And past 10,000 lines in 30 seconds
 from __future__ import annotations
 
 import threading
-from collections import Counter
+from collections import defaultdict
 
 from shampoo_queue.worker.telemetry import log, quote
 
@@ -20,7 +20,7 @@ class LineBudget:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._lines_left = LINES_PER_PERIOD
-        self._unlogged: Counter[tuple[str, str]] = Counter()
+        self._unlogged: defaultdict[tuple[str, str], int] = defaultdict(int)
 
     def take_line(self, profile: str, kind: str) -> bool:
         """Return whether a completed job gets a line of its own."""
@@ -35,7 +35,7 @@ class LineBudget:
         """Log the counts, and renew the budget."""
         with self._lock:
             unlogged = self._unlogged
-            self._unlogged = Counter()
+            self._unlogged = defaultdict(int)
             self._lines_left = LINES_PER_PERIOD
         for (profile, kind), count in unlogged.items():
             fields = {"kind": kind, "count": count} | ({"profile": profile} if profile else {})

@@ -112,8 +112,9 @@ class Reporter:
         """Carry out a report."""
         match report:
             case ReportDone():
+                lowest_level = _find_lowest_level()
                 for lease, outcome in report.outcomes:
-                    self._report_done(lease, outcome)
+                    self._report_done(lease, outcome, lowest_level)
             case ReportLost():
                 self._report_lost(report.lease, report.reason)
             case ReportFailure():
@@ -123,9 +124,9 @@ class Reporter:
             case Log():
                 self.later(log.log, report.level, "%s", report.message)
 
-    def _report_done(self, lease: Lease, outcome: JobOutcome) -> None:
-        level = self._choose_level(lease, outcome.outcome)
-        if lease.span or log.isEnabledFor(level):
+    def _report_done(self, lease: Lease, outcome: JobOutcome, lowest_level: int) -> None:
+        level = self._choose_level(lease, outcome.outcome, lowest_level)
+        if lease.span or level >= lowest_level:
             self.later(record_job_end, lease, outcome.outcome, level, "", outcome.delay_seconds)
         for hook in self._hooks.on_done:
             result = JobResult(
@@ -134,9 +135,9 @@ class Reporter:
             self._hook_thread.submit(self._call_hook, hook, lease.job, result)
         lease.job = None  # breaks a reference cycle, so the payload is freed without garbage collection
 
-    def _choose_level(self, lease: Lease, outcome: str) -> int:
+    def _choose_level(self, lease: Lease, outcome: str, lowest_level: int) -> int:
         """Return the level of the line for a job's end."""
-        if outcome == "completed" and log.isEnabledFor(logging.INFO) and not log.isEnabledFor(logging.DEBUG):
+        if outcome == "completed" and lowest_level == logging.INFO:
             return logging.INFO if self._budget.take_line(lease.profile, lease.claim.kind) else logging.DEBUG
         return logging.DEBUG if outcome == "deferred" else logging.INFO
 
@@ -153,6 +154,13 @@ class Reporter:
         call_hook(hook, *arguments)
         self._progress_at = now()
         django_connections.close_after_error()
+
+
+def _find_lowest_level() -> int:
+    """Return the lowest level at which a job's end is logged."""
+    if log.isEnabledFor(logging.DEBUG):
+        return logging.DEBUG
+    return logging.INFO if log.isEnabledFor(logging.INFO) else logging.WARNING
 
 
 def _log_dropped_calls(count: int) -> None:

@@ -9,11 +9,11 @@ The server decides which jobs may wait; see `lua/engine/claim/ahead.lua`.
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from itertools import count
 from math import inf
-from typing import NamedTuple
+from operator import itemgetter
 
 from shampoo_queue.worker.handlers import Handler
 from shampoo_queue.worker.state.leases import Lease
@@ -32,7 +32,7 @@ class Allowances:
     """Tracks each kind's recent short runs, which decide how many of its jobs may be claimed ahead."""
 
     def __init__(self) -> None:
-        self._streaks = Counter[str]()  # short runs in a row, by kind
+        self._streaks: dict[str, int] = {}  # short runs in a row, by kind
         self._recent: deque[tuple[float, str]] = deque(maxlen=MAX_AHEAD)  # when a short run ended, and its kind
 
     def record_run(self, handler: Handler, seconds: float, now: float) -> None:
@@ -43,8 +43,8 @@ class Allowances:
         if seconds >= AHEAD_SECONDS:
             self.reset(handler.kind)
         elif handler.attempts > 1:
-            self._streaks[handler.kind] += 1
-            if self._streaks[handler.kind] > WARM_UP_RUNS:
+            streak = self._streaks[handler.kind] = self._streaks.get(handler.kind, 0) + 1
+            if streak > WARM_UP_RUNS:
                 self._recent.append((now, handler.kind))
 
     def reset(self, kind: str) -> None:
@@ -55,26 +55,34 @@ class Allowances:
 
     def by_kind(self, now: float) -> Counter[str]:
         """Return how many jobs of each kind may wait."""
-        return Counter(kind for ended_at, kind in self._recent if ended_at > now - AHEAD_SECONDS)
+        while self._recent and self._recent[0][0] <= now - AHEAD_SECONDS:
+            self._recent.popleft()
+        return Counter(map(itemgetter(1), self._recent))
 
 
-class _Entry(NamedTuple):
-    number: int  # in the order of the claims
-    deadline: float  # the latest time at which the job may start
-    lease: Lease
+# A job's number in the order of the claims, the latest time at which it may start, and its lease.
+_Entry = tuple[int, float, Lease]
 
 
 class WaitingLine:
     """The claimed jobs that have not started. Each kind has its own queue, so a kind without a slot blocks no other."""
 
     def __init__(self) -> None:
-        self._queues: dict[Handler, deque[_Entry]] = {}  # a handler's entry is removed when its queue empties
+        # A handler's entry is removed when its queue empties.
+        self._queues: defaultdict[Handler, deque[_Entry]] = defaultdict(deque)
         self._numbers = count()
+
+    def __len__(self) -> int:
+        return sum(map(len, self._queues.values()))
 
     @property
     def next_deadline(self) -> float:
         """When the first job has waited for as long as it may."""
-        return min((queue[0].deadline for queue in self._queues.values()), default=inf)
+        earliest = inf
+        for queue in self._queues.values():
+            _, deadline, _ = queue[0]
+            earliest = min(earliest, deadline)
+        return earliest
 
     def by_kind(self) -> Counter[str]:
         """Return how many jobs of each kind are waiting."""
@@ -82,23 +90,23 @@ class WaitingLine:
 
     def add(self, lease: Lease, deadline: float) -> None:
         """Put a job at the back. Its deadline must not be earlier than those of the jobs before it."""
-        self._queues.setdefault(lease.handler, deque()).append(_Entry(next(self._numbers), deadline, lease))
+        self._queues[lease.handler].append((next(self._numbers), deadline, lease))
 
     def take_next(self, has_room: Callable[[Handler], bool]) -> Lease | None:
         """Remove and return the oldest job that has a slot."""
-        ready = [queue[0] for handler, queue in self._queues.items() if has_room(handler)]
-        if not ready:
+        oldest = None
+        for handler, queue in self._queues.items():
+            if has_room(handler) and (oldest is None or queue[0] < oldest[0]):
+                oldest = queue
+        if oldest is None:
             return None
-        return self._take_first(min(ready).lease.handler)
+        _, _, lease = oldest.popleft()
+        if not oldest:
+            del self._queues[lease.handler]
+        return lease
 
     def take_all(self) -> list[Lease]:
         """Remove and return every job."""
-        leases = [entry.lease for queue in self._queues.values() for entry in queue]
+        leases = [lease for queue in self._queues.values() for _, _, lease in queue]
         self._queues.clear()
         return leases
-
-    def _take_first(self, handler: Handler) -> Lease:
-        queue = self._queues[handler]
-        if len(queue) == 1:
-            del self._queues[handler]
-        return queue.popleft().lease

@@ -161,7 +161,8 @@ class Leases:
     def add(self, lease: Lease, now: float) -> None:
         """Keep a lease until it is settled."""
         self._open[lease] = None
-        self.review_at = min(self.review_at, now + REVIEW_SECONDS, lease.renew_at)
+        if self.review_at > now + REVIEW_SECONDS or self.review_at > lease.renew_at:  # cheaper than `min`
+            self.review_at = min(now + REVIEW_SECONDS, lease.renew_at)
         if lease.policy.time_limit is not None:
             self.review_at = min(self.review_at, now + lease.policy.time_limit)
 
@@ -170,7 +171,8 @@ class Leases:
         if lease not in self._open:
             return False
         del self._open[lease]
-        lease.settled_at = min(lease.settled_at, now)
+        if now < lease.settled_at:
+            lease.settled_at = now
         return True
 
     def review(self, now: float) -> Review:
