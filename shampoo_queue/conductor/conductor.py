@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import fcntl
-import hashlib
-import json
 import re
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import assert_never
@@ -17,7 +14,6 @@ from typing import assert_never
 from shampoo_queue.client import Client
 from shampoo_queue.conductor import decisions as writes
 from shampoo_queue.conductor import texts
-from shampoo_queue.conductor.agents import Commands
 from shampoo_queue.conductor.decisions import Decision, Write
 from shampoo_queue.conductor.plan import Plan, Task
 from shampoo_queue.conductor.reader import RESTORE_TARGET, Reader, log
@@ -31,6 +27,8 @@ from shampoo_queue.util import clock
 from shampoo_queue.util.git import GitError
 
 POLL_SECONDS = 1.0
+# While a task waits for a person, who may push without telling the queue, the repository is read this often.
+WATCH_SECONDS = 5.0
 # A task is stuck once its writes have failed this many times in a row. Errors in `OBSTACLES` do not count, and neither
 # does an exceeded quota while the plan has an active job.
 MAX_FAILURES = 5
@@ -108,7 +106,7 @@ class Conductor:
         base = self._repository.find_tip(plan.base)
         target = self._repository.find_tip(plan.target)
         if base and target:
-            missing = self._repository.count_missing(target, base)
+            missing = self._repository.history.count_missing(target, base)
             if missing:
                 message = "%s lacks %d of the commits on %s. Tasks see those only once you merge %s into %s"
                 log.warning(message, plan.target, missing, plan.base, plan.base, plan.target)
@@ -123,14 +121,18 @@ class Conductor:
 
     def run(self, report: Callable[[Decisions], None]) -> Decisions:
         """Work until every task is merged or stuck, and return the last decisions. Outages are waited out."""
-        polled_at = clock.now()
+        polled_at = watched_at = clock.now()
         outage = ""
+        decided: Decisions = {}
         while True:
             poll = clock.now() - polled_at >= POLL_SECONDS
             if poll:
                 polled_at = clock.now()
+            watch = polled_at - watched_at >= WATCH_SECONDS and any(each.remedy for each in decided.values())
+            if watch:
+                watched_at = polled_at
             try:
-                decided = self.decide(poll=poll)
+                decided = self.decide(poll=poll, fetch=watch)
                 report(decided)
                 self.note_statuses(decided)
                 has_moved = self.apply(decided)
@@ -138,6 +140,7 @@ class Conductor:
             except (GitError, Unavailable) as error:
                 if isinstance(error, Unavailable) and not error.retryable:
                     raise
+                self._reader.invalidate_refs()
                 if str(error) != outage:
                     log.warning("%s; retrying", error)
                 outage = str(error)
@@ -150,8 +153,10 @@ class Conductor:
             if not has_moved:
                 time.sleep(max(0, polled_at + POLL_SECONDS - clock.now()))
 
-    def decide(self, *, poll: bool = True) -> Decisions:
-        """Read the queue and the repository, and return each task's next action."""
+    def decide(self, *, poll: bool = True, fetch: bool = True) -> Decisions:
+        """Return each task's next action. Without ``fetch``, the repository is read only if a lane has advanced."""
+        if fetch:
+            self._reader.invalidate_refs()
         decided = decide(self.plan, self._reader.read(poll=poll))
         for name, (message, remedy) in self._obstacles.items():
             if decided[name].writes:
@@ -189,6 +194,7 @@ class Conductor:
                 for write in decided[task.name].writes:
                     self.write(task, write)
             except REJECTIONS as error:
+                self._reader.invalidate_refs()
                 obstacle = _find_obstacle(error)
                 if obstacle:
                     self._obstacles[task.name] = obstacle
@@ -263,89 +269,6 @@ class Conductor:
             log.warning("could not delete %s and its refs: %s", branch, error)
 
 
-@contextmanager
-def open_conductor(
-    client: Client,
-    plan: Plan,
-    data_directory: Path,
-    *,
-    profile: str,
-    project: str,
-    quorum_id: str | None = None,
-    restart: bool = False,
-    commands: Commands | None = None,
-) -> Iterator[Conductor]:
-    """Lock a plan's directory, and yield a conductor for the given quorum, the saved one or a new one.
-
-    Call its `start` next. With ``restart``, the lanes of the saved quorum are cancelled and a new one is opened.
-    With ``commands``, its plan has the kinds of `OwnWorkers`.
-
-    Raises:
-        ConfigurationError: The plan does not suit its repository or its lanes, or another conductor is running it.
-        Denied: The client is not a conductor with an explicit grant for the project.
-    """
-    if commands:
-        plan.require_named_checks(commands)
-    # The directory's name does not depend on the queue's URL. If the queue moves to a new address or is reached over
-    # HTTP, the plan then continues instead of starting again.
-    digest = hashlib.sha256(json.dumps([profile, project, plan.repo]).encode()).hexdigest()
-    directory = data_directory / "plans" / f"{plan.name}-{digest[:16]}"
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with open(directory / "quorum", "a+") as saved:
-        try:
-            fcntl.flock(saved, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise ConfigurationError(f"another conductor is running the plan {plan.name!r}: stop it first") from None
-        saved.seek(0)
-        known = "".join(saved.read().split()[-1:])
-        if quorum_id is not None:
-            _check_quorum(client, quorum_id)
-        quorum_id = quorum_id or known
-        repository = _open_repository(plan, directory / "clone", is_new=restart or not quorum_id)
-        if restart and quorum_id:
-            _abandon_quorum(client, quorum_id)
-        if restart or not quorum_id:
-            quorum_id = client.quorum_open(project=project).quorum_id
-        if quorum_id != known:
-            # Append the new ID instead of rewriting the file, so that a crash cannot lose the previous ID.
-            print(quorum_id, file=saved, flush=True)
-        if commands:
-            plan = plan.with_commands(commands, quorum_id)
-        conductor = Conductor(client, repository, plan, quorum_id, directory)
-        conductor.check()
-        yield conductor
-
-
-def _open_repository(plan: Plan, directory: Path, *, is_new: bool) -> Repository:
-    repository = Repository(plan, directory)
-    try:
-        repository.open()
-        # Reject a checked-out target only for a new plan, where it is a mistake in the setup. In a plan that is under
-        # way, somebody is probably looking at the work so far, so the conductor waits for them instead.
-        if is_new and repository.is_target_checked_out():
-            raise ConfigurationError(
-                f"target: {plan.target!r} is checked out in {plan.repo}, so Git would refuse to push to it; "
-                "switch to another branch there, or set another target in the plan"
-            )
-    except GitError as error:
-        raise ConfigurationError(f"repo: {error}") from None
-    return repository
-
-
-def _abandon_quorum(client: Client, quorum_id: str) -> None:
-    """Cancel a quorum's unfinished lanes and jobs, so that no agent continues them, and close it. Branches are kept."""
-    for lane in client.lane_list(quorum_id=quorum_id, limit=limit("list_max")).lanes:
-        for job in client.call("job_list", {"lane_id": lane.lane_id})["jobs"]:
-            if job["state"] in ("queued", "claimed"):
-                with suppress(errors.JobAlreadyTerminal, errors.JobNotFound):
-                    client.cancel(job["job_id"], reason="the plan was restarted")
-        if lane.state in ("open", "in_progress"):
-            client.lane_set_state(lane_id=lane.lane_id, state="cancelled")
-    # The quorum may be unknown here, because the saved ID can come from a run on another queue.
-    with suppress(errors.UnknownQuorum, errors.QuorumNotOpen):
-        client.quorum_close(quorum_id)
-
-
 def _find_obstacle(error: Exception) -> tuple[str, str] | None:
     """If the error matches one of `OBSTACLES`, return the matching line of Git's message and the remedy."""
     for pattern, remedy in OBSTACLES.items():
@@ -357,9 +280,3 @@ def _find_obstacle(error: Exception) -> tuple[str, str] | None:
 
 def _has_active_job(decided: Decisions) -> bool:
     return any(decision.job_id and decision.step != "stuck" for decision in decided.values())
-
-
-def _check_quorum(client: Client, quorum_id: str) -> None:
-    """Keep a mistyped ID from replacing the saved one."""
-    if not client.lane_list(quorum_id=quorum_id, limit=1).lanes:
-        raise ConfigurationError("--quorum must be the ID that conduct printed, of a quorum that has lanes")

@@ -69,6 +69,13 @@ class Lane:
     jobs: tuple[Job, ...] = ()
 
     @property
+    def progress(self) -> tuple[object, ...]:
+        """A value that changes when the lane advances, and not with a status note or an unfinished job."""
+        notes = len(self.notes) - len(self.list_notes("status"))
+        finished = [job.event for job in self.jobs if job.is_finished]
+        return self.state, self.review_state, self.merge_state, notes, finished
+
+    @property
     def prompt(self) -> str | None:
         """The prompt that was noted last. The first has the key `task`, and an edited one `task:<n>`."""
         return next((note.text for note in reversed(self.notes) if note.key.partition(":")[0] == "task"), None)

@@ -22,7 +22,6 @@ MAX_ERROR_CHARS = 2000
 CHUNK_BYTES = 65_536
 PROTOCOLS = ("https", "http", "ssh", "git", "file")
 DEFAULT_IDENTITY = {"user.name": "Shampoo", "user.email": "shampoo@localhost"}
-COMMITTING_COMMANDS = ("commit", "commit-tree", "merge")
 # The hooks that our commands could run. Those of a repository that receives a push still run.
 HOOK_EVENTS = (
     *("pre-commit", "prepare-commit-msg", "commit-msg", "post-commit", "post-checkout", "post-index-change"),
@@ -192,8 +191,6 @@ class Git:
     ) -> tuple[int, str, str]:
         name = arguments[0]
         settings = {**SETTINGS, **(settings or {})}
-        if name in COMMITTING_COMMANDS:
-            settings |= self.missing_identity()
         command = ["git"]
         for key, value in settings.items():
             command += ["-c", f"{key}={value}"]

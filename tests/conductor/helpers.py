@@ -9,8 +9,9 @@ from pathlib import Path
 
 from shampoo_queue import Client
 from shampoo_queue.conductor.agents import Commands
-from shampoo_queue.conductor.conductor import Conductor, Decisions, open_conductor
+from shampoo_queue.conductor.conductor import Conductor, Decisions
 from shampoo_queue.conductor.decisions import Write
+from shampoo_queue.conductor.opening import open_conductor
 from shampoo_queue.conductor.plan import load_plan
 from shampoo_queue.contract.results import JobClaimResult, LaneInfo
 from tests.support.programs import require

@@ -19,7 +19,8 @@ from shampoo_queue.cli.subcommands.plan_progress import LiveRows, StepPrinter, s
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.conductor.agents import PRESETS, Commands
-from shampoo_queue.conductor.conductor import Conductor, Decisions, open_conductor
+from shampoo_queue.conductor.conductor import Conductor, Decisions
+from shampoo_queue.conductor.opening import open_conductor
 from shampoo_queue.conductor.own_workers import OwnWorkers
 from shampoo_queue.conductor.plan import load_plan
 from shampoo_queue.shell.inspection import check_command, check_foreground

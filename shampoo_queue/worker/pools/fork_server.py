@@ -48,7 +48,7 @@ class ForkedProcess(BaseProcess):
     _start_method = None
 
     @staticmethod
-    def _Popen(process: BaseProcess) -> _Launch:  # noqa: N802 - the hook with which `multiprocessing` starts a process
+    def _Popen(process: BaseProcess) -> _Launch:
         return _Launch(process)
 
 
