@@ -8,7 +8,14 @@ from shampoo_queue.shell.syntax import Command, Pipeline, Script
 
 _TEST_PROGRAMS = ("test", "[")
 _QUESTION = re.compile(r"[ef]?grep\b.*\s(?:-[a-zA-Z]*q|--quiet)")
-_FAILS = re.compile(r"(?:[{(](?:[^|]*[;\n])?\s*)?(?:(?:exit|return)(?: +[^0\s]\S*)?|false)[\s;]*[})]?")
+_KILL_PROGRAMS = frozenset({"kill", "pkill", "killall"})
+# `exit 1` or the like, alone or as the last command of a group. It must not be conditional, as after `||`.
+_FAILS = re.compile(
+    r"(?:[{(](?:.*[^|\s]\s*[;\n])?\s*)?"
+    r"(?:(?:exit|return)(?: +[^0\s]\S*)?|false)"
+    r"[\s;]*[})]?(?:\s*\d?>[>&]?\s*[^\s;]+)*",
+    re.DOTALL,
+)
 _ONLY_CLOSES = re.compile(r"(?:[\s;})]|done|fi|<\s*\S++)++")
 # The next command looks at `$?`, or saves it in a variable.
 _READS_STATUS = re.compile(r"""[\s;]*(?:(?:if|case|test|\[+) [^;\n]*\$\?|(?P<variable>\w+)="?\$\?)""")
@@ -91,6 +98,13 @@ def _always_fails(script: Script, pipeline: Pipeline) -> bool:
 
 
 def _is_detached(script: Script, pipeline: Pipeline) -> bool:
-    """Return whether a pipeline runs in the background, and the command kills it or does not wait for it."""
-    programs = {stage.words[0].text for each in script.pipelines for stage in each.stages if stage.words}
-    return pipeline.is_background and ("wait" not in programs or "kill" in script.text)
+    """Return whether a pipeline runs in the background, and the command gets to no `wait` before a `kill`.
+
+    The search wraps around to the start of the command, where a function may have either.
+    """
+    commands = sorted(stage for each in script.pipelines for stage in each.stages if stage.words)
+    for command in sorted(commands, key=lambda command: command.start < pipeline.end):
+        words = [word.text for word in command.words]
+        if words[0] == "wait" or (_KILL_PROGRAMS.intersection(words) and "-0" not in words):
+            return pipeline.is_background and words[0] != "wait"
+    return pipeline.is_background

@@ -41,6 +41,9 @@ FAILING = [
     "dump | copy || exit 1",
     "dump | copy || { echo failed >&2; exit 1; }",
     "dump | copy || (echo failed >&2; exit 1)",
+    "dump | copy || { echo failed | copy > log; exit 1; }",
+    "dump | copy || {\n  rm out || true\n  exit 1\n} >&2 2> log",
+    'die() { echo "$1" | copy >&2; exit 1; }; dump | copy || die failed',
     "dump | copy || false",
     "dump | copy || { echo cleaning; false; }",
     "f() { dump | copy || return 1; }; f",
@@ -75,6 +78,11 @@ FAILING = [
     "{ trap 'echo bye' EXIT; dump; } | copy",
     "exec 7>a 8>b >out 2>&1; IFS=0123456789; dump | copy",
     "dump | copy & wait",
+    "dump | copy > skills & wait",
+    "trap 'kill $!' TERM; dump | copy & wait $!",
+    "stop() { kill $job; }; trap stop TERM; dump | copy & job=$!; wait $job; kill $job 2>/dev/null; true",
+    "dump | copy & kill -0 $! 2>/dev/null; wait",
+    "finish() { wait; }; dump | copy & finish",
 ]
 ORDINARY = [
     r"echo 'a\tb' | copy",
@@ -125,6 +133,10 @@ ORDINARY = [
     'eval "$(echo echo a | copy)"',
     "echo a | copy\nno-such-program",
     "dump | copy > out & echo started",
+    "dump | copy > out & kill -s CONT $! 2>/dev/null; wait",
+    "stop() { kill -s CONT $! 2>/dev/null; wait; }; dump | copy > out & stop",
+    "dump | copy || { [ $? = 3 ] ||\n  exit 1; }",
+    "dump | copy || { echo failed | copy; }",
 ]
 
 
