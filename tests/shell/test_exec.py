@@ -102,6 +102,45 @@ def test_command_gets_no_copy_of_a_token_from_a_file(harness: Harness, tmp_path:
 
 
 @pytest.mark.integration
+@pytest.mark.direct_only
+@pytest.mark.parametrize("program", ["sleep 300", "timeout 300 sleep 300"], ids=["same group", "own group"])
+def test_background_process_of_a_quick_command_is_killed(harness: Harness, program: str) -> None:
+    jobs = [enqueue(harness, "") for _ in range(3)]
+    with spawn(harness, "--exec", f"{program} >/dev/null 2>&1 & echo $!"):
+        pids = [int(harness.conductor.result(job_id, timeout=TIMEOUT)) for job_id in jobs]
+        wait_until(lambda: not any(map(is_alive, pids)), "the background processes are dead")
+
+
+@pytest.mark.integration
+@pytest.mark.direct_only
+def test_slots_are_forked_from_one_server_which_is_replaced_if_it_dies(harness: Harness) -> None:
+    def find_slot() -> psutil.Process:
+        return psutil.Process(int(harness.conductor.result(enqueue(harness, ""), timeout=TIMEOUT)))
+
+    with spawn(harness, "--exec", "echo $PPID") as worker:
+        first = find_slot()
+        server = first.parent()
+        assert server and server.ppid() == worker.pid
+        assert "work" not in first.cmdline()  # `pkill -f 'shampoo work'` must leave it to stop its command
+
+        first.kill()
+        wait_until(lambda: not first.is_running(), "the server has reaped the slot")
+        second = find_slot()
+        assert second.parent() == server
+
+        server.kill()
+        wait_until(lambda: not is_alive(second.pid), "the slot has noticed")
+        assert find_slot().parent() not in (None, server)
+
+
+@pytest.mark.direct_only
+def test_death_of_a_slot_is_reported_with_its_signal(harness: Harness) -> None:
+    job_id = enqueue(harness, "", max_attempts=1)
+    burst(harness, "--exec", "kill -9 $PPID")
+    assert harness.job(job_id).errors[0].message == "the handler's process was killed by SIGKILL"
+
+
+@pytest.mark.integration
 def test_background_process_that_holds_the_pipes_is_killed_before_the_next_job(harness: Harness) -> None:
     job_id = enqueue(harness, "print(os.fork() or time.sleep(300))\n".ljust(MIB))
     with spawn(harness):
