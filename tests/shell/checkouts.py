@@ -8,7 +8,8 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 
 from shampoo_queue.contract.results import LaneRecord
-from shampoo_queue.shell.checkouts import Checkouts, Clone
+from shampoo_queue.shell.checkouts import Checkouts
+from shampoo_queue.shell.clone import Clone
 from shampoo_queue.worker import Job
 from tests.support.programs import require
 

@@ -77,6 +77,7 @@ def test_commit_runs_no_hook_and_keeps_a_configured_identity(git: Git) -> None:
     hook.write_text("#!/bin/sh\nexit 1\n")
     hook.chmod(0o700)
     git.run("config", "user.name", "Ada")
+    git.configure(git.missing_identity())
     assert git.find_commit("HEAD") is None
     git.run("commit", "--allow-empty", "--file=-", stdin="first")
     assert git.run("log", "--format=%H %an %ae %s") == f"{git.find_commit('HEAD')} Ada shampoo@localhost first"

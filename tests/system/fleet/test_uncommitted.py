@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shampoo_queue.shell.uncommitted import describe, split_output
+from shampoo_queue.shell.uncommitted import describe, read_status, split_output
 from shampoo_queue.util.git import Git
 from tests.system.fleet.helpers import Shell, write_program
 
@@ -90,10 +90,10 @@ def test_output_of_each_package_and_state_of_tools_are_not_lost_work(shell: Shel
         (shell.repo / name).touch()
     (shell.repo / ".gitignore").write_text("\n".join([*generated, *work, "dist/"]))
     shell.run("git add -A; git commit -qm Packages")
-    assert split_output(describe(Git(shell.repo))) == ("", dict.fromkeys(work, True))
+    assert split_output(describe(shell.repo, read_status(Git(shell.repo)).paths, [])) == ("", dict.fromkeys(work, True))
 
 
 def test_version_file_is_generated_only_if_it_is_ignored(shell: Shell) -> None:
     shell.run("mkdir shop; touch shop/__init__.py; echo shop/_version.py > .gitignore; git add -A; git commit -qm Shop")
     shell.run("touch shop/_version.py _version.py")
-    assert split_output(describe(Git(shell.repo))) == ("", {"_version.py": False})
+    assert split_output(describe(shell.repo, read_status(Git(shell.repo)).paths, [])) == ("", {"_version.py": False})
