@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Iterator
+from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -365,6 +366,48 @@ def test_an_outage_of_the_git_server_is_reported_once_and_waited_out(
 
     assert len(pauses) == 10  # and none between the steps that followed
     assert len(caplog.messages) == 1 and "git ls-remote failed" in caplog.text
+
+
+def test_the_repository_is_not_read_while_a_job_runs(scene: Scene) -> None:
+    scene.set_plan("a")
+    scene.conduct(stop_after=lambda write: isinstance(write, Enqueue))
+    with scene.open() as conductor:
+        conductor.note_statuses(conductor.decide())
+        scene.repo.rename(scene.folder / "away")  # so that any Git command fails
+        assert scene.worker.job_claim()
+        assert conductor.decide(fetch=False)["a"].step == "code"
+
+
+def test_a_push_is_seen_together_with_the_approval_that_follows_it(scene: Scene) -> None:
+    scene.set_plan("a", settings='review = "manual"')
+    scene.finish()
+    with scene.open() as conductor:
+        conductor.decide()
+        scene.push("lanes/plan/a", "more.txt", "unchecked")
+        scene.client.lane_review(lane_id=scene.lanes()[0].lane_id, decision="approve")
+        while conductor.apply(conductor.decide(poll=False, fetch=False)):
+            pass
+    assert scene.files() == []
+
+
+def test_a_push_is_seen_while_a_task_waits_for_a_person(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(loop, "POLL_SECONDS", 0.01)
+    monkeypatch.setattr(loop, "WATCH_SECONDS", 0.05)
+    scene.set_plan("a", settings='review = "manual"')
+    scene.finish()
+    rounds = count()
+
+    def report(decided: loop.Decisions) -> None:
+        number = next(rounds)
+        assert number < 1000
+        if number == 2:
+            scene.push("lanes/plan/a", "more.txt", "unchecked")
+        if not decided["a"].remedy:
+            raise InterruptedError
+
+    with scene.open() as conductor, pytest.raises(InterruptedError):
+        conductor.run(report)
+    assert next(rounds) > 3
 
 
 def test_a_second_conductor_of_a_plan_is_rejected(scene: Scene) -> None:

@@ -110,7 +110,8 @@ class _Launch(popen_fork.Popen):
 
     def _launch(self, process: BaseProcess) -> None:
         assert _server
-        set_spawning_popen(self)  # so that pickling a pipe or shared memory calls `duplicate_for_child`
+        # Make the pickling of a pipe or of shared memory call `duplicate_for_child`.
+        set_spawning_popen(self)  # type: ignore[arg-type]
         try:
             request = ForkingPickler.dumps((process, dict(os.environ), os.getcwd()))
         finally:
@@ -171,7 +172,8 @@ def _fork(
         with alive:
             reply = os.fork()
             if reply == 0:
-                for each in (requests, exited, *forks, *(fork.channel for fork in forks.values())):
+                requests.close()
+                for each in (exited, *forks, *(fork.channel for fork in forks.values())):
                     each.close()
                 _run(channel, descriptors)
         forks[exited] = _Fork(reply, channel)
