@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from benchmarks import batches, comparison, cost, depth, lowering, pump, remote, report, scale, startup, typed
+from benchmarks import batches, commands, comparison, cost, depth, lowering, pump, remote, report, scale, startup, typed
 from benchmarks.harness import BenchmarkError, Options, Table, format_table
 from benchmarks.queues import QUEUES
 from benchmarks.width.run import measure_width
@@ -30,6 +30,7 @@ BENCHMARKS: dict[str, Callable[[Options], Table | str]] = {
     "typed": typed.measure_typed,
     "batches": batches.measure_batches,
     "startup": startup.measure_startup,
+    "commands": commands.measure_commands,
     "width": measure_width,
 }
 

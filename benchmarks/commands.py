@@ -18,6 +18,7 @@ from shampoo_queue import Shampoo
 SLOTS = 8
 SHAMPOO = [sys.executable, "-m", "shampoo_queue.cli"]
 WORK = [*SHAMPOO, "work", "--as=bench", "--kind=command", f"--concurrency={SLOTS}", "--exec"]
+XARGS = ["xargs", f"-P{SLOTS}", "-n1", "sh", "-c", "true"]
 # The tasks of each plan, with those that each comes after.
 PLANS: dict[str, dict[str, list[str]]] = {
     "4 tasks side by side": {"a": [], "b": [], "c": [], "d": []},
@@ -60,7 +61,7 @@ def _compare_with_xargs(options: Options) -> Row:
             worker.wait()
         seconds = time.perf_counter() - started_at
     started_at = time.perf_counter()
-    subprocess.run(["xargs", f"-P{SLOTS}", "-n1", "sh", "-c", "true"], input=b"x\n" * jobs, check=True)
+    subprocess.run(XARGS, input=b"x\n" * jobs, check=True)
     xargs_seconds = time.perf_counter() - started_at
     return {"seconds": seconds, "xargs seconds": xargs_seconds, "ratio": seconds / xargs_seconds}
 

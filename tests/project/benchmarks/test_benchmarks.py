@@ -37,6 +37,7 @@ def run(benchmark: str, queue: str) -> None:
         ("http", "shampoo", "ratio"),
         ("typed", "shampoo", "ratio"),
         ("startup", "shampoo", "CPU ratio"),
+        ("commands", "shampoo", "Git commands a task"),
     ],
 )
 def test_benchmark_prints_a_table(benchmark: str, queue: str, column: str, capsys: pytest.CaptureFixture[str]) -> None:
