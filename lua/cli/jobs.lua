@@ -1,0 +1,57 @@
+-- The redis-cli commands that show a job and list failures.
+local Calls = require('cli.calls')
+local Text = require('cli.text')
+local Views = require('engine.views.views')
+
+-- The sort direction of each status: retrying jobs are listed with the next due first, the others newest first.
+local FAILURE_ORDER = { retrying = '1', exhausted = '-1', failed = '-1' }
+local MAX_FAILURES = 20
+local PAYLOAD_BYTES = 1000
+local fail = Calls.fail
+local run = Calls.run
+local show = Calls.show
+local JobCommands = {}
+
+-- Lists the retrying, exhausted and failed jobs. A cursor continues the list of one status. Its format is
+-- `<status>/<job cursor>/<queue cursor>`, with the two cursors that job_list_by_status.lua takes.
+function JobCommands.failures(ctx, input)
+  local only, from, page = (input.cursor or ''):match('^(%l+)/(.-)/(.*)')
+  if input.cursor and not FAILURE_ORDER[only] then
+    fail('ERR FROM needs a cursor from a reply')
+  end
+  for _, status in ipairs(only and { only } or { 'retrying', 'exhausted', 'failed' }) do
+    local filters = cjson.encode({ status = status, kind = input.kind, cancelled = false })
+    local script = require('queries.job_list_by_status')
+    local order = FAILURE_ORDER[status]
+    local _, older, rows, next_page = run(ctx, script, 'operator', order, from or '', MAX_FAILURES, filters, page or '')
+    show(ctx, status, #rows .. ' shown')
+    for _, row in ipairs(rows) do
+      local _, job_id = unpack(row[2])
+      local job = Views.job(ctx, job_id)
+      show(ctx, job.id .. ' ' .. (job.kind or ''), Views.last_error(ctx, job) or 'no reason recorded')
+    end
+    local cursor = older ~= '' and older .. '/' .. (page or '') or next_page ~= '' and '/' .. next_page
+    show(ctx, 'more', cursor and 'repeat with FROM ' .. status .. '/' .. cursor)
+  end
+end
+
+function JobCommands.job(ctx, input)
+  local _, _, details, payload = run(ctx, require('queries.job_get'), 'operator', input.id, PAYLOAD_BYTES)
+  local progress, _, errors, result = unpack(details)
+  local job = Views.job(ctx, input.id)
+  show(ctx, 'status', job.status)
+  for _, field in ipairs(Views.FIELDS) do
+    local is_time = (field:find('_at$') or field == 'lease_until') and tonumber(job[field])
+    show(ctx, field, is_time and Text.relative_time(ctx, job[field]) or job[field])
+  end
+  show(ctx, 'progress', progress)
+  show(ctx, 'payload', payload)
+  show(ctx, 'result', result)
+  show(ctx, 'error', Views.last_error(ctx, job))
+  local ok, latest = pcall(cjson.decode, (errors[#errors] or ''):match('{.*'))
+  for line in tostring(ok and latest.detail or ''):gmatch('[^\n]+') do
+    show(ctx, 'detail', line)
+  end
+end
+
+return JobCommands
