@@ -2,6 +2,7 @@
 
 from shampoo_queue.app.app import App, JobDefaults
 from shampoo_queue.app.batches import Batch
-from shampoo_queue.app.functions import JobFunction, JobHandle
+from shampoo_queue.app.functions import JobFunction
+from shampoo_queue.app.handles import JobHandle
 
 __all__ = ["App", "Batch", "JobDefaults", "JobFunction", "JobHandle"]

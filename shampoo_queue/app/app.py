@@ -16,16 +16,8 @@ from shampoo_queue.app.batches import Batch
 from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.definition import Definition
 from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPolicy
-from shampoo_queue.app.functions import (
-    EnqueueOptions,
-    JobFunction,
-    JobHandle,
-    P,
-    R,
-    T,
-    log,
-    warn_of_bad_annotations,
-)
+from shampoo_queue.app.functions import EnqueueOptions, JobFunction, P, R, T, log, warn_of_bad_annotations
+from shampoo_queue.app.handles import JobHandle
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract import safe_name

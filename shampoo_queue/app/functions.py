@@ -1,15 +1,13 @@
-"""A function that can be enqueued, and the handle of an enqueued job."""
+"""`JobFunction`: a typed function that can be enqueued."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-import json
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import copy
-from dataclasses import dataclass, field
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 from uuid import UUID
@@ -17,16 +15,15 @@ from uuid import UUID
 from shampoo_queue.app.batches import Batch, resolve_batch
 from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.deployment import UnknownArgumentPolicy
+from shampoo_queue.app.handles import JobHandle
 from shampoo_queue.app.json_format import Codec, UnknownArgument
-from shampoo_queue.contract import JobCreateResult, JobInfo, JobOptions
-from shampoo_queue.contract.errors import InvalidArgument, JobAlreadyTerminal, ToolError
+from shampoo_queue.contract import JobCreateResult, JobOptions
+from shampoo_queue.contract.errors import InvalidArgument, ToolError
 from shampoo_queue.contract.habits import explain_missing
-from shampoo_queue.contract.option_types import Duration, to_seconds
-from shampoo_queue.operations.calls.arguments import encode_job_options, is_number
-from shampoo_queue.operations.jobs.waiting import result_json
+from shampoo_queue.operations.calls.arguments import encode_job_options
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.handlers import ExecutionOptions
-from shampoo_queue.worker.invoke import ensure_current_job, find_running_job
+from shampoo_queue.worker.invoke import ensure_current_job
 
 log = logging.getLogger("shampoo_queue")
 
@@ -40,17 +37,6 @@ _FUNCTION_HINTS = {
     "send": "use .enqueue(...), with the function's arguments",
     "apply_async": "use .enqueue(...), or with options .options(delay_seconds=60).enqueue(...)",
 }
-_HANDLE_HINTS = {
-    "get": "use .result(timeout=...)",
-    "id": "use .job_id",
-    "get_id": "use .job_id",
-    "get_status": "use .info().status",
-    "status": "use .info().status",
-    "ready": "use .info().ended",
-    "revoke": "use .cancel()",
-}
-
-_warned_kinds: dict[str, object] = {}  # maps each kind that has had its warning to a marker; see `_warn_of_waiting`
 
 
 class EnqueueOptions(JobOptions, total=False):
@@ -65,113 +51,6 @@ class EnqueueOptions(JobOptions, total=False):
     project: str
     lane_id: str
     batch: Batch | str | None
-
-
-@dataclass(frozen=True)
-class JobHandle(Generic[R]):
-    """An enqueued job. Its methods raise `JobNotFound` if it was pruned or is outside the caller's grants."""
-
-    job_id: str
-    _connection: LazyConnection = field(repr=False, compare=False)
-    _decode: Callable[[str], R] = field(default=json.loads, repr=False, compare=False)
-
-    def result(self, timeout: Duration | None = None) -> R:
-        """Wait for the job to end, and return its result.
-
-        A job that calls this keeps its slot while it waits. Such jobs can fill the worker, and then not even the jobs
-        that they wait for can run. Use `after=` instead. The first such wait of each kind in a process logs a warning.
-
-        Args:
-            timeout: How many seconds to wait. By default there is no limit.
-
-        Raises:
-            JobFailed: The job failed, ran out of attempts or was cancelled.
-            ResultNotStored: It completed, but JSON cannot hold what its unannotated function returned.
-            TimeoutError: It did not end within `timeout` seconds. The job itself is unaffected.
-            JobNotFound: Retention has deleted the job, or it is outside the caller's grants.
-            Unavailable: The queue cannot be reached.
-            pydantic.ValidationError: Pydantic cannot convert the stored result to the function's return annotation.
-
-        Examples:
-            >>> handle = add.enqueue(2, 3)
-            >>> stats = app.run(burst=True)  # or run `shampoo work MODULE:app`
-            >>> handle.result(timeout=10)
-            5
-        """
-        if kind := _find_kind_to_warn_of(timeout):
-            try:
-                return self._read_result(0)
-            except TimeoutError:
-                _warn_of_waiting(kind)
-        if self._connection.inline:
-            self._connection.inline.drain(until=self.job_id)
-            timeout = 0
-        return self._read_result(timeout)
-
-    async def aresult(self, timeout: Duration | None = None) -> R:
-        """Like `result`, for asyncio. A job that awaits this keeps its slot too, so such jobs can fill the worker."""
-        if kind := _find_kind_to_warn_of(timeout):
-            try:
-                return await self._aread_result(0)
-            except TimeoutError:
-                _warn_of_waiting(kind)
-        if self._connection.inline:
-            await self._connection.inline.adrain(until=self.job_id)
-            timeout = 0
-        return await self._aread_result(timeout)
-
-    def _read_result(self, timeout: Duration | None) -> R:
-        client = self._connection.client
-        return self._decode(client.execute(result_json(client.caller, self.job_id, to_seconds(timeout))))
-
-    async def _aread_result(self, timeout: Duration | None) -> R:
-        client = self._connection.async_client
-        return self._decode(await client.execute(result_json(client.caller, self.job_id, to_seconds(timeout))))
-
-    def info(self) -> JobInfo:
-        """Return the job's current `status`, `progress`, `attempts` and `errors`."""
-        return self._connection.client.job(self.job_id)
-
-    async def ainfo(self) -> JobInfo:
-        """Like `info`, for asyncio."""
-        return await self._connection.async_client.job(self.job_id)
-
-    def cancel(self, reason: str = "cancelled") -> bool:
-        """Cancel the job, even while it runs. Return false if it had already finished."""
-        try:
-            self._connection.client.cancel(self.job_id, reason=reason)
-        except JobAlreadyTerminal:
-            return False
-        return True
-
-    async def acancel(self, reason: str = "cancelled") -> bool:
-        """Like `cancel`, for asyncio."""
-        return await asyncio.to_thread(self.cancel, reason)
-
-    if not TYPE_CHECKING:  # a type checker that saw `__getattr__` would accept any misspelled attribute
-        __getattr__ = explain_missing(_HANDLE_HINTS)
-
-
-def _find_kind_to_warn_of(timeout: Duration | None) -> str | None:
-    """Return the kind of the calling job, if `timeout` lets it wait and that kind has had no warning yet."""
-    job = find_running_job()
-    if job is None or job.kind in _warned_kinds:
-        return None
-    seconds = to_seconds(timeout)
-    if seconds is None or (is_number(seconds) and seconds > 0):
-        return job.kind
-    return None
-
-
-def _warn_of_waiting(kind: str) -> None:
-    # Several threads can get here at once. `setdefault` is atomic, so only one of them gets its own marker back.
-    marker = object()
-    if _warned_kinds.setdefault(kind, marker) is marker:
-        log.warning(
-            "a job of kind %r waits for another job, and keeps its slot meanwhile. Waiting jobs can fill the worker, "
-            "and then nothing runs: enqueue the rest of the work as a job of its own, with after=[...]",
-            kind,
-        )
 
 
 class JobFunction(Generic[P, T, R]):

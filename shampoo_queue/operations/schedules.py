@@ -6,15 +6,10 @@ A schedule that is declared in code is fired only by workers that run that code,
 from __future__ import annotations
 
 import json
-from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime, timedelta
-from functools import partial
 from typing import Any, NotRequired, Unpack, cast
-from zoneinfo import ZoneInfo
 
-from cronsim import CronSim, CronSimError
 from typing_extensions import TypedDict
 
 from shampoo_queue.contract import JobOptions, limit, safe_name
@@ -24,6 +19,7 @@ from shampoo_queue.operations.calls.arguments import check_name, encode_job_opti
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import FIRE_SCHEDULES, remote
 from shampoo_queue.operations.calls.tool_script import gather
+from shampoo_queue.operations.cron import find_newest_tick, next_tick
 from shampoo_queue.operations.queries.probes import find_rejection
 from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import decode_text, format_timestamp
@@ -99,57 +95,6 @@ class FireResult(TypedDict):
     wait_seconds: float
     problems: list[str]
     denied: list[tuple[str, str]]
-
-
-def next_tick(cron: str, timezone: str, after_ms: int) -> int:
-    """Return the first tick after a time, in Unix milliseconds. Raises `InvalidArgument` if there is none."""
-    try:
-        zone = ZoneInfo(timezone)
-    except (KeyError, ValueError, OSError, TypeError, ImportError):
-        # ImportError is possible because `ZoneInfo` imports the folders in the name as subpackages of `tzdata`.
-        raise InvalidArgument(f"unknown time zone {safe_name(timezone)}: use a name such as Europe/Berlin") from None
-    try:
-        return _find_tick(cron, zone, after_ms // 1000) * 1000
-    except (CronSimError, ValueError, StopIteration) as error:
-        problem = str(error).lower() or "it never matches"
-        raise InvalidArgument(f"invalid cron expression {cron!r} ({problem}): write it like '0 9 * * 1-5'") from None
-
-
-def _find_tick(cron: str, zone: ZoneInfo, after: int) -> int:
-    """Return the first tick after a time, in Unix seconds.
-
-    cronsim loses ticks at some daylight saving changes. So we let it list only naive local minutes, and apply
-    the time zone ourselves.
-    """
-    local = datetime.fromtimestamp(after - 60, zone)
-    # If the clock is about to be set back, start the search that much earlier, because those local times will repeat.
-    start = local.replace(tzinfo=None) - timedelta(seconds=local.replace(fold=1).timestamp() - local.timestamp())
-    expression = CronSim(cron, start)
-    fields = cron.split()[-5:]
-    is_hourly = len(expression.hours) == 24
-    is_interval = is_hourly or fields[0].startswith("*") or fields[1].startswith("*")
-    minutes = CronSim(" ".join(fields), start)
-    repeated: list[int] = []
-    while True:
-        minute = next(minutes).replace(tzinfo=zone)
-        first = int(minute.timestamp())
-        second = int(minute.replace(fold=1).timestamp())
-        if first > second:  # the clock skips this minute
-            if is_hourly:
-                continue
-            first = _find_clock_change(zone, second, first)
-        elif first < second and is_interval:
-            repeated += [second + offset for offset in expression.seconds if second + offset > after]
-        ticks = [first + offset for offset in expression.seconds if first + offset > after]
-        if ticks:
-            return min(ticks + repeated)
-
-
-def _find_clock_change(zone: ZoneInfo, before: int, after: int) -> int:
-    """Return when the clock was set forward between two Unix times."""
-    offset = datetime.fromtimestamp(before, zone).utcoffset()
-    times = range(before, after + 1)
-    return times[bisect_left(times, True, key=lambda time: datetime.fromtimestamp(time, zone).utcoffset() != offset)]
 
 
 def define(
@@ -292,7 +237,7 @@ def fire_schedules(
             if record["next_at"] <= now_ms and '"ttl_ms"' in record["options"]:
                 yield Sleep(0)  # a search can take milliseconds, so let a server handle other requests in between
                 with suppress(InvalidArgument):  # the schedule is damaged, which `_fire_if_due` reports
-                    newest_tick = _find_newest_tick(record, now_ms)
+                    newest_tick = find_newest_tick(record["cron"], record["timezone"], record["next_at"], now_ms)
             ticks[key] = _fire_if_due(scope, record, now_ms, newest_tick, result)
         elif is_ours:
             result["problems"].append(f"schedule {record['name']!r} is stopped. {STATUS_REASONS[record['status']]}")
@@ -347,25 +292,6 @@ def _is_too_late(record: Record, tick: int, now_ms: int) -> bool:
     """Return whether the deadline of a tick's job has passed. `count_from_tick` in schedule_fire.lua sets it."""
     options = json.loads(record["options"])
     return tick + int(options.get("delay_ms", 0)) + int(options["ttl_ms"]) <= now_ms
-
-
-def _find_newest_tick(record: Record, now_ms: int) -> int:
-    """Return a due schedule's last tick up to now, in Unix milliseconds, without visiting each missed one."""
-    tick_after = partial(next_tick, record["cron"], record["timezone"])
-    # The answer is always between `newest` and `end`. Look for a tick shortly before `end`. A step of one interval is
-    # enough if the ticks are evenly spaced. Whenever a step finds no tick, double it, but stop halfway to `newest`.
-    newest: int = record["next_at"]
-    end = now_ms
-    step = tick_after(newest) - newest
-    while tick_after(newest) <= now_ms:
-        start = max(end - step, (newest + end) // 2)
-        tick = tick_after(start)
-        if tick <= now_ms:
-            newest = tick
-        else:
-            end = start
-            step *= 2
-    return newest
 
 
 def _run_each(operations: Mapping[tuple[str, str], Operation[Any]], result: FireResult) -> Operation[None]:

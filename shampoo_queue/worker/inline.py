@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import logging
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
 from datetime import datetime
@@ -16,10 +15,9 @@ from functools import partial
 from math import inf
 from typing import Any
 
-from shampoo_queue.client import Client, Shampoo
+from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobInfo, limit
 from shampoo_queue.contract.errors import BatchNotFound, ToolError
-from shampoo_queue.contract.results import Progress
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.operations.jobs.waiting import claim_or_register
@@ -30,11 +28,11 @@ from shampoo_queue.transport import scripts
 from shampoo_queue.worker.handler_results import HandlerResult
 from shampoo_queue.worker.handlers import Handler, list_max_attempts
 from shampoo_queue.worker.hooks import Hooks, JobResult
+from shampoo_queue.worker.inline_lease import InlineLeaseHandle
+from shampoo_queue.worker.inline_loops import Loops
 from shampoo_queue.worker.invoke import invoke, invoke_async
-from shampoo_queue.worker.job import Job, LeaseHandle, Lost
-from shampoo_queue.worker.lease_handle import find_running_loop, require_no_loop
-from shampoo_queue.worker.log_buffer import LogBuffer
-from shampoo_queue.worker.pools.tasks import event_loop
+from shampoo_queue.worker.job import Job
+from shampoo_queue.worker.lease_handle import find_running_loop
 from shampoo_queue.worker.runtime.reporter import call_hook
 from shampoo_queue.worker.telemetry import log, log_failure, warn_of_past_delay
 
@@ -67,7 +65,7 @@ class InlineWorker:
         self._projects = projects
         self._schedules = schedules
         self._problems: set[str] = set()  # those of the schedules in the latest pass, which are already logged
-        self._loops = _Loops(hooks)
+        self._loops = Loops(hooks)
         self._skipped_ms = 0
         # Several threads may drain at once. This wakes them when a running job ends or starts to wait for another job.
         self._changed = threading.Condition()
@@ -214,7 +212,7 @@ class InlineWorker:
     def _run(self, claim: JobClaimResult, run_coroutine: RunCoroutine) -> None:
         _running_job_id.set(claim.job_id)
         handler = self._handlers[claim.kind]
-        lease_handle = _InlineLeaseHandle(self._client, claim, handler)
+        lease_handle = InlineLeaseHandle(self._client, claim, handler)
         job = Job.from_claim(claim, self._queue.profile, lease_handle)
         try:
             for hook in self._hooks.on_claim:
@@ -246,7 +244,7 @@ class InlineWorker:
         except (Exception, SystemExit, asyncio.CancelledError) as error:
             return HandlerResult.from_error(error, handler.retry_filter)
 
-    def _finish(self, claim: JobClaimResult, job: Job, result: HandlerResult, lease_handle: _InlineLeaseHandle) -> None:
+    def _finish(self, claim: JobClaimResult, job: Job, result: HandlerResult, lease_handle: InlineLeaseHandle) -> None:
         if lease_handle.find_problem():
             self._client.finish_many([JobOutcome(claim, "stopped")])
             for on_lost in self._hooks.on_lost:
@@ -268,120 +266,3 @@ class InlineWorker:
         )
         for on_done in self._hooks.on_done:
             call_hook(on_done, job, report)
-
-
-class _Loops:
-    """Chooses the event loop for async jobs, and keeps using the same one where possible.
-
-    It runs a loop of its own in a thread, with the startup and shutdown hooks. If none of those hooks is async, jobs
-    can run on the loop of the test that calls `adrain` instead.
-    """
-
-    def __init__(self, hooks: Hooks) -> None:
-        self._hooks = hooks
-        self._own: Future[asyncio.AbstractEventLoop] = Future()
-        self._chosen: asyncio.AbstractEventLoop | None = None
-        self._thread = threading.Thread(target=self._serve, name="shampoo-inline", daemon=True)
-        self._lock = threading.Lock()
-
-    def start(self) -> None:
-        """Run the startup hooks, once. Raises `WorkerFailed`."""
-        with self._lock:
-            if self._thread.ident is None:
-                self._thread.start()
-        self._own.result()
-
-    def close(self) -> None:
-        """Run the shutdown hooks, if the startup hooks have run."""
-        if self._thread.is_alive() and not self._own.exception():
-            loop = self._own.result()
-            loop.call_soon_threadsafe(loop.stop)
-            self._thread.join()
-
-    def run(
-        self,
-        call: Coroutine[Any, Any, HandlerResult],
-        *,
-        offered: asyncio.AbstractEventLoop | None = None,
-        blocked: asyncio.AbstractEventLoop | None = None,
-    ) -> HandlerResult:
-        """Run a coroutine on the chosen loop, and wait for its result.
-
-        ``offered`` is the loop on which `adrain` was called. ``blocked`` is a loop that a call of `drain` is blocking.
-        """
-        if self._chosen is None and not self._has_async_hooks():
-            self._chosen = offered
-        if self._chosen is None or self._chosen is blocked or not self._chosen.is_running():
-            self._chosen = self._own.result()
-        # An async job is blocking our own loop while it waits for another job, as with `result()` in place of
-        # `await aresult()`. Run the other job on a new loop, as a second worker would.
-        if self._chosen is blocked:
-            return asyncio.run(call)
-        return asyncio.run_coroutine_threadsafe(call, self._chosen).result()
-
-    def _has_async_hooks(self) -> bool:
-        return any(map(inspect.iscoroutinefunction, [*self._hooks.on_startup, *self._hooks.on_shutdown]))
-
-    def _serve(self) -> None:
-        try:
-            with event_loop() as loop, self._hooks.lifespan(loop):
-                loop.call_soon(self._own.set_result, loop)
-                loop.run_forever()
-        except BaseException as error:
-            if self._own.done():
-                raise
-            self._own.set_exception(error)
-
-
-class _InlineLeaseHandle(LeaseHandle):
-    def __init__(self, client: Client, claim: JobClaimResult, handler: Handler) -> None:
-        self._claim = claim
-        self._client = client
-        self._handler = handler
-        self._started_at = time.monotonic()
-        self._log = LogBuffer(claim)
-
-    @property
-    def client(self) -> Client:
-        if self._handler.runs_in == "process":
-            return super().client
-        return self._client
-
-    def elapsed_seconds(self) -> float:
-        return time.monotonic() - self._started_at
-
-    def is_overdue(self) -> bool:
-        return self._handler.time_limit is not None and self.elapsed_seconds() >= self._handler.time_limit
-
-    def find_problem(self) -> str:
-        """Return why the queue no longer accepts this claim, or an empty string."""
-        try:
-            self._client.renew(self._claim)
-        except ToolError as error:
-            return error.message
-        return ""
-
-    def is_lost(self) -> bool:
-        return self.is_overdue() or bool(self.find_problem())
-
-    def report(self, progress: Progress) -> None:
-        self._client.progress(self._claim, progress.fraction, progress.message)
-
-    def write_log(self, data: bytes) -> None:
-        self._log.write(data)
-
-    def flush_log(self) -> None:
-        while self._log.has_unsent:
-            if self._log.send(self._client):
-                return
-
-    def check(self) -> None:
-        require_no_loop(self._handler)
-        self._raise_if_lost()
-
-    async def acheck(self) -> None:
-        self._raise_if_lost()
-
-    def _raise_if_lost(self) -> None:
-        if self.is_lost():
-            raise Lost("this attempt has ended")

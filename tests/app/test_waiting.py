@@ -15,7 +15,7 @@ from unittest.mock import patch
 import pytest
 
 from shampoo_queue import App
-from shampoo_queue.app import functions
+from shampoo_queue.app import handles
 from tests.support.cli import Cli
 from tests.support.queue import Queue
 
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.extras
 
 @pytest.fixture(autouse=True)
 def _forget_warnings() -> Iterator[None]:
-    with patch.dict(functions._warned_kinds, clear=True):
+    with patch.dict(handles._warned_kinds, clear=True):
         yield
 
 
@@ -68,7 +68,7 @@ def test_waits_that_begin_together_warn_once(app: App, caplog: pytest.LogCapture
     def invoice() -> None:
         handle = child.enqueue()
         handle.cancel()
-        with patch.object(functions, "result_json", find_unfinished), ThreadPoolExecutor(2) as threads:
+        with patch.object(handles, "result_json", find_unfinished), ThreadPoolExecutor(2) as threads:
             for _ in range(2):
                 threads.submit(copy_context().run, handle.result)
 

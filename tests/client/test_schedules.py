@@ -14,6 +14,7 @@ from shampoo_queue import Client, Shampoo
 from shampoo_queue.client.periodic import Scheduler
 from shampoo_queue.contract.errors import Denied, InvalidArgument, QuotaExceeded
 from shampoo_queue.operations import schedules
+from shampoo_queue.operations.cron import next_tick
 from shampoo_queue.operations.schedules import fire_schedules, list_schedules
 from shampoo_queue.storage.steps import Operation, Sleep
 from tests.support.cli import Cli, on_terminal
@@ -121,7 +122,7 @@ def test_deadline_counts_from_the_newest_missed_tick(
 ) -> None:
     owner.add_schedule("s", cron, timezone="Europe/Berlin", kind="k", project="p", ttl_seconds=1)
     clock.set(to_ms(now))
-    with patch.object(schedules, "next_tick", wraps=schedules.next_tick) as search:
+    with patch("shampoo_queue.operations.cron.next_tick", wraps=next_tick) as search:
         (job_id,) = owner.execute(fire_schedules(owner.caller))["job_ids"]
     assert owner.job(job_id).start_by == datetime.fromisoformat(newest_tick) + timedelta(seconds=1)
     assert search.call_count <= max_searches
@@ -179,11 +180,11 @@ def test_searches_for_newest_ticks_are_separated_by_pauses(clock: Clock, owner: 
         except StopIteration as stop:
             return stop.value
 
-    def record_search(_record: Any, now_ms: int) -> int:
+    def record_search(_cron: str, _timezone: str, _due_ms: int, now_ms: int) -> int:
         order.append("search")
         return now_ms
 
-    with patch.object(schedules, "_find_newest_tick", record_search):
+    with patch.object(schedules, "find_newest_tick", record_search):
         assert len(owner.execute(record_pauses())["job_ids"]) == 4
     assert order == ["pause", "search"] * 3
 

@@ -5,7 +5,7 @@ from zoneinfo import ZoneInfo, available_timezones
 
 import pytest
 
-from shampoo_queue.operations.schedules import next_tick
+from shampoo_queue.operations.cron import next_tick
 
 MINUTE = timedelta(minutes=1)
 DAY = 86_400

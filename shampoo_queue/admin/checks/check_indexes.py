@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shampoo_queue.admin.checks.check_history import check_has_history
+from shampoo_queue.admin.checks.check_records import check_has_history
 from shampoo_queue.admin.checks.reads import Entity, key, split_key
 from shampoo_queue.admin.checks.replay import FAMILIES
 from shampoo_queue.admin.checks.scan import IndexCheck, Scanner, expected_type

@@ -24,6 +24,8 @@ WRONG_TYPE = -1
 NEWEST_EVENT: Read = ("XREVRANGE", "history", "+", "-", "COUNT", "1")
 OLDEST_EVENT: Read = ("XRANGE", "history", "-", "+", "COUNT", "1")
 OLDEST_IN_JOURNAL: Read = ("XRANGE", "journal", "-", "+", "COUNT", "1")
+# The fields of the profile that say how far the deletion of jobs has come.
+PRUNED_FIELDS = tuple(f"{index}_pruned" for index in keys.FINISHED_INDEXES)
 
 
 class Entity(NamedTuple):

@@ -5,7 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from shampoo_queue.admin.checks import check_batches, check_counters, check_history, check_indexes, check_retention
+from shampoo_queue.admin.checks import (
+    check_batches,
+    check_counters,
+    check_history,
+    check_indexes,
+    check_records,
+    check_retention,
+)
 from shampoo_queue.admin.checks.scan import Scanner
 from shampoo_queue.admin.checks.scan_state import Finding, ScanState
 from shampoo_queue.client import Shampoo
@@ -22,8 +29,8 @@ _STAGES: dict[str, Callable[[Scanner], bool]] = {
     "keys": check_indexes.scan_keys,
     "journal": check_history.scan_journal,
     "events": check_history.scan_events,
-    "absent": check_history.scan_absent_records,
-    "holders": check_history.check_paused_holders,
+    "absent": check_records.scan_absent_records,
+    "holders": check_records.check_paused_holders,
     "indexes": check_indexes.scan_indexes,
     "batches": check_batches.check_counts,
     "counters": check_counters.read_counters,
