@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import click
 
+from shampoo_queue.cli import values
 from shampoo_queue.cli.invocation import FilterOption
 from shampoo_queue.cli.shared_options import parse_batch_id
 from shampoo_queue.contract.errors import InvalidArgument
@@ -14,14 +15,14 @@ from shampoo_queue.contract.text import parse_id_prefix
 FULL_ID_LENGTH = 36
 
 
-def reject_short_id(_context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
-    """Reject a shortened ID, such as one copied from the dashboard, and say how to find the full ID.
+def parse_full_id(_context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
+    """Return a pasted ID. Reject a shortened one, such as the dashboard's, and say how to find the full ID.
 
-    Looking it up would give "not found", which suggests that the job or lane is gone.
+    Looking that up would give "not found", which suggests that the job or lane is gone.
     """
     prefix = parse_id_prefix(text or "")
     if not prefix or len(prefix) >= FULL_ID_LENGTH:
-        return text
+        return prefix or text
     if parameter.name == "lane_id":
         raise InvalidArgument(f"LANE_ID must be a full ID; find it with 'shampoo lane list --all | grep {prefix}'")
     raise InvalidArgument(f"JOB_ID must be a full ID; find it with 'shampoo job list --search {prefix}'")
@@ -29,7 +30,9 @@ def reject_short_id(_context: click.Context, parameter: click.Parameter, text: s
 
 def status_option(statuses: Sequence[str]) -> FilterOption:
     """Build the option --status, for a command that accepts these statuses."""
-    return FilterOption(["--status"], help=f"Filter by status: {', '.join(statuses)}.")
+    return FilterOption(
+        ["--status"], type=values.keyword, metavar="STATUS", help=f"Filter by status: {', '.join(statuses)}."
+    )
 
 
 KIND = FilterOption(["--kind"], help="Filter by kind.")
@@ -39,7 +42,7 @@ FILTERS = (
     KIND,
     PROJECT,
     BATCH,
-    FilterOption(["--lane-id"], metavar="LANE_ID", help="Filter by lane."),
+    FilterOption(["--lane-id"], type=values.pasted_id, metavar="LANE_ID", help="Filter by lane."),
     FilterOption(["--owner"], metavar="PRINCIPAL", help="Filter by current or final owner."),
     FilterOption(["--holder"], metavar="HOLDER", help="Filter by current or final holder, as named by 'shampoo who'."),
     FilterOption(["--search"], metavar="TEXT", help="Filter by text in the payload, ignoring case, or by a short ID."),

@@ -21,6 +21,7 @@ from rich.table import Table
 from rich.text import Text
 
 from shampoo_queue.cli import streams
+from shampoo_queue.util.durations import format_duration
 
 MIN_WIDTH = 10
 MAX_VALUE_LENGTH = 2_000
@@ -221,19 +222,6 @@ def format_bytes(size: float) -> str:
             return f"{size:,.0f} {unit}"
         size /= 1024
     return f"{size:,.1f} TiB"
-
-
-def format_duration(seconds: float) -> str:
-    """Format a duration in its two largest units, such as "2 h 5 min"."""
-    if seconds < 10:
-        return f"{seconds:.1f} s"
-    remaining = int(seconds)
-    parts = []
-    for unit, unit_seconds in (("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1)):
-        count, remaining = divmod(remaining, unit_seconds)
-        if count:
-            parts.append(f"{count} {unit}")
-    return " ".join(parts[:2])
 
 
 def format_relative(timestamp: str, now: str) -> str:

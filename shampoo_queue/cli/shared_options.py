@@ -18,15 +18,15 @@ from shampoo_queue.cli.invocation import Invocation, SharedOption, current, sett
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import BatchNotFound, ConfigurationError, InvalidArgument, NotDurable
-from shampoo_queue.contract.text import encode_id
+from shampoo_queue.contract.text import clean_id, encode_id
 from shampoo_queue.operations.queries.scope import Scope
 from shampoo_queue.storage.steps import Operation
+from shampoo_queue.util.durations import parse_duration
 from shampoo_queue.util.reading import Unreadable, decode, decode_document, read_bytes
 
 T = TypeVar("T")
 AS_OPERATOR = "act as an operator, even if SHAMPOO_PRINCIPAL is set"
 MAX_OPEN_FILES = 65_536
-UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
 
 class _DeferringShampoo(Shampoo):
@@ -108,19 +108,12 @@ def caller_options(
     ]
 
 
-def duration(text: str) -> float:
-    """Convert an option's value, such as "90d" or "1.5m", to seconds."""
-    match = re.fullmatch(r"([0-9]{0,12}\.?[0-9]{1,12})([smhd]?)", text)
-    if not match:
-        raise InvalidArgument(f"expected a duration such as 90d, 12h, 30m or 45s, not {safe_name(text)}")
-    return float(match[1]) * UNIT_SECONDS[match[2]]
-
-
 def parse_batch_id(text: str) -> str:
     """Return a batch's ID. Reject its name or a shortened ID, and say how to find the full one."""
-    if encode_id(text) != text:
+    batch_id = clean_id(text)
+    if encode_id(batch_id) != batch_id:
         raise BatchNotFound(f"{safe_name(text)} is not the full ID of a batch; find that with 'shampoo batch list'")
-    return text
+    return batch_id
 
 
 def parse_int(text: str) -> int | str:
@@ -130,6 +123,14 @@ def parse_int(text: str) -> int | str:
     # Keep only the first 100 digits, because int() rejects very long input. Such a number still exceeds every limit.
     number = int(text.lstrip("-").lstrip("0")[:100] or "0")
     return -number if text.startswith("-") else number
+
+
+def parse_whole_seconds(text: str) -> int | str:
+    """Like `parse_int`, but also take a duration that has a unit and no fraction of a second."""
+    with suppress(ValueError):
+        if text.rstrip()[-1:].isalpha() and parse_duration(text).is_integer():
+            return int(parse_duration(text))
+    return parse_int(text)
 
 
 def read_stdin(name: str, limit_name: str, *, verbatim: bool) -> str:

@@ -9,6 +9,7 @@ from typing import Any
 
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.transport.secret_files import read_secret
+from shampoo_queue.util.durations import parse_duration
 
 DEFAULT_URL = "embedded://"
 LOCAL_SCHEMES = ("embedded://", "memory://")
@@ -48,7 +49,7 @@ class Environment:
             if not text or setting.name in values:
                 continue
             if isinstance(setting.default, float):
-                values[setting.name] = _parse_number(setting.name, text)
+                values[setting.name] = _parse_seconds(setting.name, text)
             else:
                 values[setting.name] = text
         return cls(**values)
@@ -75,11 +76,13 @@ def read_token() -> str | None:
     return read_secret(path, "SHAMPOO_TOKEN_FILE")
 
 
-def _parse_number(name: str, text: str) -> float:
+def _parse_seconds(name: str, text: str) -> float:
     try:
-        return float(text)
+        return parse_duration(text)
     except ValueError:
-        raise ConfigurationError(f"SHAMPOO_{name.upper()} must be a number") from None
+        raise ConfigurationError(
+            f"SHAMPOO_{name.upper()} must be a number of seconds, or a duration such as 5m"
+        ) from None
 
 
 def _read_variable(name: str) -> str | None:

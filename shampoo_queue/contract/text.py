@@ -18,6 +18,7 @@ INVALID_ID = "-"
 
 SHORT_ID_LENGTH = 8
 
+_INVISIBLE = dict.fromkeys(map(ord, "\ufeff\u200b"))  # a byte order mark, and a space of zero width
 _CONTROL_SEQUENCE = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 
@@ -29,9 +30,14 @@ def encode_id(value: Any) -> str:
     return INVALID_ID
 
 
+def clean_id(text: str) -> str:
+    """Return a pasted ID in lower case, without the white space and invisible marks around it."""
+    return text.translate(_INVISIBLE).strip().lower()
+
+
 def parse_id_prefix(text: str) -> str | None:
     """Return the start of an ID, of at least eight digits, as copied from a list with or without an ellipsis."""
-    prefix = text.strip().rstrip(".…").strip().lower()
+    prefix = clean_id(text).rstrip(".…").strip()
     padding = "00000000-0000-0000-0000-000000000000"[len(prefix) :]
     if len(prefix) >= SHORT_ID_LENGTH and _UUID.fullmatch(prefix + padding):
         return prefix

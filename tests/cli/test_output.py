@@ -7,6 +7,7 @@ import re
 import pytest
 
 from shampoo_queue.cli import render
+from shampoo_queue.util.durations import format_duration
 from tests.cli.helpers import add_jobs
 from tests.support.cli import TERMINAL_ESCAPES, Cli, on_terminal, plain
 
@@ -107,7 +108,7 @@ def test_progress_goes_to_stderr(populated: Cli, monkeypatch: pytest.MonkeyPatch
 
 def test_value_formatting() -> None:
     assert [render.format_bytes(size) for size in (12, 1536, 2**41)] == ["12 B", "1.5 KiB", "2.0 TiB"]
-    assert [render.format_duration(seconds) for seconds in (1.5, 60, 7505)] == ["1.5 s", "1 min", "2 h 5 min"]
+    assert [format_duration(seconds) for seconds in (1.5, 60, 7505)] == ["1.5 s", "1 min", "2 h 5 min"]
     assert render.format_relative("2026-01-01T00:00:00Z", "2026-01-01T00:00:30Z") == "30 s ago"
 
 

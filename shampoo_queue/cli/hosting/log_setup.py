@@ -13,7 +13,7 @@ from typing import TextIO
 
 import click
 
-from shampoo_queue.cli import streams
+from shampoo_queue.cli import streams, values
 from shampoo_queue.cli.hosting.library_logs import LibraryFilter
 from shampoo_queue.util import systemd
 from shampoo_queue.util.shortening import MAX_TEXT_LENGTH, format_traceback, keep_ends, summarize_error
@@ -23,8 +23,8 @@ _STANDARD_FIELDS = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
 def log_options(default_level: str = "info") -> list[click.Parameter]:
     """Build the options for `log_to_stderr`."""
-    levels = click.Choice(("debug", "info", "warning", "error"))
-    formats = click.Choice(("text", "json"))
+    levels = values.choice(("debug", "info", "warning", "error"))
+    formats = values.choice(("text", "json"))
     return [
         click.Option(
             ["--log-level"],

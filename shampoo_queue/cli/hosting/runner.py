@@ -19,7 +19,7 @@ from functools import partial, update_wrapper
 import click
 
 from shampoo_queue import Shampoo
-from shampoo_queue.cli import streams
+from shampoo_queue.cli import streams, values
 from shampoo_queue.cli.hosting.log_setup import LogHandler, keep_log_stream, log_by_default, log_options, log_to_stderr
 from shampoo_queue.cli.hosting.main_loop import join_new_threads, run_until_stopped
 from shampoo_queue.cli.hosting.supervisor import Supervisor, open_supervisor_pipe, start_reporting
@@ -65,7 +65,7 @@ def worker_options(*, is_pump: bool = False) -> list[click.Parameter]:
         click.Option(["--burst"], is_flag=True, help=burst_help),
         click.Option(
             ["--grace-seconds"],
-            type=click.FloatRange(min=0),
+            type=values.duration,
             metavar="SECONDS",
             help="How long running jobs may continue after a stop signal. Default: "
             + ("30." if is_pump else "30, unless set in your code."),

@@ -14,8 +14,9 @@ from rich.console import RenderableType
 from rich.text import Text
 
 from shampoo_queue import Shampoo
-from shampoo_queue.cli import lines, render, streams
+from shampoo_queue.cli import lines, render, streams, values
 from shampoo_queue.cli.invocation import FilterOption, Group
+from shampoo_queue.cli.job_filters import status_option
 from shampoo_queue.cli.listing import PAGING, print_listing
 from shampoo_queue.cli.output import emit, progress, retry_during_outage
 from shampoo_queue.cli.shared_options import (
@@ -24,7 +25,6 @@ from shampoo_queue.cli.shared_options import (
     choose_scope,
     connect,
     connect_client,
-    duration,
     parse_batch_id,
 )
 from shampoo_queue.cli.subcommands.tools import build_option, parse_value
@@ -34,6 +34,7 @@ from shampoo_queue.contract.states import BATCH_STATUSES
 from shampoo_queue.operations import batch_loading, batches
 from shampoo_queue.operations.jobs.creation import validate_job
 from shampoo_queue.operations.queries.paging import Page
+from shampoo_queue.util.durations import format_duration
 
 REFRESH_SECONDS = 0.5
 _ENQUEUE = BY_NAME["job_enqueue"]
@@ -70,6 +71,7 @@ def batch_create(file: IO[bytes], name: str, kind: str, **options: str | None) -
     """
     job = {option: parse_value(_ENQUEUE, option, text) for option, text in options.items() if text is not None}
     job["kind"] = kind
+    _clean_ids(job)
     validate_job(job.copy())
     # A plain `Shampoo` raises `NotDurable` at once, so that a batch is never closed on a load that has stopped.
     client = connect_client(job.get("project"), Shampoo)
@@ -95,6 +97,15 @@ def batch_create(file: IO[bytes], name: str, kind: str, **options: str | None) -
 batch_create.params += [*(build_option(_ENQUEUE, name) for name in _JOB_OPTIONS), *caller_options()]
 
 
+def _clean_ids(job: dict[str, Any]) -> None:
+    """Respell the pasted IDs in a job's options. A value of the wrong type is left for the validation."""
+    if "lane_id" in job:
+        job["lane_id"] = values.pasted_id(job["lane_id"])
+    for name in ("after", "after_any"):
+        if isinstance(job.get(name), list):
+            job[name] = [values.pasted_id(each) if isinstance(each, str) else each for each in job[name]]
+
+
 def _load(client: Client, found: BatchInfo, job: dict[str, Any], file: IO[bytes]) -> int:
     """Load the lines that the batch lacks, and return their number."""
     with lines.as_text(file) as text, progress() as report:
@@ -104,8 +115,7 @@ def _load(client: Client, found: BatchInfo, job: dict[str, Any], file: IO[bytes]
         return client.batch_load(found.batch_id, job, payloads, lambda loaded: report("lines loaded", loaded, total))
 
 
-@batch.command("list", params=[*PAGING, *_CALLER])
-@click.option("--status", cls=FilterOption, help=f"Filter by status: {', '.join(BATCH_STATUSES)}.")
+@batch.command("list", params=[*PAGING, *_CALLER, status_option(BATCH_STATUSES)])
 @click.option("--name", cls=FilterOption, help="Filter by name.")
 @click.option("--project", cls=FilterOption, help="Filter by project ('' for untagged work).")
 def batch_list(**options: Any) -> None:
@@ -129,7 +139,7 @@ def batch_show(batch_id: str) -> None:
 
 
 @batch.command("wait", params=[_BATCH_ID, *_CALLER])
-@click.option("--timeout", type=duration, metavar="DURATION", help="Give up after this long, such as 90s or 2h.")
+@click.option("--timeout", type=values.duration, help="Give up after this long, such as 90s or 2h.")
 def batch_wait(batch_id: str, timeout: float | None) -> None:
     """Show a batch's progress until it ends, and then print it.
 
@@ -234,7 +244,7 @@ def _summarize(entry: Mapping[str, Any], now: str) -> str:
 
 
 def _format_time_left(record: Mapping[str, Any]) -> str:
-    return render.format_duration(record["seconds_left"]) if record["seconds_left"] else ""
+    return format_duration(record["seconds_left"]) if record["seconds_left"] else ""
 
 
 def _draw_progress(record: Mapping[str, Any], width: int) -> Text:

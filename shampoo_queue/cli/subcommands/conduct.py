@@ -11,7 +11,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from shampoo_queue.cli import streams
+from shampoo_queue.cli import streams, values
 from shampoo_queue.cli.invocation import Command, ExitStatus, current, setting_option
 from shampoo_queue.cli.output import is_interactive
 from shampoo_queue.cli.shared_options import caller_options, connect, export_connection
@@ -38,15 +38,27 @@ project_option = setting_option(
 
 @click.command(cls=Command, params=[*caller_options(), project_option])
 @click.argument("path", metavar="PLAN", type=click.Path(path_type=Path))
-@click.option("--agent", type=click.Choice(list(PRESETS)), help="Code and review with this program.")
+@click.option("--agent", type=values.choice(PRESETS), help="Code and review with this program.")
 @click.option("--code", metavar="COMMAND", help="Code with this shell command, which gets its prompt on stdin.")
 @click.option("--review", metavar="COMMAND", help="Review with this one. Default: that of --agent, or else a person.")
 @click.option("--check", metavar="COMMAND", help="A shell command that must pass in a checkout before a task lands.")
 @click.option("--concurrency", type=click.IntRange(min=1), default=3, help="How many commands run at once. Default: 3.")
-@click.option("--time-limit", default=3600.0, metavar="SECONDS", help="Stop and retry a slower command. Default: 3600.")
+@click.option(
+    "--time-limit",
+    type=values.duration,
+    default=3600.0,
+    metavar="SECONDS",
+    help="Stop and retry a slower command. Default: 3600.",
+)
 @click.option("--allow-failing-base", is_flag=True, help="Do not run the check first, for a plan that repairs it.")
 @click.option("--restart", is_flag=True, help="Cancel the plan's lanes and begin again. The target is never reset.")
-@click.option("--quorum", "quorum_id", metavar="ID", help="Continue a plan that was started on another machine.")
+@click.option(
+    "--quorum",
+    "quorum_id",
+    type=values.pasted_id,
+    metavar="ID",
+    help="Continue a plan that was started on another machine.",
+)
 def conduct(path: Path, quorum_id: str | None, restart: bool, **options: Any) -> int:
     """Take a plan's tasks through coding, review and merging.
 

@@ -11,7 +11,7 @@ from rich.text import Text
 
 from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.invocation import Command, FilterOption, current
-from shampoo_queue.cli.job_filters import reject_short_id
+from shampoo_queue.cli.job_filters import parse_full_id
 from shampoo_queue.cli.output import emit
 from shampoo_queue.cli.render import format_project, format_relative
 from shampoo_queue.cli.shared_options import inspect
@@ -19,7 +19,7 @@ from shampoo_queue.operations.reports.explain import ClaimExplanation, JobExplan
 
 
 @click.command(cls=Command)
-@click.argument("job_id", required=False, callback=reject_short_id)
+@click.argument("job_id", required=False, callback=parse_full_id)
 @click.option("--claim", "principal", metavar="PRINCIPAL", help="Explain a claim by this principal instead of a job.")
 @click.option("--kind", cls=FilterOption, help="Kind that the claim requests. Default: any.")
 @click.option("--holder", help="Process that makes the claim.")

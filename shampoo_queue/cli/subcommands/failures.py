@@ -9,16 +9,15 @@ import click
 from rich.console import RenderableType
 
 from shampoo_queue.cli import render, streams
-from shampoo_queue.cli.invocation import Command, FilterOption
-from shampoo_queue.cli.job_filters import BATCH, KIND, PROJECT
+from shampoo_queue.cli.invocation import Command
+from shampoo_queue.cli.job_filters import BATCH, KIND, PROJECT, status_option
 from shampoo_queue.cli.listing import ERROR_PREVIEW_LENGTH
 from shampoo_queue.cli.output import emit, progress
 from shampoo_queue.cli.shared_options import inspect
 from shampoo_queue.operations.queries import triage
 
 
-@click.command(cls=Command, params=[KIND, PROJECT, BATCH])
-@click.option("--status", cls=FilterOption, help=f"Filter by status: {', '.join(triage.FAILURE_STATUSES)}.")
+@click.command(cls=Command, params=[KIND, PROJECT, BATCH, status_option(triage.FAILURE_STATUSES)])
 @click.option("--all", "everything", is_flag=True, help=f"Read all, not only {triage.MAX_GROUPED:,} of each status.")
 def failures(everything: bool, **filters: Any) -> None:
     """Group retrying, exhausted and failed jobs by kind and error.

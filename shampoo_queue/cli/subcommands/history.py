@@ -15,12 +15,13 @@ import click
 from rich.text import Text
 
 from shampoo_queue import Event, Shampoo, contract
-from shampoo_queue.cli import files, render, streams
+from shampoo_queue.cli import files, render, streams, values
 from shampoo_queue.cli.invocation import Command
 from shampoo_queue.cli.output import emit, emit_list, retry_during_outage
 from shampoo_queue.cli.shared_options import inspect
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.events import label_event
+from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.queries.history import list_events
 from shampoo_queue.storage.steps import T
 from shampoo_queue.util.reading import read_file
@@ -50,7 +51,7 @@ class _Page(NamedTuple):
 
 @click.command(cls=Command)
 @click.argument("entity_id", metavar="[ID]", required=False)
-@click.option("--after", metavar="EVENT_ID", help="Start after this event.")
+@click.option("--after", type=str.strip, metavar="EVENT_ID", help="Start after this event.")
 @click.option("--since", metavar="WHEN", help="Start this long ago (90s, 15m, 2h, 7d) or at an ISO 8601 time.")
 @click.option("--all", "from_start", is_flag=True, help="With --follow, start at the oldest retained event.")
 @click.option("--limit", type=click.IntRange(1, 10**12), help=f"Default: {DEFAULT_LIMIT} events, or all of a stream.")
@@ -91,6 +92,8 @@ def history(
     if saves_position and entity_id is not None:
         raise click.UsageError("--resume and --cursor-file read the whole profile, and cannot be combined with an ID.")
     queue = inspect()
+    if entity_id is not None:
+        entity_id = _resolve_entity(queue, entity_id)
     if since is not None:
         after = queue.ops.event_before(since)
     elif follow and after is None and not (from_start or saves_position):
@@ -118,6 +121,14 @@ def history(
                     files.write_atomically(cursor_file, f"{page.position}\n")
             else:
                 write(page)
+
+
+def _resolve_entity(queue: Shampoo, text: str) -> str:
+    """Return a pasted ID as the queue spells it. The name of a principal or task stays, even if it looks like an ID."""
+    pasted = values.pasted_id(text)
+    if pasted == text or queue.history(text, None, 1):
+        return text
+    return pasted if encode_id(pasted) == pasted else text.strip()
 
 
 def iter_events(queue: Shampoo, entity_id: str | None = None, after: int | str | None = None) -> Iterator[Event]:

@@ -12,9 +12,9 @@ from typing import Any
 import click
 
 from shampoo_queue import Shampoo, contract
-from shampoo_queue.cli import render, streams
+from shampoo_queue.cli import render, streams, values
 from shampoo_queue.cli.invocation import Command, FilterOption, current
-from shampoo_queue.cli.job_filters import FILTERS, reject_short_id, status_option
+from shampoo_queue.cli.job_filters import FILTERS, parse_full_id, status_option
 from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.cli.render import format_project
 from shampoo_queue.cli.shared_options import connect
@@ -27,8 +27,10 @@ _PAST_TENSE = {"retry": "retried", "run-now": "expedited", "prioritize": "priori
 MAX_NAMED_PROJECTS = 5
 _MAX_PRIORITY = contract.limit("priority")
 _BULK = (
-    click.Argument(["job_id"], required=False, callback=reject_short_id),
-    FilterOption(["--cause"], help="Filter by a cause that 'shampoo failures' lists."),
+    click.Argument(["job_id"], required=False, callback=parse_full_id),
+    FilterOption(
+        ["--cause"], type=values.pasted_id, metavar="CAUSE", help="Filter by a cause that 'shampoo failures' lists."
+    ),
     FilterOption(["--error"], help="Filter by text in the last error, ignoring case."),
     click.Option(
         ["--yes", "-y"],

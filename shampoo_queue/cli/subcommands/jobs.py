@@ -13,7 +13,7 @@ from rich.console import RenderableType
 from shampoo_queue import Shampoo, contract
 from shampoo_queue.cli import render, streams
 from shampoo_queue.cli.invocation import Group, current
-from shampoo_queue.cli.job_filters import FILTERS, reject_short_id, status_option
+from shampoo_queue.cli.job_filters import FILTERS, parse_full_id, status_option
 from shampoo_queue.cli.listing import ERROR_PREVIEW_LENGTH, PAGING, build_row, describe_fields, print_csv, print_listing
 from shampoo_queue.cli.output import emit, is_interactive, retry_during_outage
 from shampoo_queue.cli.render import format_relative
@@ -89,7 +89,7 @@ def _fetch_jobs(queue: Shampoo, listing: JobListing, limit: int, cursor: str | N
 
 
 @job.command("show")
-@click.argument("job_id", callback=reject_short_id)
+@click.argument("job_id", callback=parse_full_id)
 @click.option("--payload", is_flag=True, help="Include the payload.")
 def job_show(job_id: str, payload: bool) -> None:
     """Show a job, its result, its attempts, its last five errors and its newest traceback.
@@ -114,7 +114,7 @@ def job_show(job_id: str, payload: bool) -> None:
 
 
 @job.command("log")
-@click.argument("job_id", callback=reject_short_id)
+@click.argument("job_id", callback=parse_full_id)
 @click.option("--follow", "-f", is_flag=True, help="Keep printing new output until the job ends.")
 def job_log(job_id: str, follow: bool) -> None:
     """Print a job's output, with control characters escaped. A terminal still shows a progress bar.

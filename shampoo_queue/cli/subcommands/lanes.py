@@ -9,9 +9,9 @@ import click
 from rich.console import RenderableType
 
 from shampoo_queue import Shampoo
-from shampoo_queue.cli import render
+from shampoo_queue.cli import render, values
 from shampoo_queue.cli.invocation import FilterOption, Group
-from shampoo_queue.cli.job_filters import PROJECT, reject_short_id
+from shampoo_queue.cli.job_filters import PROJECT, parse_full_id
 from shampoo_queue.cli.listing import PAGING, build_row, describe_fields, print_listing
 from shampoo_queue.cli.output import emit
 from shampoo_queue.cli.shared_options import connect, inspect
@@ -35,8 +35,14 @@ def lane() -> None:
 
 
 @lane.command("list", params=[PROJECT, *PAGING])
-@click.option("--state", cls=FilterOption, help="Filter by state: open, in_progress, done, failed, cancelled.")
-@click.option("--quorum-id", cls=FilterOption, help="Filter by quorum.")
+@click.option(
+    "--state",
+    cls=FilterOption,
+    type=values.keyword,
+    metavar="STATE",
+    help="Filter by state: open, in_progress, done, failed, cancelled.",
+)
+@click.option("--quorum-id", cls=FilterOption, type=values.pasted_id, metavar="QUORUM_ID", help="Filter by quorum.")
 @click.option("--assignee", cls=FilterOption, metavar="PRINCIPAL", help="Filter by assignee.")
 def lane_list(**options: Any) -> None:
     """List lanes, newest first."""
@@ -44,7 +50,7 @@ def lane_list(**options: Any) -> None:
 
 
 @lane.command("show")
-@click.argument("lane_id", callback=reject_short_id)
+@click.argument("lane_id", callback=parse_full_id)
 def lane_show(lane_id: str) -> None:
     """Show a lane with its job counts and all its notes.
 

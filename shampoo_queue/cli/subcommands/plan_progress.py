@@ -18,6 +18,7 @@ from shampoo_queue.conductor.plan import Plan
 from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.contract.text import strip_colors
 from shampoo_queue.util import clock
+from shampoo_queue.util.durations import format_duration
 
 STEP_STYLES = {"merged": "green", "problem": "yellow", "stuck": "red", "waiting": "dim", "start": "dim"}
 LASTING_STEPS = ("problem", "merged", "stuck")
@@ -133,7 +134,7 @@ class LiveRows:
             table.caption = f"and {len(rows) - max_rows:,} more"
         for name, (decision, began_at) in rows[:max_rows]:
             _, output = self._tails.get(decision.job_id or "", (None, ""))
-            elapsed = "" if decision.step in ("merged", "stuck") else render.format_duration(clock.now() - began_at)
+            elapsed = "" if decision.step in ("merged", "stuck") else format_duration(clock.now() - began_at)
             latest = Text(streams.escape(streams.redact(output or decision.detail)))
             table.add_row(
                 name, decision.step, str(decision.round), elapsed, latest, style=STEP_STYLES.get(decision.step)

@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from functools import partial
-from math import ceil
 from typing import Any
 
 import click
 
-from shampoo_queue.cli import streams
+from shampoo_queue.cli import streams, values
 from shampoo_queue.cli.invocation import Command, Group, current
 from shampoo_queue.cli.output import emit, emit_list
-from shampoo_queue.cli.shared_options import caller_options, connect, duration
+from shampoo_queue.cli.shared_options import caller_options, connect
 from shampoo_queue.client import Registry, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract.errors import CallError, Unauthenticated, UnknownPrincipal
@@ -21,17 +20,20 @@ from shampoo_queue.contract.tokens import SCOPES, TokenScope
 from shampoo_queue.operations.manage.registry import IssuedToken, RegistryOperations
 from shampoo_queue.storage.steps import Operation
 
+# The ID of a token has capitals of its own, and that of a task is a name that the user chose.
+_ID_TYPES = {"quorum_id": values.pasted_id, "token_id": str.strip}
+
 
 def _add_change(group: click.Group, usage: str, method: Callable[..., Operation[bool]], summary: str) -> None:
     """Add a command that runs a registry operation with the arguments in `usage`, and prints its result."""
     name, *arguments = usage.lower().split()
 
-    @group.command(name, params=[click.Argument([argument]) for argument in arguments], help=summary)
-    def change(**values: str) -> None:
+    @group.command(name, params=[click.Argument([each], type=_ID_TYPES.get(each)) for each in arguments], help=summary)
+    def change(**given: str) -> None:
         queue = connect()
-        reply = {arguments[0]: values[arguments[0]]}
+        reply = {arguments[0]: given[arguments[0]]}
         registry = RegistryOperations(queue.operator, queue.profile, lambda warning: reply.update(warning=warning))
-        changed = queue.execute(method(registry, *(values[argument] for argument in arguments)))
+        changed = queue.execute(method(registry, *(given[argument] for argument in arguments)))
         _emit_change(changed, **reply)
 
 
@@ -107,7 +109,7 @@ def principal_add(principal: str, conductor: bool, grants: tuple[str, ...]) -> N
 
 @principal.command("conductor")
 @click.argument("principal")
-@click.argument("role", type=click.Choice(["on", "off"]))
+@click.argument("role", type=values.choice(["on", "off"]))
 def principal_conductor(principal: str, role: str) -> None:
     """Assign or remove the conductor role."""
     _emit_change(connect().registry.set_conductor(principal, role == "on"), principal=principal)
@@ -160,7 +162,7 @@ def task_add(task_id: str | None) -> None:
 _add_change(task, "close TASK_ID", RegistryOperations.close_task, "Close a task to new lanes.")
 _add_list(task, Registry.tasks, "List tasks, oldest first.")
 
-_duration_option = partial(click.option, type=lambda text: ceil(duration(text)), metavar="DURATION", show_default=True)
+_duration_option = partial(click.option, type=values.whole_seconds, metavar="DURATION", show_default=True)
 
 
 @click.group(cls=Group)
@@ -175,7 +177,7 @@ def token() -> None:
 @click.argument("principal", metavar="PRINCIPAL")
 @click.option(
     "--scope",
-    type=click.Choice(list(SCOPES)),
+    type=values.choice(SCOPES),
     default="tools",
     show_default=True,
     help="What the token allows; see above.",
@@ -214,7 +216,7 @@ def token_issue(principal: str, scope: TokenScope, expires: int | None) -> None:
 
 
 @token.command("rotate")
-@click.argument("token_id")
+@click.argument("token_id", type=_ID_TYPES["token_id"])
 @_duration_option("--overlap", default="24h", help="How long the old token stays valid.")
 @_duration_option("--expires", help="Lifetime of the new token. Default: that of the old one.")
 def token_rotate(token_id: str, overlap: int, expires: int | None) -> None:

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import json
 import socket
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import click
 
 from shampoo_queue import ToolResult, contract
-from shampoo_queue.cli import streams
+from shampoo_queue.cli import streams, values
 from shampoo_queue.cli.invocation import Command, FilterOption, Group, SharedOption, current
 from shampoo_queue.cli.output import emit, is_interactive
-from shampoo_queue.cli.shared_options import caller_options, connect_client, parse_int, read_stdin
-from shampoo_queue.contract.errors import InvalidArgument, Unavailable, UnknownTool
+from shampoo_queue.cli.shared_options import caller_options, connect_client, parse_int, parse_whole_seconds, read_stdin
+from shampoo_queue.contract.errors import InvalidArgument, Unauthenticated, Unavailable, UnknownTool
 from shampoo_queue.contract.strict_json import InvalidJson, load_document
 from shampoo_queue.contract.validation import describe_limits, non_null_schema
 from shampoo_queue.operations.tools import call_tool
+from shampoo_queue.util.durations import parse_duration
 from shampoo_queue.util.reading import BYTE_ORDER_MARK
 
 # The potentially large arguments, for which "-" means stdin, and the names of their limits.
@@ -184,6 +186,11 @@ def _call_tool(tool: contract.Tool, /, **options: Any) -> None:
         if error.outcome_unknown and tool.writes:
             error.message += f"; the call may have succeeded: retry with --request-id '{error.request_id}'"
         raise
+    except Unauthenticated as error:
+        if error.message == error.base_message and not client.caller.remote:  # the fixed message reads like Redis's own
+            error.message += f": principal {contract.safe_name(client.principal)} is unknown or disabled"
+            error.message += f" in {client.caller.location}; see 'shampoo principal list'"
+        raise
     _print_result(result, committed=tool.writes)
     if tool.name in _FOUND_FIELDS and not result[_FOUND_FIELDS[tool.name]]:
         invocation.note_nothing_found()
@@ -224,16 +231,26 @@ def _collect_arguments(tool: contract.Tool, options: dict[str, Any]) -> dict[str
 
 
 def parse_value(tool: contract.Tool, name: str, text: str) -> Any:
-    """Parse an option's value, which is JSON unless the argument is text or an integer."""
-    json_type = non_null_schema(tool, name).get("type")
+    """Parse an option's value, which is JSON unless the argument is text, an integer or a duration."""
+    schema = non_null_schema(tool, name)
+    json_type = schema.get("type")
+    is_duration = name.endswith("_seconds")
     if text == "-" and _reads_stdin(tool, name):
         text = read_stdin(name, STDIN_LIMITS[name], verbatim=json_type == "string")
     if json_type == "string":
-        return text
+        # The nine tools must reject a choice in capitals, as they do on every other interface.
+        return values.keyword(text) if "enum" in schema and tool not in contract.TOOLS else text
     if json_type == "integer":
-        return parse_int(text)
+        return parse_whole_seconds(text) if is_duration else parse_int(text)
+    if json_type == "boolean":
+        text = values.keyword(text)
+    if is_duration:
+        with suppress(ValueError):
+            return parse_duration(text)
     try:
         return json.loads(text.removeprefix(BYTE_ORDER_MARK))
     except (ValueError, RecursionError):
+        if is_duration:
+            raise InvalidArgument(f"{name} must be a number of seconds, or a duration such as 5m") from None
         example = {"array": '["a", "b"]', "boolean": "false", "number": "0.5"}.get(str(json_type), '{"key": "value"}')
         raise InvalidArgument(f"{name} must be JSON, such as '{example}'") from None

@@ -17,6 +17,7 @@ from shampoo_queue.contract.results import format_time
 from shampoo_queue.operations.batches import format_rate
 from shampoo_queue.operations.plans import awaits_review, is_abandoned, parse_branch
 from shampoo_queue.operations.queries.triage import describe_action
+from shampoo_queue.util.durations import format_duration, format_timer
 from shampoo_queue.util.masking import mask_credentials
 from shampoo_queue.util.reading import BYTE_ORDER_MARK
 from shampoo_queue.util.screen import render_output
@@ -149,27 +150,13 @@ def format_inline_code(text: str) -> Markup:
     return Markup("").join(parts)
 
 
-def format_duration(seconds: float) -> str:
-    """Format a duration with its two largest units. live.js has the same function."""
-    seconds = round(seconds)
-    if seconds < 60:
-        return f"{seconds} s"
-    if seconds < 3_600:
-        return f"{seconds // 60} min {seconds % 60} s"
-    if seconds < 86_400:
-        return f"{seconds // 3_600} h {seconds // 60 % 60} min"
-    return f"{seconds // 86_400} d {seconds // 3_600 % 24} h"
-
-
 def format_milliseconds(milliseconds: float | None) -> str:
     """Format a measured duration, or a dash for None."""
     if milliseconds is None:
         return "–"
     if milliseconds < 1_000:
         return f"{milliseconds:.0f} ms"
-    if milliseconds < 60_000:
-        return f"{milliseconds / 1_000:.1f} s"
-    return re.sub(r" 0 (s|min|h)$", "", format_duration(milliseconds / 1_000))
+    return format_duration(milliseconds / 1_000)
 
 
 def format_count(number: float) -> str:
@@ -206,12 +193,12 @@ def format_remaining(deadline: str, now: str) -> str:
     seconds = (datetime.fromisoformat(deadline) - datetime.fromisoformat(now)).total_seconds()
     if seconds <= 0:
         return "expired"
-    return f"{format_duration(seconds)} left"
+    return f"{format_timer(seconds)} left"
 
 
 def format_age(timestamp: str, now: str) -> str:
     """Format the time since a timestamp."""
-    return format_duration(max(0.0, (datetime.fromisoformat(now) - datetime.fromisoformat(timestamp)).total_seconds()))
+    return format_timer(max(0.0, (datetime.fromisoformat(now) - datetime.fromisoformat(timestamp)).total_seconds()))
 
 
 def get_event_tone(event: str, new_state: str = "") -> str:
@@ -262,7 +249,7 @@ FILTERS: dict[str, Callable[..., object]] = {
     "diff": format_diff,
     "plan_and_task": parse_branch,
     "inline_code": format_inline_code,
-    "duration": format_duration,
+    "duration": format_timer,
     "milliseconds": format_milliseconds,
     "number": format_count,
     "rate": format_rate,

@@ -20,6 +20,7 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.staticfiles import StaticFiles
 
 from shampoo_queue.contract.errors import CallError, NotFound
+from shampoo_queue.contract.text import clean_id
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.http import DEFAULT_HEADERS, ERROR_HEADERS
 from shampoo_queue.server.ui.filters import (
@@ -40,6 +41,7 @@ HEADERS = DEFAULT_HEADERS | {
     "connect-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
     "referrer-policy": "no-referrer",
 }
+_ID_PARAMETERS = ("lane", "batch", "quorum_id")
 _ADDRESS = re.compile(r"/ui/[!-~]{0,4000}")
 _TIMER_TEXT = re.compile(r"(<time [^>]*data-counts[^>]*>)[^<]*")
 _STATIC_FILES = StaticFiles(directory=Path(__file__).with_name("static"))
@@ -82,8 +84,9 @@ class Page:
     outcome: Outcome | None = None
 
     def get(self, name: str) -> str | None:
-        """Return a query parameter, unless it is empty."""
-        return self.request.query_params.get(name) or None
+        """Return a query parameter, unless it is empty. An ID may have been pasted."""
+        text = self.request.query_params.get(name, "")
+        return (clean_id(text) if name in _ID_PARAMETERS else text) or None
 
     def read_filters(self, *names: str) -> dict[str, Any]:
         """Return the named query parameters that are not empty."""

@@ -181,10 +181,10 @@ def test_duration_units(cli: Cli, value: str, seconds: int) -> None:
     assert stored["expires_at"] - stored["created_at"] == seconds * 1000
 
 
-@pytest.mark.parametrize("value", ["", "d", "1w", "1.h", "-1", "1 d", "１d", "1dd", "1h30m", "forever", "\udcff"])
+@pytest.mark.parametrize("value", ["", "d", "5M", "-1", "１d", "1dd", "1h30", "forever", "\udcff"])
 def test_invalid_duration_issues_nothing(cli: Cli, value: str) -> None:
     before = cli.queue.contents()
     result = cli.run("token", "issue", "w", "--expires", value)
-    assert result.error == "2 invalid_argument"
-    assert "such as 90d, 12h, 30m or 45s" in result.err
+    assert result.status == 2
+    assert "'--expires': expected seconds, or a duration such as 45s" in result.err
     assert cli.queue.contents() == before

@@ -77,6 +77,10 @@ def test_job_page_and_search_box_lead_to_a_batch(ada: Browser, client: Client) -
     assert find_link(ada, f"/ui/jobs/{job_id}", batch_id) == path
     parent = find_link(ada, f"/ui/jobs/{follow(client, after=[batch_id])}", batch_id)
     assert [ada.get(each).headers["location"] for each in (parent, f"/ui/jobs?id={batch_id}")] == [path, path]
+    assert ada.get(f"/ui/jobs?id=%EF%BB%BF{batch_id.upper()}%0D").headers["location"] == path
+    assert (
+        len({ada.get(f"/ui/jobs?batch={each}").text.count("<tr") for each in (batch_id, f"+{batch_id.upper()}")}) == 1
+    )
 
 
 def test_batch_outside_the_grants_looks_missing(sign_in: SignIn, client: Client) -> None:

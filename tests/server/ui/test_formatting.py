@@ -61,7 +61,7 @@ def test_axis_maximum_is_a_round_number(value: float, top: int) -> None:
     "seconds, text", [(0, "0 s"), (59.4, "59 s"), (60, "1 min 0 s"), (3_599.6, "1 h 0 min"), (90_000, "1 d 1 h")]
 )
 def test_durations_use_two_units(seconds: float, text: str) -> None:
-    assert filters.format_duration(seconds) == text
+    assert filters.FILTERS["duration"](seconds) == text
 
 
 def test_hour_without_jobs_is_empty() -> None:

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 from starlette.responses import Response
 
-from shampoo_queue.contract.text import encode_id
+from shampoo_queue.contract.text import clean_id, encode_id
 from shampoo_queue.operations.queries import records, short_ids, triage
 from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.operations.reports import stats
@@ -80,13 +80,14 @@ async def _search_kinds_and_errors(page: Page, filters: Mapping[str, str]) -> di
 
 async def _locate(user: RequestContext, text: str) -> str:
     """Return the path of the only job or lane whose ID starts with the text, of that batch, or else of a search."""
-    if await is_batch(user, text):
-        return build_batch_url(text)
+    pasted = clean_id(text)
+    if await is_batch(user, pasted):
+        return build_batch_url(pasted)
     matches = await user.run(short_ids.find_ids, text)
     paths = [*map(build_job_url, matches.jobs), *map(build_lane_url, matches.lanes)]
     if len(paths) == 1:
         return paths[0]
     # If the lookup was incomplete but the text is a full ID, assume that it is a job's, and go to that page.
-    if matches.partial and encode_id(text.lower()) == text.lower():
-        return build_job_url(text.lower())
+    if matches.partial and encode_id(pasted) == pasted:
+        return build_job_url(pasted)
     return f"/ui/jobs?{urlencode({'search': text})}"
