@@ -132,6 +132,7 @@ local function wake_one(ctx, waiter, queue)
   end
   unlist(ctx, record)
   call('HSET', record.key, 'woken', queue.name)
+  Reservations.note_woken(ctx, queue, waiter)
   IdleWorkers.notify(ctx, waiter, 'work')
   return true
 end

@@ -17,9 +17,14 @@
 --
 -- For example, one stuck worker keeps a slot unused for five seconds out of every 45 to 60.
 --
+-- A woken worker is no longer idle, but its claim takes a moment to arrive. Its slot is kept for up to a second even if
+-- its queue can get no reservation. Otherwise a worker with a faster network would take that slot every time.
+--
 -- The Redis hash `turn:<line>` maps each queue with an active or missed reservation to the time when that reservation
--- began. `<line>` is `kind <kind>` or `group <project>:<group>`.
+-- began. `<line>` is `kind <kind>` or `group <project>:<group>`. The sorted set `idle:woken <kind>` has
+-- `<waiter> <queue's name>` for each worker that was woken for a slot, by the time until which that slot is kept.
 local Controls = require('engine.scheduling.controls')
+local Expiring = require('lib.expiring')
 local Queues = require('engine.store.queues')
 local SlotTimers = require('engine.scheduling.slot_timers')
 local Subscriptions = require('engine.scheduling.subscriptions')
@@ -29,6 +34,7 @@ local RESERVATION_MS = 5000
 -- The least time from the start of a reservation that expired unused to the next one for the same kind or group.
 local INTERVAL_MS = 15000
 local RETRY_MS = 1000
+local WOKEN_MS = 1000
 local TTL_MS = '3600000'
 local Reservations = { MAX_RIVALS = 100 }
 
@@ -40,6 +46,7 @@ local Reservations = { MAX_RIVALS = 100 }
 --   reserved_for     the queue ahead that has the reservation, if there is one
 --   reserved_until   when that reservation ends
 --   is_new           whether that reservation has just been started, so that `save` has to store it
+--   woken            a cache of `read_woken`, by kind
 --   all_busy         whether it is known that no queue ahead has an idle worker
 function Reservations.line(ctx, target, name)
   return { target = target, name = name, key = ctx.prefix .. 'turn:' .. target .. ' ' .. name }
@@ -88,18 +95,56 @@ local function has_reservation(ctx, line, queue)
   return true
 end
 
+local function woken_key(ctx, kind)
+  return ctx.prefix .. 'idle:woken ' .. kind
+end
+
+-- Records that an idle worker has been woken for a queue, if other queues may want the same slot.
+function Reservations.note_woken(ctx, queue, waiter)
+  if queue.is_contested or Controls.is_limited(ctx, queue.kind) then
+    Expiring.add(ctx, woken_key(ctx, queue.kind), waiter .. ' ' .. queue.name, ctx.now + WOKEN_MS, WOKEN_MS)
+  end
+end
+
+-- Returns the workers that were woken for a kind's queues less than WOKEN_MS ago, as a list for each queue's name.
+local function read_woken(ctx, kind)
+  local key = woken_key(ctx, kind)
+  local members =
+    call('ZRANGE', key, '+inf', '(' .. ctx.now_text, 'BYSCORE', 'REV', 'LIMIT', 0, Reservations.MAX_RIVALS)
+  local woken = {}
+  for _, member in ipairs(members) do
+    local waiter, name = member:match('^(%S*) ?(.*)')
+    woken[name] = woken[name] or {}
+    table.insert(woken[name], waiter)
+  end
+  return woken
+end
+
+-- Whether a worker has just been woken for `queue`, and has not claimed since.
+local function has_woken_worker(ctx, line, queue)
+  line.woken = line.woken or {}
+  line.woken[queue.kind] = line.woken[queue.kind] or read_woken(ctx, queue.kind)
+  for _, waiter in ipairs(line.woken[queue.kind][queue.name] or {}) do
+    if call('HGET', ctx.prefix .. 'waiter:' .. waiter, 'woken') == queue.name then
+      return true
+    end
+  end
+  return false
+end
+
 -- Returns the maximum number of slots to leave for a queue that is ahead in line. That is math.huge if the queue has an
--- idle worker, 1 if it has a reservation, and otherwise 0. A paused project always gets 0. Call this for each queue
--- ahead, in order, and then call `save`.
+-- idle worker, 1 if it has a reservation or a woken worker, and otherwise 0. A paused project always gets 0. Call this
+-- for each queue ahead, in order, and then call `save`.
 function Reservations.slots_to_keep(ctx, line, queue)
   if Controls.is_paused(ctx, 'project', queue.project) then
     return 0
   end
   if not line.all_busy and Subscriptions.has_idle_worker(ctx, queue) then
     queue.wakeups = math.max(1, queue.wakeups)
+    queue.is_contested = true
     return math.huge
   end
-  return has_reservation(ctx, line, queue) and 1 or 0
+  return (has_reservation(ctx, line, queue) or has_woken_worker(ctx, line, queue)) and 1 or 0
 end
 
 -- Stores a new reservation that `slots_to_keep` has started, and deletes outdated ones. If no slot is left for the

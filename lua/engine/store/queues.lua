@@ -36,6 +36,8 @@
 -- idle_workers.lua
 --   unused_wakeup         whether the caller was woken for this queue; leases.lua clears it if the caller takes a job,
 --                         unless a customer's rate has kept other workers from being woken
+-- reservations.lua
+--   is_contested          whether this call has left a slot for the queue's idle worker
 -- subscriptions.lua
 --   subscriptions         a cache of the subscriptions that include the queue
 -- groups.lua

@@ -25,7 +25,7 @@ class Contest:
     def __init__(self, queue: Queue, clock: Clock, slot: str) -> None:
         self._clock, self._slot = clock, slot
         conductor = queue.principal("conductor", "acme", "globex", conductor=True)
-        own_job = {"kind": "email", "project": "acme"}
+        own_job: dict[str, Any] = {"kind": "email", "project": "acme"}
         rival_job = {"kind": "email", "project": "globex"}
         if slot == "limit":
             queue.shampoo.ops.limit_kind("email", 1)
@@ -35,6 +35,8 @@ class Contest:
             own_job = {"kind": "email", "project": "acme", "group": "g"}
             rival_job = {"kind": "render", "project": "acme", "group": "g"}
         created: list[Any] = conductor.create_many([own_job, rival_job, own_job, own_job])
+        self._conductor, self._own_job = conductor, own_job
+        self._last_job_id: str = created[3].job_id
         self.next_job_id: str = created[2].job_id  # of the worker "first"
         self._kinds = {"first": ["email", "zip"], "rival": [rival_job["kind"], "zip"]}
         self._clients = {
@@ -52,6 +54,11 @@ class Contest:
     def add_busy_rival(self) -> None:
         """Make the rival a live worker that has no slot for the contested job."""
         worker_claim(self._clients["rival"], self._kinds["rival"], full=self._kinds["rival"][:1], waiter="rival")
+
+    def renew_backlog(self) -> None:
+        """Replace the waiting job of the worker "first". A group then decides again who may have its slot."""
+        self._conductor.cancel(self._last_job_id)
+        self._last_job_id = self._conductor.enqueue(**self._own_job).job_id
 
     def release_and_claim(self) -> WorkerReply:
         if self._slot == "rate":
@@ -247,6 +254,38 @@ def test_rival_that_dies_while_idle_delays_the_slot_briefly(clock: Clock, contes
         if contest.claim("first").claims:
             return
     pytest.fail("the slot is still reserved")
+
+
+@pytest.fixture
+def woken_after_a_miss(queue: Queue, clock: Clock, contest: Contest) -> Contest:
+    """The rival has missed its reservation, so it gets no other. Now it has been woken, and has not claimed yet."""
+    contest.add_busy_rival()
+    assert not contest.release_and_claim().claims
+    clock.advance(5)
+    (claim,) = contest.claim("first").claims
+    assert not contest.claim("rival").claims
+    clock.advance(1)
+    assert not contest.claim("first", JobOutcome(claim, "completed")).claims
+    assert Waiters(queue).notifications("rival") == 1
+    contest.renew_backlog()
+    return contest
+
+
+def test_slot_waits_for_a_woken_rival_that_cannot_get_a_reservation(clock: Clock, woken_after_a_miss: Contest) -> None:
+    clock.advance(0.9)
+    assert not woken_after_a_miss.claim("first").claims
+    assert woken_after_a_miss.claim("rival").claims
+
+
+def test_slot_waits_only_a_second_for_such_a_rival(clock: Clock, woken_after_a_miss: Contest) -> None:
+    clock.advance(1)
+    assert woken_after_a_miss.claim("first").claims
+
+
+def test_slot_does_not_wait_for_such_a_rival_once_it_is_busy_again(woken_after_a_miss: Contest) -> None:
+    woken_after_a_miss.add_busy_rival()
+    woken_after_a_miss.renew_backlog()
+    assert woken_after_a_miss.claim("first").claims
 
 
 @pytest.mark.parametrize("rival", ["absent", "dead", "stopped"])
