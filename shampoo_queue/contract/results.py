@@ -53,6 +53,7 @@ class Meta(NamedTuple):
         refunded: If the claimed job's `max_attempts` is over 5, how many of its attempts have ended with a reported
             error. The claim's `attempts` leaves them out.
         batch_id: The claimed job's batch, if it has one.
+        may_have_lane: False if the server has said that the claimed job is in no lane.
     """
 
     request_id: str | None = None
@@ -71,6 +72,7 @@ class Meta(NamedTuple):
     poll_seconds: float = 0.0
     refunded: int = 0
     batch_id: str | None = None
+    may_have_lane: bool = True
 
 
 class ToolResult(dict[str, Any]):

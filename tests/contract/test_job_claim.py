@@ -281,6 +281,15 @@ def test_explicit_defaults_count_as_the_same_call(queue: Queue, clock: Clock) ->
     assert results[0] == results[1] == results[2]
 
 
+def test_claim_and_its_replay_say_whether_the_job_has_a_lane(queue: Queue) -> None:
+    conductor = queue.principal("c", PROJECT, conductor=True)
+    lane = conductor.lane_create(quorum_id=queue.shampoo.registry.quorum_open(PROJECT, ["c"]))
+    for kind, lane_id in {"plain": None, "laned": lane.lane_id}.items():
+        conductor.enqueue(kind=kind, project=PROJECT, lane_id=lane_id)
+        claims = [conductor.job_claim(kind=kind, request_id=kind) for _ in range(2)]
+        assert [claim.meta.may_have_lane for claim in claims] == [bool(lane_id)] * 2
+
+
 def test_empty_claim_is_not_replayed(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     assert not conductor.job_claim(request_id="r")

@@ -133,6 +133,13 @@ def test_slots_are_forked_from_one_server_which_is_replaced_if_it_dies(harness: 
         assert find_slot().parent() not in (None, server)
 
 
+@pytest.mark.integration
+def test_job_without_a_lane_is_not_read_again(harness: Harness) -> None:
+    job_id = enqueue(harness, "print('ran')")
+    burst_with_broken(harness, "shampoo_queue.shell.handler._connect", "OSError")
+    assert harness.conductor.result(job_id, timeout=0) == "ran"
+
+
 @pytest.mark.direct_only
 def test_death_of_a_slot_is_reported_with_its_signal(harness: Harness) -> None:
     job_id = enqueue(harness, "", max_attempts=1)

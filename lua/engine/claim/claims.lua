@@ -23,8 +23,7 @@
 --   rotations             the rotations that may still have a turn to give
 -- leases.lua
 --   claims                per job: `<job ID> <fence> <attempts> <lease_until> <project>`, which may be followed by
---                         `<max_attempts> <refunded> <expiries> <trace>`, and then for a job in a group by
---                         `<group_limit> <group>`. Names are percent-encoded
+--                         the fields of `encode_options`. Names are percent-encoded
 --   contents              per job: its kind and its payload
 --   bytes                 the size of the payloads
 --   served                how many jobs were claimed, found overdue, or deferred as suspects

@@ -68,17 +68,19 @@ local function encode_count(text, default)
 end
 
 -- Returns the optional end of an entry in `chunk.claims`: ` <max_attempts> <refunded> <expiries> <trace> <batch ID>`,
--- and then ` <group_limit> <group>` for a job in a group. No value may contain a space, a comma or a line break.
+-- ` 1` for a job in a lane or else ` 0`, and then ` <group_limit> <group>` for a job in a group. No value may contain a
+-- space, a comma or a line break.
 --
 -- `_decode_terms` in shampoo_queue/operations/jobs/leases.py decodes the fields by position. For an entry without them,
 -- it uses `_DEFAULT_CLAIM_OPTIONS`. A new field must go before `<group_limit>`. Also update `_decode_terms`,
 -- `_DEFAULT_CLAIM_OPTIONS`, the calls in `lease` and `Leases.replay`, and `has_options` in `lease`.
-local function encode_options(max_attempts, refunded, expiries, trace, batch_id, group, group_limit)
+local function encode_options(max_attempts, refunded, expiries, trace, batch_id, lane_id, group, group_limit)
   if not Options.is_trace(trace) then
     trace = ''
   end
   local attempts = encode_count(max_attempts, TEXT[Limits.attempts]) .. encode_count(refunded, '0')
   local text = attempts .. encode_count(expiries, '0') .. ' ' .. trace .. ' ' .. ENCODED[batch_id or '']
+  text = text .. (lane_id and ' 1' or ' 0')
   if not group then
     return text
   end
@@ -178,8 +180,9 @@ end
 local function lease(ctx, chunk, queue, job_id, group, group_limit)
   -- Stage 1: read the job's hash.
   local key = ctx.prefix .. 'job:' .. job_id
-  local state, prev, attempts, ready_at, created_at, batch_id =
-    unpack(checked(try_call('HMGET', key, 'state', 'last_event', 'attempts', 'ready_at', 'created_at', 'batch_id')))
+  local state, prev, attempts, ready_at, created_at, batch_id, lane_id = unpack(
+    checked(try_call('HMGET', key, 'state', 'last_event', 'attempts', 'ready_at', 'created_at', 'batch_id', 'lane_id'))
+  )
   -- Skip the second read for a job without `attempts`, such as a new one with no options. This relies on a rule: any
   -- code that sets `fence`, `max_attempts`, `refunded`, `trace`, `expiries` or `start_by` must also set `attempts`.
   local fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at
@@ -255,10 +258,10 @@ local function lease(ctx, chunk, queue, job_id, group, group_limit)
   if expiries and not Suspects.admit(chunk, job_id, expiries) then
     return count_dropped(chunk)
   end
-  local has_options = max_attempts or expiries or trace or group
+  local has_options = max_attempts or expiries or trace or group or lane_id
   local options = batch_id and BATCH_OPTIONS[batch_id] or ''
   if has_options then
-    options = encode_options(max_attempts, refunded, expiries, trace, batch_id, group, group_limit)
+    options = encode_options(max_attempts, refunded, expiries, trace, batch_id, lane_id, group, group_limit)
   end
   add_to_chunk(chunk, queue, job_id, fence, attempts, chunk.lease_until_text, options, payload)
   Metrics.add(queue, 'wait', ctx.now - (tonumber(ready_at or changed_at or created_at) or ctx.now))
@@ -501,9 +504,17 @@ function Leases.replay(ctx, stored_claims)
     if job and job.fence == fence and Records.has_live_lease(ctx, job) and Auth.covers(ctx, job.project) then
       local payload = call('GET', ctx.prefix .. 'payload:' .. job_id)
       if payload then
-        local expiries, trace = unpack(call('HMGET', job.key, 'expiries', 'trace'))
-        local options =
-          encode_options(job.max_attempts, job.refunded, expiries, trace, job.batch_id, job.group, job.group_limit)
+        local expiries, trace, lane_id = unpack(call('HMGET', job.key, 'expiries', 'trace', 'lane_id'))
+        local options = encode_options(
+          job.max_attempts,
+          job.refunded,
+          expiries,
+          trace,
+          job.batch_id,
+          lane_id,
+          job.group,
+          job.group_limit
+        )
         add_to_chunk(chunk, job, job_id, fence, job.attempts, job.lease_until, options, payload)
       end
     end

@@ -28,7 +28,7 @@ from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util.safe_logger import SafeLogger
 
 log = SafeLogger("shampoo_queue")
-_DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "0", "", "")  # max_attempts, refunded, expiries, trace, batch
+_DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "0", "", "", "0")  # in the order of `_decode_terms`
 
 _CLAIMS = TypeAdapter(list[JobClaimResult])
 
@@ -79,7 +79,7 @@ def decode_claims(reply: Reply, request_id: str | None, spec: ClaimSpec) -> Clai
 def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, spec: ClaimSpec) -> dict[str, Any]:
     """Return the fields of a claim other than its ID and payload."""
     fence, attempts, lease_until_ms, project, *options = terms.split(" ")
-    max_attempts, refunded, expiries, trace, batch_id, *grouping = options or _DEFAULT_CLAIM_OPTIONS
+    max_attempts, refunded, expiries, trace, batch_id, in_lane, *grouping = options or _DEFAULT_CLAIM_OPTIONS
     group = group_limit = None
     if grouping:
         group_limit = int(grouping[0])
@@ -99,6 +99,7 @@ def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, spec: Clai
         expiries=int(expiries),
         refunded=int(refunded),
         batch_id=batch_id or None,
+        may_have_lane=in_lane == "1",
     )
     lease_until = format_timestamp(int(lease_until_ms))
     counted = int(attempts) - meta.refunded
