@@ -6,7 +6,6 @@ The scripts are in `lua/batches/`. A job joins a batch through the option `batch
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Sequence
 from functools import partial
 
@@ -17,7 +16,7 @@ from shampoo_queue.contract.states import BATCH_STATUSES, BatchStatus
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import ScriptArgs, new_id
 from shampoo_queue.operations.calls.caller import Caller, Operator
-from shampoo_queue.operations.calls.remote import MAX_WAIT_SECONDS, remote
+from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.operations.jobs import waiting
 from shampoo_queue.operations.queries import paging
@@ -195,16 +194,13 @@ def wait_for_batch(caller: Caller, batch_id: str, *, timeout: Duration | None = 
         BatchNotFound: The batch is missing or outside the caller's grants.
     """
     seconds = to_seconds(timeout)
-    deadline = waiting.deadline_after(seconds)
-    while True:
-        batch = yield from watch_batch(caller, batch_id, max(0.0, min(deadline - time.monotonic(), MAX_WAIT_SECONDS)))
-        if batch.ended:
-            return batch
-        if time.monotonic() >= deadline:
-            reason = f"{batch.pending:,} of its {batch.total:,} jobs are pending"
-            if batch.status == "open":
-                reason += ", and it is still open: close it first"
-            raise TimeoutError(f"batch {safe_name(batch.name)} ({batch_id}) has not ended after {seconds} s; {reason}")
+    batch = yield from waiting.watch_until_ended(partial(watch_batch, caller, batch_id), seconds)
+    if batch.ended:
+        return batch
+    reason = f"{batch.pending:,} of its {batch.total:,} jobs are pending"
+    if batch.status == "open":
+        reason += ", and it is still open: close it first"
+    raise TimeoutError(f"batch {safe_name(batch.name)} ({batch_id}) has not ended after {seconds} s; {reason}")
 
 
 def format_rate(rate: float) -> str:

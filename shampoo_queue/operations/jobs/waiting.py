@@ -140,14 +140,20 @@ def wait(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operat
         TimeoutError: The job did not finish within `timeout` seconds.
         JobNotFound: The job is missing or outside the caller's grants.
     """
+    job = yield from watch_until_ended(partial(watch_job, caller, job_id), timeout)
+    if not job.ended:
+        name = f"job {safe_name(job_id)} in {caller.location or 'the queue'}"
+        raise TimeoutError(f"{name} has not ended after {timeout} seconds; {_describe(job)}")
+    return job
+
+
+def watch_until_ended(watch: Callable[[float], Operation[Watched]], timeout: float | None) -> Operation[Watched]:
+    """Return a job or batch once it has ended, or as it is after `timeout` seconds, however long that is."""
     deadline = deadline_after(timeout)
     while True:
-        job = yield from watch_job(caller, job_id, max(0.0, min(deadline - time.monotonic(), MAX_WAIT_SECONDS)))
-        if job.ended:
-            return job
-        if time.monotonic() >= deadline:
-            name = f"job {safe_name(job_id)} in {caller.location or 'the queue'}"
-            raise TimeoutError(f"{name} has not ended after {timeout} seconds; {_describe(job)}")
+        record = yield from watch(max(0.0, min(deadline - time.monotonic(), MAX_WAIT_SECONDS)))
+        if record.ended or time.monotonic() >= deadline:
+            return record
 
 
 @remote("job.watch.v1", "job_get")
