@@ -1,4 +1,4 @@
--- Heartbeats show which workers are alive. They decide nothing about a job: leases alone say who owns it.
+-- Reads the heartbeats that show which workers are alive. Leases alone say who owns a job.
 --
 -- Redis keys:
 --   heartbeats:<client ID>   maps a worker ID to a JSON array: time, holder, concurrency, running jobs, claim spec.

@@ -1,5 +1,6 @@
-"""Cron schedules. Any process computes ticks from the server's time, and a compare-and-set script fires each once.
+"""Store, list and fire cron schedules.
 
+Any process computes ticks from the server's time, and a compare-and-set script fires each once.
 A schedule that is declared in code is fired only by workers that run that code, so it stops with the last of them.
 """
 

@@ -1,5 +1,5 @@
--- Cron schedules. A tick is a time at which a schedule is due. Clients compute the ticks from the cron expression, and
--- the scripts ensure that a tick creates at most one job.
+-- Stores cron schedules and their next ticks. A tick is a time at which a schedule is due. Clients compute the ticks
+-- from the cron expression, and the scripts ensure that a tick creates at most one job.
 --
 -- Redis keys:
 --   schedule:<ID>   a hash with the FIELDS below. The ID is `<project>:<name>`. `version` is the event that last

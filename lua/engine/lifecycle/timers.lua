@@ -1,4 +1,4 @@
--- Promotion: when a job's delay or lease ends, the job moves back to its queue, if it has attempts left. This runs
+-- Promotes a job whose delay or lease has ended: moves it back to its queue, if it has attempts left. This runs
 -- before every enqueue and claim, so no daemon is needed.
 --
 -- The sorted set `timers` gives each queue a score no later than its earliest timer. The profile's `next_due` is no

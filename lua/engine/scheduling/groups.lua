@@ -1,5 +1,5 @@
--- Concurrency groups. A job is claimed only while its group uses fewer slots than the job's `group_limit`. Each running
--- job uses one slot. A group belongs to one project.
+-- Limits how many jobs of a concurrency group run at once. A job is claimed only while its group uses fewer slots than
+-- the job's `group_limit`. Each running job uses one slot. A group belongs to one project.
 --
 -- A group has its own queue for each kind. While the first job of that queue may run, the kind's ready queue holds a
 -- placeholder with the job's score: the marker `@<group>`. The marker is removed once the group is found to be full, so

@@ -1,4 +1,5 @@
--- Rate limits. The window slides: with `100/m`, at most 100 claims count in any 60 seconds.
+-- Limits the rate at which a kind's jobs are claimed. The window slides: with `100/m`, at most 100 claims count in any
+-- 60 seconds.
 --
 -- A kind can have one rate for all its jobs, and one that each customer gets. A customer is a project, or a group. In
 -- the second case, a project's jobs without a group are one more customer. rate_waits.lua keeps a customer at its limit

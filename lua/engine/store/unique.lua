@@ -1,4 +1,4 @@
--- Unique keys. `unique:<project>:<kind>` maps each `unique_key` to the unfinished job that holds it.
+-- Tracks unique keys: `unique:<project>:<kind>` maps each `unique_key` to the unfinished job that holds it.
 --
 -- A job whose `unique_until` is 'started' holds its key only until its first claim. That claim writes nothing here: the
 -- entry stays until a newer job replaces it, or the job ends.

@@ -1,4 +1,4 @@
-"""`shampoo conduct`."""
+"""`shampoo conduct`, which takes the tasks of a plan to merged branches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`shampoo history`."""
+"""`shampoo history`, which lists and follows a profile's events."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A bulk call, split into requests. `bulk_script` sends them to Redis, and `bulk_http` to a server."""
+"""Split a bulk call into requests, which `bulk_script` sends to Redis, and `bulk_http` to a server."""
 
 from __future__ import annotations
 

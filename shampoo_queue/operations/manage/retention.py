@@ -1,4 +1,4 @@
-"""Retention runs inside the scripts that write; see ``retention.lua``. These are its manual controls."""
+"""The manual controls of retention, which otherwise runs inside the scripts that write; see ``retention.lua``."""
 
 from __future__ import annotations
 

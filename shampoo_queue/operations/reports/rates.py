@@ -1,4 +1,4 @@
-"""Throughput and latency. The scripts count them as jobs change state, so they cover every executor.
+"""Read throughput and latency, which the scripts count as jobs change state, and so for every executor.
 
 `read_rates` reads the buckets of ``throughput.lua``, `read_kind_rates` those of ``kind_rates.lua``, and `read_totals`
 the totals of ``metrics.lua``.
