@@ -15,6 +15,7 @@ from shampoo_queue.contract import JobInfo, limit
 from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.operations import lanes
 from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.calls.tool_script import gather_all
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.lanes import decode_listed_lane, read_lane
 from shampoo_queue.storage.codec import decode_text
@@ -113,13 +114,13 @@ def list_runs(caller: Caller) -> Operation[list[PlanRun]]:
         if names:
             plan, task = names
             runs.setdefault((plan, lane["quorum_id"]), {}).setdefault(task, lane)
+    abandoned = [lane for by_task in runs.values() for lane in by_task.values() if is_abandoned(lane)]
+    statuses = yield from gather_all(_read_status(caller, lane) for lane in abandoned)
+    removed = {lane["lane_id"] for lane, status in zip(abandoned, statuses, strict=True) if status.step == REMOVED}
     found = []
     for (plan, quorum_id), by_task in runs.items():
         newest = list(by_task.values())
-        kept = []
-        for lane in newest:
-            if not is_abandoned(lane) or (yield from _read_status(caller, lane)).step != REMOVED:
-                kept.append(lane)
+        kept = [lane for lane in newest if lane["lane_id"] not in removed]
         changed_at = max(lane["changed_at"] for lane in newest)
         found.append(PlanRun(plan, quorum_id, newest[0]["project"], changed_at, kept))
     return found
@@ -132,17 +133,19 @@ def read_tasks(caller: Caller, name: str, quorum_id: str) -> Operation[list[Task
         plan, task = parse_branch(lane["branch"]) or ("", "")
         if plan == name:
             by_task.setdefault(task, []).append(lane)
-    rows = []
-    for task, (*replaced, lane) in by_task.items():
-        status = yield from _read_status(caller, lane)
-        version, diff = 0, None
-        if awaits_review(lane):
-            # Read the version first, so that it is never newer than the diff.
-            version = yield from lanes.read_version(caller, lane["lane_id"])
-            diff = yield from find_last_note(caller, lane["lane_id"], "diff")
-        job = yield from _find_job(caller, status.job_id)
-        rows.append(TaskRow(task, lane, replaced, status, job, version, diff))
-    return rows
+    return (yield from gather_all(_read_task(caller, task, own_lanes) for task, own_lanes in by_task.items()))
+
+
+def _read_task(caller: Caller, name: str, own_lanes: list[Lane]) -> Operation[TaskRow]:
+    *replaced, lane = own_lanes
+    status = yield from _read_status(caller, lane)
+    version, diff = 0, None
+    if awaits_review(lane):
+        # Read the version first, so that it is never newer than the diff.
+        version = yield from lanes.read_version(caller, lane["lane_id"])
+        diff = yield from find_last_note(caller, lane["lane_id"], "diff")
+    job = yield from _find_job(caller, status.job_id)
+    return TaskRow(name, lane, replaced, status, job, version, diff)
 
 
 def _read_status(caller: Caller, lane: Lane) -> Operation[Status]:

@@ -34,6 +34,7 @@ CHECKS_PER_CALL = 100
 _LARGE_CHECKS_PER_CALL = 10
 _COLLECTIONS_PER_PAGE = 20
 _SCAN_COMMANDS = {"zset": "ZSCAN", "hash": "HSCAN", "set": "SSCAN"}
+_to_json = json.JSONEncoder(ensure_ascii=False).encode
 
 
 log = logging.getLogger(__name__)
@@ -69,10 +70,12 @@ class Scanner:
         return self.queue.execute(run_step(Command((command, _encode(self._prefix + key), *arguments))))
 
     def read(self, *reads: Read) -> list[Any]:
-        """Run reads atomically. A key of the wrong type yields `WRONG_TYPE`."""
-        requests = (_encode(json.dumps(read, ensure_ascii=False)) for read in reads)
+        """Run reads atomically, and equal ones only once. A key of the wrong type yields `WRONG_TYPE`."""
+        distinct = dict.fromkeys(reads)
+        requests = (_encode(_to_json(read)) for read in distinct)
         call = ScriptCall("inspect", (*CallHeader(self.queue.operator.operator), "operator", *requests))
-        return [decode(value) for value in self.queue.execute(run_step(call))]
+        values = dict(zip(distinct, decode(self.queue.execute(run_step(call))), strict=True))
+        return [values[read] for read in reads]
 
     def renew_lock(self) -> None:
         """Acquire or extend the maintenance lock, so that pruning and other repairs do not invalidate the counts.
@@ -199,7 +202,7 @@ class Scanner:
             for row in rows:
                 finding = self._parse_finding(check, *row)
                 if self.repair and finding.fix:
-                    to_repair.setdefault(json.dumps(check.request, ensure_ascii=False), []).append(finding)
+                    to_repair.setdefault(_to_json(check.request), []).append(finding)
                 else:
                     self.report(finding)
         if not to_repair:

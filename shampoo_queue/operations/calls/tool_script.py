@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
+from itertools import islice
 from typing import Any, ClassVar, Generic, TypeVar
 
-from shampoo_queue.contract import BY_NAME, Meta, ToolReply, validate_arguments
+from shampoo_queue.contract import BY_NAME, Meta, ToolReply, limit, validate_arguments
 from shampoo_queue.contract.errors import (
     CallError,
     Denied,
@@ -250,6 +251,21 @@ def gather(operations: Iterable[Operation[T]]) -> Operation[list[T | ToolError]]
             return results
         running = waiting
         replies = yield requests
+
+
+def gather_all(operations: Iterable[Operation[T]]) -> Operation[list[T]]:
+    """Return the results of independent operations, which share round trips a chunk at a time.
+
+    An error is raised once its chunk has ended, and the later chunks do not start.
+    """
+    results: list[T] = []
+    remaining = iter(operations)
+    while chunk := list(islice(remaining, limit("chunk_jobs"))):
+        for result in (yield from gather(chunk)):
+            if isinstance(result, ToolError):
+                raise result
+            results.append(result)
+    return results
 
 
 def _advance(operation: Operation[Any], reply: Any) -> Any:

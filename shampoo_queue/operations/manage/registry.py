@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -19,6 +20,7 @@ from shampoo_queue.operations.calls.arguments import check_integer, check_name, 
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.calls.global_keys import write_global_key
 from shampoo_queue.operations.calls.request_ids import is_final
+from shampoo_queue.operations.calls.tool_script import gather_all
 from shampoo_queue.operations.manage.controls import ProfileOperations
 from shampoo_queue.operations.queries.paging import encode_cursor
 from shampoo_queue.operations.queries.scope import run_query
@@ -126,13 +128,10 @@ class RegistryOperations(ProfileOperations):
 
         Concurrent calls are safe. No right is removed, and a disabled principal stays disabled.
         """
-        try:
+        with suppress(PrincipalExists):
             return (yield from self.add_principal(principal, conductor=conductor, grants=grants))
-        except PrincipalExists:
-            changed = False
         # Add the grants first, so that the principal does not become a conductor if a grant is rejected.
-        for project in grants:
-            changed |= yield from self.grant(principal, project)
+        changed = any((yield from gather_all(self.grant(principal, project) for project in grants)))
         if conductor:
             changed |= yield from self.set_conductor(principal)
         return changed

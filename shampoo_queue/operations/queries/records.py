@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -17,6 +17,7 @@ from shampoo_queue.contract.results import JobInfo, LaneRecord
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.remote import remote
+from shampoo_queue.operations.calls.tool_script import gather_all
 from shampoo_queue.operations.queries import paging
 from shampoo_queue.operations.queries.job_rows import decode_job
 from shampoo_queue.operations.queries.lanes import read_lane
@@ -70,8 +71,7 @@ def get_job(scope: Scope, job_id: str, *, payload: bool = False) -> Operation[Jo
         job = preview.job.model_copy(update={"payload": preview.payload})
     else:
         job = (yield from preview_job(scope, job_id)).job
-    (job,) = yield from _add_lanes(scope, [job])
-    return job
+    return _with_lane(job, (yield from _find_lane(scope, job)))
 
 
 def preview_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operation[JobPreview]:
@@ -89,20 +89,24 @@ def preview_job(scope: Scope, job_id: str, *, payload_bytes: int = 0) -> Operati
     )
 
 
-def _add_lanes(scope: Scope, jobs: Iterable[JobInfo]) -> Operation[tuple[JobInfo, ...]]:
-    """Return the jobs with their `lane` filled in, where the scope may see that lane."""
-    lanes: dict[str, LaneRecord] = {}
-    result = []
-    for job in jobs:
-        if job.lane_id and job.lane_id not in lanes:
-            with suppress(UnknownLane):
-                fields = yield from read_lane(scope, job.lane_id, job.job_id)
-                lanes[job.lane_id] = LaneRecord.model_validate(fields)
-        if job.lane_id in lanes:
-            result.append(job.model_copy(update={"lane": lanes[job.lane_id]}))
-        else:
-            result.append(job)
-    return tuple(result)
+def _find_lane(scope: Scope, job: JobInfo) -> Operation[LaneRecord | None]:
+    """Return a job's lane, or None if it has none or the scope may not see it."""
+    if job.lane_id:
+        with suppress(UnknownLane):
+            return LaneRecord.model_validate((yield from read_lane(scope, job.lane_id, job.job_id)))
+    return None
+
+
+def _with_lane(job: JobInfo, lane: LaneRecord | None) -> JobInfo:
+    return job.model_copy(update={"lane": lane}) if lane else job
+
+
+def _add_lanes(scope: Scope, jobs: Sequence[JobInfo]) -> Operation[tuple[JobInfo, ...]]:
+    """Return the jobs with their `lane` filled in. Each lane is read once, and all in one round trip."""
+    by_lane = {job.lane_id: job for job in jobs}
+    found = yield from gather_all(_find_lane(scope, job) for job in by_lane.values())
+    lanes = dict(zip(by_lane, found, strict=True))
+    return tuple(_with_lane(job, lanes[job.lane_id]) for job in jobs)
 
 
 def list_jobs(

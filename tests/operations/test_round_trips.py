@@ -1,0 +1,111 @@
+"""Work on many records shares its round trips to Redis, so that a distant server does not multiply its time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+from unittest import mock
+
+import pytest
+
+from shampoo_queue import Client, admin
+from shampoo_queue.contract.errors import LimitReached
+from shampoo_queue.operations import plans
+from shampoo_queue.storage.steps import ScriptCall
+from shampoo_queue.transport.sync_io import SyncTransport
+from tests.support.queue import Queue
+
+T = TypeVar("T")
+
+
+def count_round_trips(call: Callable[[], T]) -> tuple[int, T]:
+    with mock.patch.object(
+        SyncTransport, "_send_pipeline", autospec=True, side_effect=SyncTransport._send_pipeline
+    ) as spy:
+        result = call()
+    return spy.call_count, result
+
+
+@pytest.fixture
+def client(queue: Queue) -> Client:
+    return queue.principal("c", "p", conductor=True)
+
+
+def create_lanes(client: Client, count: int) -> tuple[str, list[str]]:
+    quorum_id = client.quorum_open("p").quorum_id
+    branches = [f"lanes/search/task{number}" for number in range(count)]
+    return quorum_id, [client.lane_create(quorum_id=quorum_id, branch=branch).lane_id for branch in branches]
+
+
+def test_page_of_jobs_reads_its_lanes_at_once(queue: Queue, client: Client) -> None:
+    _, lane_ids = create_lanes(client, 30)
+    wanted = [*lane_ids, None, *lane_ids]
+    client.create_many({"kind": "k", "project": "p", "lane_id": lane_id} for lane_id in wanted)
+
+    trips, page = count_round_trips(queue.shampoo.ops.jobs)
+
+    assert [job.lane and job.lane.lane_id for job in page.entries] == wanted[::-1]
+    assert trips == 2
+
+
+def test_plan_reads_its_tasks_side_by_side(client: Client) -> None:
+    quorum_id, lane_ids = create_lanes(client, 30)
+    job_ids = [client.enqueue(kind="code", lane_id=lane_id).job_id for lane_id in lane_ids]
+    for lane_id, job_id in zip(lane_ids, job_ids, strict=True):
+        client.lane_note(lane_id=lane_id, key="status:1", text=plans.Status("code", job_id=job_id).encode())
+
+    trips, rows = count_round_trips(lambda: client.execute(plans.read_tasks(client.caller, "search", quorum_id)))
+
+    assert [row.job and row.job.job_id for row in rows] == job_ids
+    assert trips == 5
+
+
+def test_list_of_plans_reads_the_abandoned_lanes_side_by_side(client: Client) -> None:
+    _, lane_ids = create_lanes(client, 30)
+    for lane_id in lane_ids[:10]:
+        client.lane_note(lane_id=lane_id, key="status:1", text=plans.Status(plans.REMOVED).encode())
+    for lane_id in lane_ids:
+        client.lane_set_state(lane_id=lane_id, state="cancelled")
+
+    trips, [run] = count_round_trips(lambda: client.execute(plans.list_runs(client.caller)))
+
+    assert {lane["lane_id"] for lane in run.lanes} == set(lane_ids[10:])
+    assert trips == 3
+
+
+def test_missing_grants_are_added_a_hundred_at_a_time(queue: Queue, client: Client) -> None:
+    grants = ["p", *(f"shop{number:03}" for number in range(249))]
+
+    def ensure() -> bool:
+        return queue.shampoo.registry.ensure_principal("c", conductor=False, grants=grants)
+
+    assert count_round_trips(ensure) == (4, True)
+    assert count_round_trips(ensure) == (4, False)
+    assert client.grants() == grants
+
+
+def test_rejected_grant_is_raised_and_makes_no_conductor(queue: Queue) -> None:
+    registry = queue.shampoo.registry
+    registry.add_principal("w", grants=[f"shop{number}" for number in range(1_000)])
+
+    with pytest.raises(LimitReached):
+        registry.ensure_principal("w", conductor=True, grants=["shop1", "new", "shop2"])
+
+    assert not registry.principals()[0].conductor
+
+
+def test_doctor_sends_a_read_once_for_all_checks_of_a_call(queue: Queue, client: Client) -> None:
+    client.create_many([{"kind": "k", "project": "p"}] * 20)
+    calls: list[Any] = []
+    perform = SyncTransport._perform
+
+    def record(transport: SyncTransport, step: Any) -> Any:
+        if isinstance(step, ScriptCall) and step.script == "inspect":
+            calls.append([argument for argument in step.arguments if isinstance(argument, bytes)])
+        return perform(transport, step)
+
+    with mock.patch.object(SyncTransport, "_perform", record):
+        assert admin.doctor(queue.shampoo) == []
+
+    assert max(map(len, calls)) > 20
+    assert all(len(set(reads)) == len(reads) for reads in calls)
