@@ -170,14 +170,15 @@ def events_after(
 ) -> Operation[list[Event]]:
     """Return the events that follow the event ID ``after``, oldest first, for the profile or one entity.
 
-    ``limit`` is clamped to 1..1,000. A shorter list means there are no more events. In the profile's history, the
-    first event after a gap has ``missed``. One entity's history may lack its oldest events, without such a mark.
+    A list shorter than ``limit`` means there are no more events. In the profile's history, ``limit`` is clamped to
+    1..1,000, and the first event after a gap has ``missed``. One entity's history may lack its oldest events, without
+    such a mark. It takes any ``limit``, and costs as much with a low one, so read it in one call.
     """
     if after is not None and not re.fullmatch(r"[0-9]{1,18}", str(after)):
         raise InvalidArgument("after must be an event ID")
     if entity_id is not None and not (isinstance(entity_id, str) and entity_id and is_unicode(entity_id)):
         raise InvalidArgument("entity_id must be a non-empty string")
-    limit = clamp("limit", limit, _MAX_PAGE_SIZE)
+    limit = clamp("limit", limit, _MAX_PAGE_SIZE if entity_id is None else sys.maxsize)
     start = str(after or "")
     if entity_id is None:
         page = yield from _read_events(operator, "event_list", encode_cursor(start), limit, "", "{}")
