@@ -13,10 +13,11 @@ from typing import Any
 from benchmarks.harness import BenchmarkError
 from benchmarks.width.handlers import KIND
 from benchmarks.width.profile import HOUR, RARE_CRON, RARE_KIND, RARE_TEXT, Profile
-from shampoo_queue import AttemptError
+from shampoo_queue import AttemptError, JobOutcome
 from shampoo_queue.conductor.plan import MAX_TASKS
 from shampoo_queue.contract.results import JobClaimResult
 from shampoo_queue.operations.jobs.workers import send_heartbeat
+from shampoo_queue.operations.plans import Status
 from shampoo_queue.operations.reports.stats import read_info
 from shampoo_queue.server.metrics import CACHE_SECONDS
 
@@ -133,6 +134,14 @@ def job_with_events(profile: Profile) -> Case:
     return Case({"job_id": claim.job_id}, shows=["job.created", "job.claimed", "job.released"])
 
 
+def job_with_many_events(profile: Profile) -> Case:
+    claim = _claim(profile)
+    for _ in range(profile.size // 4):
+        _, [claim] = profile.client.finish_and_claim([JobOutcome(claim, "deferred")], 1, kind=claim.kind)
+    profile.client.complete(claim)
+    return Case({"job_id": claim.job_id}, shows=["job.created", "job.completed"])
+
+
 def job_with_log(profile: Profile) -> Case:
     claim = _claim(profile)
     lines = [f"step {number} of 200" for number in range(200)]
@@ -196,6 +205,13 @@ def jobs_to_retry(profile: Profile) -> Case:
 def jobs_to_cancel(profile: Profile) -> Case:
     profile.create(_make_many(profile))
     return _expect_all(profile, "failed")
+
+
+def claims_to_release(profile: Profile) -> Case:
+    count = len(profile.create(_make_many(profile)))
+    for start in range(0, count, 500):
+        profile.client.claim_many(min(500, count - start), kind=KIND)
+    return _expect_all(profile, "queued")
 
 
 def jobs_to_run_now(profile: Profile) -> Case:
@@ -332,7 +348,7 @@ def running_batch(profile: Profile) -> Case:
 def completed_batch(profile: Profile) -> Case:
     batch_id, job_ids = _load_batch(profile)
     profile.finish(len(job_ids), kind=KIND)
-    return Case({"batch_id": batch_id}, shows=[job_ids[0], job_ids[-1]])
+    return Case({"batch_id": batch_id}, shows=[job_ids[0], job_ids[-1], "text"])
 
 
 def batch_to_retry(profile: Profile) -> Case:
@@ -390,9 +406,25 @@ def jobs_to_prune(profile: Profile) -> Case:
     return Case(is_done=lambda: profile.queue.ops.status().jobs["completed"] <= 10)
 
 
+# Plans
+
+
+def _count_tasks(profile: Profile) -> int:
+    return min(MAX_TASKS, math.ceil(profile.size / 200))
+
+
+def running_plan(profile: Profile) -> Case:
+    name, job_ids = uuid.uuid4().hex, []
+    for number in range(_count_tasks(profile)):
+        lane_id = profile.client.lane_create(quorum_id=profile.quorums[0], branch=f"lanes/{name}/task-{number}").lane_id
+        job_ids += profile.create([_make_job(profile, lane_id=lane_id)])
+        profile.client.lane_note(lane_id=lane_id, key="status:1", text=Status("code", job_id=job_ids[-1]).encode())
+    return Case(extras={"name": name, "quorum_id": profile.quorums[0]}, shows=job_ids)
+
+
 def plan_file(profile: Profile) -> Case:
-    """A task for every 400 jobs, up to the limit. Each comes after the three before it."""
-    names = [f"task-{number}" for number in range(min(MAX_TASKS, math.ceil(profile.size / 400)))]
+    """Each task comes after the three before it."""
+    names = [f"task-{number}" for number in range(_count_tasks(profile))]
     lines = ['repo = "https://git.example/shop.git"']
     for number, name in enumerate(names):
         prompt = json.dumps(profile.inputs.make_text(), ensure_ascii=False)

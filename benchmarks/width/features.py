@@ -128,6 +128,7 @@ FEATURES = (
         | command("job run-now --kind {kind} --status delayed --yes")
         | form("/ui/bulk/run-now?kind={kind}&status=delayed", "/run-now"),
     ),
+    Feature("pause and release", "linear", cases.claims_to_release, command("pause --kind {kind} --release")),
     Feature("run jobs", "linear", cases.jobs_to_run, WORKER),
     Feature("run groups", "linear", cases.groups_to_run, WORKER),
     Feature("run delayed jobs", "linear", cases.delayed_jobs_to_run, WORKER),
@@ -175,7 +176,16 @@ FEATURES = (
         library(lambda queue, _: queue.ops.failures()) | command("failures") | page("/ui/failures") | fcall("failures"),
     ),
     Feature("newest events", "constant", cases.newest_jobs, page("/ui/history")),
-    Feature("all events", "linear", cases.all_jobs, library(programs.read_history) | command("history --all")),
+    Feature(
+        "a long history",
+        "linear",
+        cases.job_with_many_events,
+        library(lambda queue, case: queue.history(case.values["job_id"], limit=10**8))
+        | command("history {job_id} --limit 100000000"),
+    ),
+    Feature(
+        "all events", "linear", cases.all_jobs, library(programs.read_history) | command("history --limit 100000000")
+    ),
     Feature(
         "workers",
         "linear",
@@ -200,7 +210,12 @@ FEATURES = (
         cases.newest_batch,
         tool("batch_list") | command("batch list") | page("/ui/batches") | fcall("batches"),
     ),
-    Feature("a batch's results", "linear", cases.completed_batch, library(programs.read_results)),
+    Feature(
+        "a batch's results",
+        "linear",
+        cases.completed_batch,
+        library(programs.read_results) | command("job list --batch {batch_id} --all"),
+    ),
     Feature(
         "retry a batch",
         "linear",
@@ -247,5 +262,6 @@ FEATURES = (
     Feature("doctor", "linear", cases.sound_profile, library(lambda queue, _: admin.doctor(queue)) | command("doctor")),
     Feature("export", "linear", cases.all_jobs, library(programs.export_jobs) | command("export")),
     Feature("prune", "linear", cases.jobs_to_prune, command("prune")),
+    Feature("show a plan", "linear", cases.running_plan, page("/ui/plans/{name}?quorum_id={quorum_id}")),
     Feature("validate a plan", "linear", cases.plan_file, library(lambda _, case: load_plan(case.values["path"]))),
 )

@@ -44,7 +44,7 @@ def find_excess(work: Work, usual: Cost, large: Cost) -> list[str]:
     ]
 
 
-def measure_call(site: Site, interface: str, call: Call, case: Case, *, bare_command_kib: int) -> Cost:
+def measure_call(site: Site, interface: str, call: Call, case: Case, bare_command_kib: int) -> Cost:
     """Make a call and check it. A command's memory is counted from `bare_command_kib`."""
     pid = {LIBRARY: os.getpid(), REDIS_CLI: site.server.pid}.get(interface, site.serve_pid)
     Path(f"/proc/{pid}/clear_refs").write_text("5")  # resets the peak to the present size

@@ -42,7 +42,7 @@ def load_batch(queue: Shampoo, case: Case) -> object:
 
 
 def read_results(queue: Shampoo, case: Case) -> object:
-    return {job_id: queue.client().result(job_id) for job_id in list_ids(queue, batch_id=case.values["batch_id"])}
+    return {job.job_id: job.result for job in _list_jobs(queue, batch_id=case.values["batch_id"])}
 
 
 def read_history(queue: Shampoo, _case: Case) -> object:

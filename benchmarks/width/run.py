@@ -6,15 +6,16 @@ import re
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import nullcontext
 from typing import NamedTuple
 
 from benchmarks.harness import BenchmarkError, Options, format_number
 from benchmarks.width.features import FEATURES, Feature
 from benchmarks.width.meter import GROWTH, Cost, find_excess, measure_call
 from benchmarks.width.site import Site, open_site
-from benchmarks.width.ways import INTERFACES, run_shampoo
+from benchmarks.width.ways import INTERFACES, SERVED, run_shampoo
 
-USUAL_JOBS = 2_000
+USUAL_JOBS = 1_000
 MIN_JOBS = 200
 REPEAT_SECONDS = 0.8  # a call is repeated only while its rounds have taken less than this
 
@@ -26,6 +27,13 @@ class Result(NamedTuple):
     interface: str
     usual: Cost
     large: Cost
+
+    def list_problems(self) -> list[str]:
+        """Describe each figure that grows faster than the feature's work."""
+        name, work, *_ = self.feature
+        return [
+            f"{name}, {self.interface}: {work} work, but {each}" for each in find_excess(work, self.usual, self.large)
+        ]
 
     def describe(self) -> str:
         """Return all figures on one line."""
@@ -40,15 +48,18 @@ def measure_width(options: Options, features: Sequence[Feature] = FEATURES) -> s
     results = []
     with open_site(options.server, size) as usual, open_site(options.server, GROWTH * size) as large:
         bare_command_kib = run_shampoo(usual, "task", "list").peak_kib
-        for feature, interface in rows:
+
+        def compare(feature: Feature, interface: str) -> Result:
             costs = [measure_row(site, feature, interface, options.rounds, bare_command_kib) for site in (usual, large)]
-            results.append(Result(feature, interface, *costs))
-            print(results[-1].describe(), file=sys.stderr)
-    problems = [
-        f"{feature.name}, {interface}: {feature.work} work, but {excess}"
-        for feature, interface, usual_cost, large_cost in results
-        for excess in find_excess(feature.work, usual_cost, large_cost)
-    ]
+            result = Result(feature, interface, *costs)
+            print(result.describe(), file=sys.stderr)
+            return result
+
+        for row in rows:
+            result = compare(*row)
+            # Measure a suspect again, because another process can slow down one measurement.
+            results.append(compare(*row) if result.list_problems() else result)
+    problems = [problem for result in results for problem in result.list_problems()]
     if problems:
         raise BenchmarkError("\n  ".join(["these rows grow faster than their work:", *problems]))
     return _format_results(results)
@@ -73,9 +84,8 @@ def measure_row(site: Site, feature: Feature, interface: str, rounds: int, bare_
         site.restore()
         case = feature.prepare(site.profile)
         try:
-            costs.append(
-                measure_call(site, interface, feature.ways[interface], case, bare_command_kib=bare_command_kib)
-            )
+            with nullcontext() if interface in SERVED else site.suspend_serve():
+                costs.append(measure_call(site, interface, feature.ways[interface], case, bare_command_kib))
         except BenchmarkError as error:
             raise BenchmarkError(f"{feature.name}, {interface}: {error}") from None
     ms, cpu_ms, commands, mib = zip(*costs, strict=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -35,6 +36,15 @@ class Site:
         if self._count_changes() - self.restored_at > self.profile.size // 2:
             self.server.client.execute_command("DEBUG", "RELOAD", "NOSAVE")  # type: ignore[no-untyped-call]
             self.restored_at = self._count_changes()
+
+    @contextmanager
+    def suspend_serve(self) -> Iterator[None]:
+        """Keep the upkeep of `shampoo serve` out of a measurement that does not use it."""
+        os.kill(self.serve_pid, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            os.kill(self.serve_pid, signal.SIGCONT)
 
     def _count_changes(self) -> int:
         info: Any = self.server.client.info("persistence")

@@ -27,6 +27,7 @@ LIBRARY, COMMAND_LINE, HTTP, MCP, DASHBOARD, REDIS_CLI = INTERFACES = (
     "dashboard",
     "redis-cli",
 )
+SERVED = (HTTP, MCP, DASHBOARD)  # by `shampoo serve`
 
 
 class Reply(NamedTuple):
