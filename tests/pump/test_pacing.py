@@ -8,6 +8,7 @@ import socket
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from itertools import pairwise
 from typing import Any
 from unittest.mock import patch
 
@@ -16,7 +17,7 @@ import pytest
 from shampoo_queue.pump import Pump, Sender
 from shampoo_queue.pump.deliver import DeliveryResult
 from shampoo_queue.pump.network import Address, SystemResolver
-from shampoo_queue.pump.pacing import NoTurn, Pacer
+from shampoo_queue.pump.pacing import Barrier, NoTurn, Pacer
 from tests.pump.helpers import (
     LOOPBACK,
     LoopClock,
@@ -307,3 +308,28 @@ def test_stop_returns_deliveries_that_wait_for_the_pacer(
         pump.worker.stop()
         wait_until(lambda: pump.worker.stats().state == "stopped", "the pump has stopped", 60)
     assert {(job.state, job.attempts) for job in map(producer.client.job, jobs)} == {("queued", 0)}
+
+
+@pytest.mark.parametrize(("arrivals", "batches"), [(1, [1]), (3, [3]), (8, [4, 4])])
+def test_completions_wait_for_each_other_only_while_more_arrive(arrivals: int, batches: list[int]) -> None:
+    async def count_by_iteration() -> list[int]:
+        barrier = Barrier(4)
+        waiters: list[Any] = []
+        opened = [0]
+        for iteration in range(arrivals + 3):
+            if iteration < arrivals:
+                waiters.append(barrier.wait())
+            await asyncio.sleep(0)
+            opened.append(sum(waiter.done() for waiter in waiters))
+        return [after - before for before, after in pairwise(opened) if after > before]
+
+    assert asyncio.run(count_by_iteration()) == batches
+
+
+@in_event_loop
+async def test_cancelled_completion_holds_up_no_other() -> None:
+    barrier = Barrier(4)
+    cancelled, other = asyncio.ensure_future(barrier.wait()), asyncio.ensure_future(barrier.wait())
+    cancelled.cancel()
+    await settle()
+    assert other.done()
