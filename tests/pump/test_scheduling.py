@@ -242,3 +242,30 @@ def test_stop_finishes_requests_and_leaves_other_attempts_unused(queue: Queue, p
 def test_invalid_settings_are_rejected(options: dict[str, Any]) -> None:
     with pytest.raises(ConfigurationError):
         Pump(**options)
+
+
+@pytest.mark.parametrize(
+    ("options", "attempts"), [({}, 7), ({"max_attempts": 2}, 2), ({"max_attempts": 5}, 5), ({"max_attempts": 20}, 7)]
+)
+def test_long_schedule_is_followed_unless_the_creator_chose_fewer_attempts(
+    queue: Queue, producer: Producer, sink: Sink, options: dict[str, Any], attempts: int
+) -> None:
+    [job_id] = enqueue(producer, sink.on("/", 500), **options)
+    with run_pump(queue, retry_schedule=[0] * 6):
+        job = producer.wait(job_id)
+    assert (job.status, len(sink.requests)) == ("failed", attempts)
+
+
+def test_long_schedule_keeps_the_five_attempts_of_job_create(queue: Queue, producer: Producer, sink: Sink) -> None:
+    with run_pump(queue, retry_schedule=[0] * 6):
+        job = producer.wait(producer.create(sink.on("/", 500)))
+    assert (job.status, len(sink.requests)) == ("failed", 5)
+
+
+@pytest.mark.parametrize(("schedule", "attempts"), [(None, 5), ([60], 5), ([60] * 5, 6)])
+def test_only_a_long_schedule_that_was_chosen_changes_a_jobs_attempts(
+    queue: Queue, producer: Producer, sink: Sink, schedule: list[int] | None, attempts: int
+) -> None:
+    [job_id] = enqueue(producer, sink.on("/", 200))
+    with run_pump(queue, retry_schedule=schedule):
+        assert producer.wait(job_id).max_attempts == attempts
