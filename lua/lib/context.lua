@@ -168,7 +168,7 @@ function Context.open(keys, args)
     next_deadline = profile[6] and NUMBER[profile[6]] or NEVER, -- see deadlines.lua
     has_idle_workers = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see idle_workers.lua
     group_waits_until = profile[7] and NUMBER[profile[7]], -- see groups.lua
-    eviction_checked_at = tonumber(profile[8]) or 0, -- see eviction.lua
+    eviction_checked_at = NUMBER[profile[8]] or 0, -- see eviction.lua
     batches_due = profile[9] and NUMBER[profile[9]] or NEVER, -- see batch_upkeep.lua
     controls = profile[4] and read_controls(profile_key),
     conductor = false,

@@ -34,6 +34,7 @@ local try_call = redis.pcall
 local type = type
 local unpack = unpack
 local MARKER_BYTE = byte(Groups.MARKER)
+local CHUNK_BYTES = Limits.chunk_bytes
 local STAYS = 'stays'
 local LARGE_BATCH = 24
 -- One byte longer than the default `zset-max-listpack-value`, so that adding it converts a sorted set to a skip list.
@@ -52,7 +53,7 @@ end)
 local Leases = {}
 
 function Leases.is_full(chunk)
-  return chunk.bytes >= Limits.chunk_bytes
+  return chunk.bytes >= CHUNK_BYTES
 end
 
 local function is_count(text)
@@ -93,11 +94,12 @@ local BATCH_OPTIONS = Memo.new(function(batch_id)
 end)
 
 local function add_to_chunk(chunk, queue, job_id, fence, attempts, lease_until, options, payload)
-  local size = #chunk.claims + 1
+  local claims, contents = chunk.claims, chunk.contents
+  local size = #claims + 1
   local project = ENCODED[queue.project]
-  chunk.claims[size] = job_id .. ' ' .. fence .. ' ' .. attempts .. ' ' .. lease_until .. ' ' .. project .. options
-  chunk.contents[2 * size - 1] = queue.kind
-  chunk.contents[2 * size] = payload
+  claims[size] = job_id .. ' ' .. fence .. ' ' .. attempts .. ' ' .. lease_until .. ' ' .. project .. options
+  contents[2 * size - 1] = queue.kind
+  contents[2 * size] = payload
   chunk.bytes = chunk.bytes + #payload
 end
 
@@ -264,7 +266,7 @@ local function lease(ctx, chunk, queue, job_id, group, group_limit)
     options = encode_options(max_attempts, refunded, expiries, trace, batch_id, lane_id, group, group_limit)
   end
   add_to_chunk(chunk, queue, job_id, fence, attempts, chunk.lease_until_text, options, payload)
-  Metrics.add(queue, 'wait', ctx.now - (tonumber(ready_at or changed_at or created_at) or ctx.now))
+  Metrics.add(queue, 'wait', ctx.now - (NUMBER[ready_at or changed_at or created_at] or ctx.now))
   -- Stage 5: choose the sorted set for the lease.
   if NUMBER[attempts] < attempt_limit then
     return 'leases'
@@ -383,7 +385,7 @@ local function lease_entries(ctx, chunk, queue, entries, count)
   local used = 0
   for n = 1, count do
     local job_id = entries[n]
-    if not job_id or byte(job_id) == MARKER_BYTE or Leases.is_full(chunk) then
+    if not job_id or byte(job_id) == MARKER_BYTE or chunk.bytes >= CHUNK_BYTES then
       break
     end
     local index = lease(ctx, chunk, queue, job_id)

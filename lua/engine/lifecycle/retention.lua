@@ -159,16 +159,10 @@ local function select_job(ctx, selection, excess, job_id)
   end
   bytes = NUMBER[bytes] or 0
   excess.bytes = excess.bytes - bytes
-  local job = {
-    id = job_id,
-    project = project,
-    kind = kind,
-    bytes = bytes,
-    lane_id = lane_id,
-    is_parent = has_dependents,
-    has_log = log,
-    batch_id = batch_id,
-  }
+  local job = { id = job_id, project = project, kind = kind, bytes = bytes }
+  if lane_id or has_dependents or log or batch_id then -- without these, the table is half the size
+    job.lane_id, job.is_parent, job.has_log, job.batch_id = lane_id, has_dependents, log, batch_id
+  end
   if state == 'failed' then
     job.blocked_by = call('HGET', key, 'blocked_by')
   end

@@ -153,12 +153,11 @@ function Finished.add(ctx, queue, job, state, event)
     local index = Finished.index_for(job, state)
     call('ZADD', Finished.key(ctx, index), event, job.id)
   else
-    if not queue.completed then
-      queue.completed = {}
-    end
-    local size = #queue.completed
-    queue.completed[size + 1] = event
-    queue.completed[size + 2] = job.id
+    local completed = queue.completed or {}
+    local size = #completed
+    completed[size + 1] = event
+    completed[size + 2] = job.id
+    queue.completed = completed
   end
   if job.after or job.after_any then
     release_parents(ctx, job)

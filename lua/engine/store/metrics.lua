@@ -47,25 +47,30 @@ local FIELDS = Memo.new(function(series)
   end
   return fields
 end)
+-- The position in BOUNDS of a duration's bucket. Many jobs of a chunk have waited or run for the same time.
+local BUCKET = Memo.new(function(ms)
+  local n = 1
+  while ms > BOUNDS[n] do
+    n = n + 1
+  end
+  return n
+end)
 local Metrics = {}
 
 -- Counts a claim (`wait`) or an outcome, with its duration if it has one. Buffered until `flush`.
 function Metrics.add(queue, series, ms)
   -- `first = nil` stores nothing, but makes Lua preallocate room for one table entry. That is usually enough for a call
   -- with one job.
-  if not queue.metrics then
-    queue.metrics = { first = nil }
-  end
   local buffer = queue.metrics
+  if not buffer then
+    buffer = { first = nil }
+    queue.metrics = buffer
+  end
   local fields = FIELDS[series]
   local field = fields.untimed
   local amount = 1
   if ms then
-    local n = 1
-    while ms > BOUNDS[n] do
-      n = n + 1
-    end
-    field = fields[n]
+    field = fields[BUCKET[ms]]
     if ms > MAX_PACKED_MS then
       buffer[fields.sum] = (buffer[fields.sum] or 0) + ms
     elseif ms > 0 then
