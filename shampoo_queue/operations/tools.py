@@ -32,7 +32,8 @@ from shampoo_queue.operations.calls.request_ids import check_request_id
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, convert_result
 from shampoo_queue.operations.jobs import creation, leases, logs, outcomes, retries, waiting
 from shampoo_queue.operations.queries import history, records
-from shampoo_queue.operations.reports import explain, stats
+from shampoo_queue.operations.reports import explain
+from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util.masking import mask_start
 
@@ -220,7 +221,7 @@ QUERIES: dict[str, Callable[..., Operation[ToolReply | Fields]]] = {
     "job_log": logs.job_log,
     "job_list": _list_jobs,
     "job_history": partial(_read_page, "events", history.job_history),
-    "queue_status": stats.count_jobs,
+    "queue_status": count_jobs,
     "job_explain": explain.explain_job,
 }
 

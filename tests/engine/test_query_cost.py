@@ -13,9 +13,9 @@ from shampoo_queue.operations.lanes import get_lane
 from shampoo_queue.operations.queries.history import event_before, job_history, list_events
 from shampoo_queue.operations.queries.records import list_claims, list_jobs, preview_job
 from shampoo_queue.operations.queries.triage import group_failures
+from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.operations.reports.rates import read_rates
-from shampoo_queue.operations.reports.stats import count_jobs
 from shampoo_queue.storage.steps import Operation
 from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step
 from tests.support.queue import Clock, Queue

@@ -15,7 +15,7 @@ from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.queries.job_rows import decode_job
 from shampoo_queue.operations.queries.scope import Scope, check_filters, run_query
-from shampoo_queue.operations.reports.stats import QueueCounts
+from shampoo_queue.operations.reports.counts import QueueCounts
 from shampoo_queue.operations.schedules import RUNNING_STATUSES, list_schedules
 from shampoo_queue.storage.codec import decode_text, decode_timestamp
 from shampoo_queue.storage.steps import Operation

@@ -16,7 +16,7 @@ from shampoo_queue.contract.errors import CallError, NotDurable, RequestRejected
 from shampoo_queue.operations.jobs.bulk import FinishAndClaimReply, worker_finish_and_claim
 from shampoo_queue.operations.jobs.leases import report_progress
 from shampoo_queue.operations.jobs.waiting import POLL_SECONDS, unregister_waiter, wait_for_wakeup
-from shampoo_queue.operations.reports.stats import has_due_jobs
+from shampoo_queue.operations.reports.counts import has_due_jobs
 from shampoo_queue.util import systemd
 from shampoo_queue.util.clock import now
 from shampoo_queue.worker.handlers import list_max_attempts

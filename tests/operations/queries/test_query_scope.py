@@ -13,9 +13,9 @@ from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.queries.history import events_after, job_history, lane_history, list_events
 from shampoo_queue.operations.queries.lanes import list_lanes, read_lane
 from shampoo_queue.operations.queries.records import get_job, list_claims, list_jobs
+from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.operations.reports.rates import read_kind_rates, read_rates
-from shampoo_queue.operations.reports.stats import count_jobs
 from shampoo_queue.storage.steps import Operation
 from tests.operations.helpers import MISSING_ID, PROJECT_A, WILDCARD, all_jobs
 from tests.support.queue import Clock, Queue

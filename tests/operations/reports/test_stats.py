@@ -10,7 +10,7 @@ import pytest
 from shampoo_queue import JobOutcome
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.manage.controls import PauseTarget
-from shampoo_queue.operations.reports.stats import count_jobs
+from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.helpers import PROJECT_A, WILDCARD
 from tests.support.queue import Clock, Queue
@@ -156,7 +156,7 @@ def test_wait_of_a_retried_job_starts_at_the_retry(queue: Queue, clock: Clock) -
 
 
 def test_count_is_partial_if_groups_remain(unaudited: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shampoo_queue.operations.reports.stats._MAX_GROUP_PAGES", 1)
+    monkeypatch.setattr("shampoo_queue.operations.reports.counts._MAX_GROUP_PAGES", 1)
     block_groups(unaudited, 501, "delayed")
     assert unaudited.shampoo.execute(count_jobs(unaudited.shampoo.operator)).partial
     assert not unaudited.shampoo.ops.status().partial
@@ -186,7 +186,7 @@ def test_many_groups_do_not_hide_the_wait_of_another_queue(unaudited: Queue, cau
 def test_only_a_thorough_count_passes_the_page_limit(
     unaudited: Queue, monkeypatch: pytest.MonkeyPatch, field: str
 ) -> None:
-    monkeypatch.setattr("shampoo_queue.operations.reports.stats.MAX_QUEUE_PAGES", 1)
+    monkeypatch.setattr("shampoo_queue.operations.reports.counts.MAX_QUEUE_PAGES", 1)
 
     def count(client_id: str, thorough: bool = False) -> tuple[int, bool]:
         counts = unaudited.shampoo.execute(count_jobs(Caller(client_id), thorough=thorough))

@@ -15,7 +15,7 @@ import pytest
 
 from shampoo_queue import Client
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.operations.reports import stats
+from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import shared_queries
 from shampoo_queue.server.ui.outcomes import Outcomes
@@ -48,10 +48,10 @@ def spy(monkeypatch: pytest.MonkeyPatch) -> Spy:
 
     async def run_and_record(user: RequestContext, query: Any, /, *args: Any, **kwargs: Any) -> Any:
         spy.queries.append(query.__name__)
-        if query is stats.count_jobs and spy.before_count:
+        if query is count_jobs and spy.before_count:
             await asyncio.to_thread(spy.before_count.pop())
         result = await run(user, query, *args, **kwargs)
-        if query is stats.count_jobs and spy.after_count:
+        if query is count_jobs and spy.after_count:
             await asyncio.to_thread(spy.after_count.pop())
         return result
 

@@ -8,7 +8,8 @@ from starlette.responses import Response
 
 from shampoo_queue.operations.queries import records, triage
 from shampoo_queue.operations.queries.search import read_snippets
-from shampoo_queue.operations.reports import explain, stats
+from shampoo_queue.operations.reports import explain
+from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.server.ui import choices
 from shampoo_queue.server.ui.addresses import to_arguments
 from shampoo_queue.server.ui.rendering import Page
@@ -29,5 +30,5 @@ async def show_failures(page: Page) -> Response:
             return page.render("cause.html", now=detail.now, group=group, detail=detail, **values)
     values["now"] = page.shared.as_of
     if failures.partial:
-        values["counts"] = await page.shared.run(stats.count_jobs)
+        values["counts"] = await page.shared.run(count_jobs)
     return page.render("failures.html", **values)

@@ -11,7 +11,7 @@ from starlette.responses import Response
 from shampoo_queue.contract.text import clean_id, encode_id
 from shampoo_queue.operations.queries import records, short_ids, triage
 from shampoo_queue.operations.queries.search import read_snippets
-from shampoo_queue.operations.reports import stats
+from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import choices
 from shampoo_queue.server.ui.addresses import JOB_FILTERS, PAGE_SIZE, describe_paging, to_arguments
@@ -65,7 +65,7 @@ async def _search_kinds_and_errors(page: Page, filters: Mapping[str, str]) -> di
     text = filters.get("search", "").lower()
     if not text or page.get("cursor"):
         return {"matching_kinds": [], "matching_causes": []}
-    counts = await page.shared.run(stats.count_jobs)
+    counts = await page.shared.run(count_jobs)
     failures = await page.shared.run(
         triage.group_failures, **to_arguments(page.read_filters("kind", "project", "batch"))
     )

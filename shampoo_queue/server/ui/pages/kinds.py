@@ -9,7 +9,8 @@ from starlette.responses import Response
 
 from shampoo_queue.contract.errors import NotFound
 from shampoo_queue.operations.queries import triage
-from shampoo_queue.operations.reports import rates, stats, unserved
+from shampoo_queue.operations.reports import rates, unserved
+from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.server.ui import charts, choices
 from shampoo_queue.server.ui.addresses import read_window
 from shampoo_queue.server.ui.forms import Form
@@ -19,7 +20,7 @@ from shampoo_queue.server.ui.rendering import Page
 
 async def show_kinds(page: Page) -> Response:
     """Show each kind's counts, activity, limits and pause or, with ``kind``, the page of one kind."""
-    counts = await page.shared.run(stats.count_jobs)
+    counts = await page.shared.run(count_jobs)
     role = await page.user.verify()
     kinds: dict[str, dict[str, Any]] = {row["kind"]: dict(row) for row in counts.kinds}
     # Add the paused or limited kinds that have no jobs, which `count_jobs` omits.

@@ -14,6 +14,7 @@ from shampoo_queue.operations.jobs.workers import read_statuses
 from shampoo_queue.operations.queries import probes, records, triage
 from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.operations.reports import rates, stats, unserved
+from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.server.ui import charts
 from shampoo_queue.server.ui.addresses import read_window
 from shampoo_queue.server.ui.rendering import Page
@@ -24,7 +25,7 @@ _OVERVIEW_ROWS = 10
 
 async def show_overview(page: Page) -> Response:
     """Show job counts, throughput, active leases, the backlog and Redis health."""
-    counts = await page.shared.run(stats.count_jobs)
+    counts = await page.shared.run(count_jobs)
     claims = await page.shared.run(_list_first_claims)
     window = read_window(page)
     buckets = await page.shared.run(rates.read_rates, window=window)
