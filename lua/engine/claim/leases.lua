@@ -34,7 +34,6 @@ local try_call = redis.pcall
 local type = type
 local unpack = unpack
 local MARKER_BYTE = byte(Groups.MARKER)
-local CHUNK_BYTES = Limits.chunk_bytes
 local STAYS = 'stays'
 local LARGE_BATCH = 24
 -- One byte longer than the default `zset-max-listpack-value`, so that adding it converts a sorted set to a skip list.
@@ -53,7 +52,7 @@ end)
 local Leases = {}
 
 function Leases.is_full(chunk)
-  return chunk.bytes >= CHUNK_BYTES
+  return chunk.bytes >= Limits.chunk_bytes
 end
 
 local function is_count(text)
@@ -385,7 +384,7 @@ local function lease_entries(ctx, chunk, queue, entries, count)
   local used = 0
   for n = 1, count do
     local job_id = entries[n]
-    if not job_id or byte(job_id) == MARKER_BYTE or chunk.bytes >= CHUNK_BYTES then
+    if not job_id or byte(job_id) == MARKER_BYTE or Leases.is_full(chunk) then
       break
     end
     local index = lease(ctx, chunk, queue, job_id)
