@@ -14,6 +14,7 @@ from typing import NamedTuple
 from shampoo_queue.worker import strays
 from shampoo_queue.worker.except_clauses import Catch, classify_catch
 from shampoo_queue.worker.job import (
+    DEFER_SECONDS,
     Decision,
     choose_decision,
     find_decision,
@@ -26,9 +27,6 @@ from shampoo_queue.worker.task_groups import Position, locate_task_groups
 
 # A job that catches decisions in a loop must not keep them all, because each holds the frames of its traceback.
 MAX_DECISIONS = 1000
-# The delay of a swallowed `Defer` that has none. The code after the `except` runs on every attempt, and nothing limits
-# their number.
-DEFER_SECONDS = 1.0
 
 
 class _Created(NamedTuple):
@@ -131,6 +129,7 @@ def _revive(decision: Decision) -> None:
     last = decision.__traceback__
     assert last is not None
     _warn_of_swallowing(type(decision).__name__, last.tb_frame.f_code.co_filename, last.tb_lineno)
+    # The code after the `except` runs on every attempt, and nothing limits the number of deferrals.
     if decision.action == "defer" and not decision.delay_seconds:
         object.__setattr__(decision, "delay_seconds", DEFER_SECONDS)  # this also works for a frozen dataclass
 

@@ -167,6 +167,16 @@ def test_delay_of_zero_repeats_a_job_at_once(harness: Harness, decision: type[Re
     assert harness.events(job_id)[-3:] == [event, "claimed", "completed"]
 
 
+@pytest.mark.usefixtures("clock")
+def test_bare_deferral_waits_a_second(harness: Harness) -> None:
+    assert harness.delay_seconds(raise_once(harness, Defer("the lock is taken"))) == 1
+
+
+@pytest.mark.usefixtures("clock")
+def test_deferral_into_a_group_does_not_wait(harness: Harness) -> None:
+    assert harness.job(raise_once(harness, Defer(group="g"))).state == "completed"
+
+
 def raise_once(harness: Harness, decision: Exception) -> str:
     """Run a burst with a job that raises in its first run, and return the job's ID."""
     decisions = [decision]
