@@ -12,7 +12,6 @@ import base64
 import ipaddress
 import json
 import re
-from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from itertools import pairwise
@@ -20,20 +19,18 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote_to_bytes
 
 from shampoo_queue.contract.strict_json import InvalidJson, load_object
+from shampoo_queue.pump.secret_forms import (
+    list_header_secrets,
+    list_target_secrets,
+    list_userinfo_secrets,
+    order_secrets,
+)
 from shampoo_queue.util.masking import is_secret_name
 from shampoo_queue.util.reading import BYTE_ORDER_MARK
 
 METHODS = ("DELETE", "GET", "PATCH", "POST", "PUT")
 DEFAULT_PORTS = {"http": 80, "https": 443}
 MAX_HEADERS = 64
-# A URI's user name or password is not masked in responses if it is shorter than this. Masking a placeholder, like the
-# "x" in "KEY:x", would garble the response.
-MIN_SECRET_BYTES = 4
-MIN_HEADER_SECRET_BYTES = 8  # a shorter value is not masked: it is usually a word, as in the cookie theme=dark
-# A path segment or query value of a `Destination` is not masked if it is shorter than this. A short one is usually a
-# word that helps to explain a 404.
-MIN_PATH_SECRET_BYTES = 16
-MAX_MASKED_COOKIES = 16
 # Each secret costs a search of the response, which blocks the event loop, so their number is limited.
 MAX_PAYLOAD_SECRETS = 16
 MAX_DESTINATION_SECRETS = 64
@@ -43,7 +40,6 @@ _AUTHORITY = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)(?::([0-9]{0,5}))?
 _HOST = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 _HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,256}")
 _HEADER_VALUE = re.compile(r"([!-~]([ -~]*[!-~])?)?")
-_SCHEME = re.compile("^(basic|bearer) ", re.IGNORECASE)
 _JSON_STRING = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?')
 _JSON_TOKEN = re.compile(rf"{_JSON_STRING.pattern}|[][{{}},]")  # a string, a bracket or a comma
 # The payload's headers that are dropped when a `Destination` gives the address. This is narrower than `is_secret_name`,
@@ -141,10 +137,10 @@ def parse(payload: str, *, needs_uri: bool = True) -> Delivery:
     if "headers" in fields and "body" not in fields:
         body = _remove_member(body, "headers")
     credentials = [(name, value) for name, value in headers if is_secret_name(name)]
-    secrets = _order_secrets(_list_header_secrets(credentials))[:MAX_PAYLOAD_SECRETS]
+    secrets = order_secrets(list_header_secrets(credentials))[:MAX_PAYLOAD_SECRETS]
     if userinfo:
         headers = _add_basic(headers, userinfo)
-        secrets = _order_secrets({*secrets, *_list_userinfo_secrets(userinfo)})
+        secrets = order_secrets({*secrets, *list_userinfo_secrets(userinfo, _encode_basic(userinfo))})
         if "body" not in fields:
             body = _remove_userinfo(body, userinfo)
     try:
@@ -159,12 +155,12 @@ def parse_destination(uri: object, headers: object) -> Delivery:
         raise BadPayload("uri must be a string")
     origin, target, userinfo = _parse_uri(uri)
     pairs = _parse_headers(headers, content_type="")
-    forms = _list_header_secrets((name, value) for name, value in pairs if name.lower() != "content-type")
-    forms |= _list_target_secrets(target)
+    forms = list_header_secrets((name, value) for name, value in pairs if name.lower() != "content-type")
+    forms |= list_target_secrets(target)
     if userinfo:
         pairs = _add_basic(pairs, userinfo)
-        forms |= _list_userinfo_secrets(userinfo)
-    secrets = _order_secrets(forms)[:MAX_DESTINATION_SECRETS]
+        forms |= list_userinfo_secrets(userinfo, _encode_basic(userinfo))
+    secrets = order_secrets(forms)[:MAX_DESTINATION_SECRETS]
     return Delivery(origin, target, "POST", pairs, b"", secrets, is_to_destination=True)
 
 
@@ -197,60 +193,6 @@ def _encode_basic(userinfo: str) -> str:
     if b":" in unquote_to_bytes(user):
         raise BadPayload("the user name in uri must not contain a colon")
     return base64.b64encode(unquote_to_bytes(f"{user}:{password}")).decode()
-
-
-def _list_userinfo_secrets(userinfo: str) -> set[bytes]:
-    forms = {_encode_basic(userinfo).rstrip("=").encode()}
-    for part in (userinfo, *userinfo.split(":", 1)):
-        forms |= _list_forms(part, MIN_SECRET_BYTES)
-    return forms
-
-
-def _list_target_secrets(target: str) -> set[bytes]:
-    path, _, query = target.partition("?")
-    forms = set()
-    for part in (*re.split("[/;]", path), *map(_remove_name, query.split("&"))):
-        forms |= _list_forms(part, MIN_PATH_SECRET_BYTES)
-    return forms
-
-
-def _list_forms(part: str, min_bytes: int) -> set[bytes]:
-    """Return the forms in which a response might quote a percent-encoded part of a URI, or none if it is too short."""
-    decoded = unquote_to_bytes(part)
-    if len(decoded) < min_bytes:
-        return set()
-    return {part.encode(), decoded, _escape_as_json(decoded.decode(errors="replace"))}
-
-
-def _list_header_secrets(headers: Iterable[tuple[str, str]]) -> set[bytes]:
-    secrets = []
-    for name, value in headers:
-        if name.lower() == "cookie":
-            secrets += [_remove_name(cookie).strip(' "') for cookie in value.split(";", MAX_MASKED_COOKIES)]
-        else:
-            # Mask two forms of the value: without a leading "Basic" or "Bearer", and without its first word. That word
-            # may be another authentication scheme, and a response may quote only the token after it.
-            secrets += [_SCHEME.sub("", value, count=1), value.split(" ", 1)[-1]]
-    forms = set()
-    for secret in set(secrets):
-        if len(secret) >= MIN_HEADER_SECRET_BYTES:
-            forms |= {secret.encode(), _escape_as_json(secret)}
-    return forms
-
-
-def _remove_name(pair: str) -> str:
-    """Return the value in ``name=value``, or the whole text if it has no name. Base64 padding is stripped first."""
-    return pair.rstrip("=").split("=", 1)[-1]
-
-
-def _escape_as_json(text: str) -> bytes:
-    return json.dumps(text)[1:-1].encode()
-
-
-def _order_secrets(forms: set[bytes]) -> tuple[bytes, ...]:
-    """Return the secrets in the order to mask them: longest first, because one may contain another."""
-    forms |= {form.replace(b"/", b"\\/") for form in forms}  # some JSON encoders escape slashes
-    return tuple(sorted(forms, key=len, reverse=True))
 
 
 def _remove_member(payload: str, name: str) -> str:

@@ -20,7 +20,8 @@ import pytest
 from shampoo_queue.contract import JobInfo
 from shampoo_queue.pump import Pump, Sender, Signer, parse_networks
 from shampoo_queue.pump.deliver import DeliveryResult
-from shampoo_queue.pump.network import Address, Network, Resolver
+from shampoo_queue.pump.dns import Address, Resolver
+from shampoo_queue.pump.network import Network
 from shampoo_queue.pump.payload import parse
 from tests.pump.sink import Behavior, Request, status
 from tests.support.queue import Queue

@@ -15,7 +15,8 @@ from hypothesis import strategies as st
 
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.pump.deliver import ALLOW_ADVICE, DeliveryResult, Sender
-from shampoo_queue.pump.network import Address, ResolutionError, SystemResolver, blocked_reason, parse_networks
+from shampoo_queue.pump.dns import Address, ResolutionError, SystemResolver
+from shampoo_queue.pump.network import blocked_reason, parse_networks
 from tests.pump.helpers import LOOPBACK, in_event_loop, send, send_with
 from tests.pump.sink import Sink
 

@@ -16,7 +16,7 @@ import pytest
 
 from shampoo_queue.pump import Pump, Sender
 from shampoo_queue.pump.deliver import DeliveryResult
-from shampoo_queue.pump.network import Address, SystemResolver
+from shampoo_queue.pump.dns import Address, SystemResolver
 from shampoo_queue.pump.pacing import Barrier, NoTurn, Pacer
 from tests.pump.helpers import (
     LOOPBACK,
@@ -59,7 +59,7 @@ def dns(monkeypatch: pytest.MonkeyPatch) -> Iterator[Dns]:
     """The system's resolver, for a pump that looks up one name at a time."""
     dns = Dns()
     monkeypatch.setattr(socket, "getaddrinfo", dns)
-    monkeypatch.setattr("shampoo_queue.pump.network.MAX_PENDING_LOOKUPS", 1)
+    monkeypatch.setattr("shampoo_queue.pump.dns.MAX_PENDING_LOOKUPS", 1)
     yield dns
     dns.proceed.set()
 
@@ -142,7 +142,7 @@ async def test_delivery_without_a_turn_keeps_its_attempt_and_its_place(
 
 @in_event_loop
 async def test_no_turn_is_leaked(dns: Dns, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("shampoo_queue.pump.network.MAX_PENDING_LOOKUPS", 2)
+    monkeypatch.setattr("shampoo_queue.pump.dns.MAX_PENDING_LOOKUPS", 2)
     resolve = SystemResolver()
     with patch.object(threading.Thread, "start", side_effect=RuntimeError), pytest.raises(NoTurn):
         await resolve("a.example", 80)
@@ -179,7 +179,7 @@ async def test_check_for_a_proxy_waits_within_its_own_limit(
 async def test_each_connection_looks_up_the_proxy_by_itself(
     dns: Dns, sink: Sink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shampoo_queue.pump.network.MAX_PENDING_LOOKUPS", 40)  # more than asyncio's pool has threads
+    monkeypatch.setattr("shampoo_queue.pump.dns.MAX_PENDING_LOOKUPS", 40)  # more than asyncio's pool has threads
     LoopClock(monkeypatch)
     proxy = f"http://slow.example:{sink.port}"
     async with Sender(allowed=LOOPBACK, resolve=resolve_to_loopback, proxy=proxy) as sender:

@@ -14,7 +14,7 @@ from standardwebhooks import Webhook
 
 from shampoo_queue.pump import Sender, Signer
 from shampoo_queue.pump.deliver import ALLOW_ADVICE
-from shampoo_queue.pump.network import Address
+from shampoo_queue.pump.dns import Address
 from shampoo_queue.transport import scripts
 from shampoo_queue.util.clock import now
 from tests.pump.helpers import LOOPBACK, Producer, resolve_to_loopback, run_pump

@@ -151,7 +151,7 @@ def test_older_server_names_both_versions(
     error_type: type[errors.ToolError],
     problem: str,
 ) -> None:
-    monkeypatch.setattr("shampoo_queue.server.api.__version__", "0.9")
+    monkeypatch.setattr("shampoo_queue.server.remote_api.__version__", "0.9")
     with pytest.raises(error_type) as caught:
         client.execute(RemoteRequest(client.caller, operation, **arguments).send())
     assert f"{problem}; the client is version '{__version__}' and this server is '0.9'" in caught.value.message

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue.server.ui import charts, filters
+from shampoo_queue.server.ui import charts, filters, untrusted
 
 
 def minute(**overrides: Any) -> dict[str, Any]:
@@ -85,44 +85,44 @@ INVISIBLE = [
 
 def test_invisible_characters_are_revealed() -> None:
     for c in INVISIBLE:
-        for html in (filters.format_untrusted(f"a{c}b"), filters.format_untrusted_block(f"a{c}b")):
+        for html in (untrusted.format_untrusted(f"a{c}b"), untrusted.format_untrusted_block(f"a{c}b")):
             assert f"a‹U+{ord(c):04X}›b" in html
 
 
 @pytest.mark.parametrize("plain", ["naïve", "Zoë 🦊 日本語 한국어", "हिन्दी", "e\u0301\u0302\u0303", "ไม่มี", "a  b"])
 def test_visible_text_is_unchanged(plain: str) -> None:
-    assert filters.format_untrusted(plain) == f'<bdi class="untrusted">{plain}</bdi>'
+    assert untrusted.format_untrusted(plain) == f'<bdi class="untrusted">{plain}</bdi>'
 
 
 def test_combining_marks_are_limited() -> None:
     assert (
-        filters.format_untrusted_block("e" + "\u0301" * 5 + "f\u0301")
+        untrusted.format_untrusted_block("e" + "\u0301" * 5 + "f\u0301")
         == "e" + "\u0301" * 3 + "‹U+0301›" * 2 + "f\u0301"
     )
-    assert filters.format_untrusted_block("日" + "\u0301" * 4) == "日" + "\u0301" * 3 + "‹U+0301›"
-    assert filters.format_untrusted("\u0301x") == '<bdi class="untrusted">‹U+0301›x</bdi>'
+    assert untrusted.format_untrusted_block("日" + "\u0301" * 4) == "日" + "\u0301" * 3 + "‹U+0301›"
+    assert untrusted.format_untrusted("\u0301x") == '<bdi class="untrusted">‹U+0301›x</bdi>'
 
 
 def test_leading_and_trailing_spaces_are_revealed() -> None:
-    assert filters.format_untrusted(" ") == '<bdi class="untrusted">‹U+0020›</bdi>'
-    assert filters.format_untrusted(" a ") == '<bdi class="untrusted">‹U+0020›a‹U+0020›</bdi>'
-    assert filters.format_untrusted("a b c", 2) == '<bdi class="untrusted">a …</bdi>'
+    assert untrusted.format_untrusted(" ") == '<bdi class="untrusted">‹U+0020›</bdi>'
+    assert untrusted.format_untrusted(" a ") == '<bdi class="untrusted">‹U+0020›a‹U+0020›</bdi>'
+    assert untrusted.format_untrusted("a b c", 2) == '<bdi class="untrusted">a …</bdi>'
 
 
 def test_backticks_become_code() -> None:
-    assert filters.format_inline_code("``a`` and ``<b>``") == "<code>a</code> and <code>&lt;b&gt;</code>"
+    assert untrusted.format_inline_code("``a`` and ``<b>``") == "<code>a</code> and <code>&lt;b&gt;</code>"
 
 
 def test_untrusted_text_is_escaped_and_truncated() -> None:
-    assert filters.format_untrusted("<b>\u202e\x00\n\t") == '<bdi class="untrusted">&lt;b&gt;‹U+202E›‹U+0000›  </bdi>'
-    assert filters.format_untrusted("é" * 9, 4) == '<bdi class="untrusted">éééé…</bdi>'
-    assert filters.format_untrusted("", placeholder="none") == '<span class="placeholder">none</span>'
-    assert filters.format_untrusted_block("a\r\nb\u2066<") == "a\nb‹U+2066›&lt;"
+    assert untrusted.format_untrusted("<b>\u202e\x00\n\t") == '<bdi class="untrusted">&lt;b&gt;‹U+202E›‹U+0000›  </bdi>'
+    assert untrusted.format_untrusted("é" * 9, 4) == '<bdi class="untrusted">éééé…</bdi>'
+    assert untrusted.format_untrusted("", placeholder="none") == '<span class="placeholder">none</span>'
+    assert untrusted.format_untrusted_block("a\r\nb\u2066<") == "a\nb‹U+2066›&lt;"
 
 
 def test_log_keeps_emoji_and_spaces_and_reveals_what_could_disguise_text() -> None:
     ordinary = "\u26a0\ufe0f \U0001f468\u200d\U0001f4bb 1\ufe0f\u20e3 5\u00a0MB \u0645\u06cc\u200c\u0631\u0648\u0645"
-    assert filters.format_output(f"10%\r100%\n{ordinary}") == f"100%\n{ordinary}"
+    assert untrusted.format_output(f"10%\r100%\n{ordinary}") == f"100%\n{ordinary}"
     disguise = "a\u200db\ufe0f\u202e\u26a0\ufe0f\ufe0f"
-    assert filters.format_output(disguise) == "a‹U+200D›b‹U+FE0F›‹U+202E›\u26a0\ufe0f‹U+FE0F›"
-    assert filters.format_untrusted_block("\u26a0\ufe0f\u00a0\r") == "\u26a0\ufe0f‹U+00A0›‹U+000D›"
+    assert untrusted.format_output(disguise) == "a‹U+200D›b‹U+FE0F›‹U+202E›\u26a0\ufe0f‹U+FE0F›"
+    assert untrusted.format_untrusted_block("\u26a0\ufe0f\u00a0\r") == "\u26a0\ufe0f‹U+00A0›‹U+000D›"

@@ -312,7 +312,7 @@ def test_request_id_cannot_replay_a_different_batch(server: RunningServer, queue
 def test_hostile_arguments_cause_no_internal_error(
     server: RunningServer, queue: Queue, operation: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shampoo_queue.server.api.MAX_WAIT_SECONDS", 0.01)
+    monkeypatch.setattr("shampoo_queue.server.remote_api.MAX_WAIT_SECONDS", 0.01)
     token, client = issue_token(queue, "boss", conductor=True), queue.shampoo.client("boss")
     envelope = {"arguments": build_requests(fence=987654321)[operation], "holder": "h", "trace": "a=b"}
     failures = []

@@ -1,0 +1,126 @@
+"""Show users' text safely: escape it, and reveal the characters that could hide or reorder it."""
+
+from __future__ import annotations
+
+import json
+import re
+import unicodedata
+from functools import partial
+
+from markupsafe import Markup, escape
+
+from shampoo_queue.util.reading import BYTE_ORDER_MARK
+from shampoo_queue.util.screen import render_output
+
+# Characters that Python considers printable but that render as nothing: fillers and variation selectors.
+_INVISIBLE = frozenset(
+    "\u034f\u115f\u1160\u17b4\u17b5\u180b\u180c\u180d\u180f\u2800\u3164\uffa0\ufffc\U00016fe4\U0001d159"
+    + "".join(map(chr, (*range(0xFE00, 0xFE10), *range(0xE0100, 0xE01F0))))
+)
+# Runs of characters other than plain ASCII. Only these are inspected one by one, which keeps long logs and notes fast.
+_UNUSUAL_RUN = re.compile(r"[^ -~\t\n]+")
+# Invisible characters in their ordinary places, where they shape what is seen: a selector of the emoji or text form of
+# a symbol, the joiners within an emoji, and the tags of a regional flag.
+_SYMBOL = (
+    "[\u00a9\u00ae\u203c\u2049\u2122\u2139\u2194-\u27ff\u2934-\u2bff\u3030\u303d\u3297\u3299\U0001f000-\U0001faff]"
+)
+_EMOJI = re.compile(
+    "\U0001f3f4\U000e0067\U000e0062[\U000e0061-\U000e007a]{3}\U000e007f"
+    f"|{_SYMBOL}[\ufe0e\ufe0f]?(?:\u200d{_SYMBOL}\ufe0f?)*|(?<=[0-9#*])\ufe0f\u20e3"
+)
+# In a program's output, also spaces of any width, and the joiners within a word of a script such as Persian.
+_EMOJI_OR_SPACING = re.compile(
+    f"{_EMOJI.pattern}|[\u00a0\u2000-\u200a\u202f\u205f\u2800\u3000]|(?<=[\u0600-\u0dff])[\u200c\u200d]"
+)
+_MAX_COMBINING_MARKS = 3  # per letter; more would overlap the neighboring lines
+# Matches one JSON token: a string, an empty object or array, a punctuation mark, or a number, boolean or null.
+_JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[{}\[\],:]|[^\s{}\[\],:]+')
+_MAX_INDENT = 20
+_DIFF_STYLES = {"diff --git ": "file", "+": "added", "-": "removed", "@@": "hunk"}
+
+
+def format_untrusted(value: object, max_length: int = 160, placeholder: str = "") -> Markup:
+    """Render untrusted text on one line: escaped, truncated, bidi-isolated, with invisible characters revealed."""
+    text = "" if value is None else str(value)
+    if not text and placeholder:
+        return Markup('<span class="placeholder">{}</span>').format(placeholder)
+    if not text:
+        return Markup("")
+    line = _reveal_invisible(text[:max_length])
+    if len(text) > max_length:
+        line += "…"
+    line = re.sub(r"\A | \Z", "‹U+0020›", line)
+    return Markup('<bdi class="untrusted">{}</bdi>').format(re.sub(r"[\t\n]", " ", line))
+
+
+def format_untrusted_block(text: str) -> Markup:
+    """Render untrusted text with its line breaks."""
+    return escape(_reveal_invisible(text.replace("\r\n", "\n")))
+
+
+def indent_json(text: str) -> str:
+    """Indent a JSON object or array, and leave other text alone.
+
+    Only whitespace is changed. `json.dumps` would also rewrite numbers, such as 1.10 to 1.1.
+    """
+    try:
+        if not isinstance(json.loads(text.removeprefix(BYTE_ORDER_MARK)), dict | list):
+            return text
+    except (ValueError, RecursionError):
+        return text
+    depth = 0
+    parts = []
+    for piece in _JSON_TOKEN.findall(text):
+        depth += (piece in ("{", "[")) - (piece in ("}", "]"))
+        new_line = "\n" + "  " * min(depth, _MAX_INDENT)
+        if piece in ("{", "[", ","):
+            parts.append(piece + new_line)
+        elif piece in ("}", "]"):
+            parts.append(new_line + piece)
+        else:
+            parts.append(": " if piece == ":" else piece)
+    return "".join(parts)
+
+
+def format_output(text: str) -> Markup:
+    """Render a program's output as a terminal shows it, without colors. What could disguise text is still revealed."""
+    return escape(_reveal_invisible(render_output(text), _EMOJI_OR_SPACING))
+
+
+def format_diff(text: str) -> Markup:
+    """Render a patch, with a class for each line that is added or removed, or begins a file or a hunk."""
+    lines = []
+    for line in text.split("\n"):
+        style = next((style for start, style in _DIFF_STYLES.items() if line.startswith(start)), "same")
+        lines.append(Markup('<span class="{}">{}\n</span>').format(style, format_untrusted_block(line)))
+    return Markup("").join(lines)
+
+
+def _reveal_invisible(text: str, harmless: re.Pattern[str] = _EMOJI) -> str:
+    """Replace control characters, invisible characters and excess combining marks with their code points."""
+    return _UNUSUAL_RUN.sub(partial(_reveal_run, harmless), text)
+
+
+def _reveal_run(harmless: re.Pattern[str], run: re.Match[str]) -> str:
+    kept = {position for match in harmless.finditer(run.string, *run.span()) for position in range(*match.span())}
+    result = []
+    # At the start of the text, allow no combining marks. They would attach to whatever precedes the text on the page.
+    marks = 0 if run.start() else _MAX_COMBINING_MARKS
+    for position, character in enumerate(run[0], run.start()):
+        if unicodedata.category(character).startswith("M"):
+            marks += 1
+        else:
+            marks = 0
+        visible = position in kept or (character.isprintable() and character not in _INVISIBLE)
+        if visible and marks <= _MAX_COMBINING_MARKS:
+            result.append(character)
+        else:
+            result.append(f"‹U+{ord(character):04X}›")
+    return "".join(result)
+
+
+def format_inline_code(text: str) -> Markup:
+    """Escape text and render spans in double backticks as code."""
+    parts = text.split("``")
+    parts[1::2] = [Markup("<code>{}</code>").format(code) for code in parts[1::2]]
+    return Markup("").join(parts)
