@@ -4,7 +4,7 @@ from shampoo_queue.client.clients import AsyncClient, AsyncOps, AsyncRegistry, C
 from shampoo_queue.client.connection import AsyncShampoo, Shampoo
 from shampoo_queue.operations.manage.bulk_actions import BulkResult
 from shampoo_queue.operations.manage.controls import ActiveControls, PausedNames
-from shampoo_queue.operations.manage.registry import IssuedToken, Principal, Quorum, Task, Token
+from shampoo_queue.operations.manage.registry_records import IssuedToken, Principal, Quorum, Task, Token
 from shampoo_queue.operations.queries.lanes import LaneDetails, LaneNote, LaneSummary
 from shampoo_queue.operations.queries.triage import FailureGroup, Failures
 

@@ -236,7 +236,7 @@ def test_only_running_out_of_time_among_the_groups_is_partial(
             monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
             return await Metrics().render({queue.profile: shampoo})
 
-    monkeypatch.setattr("shampoo_queue.operations.reports.stats.run_query", query)
+    monkeypatch.setattr("shampoo_queue.operations.reports.counts.run_query", query)
     text = asyncio.run(render())
     assert read_metric(text, "shampoo_up") == {"": is_up}
     if is_up:

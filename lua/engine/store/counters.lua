@@ -1,4 +1,4 @@
--- The counts that no index provides, in the hash `counts:<project>`:
+-- Keeps the counts that no index provides. They are in the hash `counts:<project>`:
 --
 --   jobs, bytes                 stored jobs in any state, and the size of their payloads, errors and results
 --   finished, finished_bytes    the completed and failed ones among them

@@ -17,7 +17,8 @@ from shampoo_queue.client import Registry, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract.errors import CallError, Unauthenticated, UnknownPrincipal
 from shampoo_queue.contract.tokens import SCOPES, TokenScope
-from shampoo_queue.operations.manage.registry import IssuedToken, RegistryOperations
+from shampoo_queue.operations.manage.registry import RegistryOperations
+from shampoo_queue.operations.manage.registry_records import IssuedToken
 from shampoo_queue.storage.steps import Operation
 
 # The ID of a token has capitals of its own, and that of a task is a name that the user chose.

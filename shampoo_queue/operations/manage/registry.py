@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from typing import Any
 
 from shampoo_queue.contract import limit, tokens
@@ -22,6 +21,7 @@ from shampoo_queue.operations.calls.global_keys import write_global_key
 from shampoo_queue.operations.calls.request_ids import is_final
 from shampoo_queue.operations.calls.tool_script import gather_all
 from shampoo_queue.operations.manage.controls import ProfileOperations
+from shampoo_queue.operations.manage.registry_records import IssuedToken, Principal, Quorum, Task, Token, decode_record
 from shampoo_queue.operations.queries.paging import encode_cursor
 from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.storage import keys
@@ -32,68 +32,6 @@ log = logging.getLogger("shampoo_queue")
 
 _PAGE_SIZE = 100
 _REVOKE_ON_COPY = "The profile is paused. If you are moving it, revoke this access on the copy too."
-
-
-@dataclass(frozen=True, slots=True)
-class Principal:
-    """A registered caller. In `grants`, `""` covers untagged work and `"*"` covers every project.
-
-    A principal that is `paused` claims no jobs.
-    """
-
-    name: str
-    live: bool
-    conductor: bool
-    grants: tuple[str, ...]
-    created_at: str
-    paused: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class Quorum:
-    """A group of principals that work on lanes of one project."""
-
-    quorum_id: str
-    project: str
-    open: bool
-    participants: tuple[str, ...]
-    created_at: str
-
-
-@dataclass(frozen=True, slots=True)
-class Task:
-    """A task that new lanes can refer to until it is closed."""
-
-    task_id: str
-    live: bool
-    created_at: str
-
-
-@dataclass(frozen=True, slots=True)
-class Token:
-    """An access token without its secret. `live` means not revoked; an empty `expires_at` means it never expires.
-
-    `status` is `live` if the token is accepted, or else `revoked`, `expired`, or `blocked` by a disabled principal.
-    """
-
-    token_id: str
-    principal: str
-    scope: str
-    live: bool
-    created_at: str
-    expires_at: str
-    status: str = "live"
-
-
-@dataclass(frozen=True, slots=True)
-class IssuedToken:
-    """A new access token. `token` is the only copy of the secret, and is left out of the `repr`."""
-
-    token: str = field(repr=False)
-    token_id: str
-    principal: str
-    scope: str
-    expires_at: str
 
 
 class RegistryOperations(ProfileOperations):
@@ -277,7 +215,7 @@ class RegistryOperations(ProfileOperations):
         family = record_type.__name__.lower()
         start = encode_cursor(cursor) or "0"
         rows = yield from run_query(self._operator, "registry_list", family, start, str(_PAGE_SIZE))
-        records = [_decode_record(record_type, decode_text(name), decode_hash(fields)) for _, name, fields in rows]
+        records = [decode_record(record_type, decode_text(name), decode_hash(fields)) for _, name, fields in rows]
         if len(rows) < _PAGE_SIZE:
             return records, ""
         return records, decode_text(rows[-1][0])
@@ -343,27 +281,3 @@ def _encode_ttl(seconds: Any) -> str:
     if seconds is None:
         return ""
     return str(check_integer("expires_seconds", seconds, 1, limit("token_ttl")) * 1000)
-
-
-def _decode_record(record_type: Callable[..., T], record_id: str, stored: dict[str, str]) -> T:
-    """Build a record from its ID, which is its first field, and its Redis hash."""
-    _, *names = record_type.__annotations__
-    return record_type(record_id, *(_decode_field(name, stored) for name in names))
-
-
-def _decode_field(name: str, stored: dict[str, str]) -> object:
-    match name:
-        case "live" | "open":
-            return stored.get("state") == name
-        case "principal":
-            return stored.get("client_id", "")
-        case "paused":
-            return "drained" in stored
-        case "conductor":
-            return stored.get(name) == "1"
-        case "created_at" | "expires_at":
-            return decode_timestamp(stored.get(name, ""))
-        case "grants" | "participants":  # Each member is a hash field, such as `grant:billing`.
-            prefix = f"{name.removesuffix('s')}:"
-            return tuple(sorted(key.removeprefix(prefix) for key in stored if key.startswith(prefix)))
-    return stored.get(name, "")

@@ -7,7 +7,7 @@ from typing import Any
 
 from shampoo_queue.contract import LANE_TRANSITIONS, JobInfo
 from shampoo_queue.operations import plans
-from shampoo_queue.operations.manage.registry import Token
+from shampoo_queue.operations.manage.registry_records import Token
 from shampoo_queue.operations.queries.history import Event
 from shampoo_queue.operations.queries.scope import list_grants
 from shampoo_queue.operations.queries.triage import ACTION_STATUSES

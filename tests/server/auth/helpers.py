@@ -10,7 +10,7 @@ from typing import Any
 from shampoo_queue import Client
 from shampoo_queue.contract import tokens
 from shampoo_queue.contract.tokens import TokenCredential
-from shampoo_queue.operations.manage.registry import IssuedToken
+from shampoo_queue.operations.manage.registry_records import IssuedToken
 from tests.support.queue import Clock, Queue
 
 

@@ -10,7 +10,7 @@ import pytest
 from redis import Redis
 
 from shampoo_queue.contract.errors import Unauthenticated
-from shampoo_queue.operations.manage.registry import IssuedToken
+from shampoo_queue.operations.manage.registry_records import IssuedToken
 from tests.contract.helpers import PROJECT
 from tests.server.auth.helpers import connect_with, parse_token
 from tests.support.queue import Clock, Queue

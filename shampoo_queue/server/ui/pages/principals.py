@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from shampoo_queue.operations.manage.registry import Principal, RegistryOperations, Token
+from shampoo_queue.operations.manage.registry import RegistryOperations
+from shampoo_queue.operations.manage.registry_records import Principal, Token
 from shampoo_queue.server.ui import choices
 from shampoo_queue.server.ui.addresses import build_next_query
 from shampoo_queue.server.ui.forms import Form
