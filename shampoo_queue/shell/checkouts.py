@@ -22,13 +22,7 @@ from shampoo_queue.contract.results import LaneRecord
 from shampoo_queue.shell import drafts, imports
 from shampoo_queue.shell.clone import Clone, use_attempt
 from shampoo_queue.transport.embedded import default_path
-from shampoo_queue.util.git import (
-    GitError,
-    check_branch,
-    check_ref,
-    check_repo,
-    open_repository,
-)
+from shampoo_queue.util.git import GitError, check_branch, check_ref, check_repo, open_repository
 from shampoo_queue.util.jitter import uniform
 from shampoo_queue.util.process_tree import is_running, list_session
 from shampoo_queue.worker.job import Defer, Fail, Job

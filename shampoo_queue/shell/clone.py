@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -109,7 +109,7 @@ class Clone:
                 head, left_out = self._finish_for_plan(commit=commit)
             else:
                 if commit:
-                    self._commit(NewFiles(self._git))
+                    self._commit(without=())
                 head, left_out = self._git.run("rev-parse", "--verify", "HEAD^{commit}"), ""
             if head != self._start:
                 self._push(head)
@@ -130,17 +130,17 @@ class Clone:
         new_files = NewFiles.find(git, self._rules, self._start)
         new_files.rewrite_commits()
         if commit:
-            self._commit(new_files)
+            self._commit(without=new_files.ignored)
         else:
-            new_files.unstage()
+            git.unstage(new_files.ignored)
         submodules = uncommitted.revert_local_submodules(git, self._start)
         status = uncommitted.read_status(git)
         return status.head, uncommitted.describe(self.directory, status.paths, submodules, new_files.list_hidden())
 
-    def _commit(self, new_files: NewFiles) -> None:
+    def _commit(self, *, without: Collection[str]) -> None:
         # Skip the files that Git cannot add. A plan's job names them in its result.
         self._git.call("add", "--all", "--ignore-errors")
-        new_files.unstage()
+        self._git.unstage(without)
         self._git.run("commit", "--quiet", "--allow-empty", "--no-gpg-sign", f"--message=Job {self._job.job_id}")
 
     def describe_edits(self) -> str:

@@ -10,7 +10,7 @@ import os
 import re
 import tempfile
 from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cache, cached_property
 from itertools import islice
 from pathlib import Path, PurePosixPath
@@ -97,10 +97,10 @@ class NewFiles:
     """
 
     git: Git
-    start: str = ""
-    committed: set[str] = field(default_factory=set)
-    untracked: set[str] = field(default_factory=set)
-    ignored: set[str] = field(default_factory=set)
+    start: str
+    committed: set[str]
+    untracked: set[str]
+    ignored: set[str]
 
     @classmethod
     def find(cls, git: Git, rules: IgnoreRules, start: str) -> NewFiles:
@@ -125,10 +125,6 @@ class NewFiles:
         message = self.git.run("log", "--reverse", "--format=%B", *_select_own_commits(self.start))
         tree = remove_paths(self.git, "HEAD", self.ignored)
         self.git.run("update-ref", "HEAD", self.git.run("commit-tree", tree, *parents, stdin=message))
-
-    def unstage(self) -> None:
-        """Keep the ignored files out of the next commit."""
-        self.git.unstage(self.ignored)
 
     def list_hidden(self) -> set[str]:
         """Return the ignored files, and the folders that have no other untracked files."""
