@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, TypeVar
 from unittest import mock
 
@@ -13,6 +14,7 @@ from shampoo_queue.contract.errors import LimitReached
 from shampoo_queue.operations import plans
 from shampoo_queue.storage.steps import ScriptCall
 from shampoo_queue.transport.sync_io import SyncTransport
+from tests.support.cli import Cli
 from tests.support.queue import Queue
 
 T = TypeVar("T")
@@ -24,6 +26,21 @@ def count_round_trips(call: Callable[[], T]) -> tuple[int, T]:
     ) as spy:
         result = call()
     return spy.call_count, result
+
+
+@contextmanager
+def record_scripts() -> Iterator[list[ScriptCall]]:
+    """Yield a list that gets the script calls which are sent one by one."""
+    calls: list[ScriptCall] = []
+    perform = SyncTransport._perform
+
+    def record(transport: SyncTransport, step: Any) -> Any:
+        if isinstance(step, ScriptCall):
+            calls.append(step)
+        return perform(transport, step)
+
+    with mock.patch.object(SyncTransport, "_perform", record):
+        yield calls
 
 
 @pytest.fixture
@@ -94,18 +111,63 @@ def test_rejected_grant_is_raised_and_makes_no_conductor(queue: Queue) -> None:
     assert not registry.principals()[0].conductor
 
 
+def test_pause_releases_its_claims_a_hundred_at_a_time(queue: Queue, client: Client) -> None:
+    def release(kind: str, count: int) -> int:
+        client.create_many([{"kind": kind, "project": "p"}] * count)
+        client.claim_many(count, kind=kind)
+        trips, result = count_round_trips(lambda: Cli(queue).done("pause", "--kind", kind, "--release"))
+        assert (result["released"], result["still_held"]) == (count, 0)
+        return trips
+
+    release("first", 1)
+    assert release("many", 60) == release("one", 1)
+
+
+def test_command_walks_a_long_history_of_one_entity_once(queue: Queue) -> None:
+    queue.shampoo.registry.add_principal("w", grants=[f"shop{number}" for number in range(1_000)])
+    for number in range(50):
+        queue.shampoo.registry.revoke("w", f"shop{number}")
+
+    with record_scripts() as calls:
+        events = Cli(queue).done("history", "w", "--limit", "2000")["events"]
+
+    assert [event["id"] for event in events] == list(range(1, 1_052))
+    assert [call.script for call in calls].count("event_chain") == 6  # each reads 200 events
+
+
+def test_search_reads_the_details_only_of_its_matches(queue: Queue, client: Client) -> None:
+    client.create_many({"kind": "k", "project": "p", "payload": text} for text in ["needle", "hay", "hay", "needle"])
+    for claim in client.claim_many(4):
+        client.complete(claim, result=claim.payload)
+
+    with record_scripts() as calls:
+        found = queue.shampoo.ops.jobs(search="needle").entries
+
+    assert found == tuple(job for job in queue.shampoo.ops.jobs().entries if job.result == '"needle"')
+    assert len(found) == 2
+    assert not [call for call in calls if "details" in call.arguments]
+
+
+def test_search_leaves_out_a_match_that_changes_its_status_meanwhile(queue: Queue, client: Client) -> None:
+    first, second = client.create_many([{"kind": "k", "project": "p", "payload": "needle"}] * 2)
+
+    def mask_and_cancel(text: str, truncated: bool) -> str:
+        if client.job(first.job_id).status == "queued":
+            client.cancel(first.job_id)
+        return text
+
+    with mock.patch("shampoo_queue.operations.queries.search.mask_credentials", mask_and_cancel):
+        found = queue.shampoo.ops.jobs(search="needle", status="queued").entries
+
+    assert [job.job_id for job in found] == [second.job_id]
+
+
 def test_doctor_sends_a_read_once_for_all_checks_of_a_call(queue: Queue, client: Client) -> None:
     client.create_many([{"kind": "k", "project": "p"}] * 20)
-    calls: list[Any] = []
-    perform = SyncTransport._perform
 
-    def record(transport: SyncTransport, step: Any) -> Any:
-        if isinstance(step, ScriptCall) and step.script == "inspect":
-            calls.append([argument for argument in step.arguments if isinstance(argument, bytes)])
-        return perform(transport, step)
-
-    with mock.patch.object(SyncTransport, "_perform", record):
+    with record_scripts() as calls:
         assert admin.doctor(queue.shampoo) == []
 
-    assert max(map(len, calls)) > 20
-    assert all(len(set(reads)) == len(reads) for reads in calls)
+    reads = [[each for each in call.arguments if isinstance(each, bytes)] for call in calls if call.script == "inspect"]
+    assert max(map(len, reads)) > 20
+    assert all(len(set(each)) == len(each) for each in reads)

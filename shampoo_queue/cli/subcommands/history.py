@@ -148,8 +148,9 @@ def _iter_pages(
         return query()
 
     remaining = limit or sys.maxsize
+    page_size = PAGE_SIZE if entity_id is None else sys.maxsize  # each call reads all of an entity's later events
     while True:
-        events = read(partial(queue.history, entity_id, after, min(remaining, PAGE_SIZE)))
+        events = read(partial(queue.history, entity_id, after, min(remaining, page_size)))
         if events:
             after = events[-1]["id"]
             remaining -= len(events)
@@ -164,7 +165,7 @@ def _iter_pages(
                 after = newest
         if not remaining:
             return
-        if len(events) < PAGE_SIZE and (not follow or streams.wait_for_hangup(POLL_SECONDS)):
+        if len(events) < page_size and (not follow or streams.wait_for_hangup(POLL_SECONDS)):
             return
 
 

@@ -12,7 +12,7 @@ from functools import partial
 from typing import get_args
 
 from shampoo_queue import contract
-from shampoo_queue.contract.errors import UnknownLane
+from shampoo_queue.contract.errors import JobNotFound, UnknownLane
 from shampoo_queue.contract.results import JobInfo, LaneRecord
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.contract.text import encode_id
@@ -165,8 +165,10 @@ class JobListing:
     ) -> None:
         check_choice("status", status, STATUSES)
         where = check_filters(status=status, **filters)
-        details = "" if brief else "details"
+        # A search discards most jobs, so it reads the details only of its matches. A result can have a megabyte.
+        details = "" if brief or search is not None else "details"
         self._scope = scope
+        self._where = where
         self._search = search
         self._brief = brief
         self._by_status = status in (_RARE_STATUSES if "batch_id" in where else _INDEX_ORDER) and "lane_id" not in where
@@ -191,8 +193,18 @@ class JobListing:
             page = replace(page, searched=searcher.searched)
         if self._brief:
             return page
-        jobs = yield from _add_lanes(self._scope, page.entries)
-        return replace(page, entries=jobs)
+        jobs = page.entries
+        if self._search is not None:
+            jobs = tuple(filter(None, (yield from gather_all(map(self._read_again, jobs)))))
+        return replace(page, entries=(yield from _add_lanes(self._scope, jobs)))
+
+    def _read_again(self, listed: JobInfo) -> Operation[JobInfo | None]:
+        """Return a job with its details, or None if it has been deleted or no longer passes the filters."""
+        try:
+            job = (yield from preview_job(self._scope, listed.job_id)).job
+        except JobNotFound:
+            return None
+        return job if all(getattr(job, name) == getattr(listed, name) for name in self._where) else None
 
 
 def list_pending_jobs(scope: Scope, batch_id: str, count: int) -> Operation[Page[JobInfo]]:
