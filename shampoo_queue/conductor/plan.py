@@ -15,7 +15,7 @@ from shampoo_queue.conductor.agents import Commands
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.contract.strict_json import TOO_DEEP, is_too_deep
-from shampoo_queue.contract.text import NO_CONTROLS, SHORT_ID_LENGTH
+from shampoo_queue.contract.text import NO_CONTROLS, SHORT_ID_LENGTH, name_odd_character
 from shampoo_queue.util import git
 from shampoo_queue.util.reading import read_file
 
@@ -109,7 +109,17 @@ def load_plan(path: Path) -> Plan:
     except ConfigurationError as error:
         raise ConfigurationError(f"{path}: {error}") from None
     except ValueError as error:  # also from `int`, which limits how many digits it parses
-        raise ConfigurationError(f"{path} is not valid TOML: {error}") from None
+        character = name_odd_character(_find_character(text, error))
+        raise ConfigurationError(f"{path} is not valid TOML: {error}{character}") from None
+
+
+def _find_character(text: str, error: ValueError) -> str:
+    """Return the character at which tomllib has stopped, if its message says where."""
+    place = re.search(r"line (\d+), column (\d+)\)$", str(error))
+    if not place:
+        return ""
+    line = text.replace("\r\n", "\n").split("\n", int(place[1]))[int(place[1]) - 1]
+    return line[int(place[2]) - 1 :][:1]
 
 
 def _parse_toml(text: str) -> dict[str, Any]:

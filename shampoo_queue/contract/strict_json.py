@@ -11,6 +11,7 @@ from typing import Any, NoReturn
 
 from shampoo_queue.contract.errors import BadRequest
 from shampoo_queue.contract.limits import limit
+from shampoo_queue.contract.text import name_odd_character
 
 _MAX_DEPTH = limit("nesting")
 TOO_DEEP = f"nested too deeply (over {_MAX_DEPTH} levels)"
@@ -22,9 +23,10 @@ _STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+\\?+"?+', re.DOTALL)
 class InvalidJson(ValueError):
     """The text is not a strict JSON object. The message never quotes it; ``key`` is the duplicate key, if any."""
 
-    def __init__(self, message: str, key: str | None = None) -> None:
+    def __init__(self, message: str, key: str | None = None, place: str = "") -> None:
         super().__init__(message)
         self.key = key
+        self.place = place  # of a syntax error, to append to the message
 
 
 def load_object(text: str, parse_int: Callable[[str], Any]) -> dict[str, Any]:
@@ -38,8 +40,10 @@ def load_object(text: str, parse_int: Callable[[str], Any]) -> dict[str, Any]:
     """
     try:
         document = _decoder(parse_int).decode(text.removeprefix("\ufeff"))
-    except json.JSONDecodeError:
-        raise InvalidJson("not a JSON document") from None
+    except json.JSONDecodeError as error:
+        character = name_odd_character(error.doc[error.pos : error.pos + 1])
+        place = f" (at line {error.lineno}, column {error.colno}){character}"
+        raise InvalidJson("not a JSON document", place=place) from None
     except RecursionError:
         raise InvalidJson(TOO_DEEP) from None
     if not isinstance(document, dict):
@@ -48,8 +52,11 @@ def load_object(text: str, parse_int: Callable[[str], Any]) -> dict[str, Any]:
 
 
 def load_document(text: str, parse_int: Callable[[str], Any] = int) -> dict[str, Any]:
-    """Like `load_object`, with the limit on nesting that applies to everything but a payload."""
-    document = load_object(text, parse_int)
+    """Like `load_object`, for everything but a payload: it limits the nesting, and says where a syntax error is."""
+    try:
+        document = load_object(text, parse_int)
+    except InvalidJson as error:
+        raise InvalidJson(f"{error}{error.place}", error.key) from None
     if text.count("{") + text.count("[") > _MAX_DEPTH and is_too_deep(document):
         raise InvalidJson(TOO_DEEP)
     return document

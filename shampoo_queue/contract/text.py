@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import unicodedata
 from typing import Annotated, Any
 
 from pydantic import Field, WithJsonSchema
@@ -42,6 +43,14 @@ def parse_id_prefix(text: str) -> str | None:
     if len(prefix) >= SHORT_ID_LENGTH and _UUID.fullmatch(prefix + padding):
         return prefix
     return None
+
+
+def name_odd_character(character: str) -> str:
+    """Return a clause for a syntax error at a character that looks like another or like none, such as a curly quote."""
+    if character.isascii() and character != "\r":
+        return ""
+    name = "CARRIAGE RETURN" if character == "\r" else unicodedata.name(character, f"U+{ord(character):04X}")
+    return f"; the character there is {name}"
 
 
 def strip_colors(output: str) -> str:

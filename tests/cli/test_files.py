@@ -137,3 +137,23 @@ def test_byte_order_mark_of_a_payload_is_stored_but_not_parsed(cli: Cli) -> None
     for job_id in job_ids:
         job = cli.done("job", "show", job_id, "--payload")
         assert (job["payload"], job["result"]) == (payload, '{"name":"Ada"}')
+
+
+def test_archive_with_other_line_endings_is_not_cut(cli: Cli, tmp_path: Path) -> None:
+    path = ARCHIVE.write(cli, tmp_path, lambda text: text.replace("\n", "\r").encode() * 2)
+    before = path.read_bytes()
+    assert (ARCHIVE.run(cli, path).status, path.read_bytes()) == (2, before)
+
+
+@pytest.mark.parametrize(
+    ("kind", "text", "ending"),
+    [
+        (PLAN, 'rounds = 1\r\nrepo =\u00a0"."', "(at line 2, column 7); the character there is NO-BREAK SPACE"),
+        (PLAN, 'repo = "."\rrounds = 1', "(at line 1, column 11); the character there is CARRIAGE RETURN"),
+        (PLAN, "repo = \r\n", "(at line 1, column 8)"),
+        (SCAN, "{\n“a”: 1}", "(at line 2, column 1); the character there is LEFT DOUBLE QUOTATION MARK"),
+        (SCAN, "", "(at line 1, column 1)"),
+    ],
+)
+def test_syntax_error_says_where_and_what(cli: Cli, tmp_path: Path, kind: Kind, text: str, ending: str) -> None:
+    assert kind.run(cli, kind.write(cli, tmp_path, lambda _text: text.encode())).err.endswith(f"{ending}\n")

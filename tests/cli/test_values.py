@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import logging
 import re
+import time
 from collections.abc import Iterator
+from datetime import datetime
 
 import click
 import pytest
 
+from shampoo_queue.cli.hosting.log_setup import LogHandler
 from shampoo_queue.cli.root import shampoo
 from tests.cli.helpers import add_jobs, walk
 from tests.support.cli import Cli
@@ -130,3 +134,31 @@ def test_call_names_an_unknown_principal(cli: Cli) -> None:
     result = cli.run("call", "job_claim", "--as=nobody")
     assert result.error == "1 unauthenticated"
     assert result.err.startswith("unauthenticated: unauthenticated: principal 'nobody' is unknown or disabled")
+
+
+@pytest.fixture(params=["JST-9", "PST8"])
+def zone(request: pytest.FixtureRequest) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", request.param)
+        time.tzset()
+        yield
+    time.tzset()
+
+
+@pytest.mark.usefixtures("zone")
+def test_copied_time_selects_the_events_since_then(cli: Cli, clock: Clock, capfd: pytest.CaptureFixture[str]) -> None:
+    add_jobs(cli)
+    clock.advance(60)
+    [job_id] = add_jobs(cli)
+    clock.advance(270)
+    created_at = cli.done("job", "show", job_id)["created_at"]
+    record = logging.makeLogRecord({"created": datetime.fromisoformat(created_at).timestamp(), "levelno": logging.INFO})
+    LogHandler(as_json=False).emit(record)
+    logged = capfd.readouterr().err.split()[0]
+    on_dashboard = created_at[:19].replace("T", " ")
+    for text in (logged, f" {created_at.lower()}\r", on_dashboard, f"{on_dashboard} UTC", "5 min ago", "4m45s"):
+        assert [event["entity_id"] for event in cli.done("history", "--since", text)["events"]] == [job_id], text
+
+
+def test_unix_time_is_not_taken_for_a_duration(cli: Cli) -> None:
+    assert cli.run("history", "--since", "1800000000").error == "2 invalid_argument"

@@ -117,7 +117,7 @@ def test_defaults_block_loopback_and_warn_about_missing_secrets(
     "arguments, message",
     [
         (["--allow-network", "10.0.0.1/8"], "configuration: not a network in CIDR form: 10.0.0.1/8 has host bits set"),
-        (["--secrets", "/nowhere"], "configuration: the secrets file cannot be read: No such file or directory"),
+        (["--secrets", "/nowhere"], "configuration: cannot read the secrets file: No such file or directory"),
         (["--secrets", "FILE"], "configuration: a secret of project 'p' is not base64, with or without the whsec_"),
         (["--secrets", "TWICE"], "configuration: invalid secrets file: duplicate key in a JSON object"),
         (["--ca-file", "/nowhere"], "configuration: cannot load PEM certificates from the CA file /nowhere"),
@@ -125,7 +125,7 @@ def test_defaults_block_loopback_and_warn_about_missing_secrets(
         (["--proxy", "http://me:MARKER-PAYLOAD/@proxy"], "configuration: the proxy must be http"),
         (["--proxy", "proxy:3128"], "configuration: the proxy must be http[s]://host:port"),
         (["--timeout", "0"], "configuration: the timeout must be a positive"),
-        (["--retry-schedule", "1,soon"], "invalid_argument: expected a duration"),
+        (["--retry-schedule", "1,soon"], "Usage: shampoo pump"),
         (["--retry-schedule", "1," * 100], "configuration: invalid retry schedule: a job has up to 100 attempts"),
         (["--lease-seconds", "0"], "configuration: "),
         (["--concurrency", "0"], "Usage: "),

@@ -45,6 +45,7 @@ def test_stdout_becomes_the_result(harness: Harness) -> None:
         "pass": "",
         "print('12e34')": "12e34",
         "print([1, 2])": [1, 2],
+        r"os.write(1, b'\xef\xbb\xbf[3]')": [3],
         "print(input())\n$(exit 1) '; é": "$(exit 1) '; é",
         r"os.write(1, b'a\xff\0')": "a\ufffd\0",
         "print('unread' * 50_000)\n".ljust(MIB): "unread" * 50_000,

@@ -11,6 +11,7 @@ import math
 import re
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -26,6 +27,7 @@ from shampoo_queue.operations.queries.scope import Scope, check_filters, run_que
 from shampoo_queue.storage.codec import decode_hash, decode_int, decode_text, decode_timestamp, to_text
 from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util import clock
+from shampoo_queue.util.durations import parse_duration
 
 _MAX_PAGE_SIZE = contract.limit("history_page")
 _REQUIRED_FIELDS = ("event", "entity_id", "actor", "at")
@@ -41,8 +43,6 @@ _IMPLIED_STATES = {
     "job.expedited": ("queued", "queued"),
     "job.requeued": ("claimed", "queued"),
 }
-_DURATION = re.compile(r"(?P<amount>[0-9]{1,9}(?:\.[0-9]{1,3})?)(?P<unit>ms|s|m|h|d|w)")
-_UNIT_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
 
 
 class Event(dict[str, Any]):
@@ -214,10 +214,11 @@ def event_before(operator: Operator, since: str) -> Operation[str]:
 
 def _parse_since(since: str) -> tuple[str, float]:
     """Return ``ago`` and a duration in seconds, or ``at`` and a Unix time."""
-    if since == "0":
+    text = str.strip(since)
+    if text == "0":
         return "at", 0
-    duration = _DURATION.fullmatch(since)
-    if duration:
-        return "ago", float(duration["amount"]) * _UNIT_SECONDS[duration["unit"]]
-    moment = datetime.fromisoformat(since)
+    if text[-1:].isalpha():  # a bare number could be a year, a Unix time or an event's ID
+        with suppress(ValueError):
+            return "ago", parse_duration(text.removesuffix(" ago"))
+    moment = datetime.fromisoformat(text.upper().removesuffix(" UTC"))
     return "at", moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()

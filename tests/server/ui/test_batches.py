@@ -78,9 +78,7 @@ def test_job_page_and_search_box_lead_to_a_batch(ada: Browser, client: Client) -
     parent = find_link(ada, f"/ui/jobs/{follow(client, after=[batch_id])}", batch_id)
     assert [ada.get(each).headers["location"] for each in (parent, f"/ui/jobs?id={batch_id}")] == [path, path]
     assert ada.get(f"/ui/jobs?id=%EF%BB%BF{batch_id.upper()}%0D").headers["location"] == path
-    assert (
-        len({ada.get(f"/ui/jobs?batch={each}").text.count("<tr") for each in (batch_id, f"+{batch_id.upper()}")}) == 1
-    )
+    assert list_job_ids(ada, f"/ui/jobs?batch=+{batch_id.upper()}") == {job_id}
 
 
 def test_batch_outside_the_grants_looks_missing(sign_in: SignIn, client: Client) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 
 import jsonschema  # type: ignore[import-untyped]
@@ -94,7 +95,10 @@ def test_losing_access_takes_effect_on_an_open_connection(open_interface: OpenIn
     for case in SCENARIO:
         # A token is checked before the arguments; a plain client ID is checked after them.
         if interface.uses_tokens or case.code not in ("invalid_argument", "unknown_tool"):
-            assert interface.call("w", case.tool, case.encode_arguments(ids)) == UNAUTHENTICATED, str(case)
+            outcome = interface.call("w", case.tool, case.encode_arguments(ids))
+            if name == "cli":  # it goes on to name the principal
+                outcome = replace(outcome, message=outcome.message.partition(": principal 'w' ")[0])
+            assert outcome == UNAUTHENTICATED, str(case)
     assert queue.contents() == before
 
     queue.shampoo.registry.enable_principal("w")
