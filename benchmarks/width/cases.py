@@ -231,8 +231,9 @@ def jobs_of_a_rare_kind(profile: Profile) -> Case:
 
 
 def newest_failures(profile: Profile) -> Case:
-    job_ids = profile.create(profile.inputs.make_jobs(10, kind=KIND))
-    profile.finish(len(job_ids), kind=KIND, failing=1)
+    kind = _make_name()
+    job_ids = profile.create(profile.inputs.make_jobs(10, kind=kind))
+    profile.finish(len(job_ids), kind=kind, failing=1)
     return Case({"status": "failed", "limit": PAGE}, shows=job_ids)
 
 
@@ -248,11 +249,6 @@ def all_jobs(profile: Profile) -> Case:
 def counts(profile: Profile) -> Case:
     profile.queue.ops.pause("kind", RARE_KIND)  # so that even the overview names it
     return Case(shows=[RARE_KIND])
-
-
-def overview(profile: Profile) -> Case:
-    time.sleep(CACHE_SECONDS)  # so that the server has to count
-    return counts(profile)
 
 
 def metrics(_profile: Profile) -> Case:

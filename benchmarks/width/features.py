@@ -165,9 +165,8 @@ FEATURES = (
         "status",
         "linear",
         cases.counts,
-        tool("queue_status") | command("status") | fcall("status", to_the_end=True),
+        tool("queue_status") | command("status") | page("/ui/") | fcall("status", to_the_end=True),
     ),
-    Feature("overview", "linear", cases.overview, page("/ui/")),
     Feature("metrics", "linear", cases.metrics, scrape("/metrics")),
     Feature(
         "failures",

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import re
 import shutil
+from functools import partial
 from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
 
 from benchmarks import comparison, report
-from benchmarks.__main__ import main
+from benchmarks.__main__ import BENCHMARKS, main
 from benchmarks.harness import Options, Row, median_row
 from benchmarks.queues import QUEUES, Deployment, Queue
+from benchmarks.width.features import FEATURES
+from benchmarks.width.run import measure_width
 from tests.support.servers import valkey
 
 
@@ -53,6 +56,16 @@ def test_batches_benchmark_publishes_each_step(page: Path) -> None:
     _, results = page.read_text("utf-8").split("<!-- results: batches -->")
     for step in ("load with create_many", "load as batch create does", "drain", "follow-up", "cancel", "delete"):
         assert re.search(rf"{step} \|.* \d+ \|\n", results)
+
+
+@pytest.mark.slow
+def test_width_benchmark_publishes_a_row_for_each_feature(page: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(BENCHMARKS, "width", partial(measure_width, features=FEATURES[:2]))
+    main(["width", "--server", valkey(), "--scale", "0.002", "--publish"])
+    _, results = page.read_text("utf-8").split("<!-- results: width -->")
+    assert "|feature|work|library|command line|HTTP|MCP|dashboard|redis-cli|\n" in results
+    for name in ("job_create", "job_claim"):
+        assert re.search(rf"\|{name}\|constant(\|[\d.,]+→[\d.,]+){{4}}\|-\|-\|\n", results)
 
 
 @pytest.fixture
