@@ -10,6 +10,7 @@ local Events = require('lib.events')
 local Findings = require('engine.doctor.findings')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
+local ListingIndex = require('engine.store.listing_index')
 local Script = require('entry.script')
 
 local function run(ctx, name, ...)
@@ -31,6 +32,7 @@ return Script.operator(Index.buffered(function(ctx, reason, ...)
   if not digits:find('1') then
     return { 'unchanged', '0 ' .. digits }
   end
+  Findings.try(ListingIndex.discard_if_stale, ctx) -- a fix may have changed the sorted set `jobs`
   local result = Events.record_for_profile(ctx, 'profile.repaired', { reason = reason }) .. ' ' .. digits
   Idempotency.store(ctx, result)
   return { 'written', result }

@@ -4,9 +4,11 @@
 --            (see views.lua); 'details' or ''
 -- Reply:     time, next cursor ('' at the end); per job: its cursor, its row and, if asked for, its details
 -- Errors:    with the filter `batch_id`: DENIED, BATCH_NOT_FOUND
--- Cost:      O(log N + MAX_READ); stops after Limits.chunk_bytes of details
+-- Cost:      O(log N) per grant or queue, and per job for at most 2 * MAX_READ jobs;
+--            stops after Limits.chunk_bytes of details
 local Auth = require('lib.auth')
 local Batches = require('engine.store.batches')
+local ListingIndex = require('engine.store.listing_index')
 local Script = require('entry.script')
 local Views = require('engine.views.views')
 local int = require('lib.codec').int
@@ -43,6 +45,35 @@ local function scan_batch(ctx, page, batch)
   return scan_index(ctx, page, ctx.prefix .. 'jobs', batch.first_event)
 end
 
+-- Lists the jobs of the whole profile. If possible, reads only those of the kind, the project and the caller's grants.
+local function scan_profile(ctx, page)
+  local key = ctx.prefix .. 'jobs'
+  local listed_to = ListingIndex.reach(ctx)
+  local names = listed_to > 0 and ListingIndex.select(ctx, page.filters.project, page.filters.kind)
+  if not names then
+    return scan_index(ctx, page, key)
+  end
+  local before = math.min(tonumber(page.cursor) or math.huge, listed_to + 1)
+  if scan_index(ctx, page, key, '(' .. int(listed_to)) then
+    return true
+  end
+  local next_event = ListingIndex.merge(ctx, names, before)
+  for _ = 1, MAX_READ do
+    local event = next_event()
+    if not event then
+      return false
+    end
+    page.cursor = int(event)
+    for _, job_id in ipairs(redis.call('ZRANGE', key, page.cursor, page.cursor, 'BYSCORE')) do
+      Views.add_to_page(ctx, page, page.cursor, job_id)
+    end
+    if Views.is_full(page) then
+      break
+    end
+  end
+  return true
+end
+
 return Script.query(function(ctx, cursor, count, filters, details)
   local page = Views.new_page(count, filters, details)
   page.cursor = cursor
@@ -58,7 +89,7 @@ return Script.query(function(ctx, cursor, count, filters, details)
     local project = redis.call('HGET', ctx.prefix .. 'lane:' .. filters.lane_id, 'project')
     more = Auth.covers(ctx, project or '') and scan_index(ctx, page, ctx.prefix .. 'jobs_of:' .. filters.lane_id)
   else
-    more = scan_index(ctx, page, ctx.prefix .. 'jobs')
+    more = scan_profile(ctx, page)
   end
   return { ctx.now_text, more and page.cursor or '', page.rows }
 end)

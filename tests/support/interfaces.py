@@ -237,11 +237,11 @@ def normalize(value: Any, label_of: Callable[[str], str]) -> str:
     return UUID.sub(lambda match: label_of(match[0]), text)
 
 
-def iter_stored(queue: Queue, *ignored_families: str) -> Iterator[tuple[str, Any]]:
+def iter_stored(queue: Queue, *ignored: str) -> Iterator[tuple[str, Any]]:
     """Yield each hash field, member, event or string of a profile, with its unprefixed key."""
     for full_key, (kind, content) in queue.contents().items():
         key = full_key.partition("}:")[2]
-        if key.partition(":")[0] in ignored_families:
+        if key in ignored or key.partition(":")[0] in ignored:
             continue
         entries = content.items() if kind == "hash" else [content] if kind == "string" else content
         yield from ((key, entry) for entry in entries)

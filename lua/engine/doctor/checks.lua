@@ -9,6 +9,7 @@ local Groups = require('engine.scheduling.groups')
 local Holders = require('engine.scheduling.holders')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
+local ListingIndex = require('engine.store.listing_index')
 local Logs = require('engine.store.logs')
 local Notes = require('lib.notes')
 local Queues = require('engine.store.queues')
@@ -217,6 +218,16 @@ local function end_quarantine(ctx, job_id)
   if ctx.repair and job and job.group and job.position then
     local score = Queues.next_score(ctx, tonumber(job.priority or 0))
     Groups.push(ctx, Queues.get(ctx, job.project, job.kind), job.group, job_id, score)
+  end
+end
+
+-- Checks that listings by kind and project find a job. A repair deletes their index, which retention builds anew.
+function Checks.listed_job(ctx, job_id)
+  local project, kind = unpack(call('HMGET', ctx.prefix .. 'job:' .. job_id, 'project', 'kind'))
+  local created = tonumber(call('ZSCORE', ctx.prefix .. 'jobs', job_id)) or 0
+  local is_within_reach = project and kind and created > 0 and created <= ListingIndex.reach(ctx)
+  if is_within_reach and not ListingIndex.has(ctx, project, kind, created) then
+    report(ctx, 'index_missing', ListingIndex.key(ctx), "job '" .. job_id .. "' is missing", 'UNLINK')
   end
 end
 

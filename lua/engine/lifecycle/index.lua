@@ -22,6 +22,7 @@ local Finished = require('engine.store.finished')
 local Groups = require('engine.scheduling.groups')
 local IdleWorkers = require('engine.scheduling.idle_workers')
 local Limits = require('limits')
+local ListingIndex = require('engine.store.listing_index')
 local Metrics = require('engine.store.metrics')
 local OnJobEnd = require('engine.lifecycle.on_job_end')
 local Queues = require('engine.store.queues')
@@ -176,9 +177,14 @@ end
 
 -- Adds a new job to the sorted set `jobs`, which lists every job by the number of its creation event. The write is
 -- buffered until `flush`.
-function Index.list(queue, event, job_id)
+function Index.list(ctx, queue, event, job_id)
   if not queue.created then
     queue.created = {}
+  elseif not ctx.created then
+    ctx.created = {} -- this is a bulk call, so spare listing_index.lua from reading its jobs
+  end
+  if ctx.created then
+    ListingIndex.note(ctx.created, queue, event)
   end
   local size = #queue.created
   queue.created[size + 1] = event

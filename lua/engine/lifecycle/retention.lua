@@ -1,5 +1,5 @@
 -- Deletes the finished jobs and events that exceed the retention limits. Calls that write do this themselves, in
--- bounded steps, so no separate cleanup process has to keep up with them.
+-- bounded steps, so no separate cleanup process has to keep up with them. The steps also update listing_index.lua.
 --
 -- A step is triggered by every hundredth event, by a worker's heartbeat, and by creating or finishing large jobs (see
 -- finished.lua). script.lua runs the steps after the call's own writes.
@@ -27,6 +27,7 @@ local History = require('lib.history')
 local IdleWorkers = require('engine.scheduling.idle_workers')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
+local ListingIndex = require('engine.store.listing_index')
 local Logs = require('engine.store.logs')
 local Memory = require('lib.memory')
 local Metrics = require('engine.store.metrics')
@@ -45,6 +46,8 @@ local JOBS_PER_STEP = 200
 local MAX_JOBS_PER_CALL = 600
 -- The part of MAX_JOBS_PER_CALL that failed jobs may use, so that some is always left for deleting completed jobs.
 local MAX_FAILED_PER_CALL = 500
+-- The most jobs of earlier calls that one call adds to the listing index.
+local MAX_LISTED_PER_CALL = 2000
 -- The most events that one call trims from the history because of their age.
 local EVENTS_BY_AGE = 1000
 local RESERVED_DIVISOR = 10
@@ -262,6 +265,7 @@ local function delete(ctx, profile, state, index, jobs)
     job_ids[n] = jobs[n].id
     unindex(ctx, jobs[n], state)
   end
+  pcall(ListingIndex.remove, ctx, jobs, job_ids) -- if this fails, the next step builds the index anew
   try_call('ZREM', ctx.prefix .. 'jobs', unpack(job_ids))
   local field = index .. '_pruned'
   local last_event = tonumber(call('ZSCORE', Finished.key(ctx, index), job_ids[#job_ids]))
@@ -374,12 +378,14 @@ local function trim_journal(ctx)
 end
 
 -- Runs `steps` retention steps in one pass. Returns how many `jobs` and `events` it deleted, and whether there may be
--- `more` to delete.
+-- `more` to do.
 local function run(ctx, steps)
   local profile = Retention.read(ctx, 0)
   if (tonumber(profile.hold_until) or 0) > ctx.now then
     return { jobs = 0, events = 0, suspended = true }
   end
+  -- Listings are complete without their index, so its errors, such as a lack of memory, must not stop the deletions.
+  local extended, more_to_list = pcall(ListingIndex.extend, ctx, min(MAX_LISTED_PER_CALL, JOBS_PER_STEP * steps))
   local jobs, more_jobs = delete_jobs(ctx, profile, JOBS_PER_STEP * steps)
   local events = trim_history(ctx, profile)
   trim_journal(ctx)
@@ -389,7 +395,7 @@ local function run(ctx, steps)
   end
   -- Report `more` only if this step reached a limit on its work. Having deleted something is not enough, because on a
   -- busy profile every step does.
-  return { jobs = jobs, events = events, more = more_jobs or events >= EVENTS_BY_AGE }
+  return { jobs = jobs, events = events, more = more_jobs or events >= EVENTS_BY_AGE or extended and more_to_list }
 end
 
 -- Calls `run` and returns its result. If `run` raises an error, stores the message in the profile's `retention_error`

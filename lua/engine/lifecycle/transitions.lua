@@ -170,7 +170,7 @@ function Transitions.create(ctx, job_id, project, kind, payload, options, batch)
   end
   Counters.stored(queue, 1, #payload)
   Finished.make_room(ctx, #payload, event)
-  Index.list(queue, event, job_id)
+  Index.list(ctx, queue, event, job_id)
   if not options then
     -- Base the job's score on the new event's number, which puts the job behind all others of its priority.
     -- `Queues.next_score` would do that too, but costs a write of the profile's `offset` counter.

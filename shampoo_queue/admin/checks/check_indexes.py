@@ -71,6 +71,8 @@ def scan_indexes(scanner: Scanner) -> bool:
 def _key_checks(family: str, *parts: str) -> Iterator[IndexCheck]:
     if parts and family in FAMILIES:
         yield IndexCheck(("record", family, *parts), Entity(family, *parts).key)
+        if family == "job":
+            yield IndexCheck(("listed_job", *parts), Entity(family, *parts).key)
     elif family in ("payload", "errors", "result"):
         yield IndexCheck(("job_data", family, *parts), Entity("job", *parts).key)
     elif family == "batch":

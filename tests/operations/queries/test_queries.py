@@ -122,10 +122,12 @@ def test_search_returns_a_short_page_at_its_deadline(queue: Queue, monkeypatch: 
     monkeypatch.setattr("shampoo_queue.operations.queries.paging.PAGE_SECONDS", 0)
     conductor = add_principals(queue)["boss"]
     rare = queue.create(conductor, kind="rare", project="a")
+    conductor.job_claim(kind="rare")
+    conductor.job_complete(job_id=rare[0], outcome="completed")
     conductor.create_many([{"kind": "k", "project": "a"}] * 600)
-    page = queue.shampoo.ops.jobs(kind="rare")
+    page = queue.shampoo.ops.jobs(status="completed")
     assert not page.entries and page.cursor
-    assert ids(read_pages(queue.shampoo.ops.jobs, kind="rare")) == rare
+    assert ids(read_pages(queue.shampoo.ops.jobs, status="completed")) == rare
     assert len(queue.shampoo.history(limit=500)) == 500  # Has no cursor, so it must not stop early.
 
 

@@ -41,9 +41,10 @@ def test_invalid_filter_shows_an_error(sign_in: SignIn, query: str) -> None:
 def test_empty_page_links_to_older_results(queue: Queue, sign_in: SignIn, monkeypatch: pytest.MonkeyPatch) -> None:
     ada, boss = sign_in("ada", "p"), queue.principal("boss", "p", conductor=True)
     (rare,) = queue.create(boss, 1, kind="rare", project="p")
+    boss.complete(boss.job_claim())
     queue.create(boss, 1_100, kind="other", project="p")
     monkeypatch.setattr("shampoo_queue.operations.queries.paging.PAGE_SECONDS", 0.0)
-    path, pages = "/ui/jobs?kind=rare", 0
+    path, pages = "/ui/jobs?status=completed", 0
     while rare not in (text := ada.get(path).text):
         message = ParsedPage(text).text
         assert "searched" in message and "No job" not in message

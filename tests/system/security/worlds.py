@@ -41,7 +41,8 @@ GRANTS = {"boss": PROJECTS, "w": ("p",), "v": ("", "q"), "member": ("p",), "many
 # Schedule events name their profile and link to its previous event.
 _NOT_COMPARABLE = re.compile(r'^\["(profile", \["(?!schema)|timers"|kinds:|tokens?[:"])|"token\.issued"|scheduled"')
 # Any call may move the recent metrics of all projects into the totals by kind.
-_IGNORED_FAMILIES = (*TEMPORARY_FAMILIES, "metrics", "metrics_recent")
+# It may also add the new jobs of all projects to the listing index.
+_IGNORED_KEYS = (*TEMPORARY_FAMILIES, "metrics", "metrics_recent", "rate_log::listing")
 # Scores in these indexes come from a profile-wide counter, so only their order is comparable.
 _ORDERED_FAMILIES = ("ready", "rotation", "grouped", "group_kinds")
 
@@ -160,7 +161,7 @@ class World:
 
     def visible_data(self) -> list[str]:
         lines, ranks = [], Counter[str]()
-        for key, entry in iter_stored(self.queue, *_IGNORED_FAMILIES):
+        for key, entry in iter_stored(self.queue, *_IGNORED_KEYS):
             line = self._normalize((key, entry))
             if "hidden" in line or _NOT_COMPARABLE.search(line):
                 continue
@@ -171,7 +172,7 @@ class World:
         return sorted(lines)
 
     def hidden_data(self) -> list[str]:
-        lines = map(self._normalize, iter_stored(self.queue, *_IGNORED_FAMILIES))
+        lines = map(self._normalize, iter_stored(self.queue, *_IGNORED_KEYS))
         return sorted(line for line in lines if "hidden" in line)
 
     def _normalize(self, value: Any) -> str:

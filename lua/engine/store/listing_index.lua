@@ -1,0 +1,330 @@
+-- Finds the jobs of a kind or a project without reading other jobs, for job_list.lua.
+--
+-- The index has a list of creation events for each queue, and one for each kind across all projects. An event leads to
+-- its job through the sorted set `jobs`. All lists are in the sorted set `rate_log::listing`, whose family every
+-- client's ACL has. Its members are in lexical order, and each is a segment of one list:
+--
+--   <project or *>:<kind>:<a lower bound of its events, in 16 digits> <event> <event> ...
+--
+-- A member for each job would take ten times the memory, and writing it at creation would slow down every enqueue. So
+-- the steps of retention.lua derive the index from `jobs`, and a listing reads the newer jobs one by one. The profile's
+-- hash says how far the index reaches:
+--
+--   listed_to   the creation event of the newest job in the index
+--   listed      how many jobs are in the index
+--
+-- If `jobs` has another number of jobs up to that event, something has changed it without updating the index. Listings
+-- then ignore the index, and the next steps build it anew.
+local Auth = require('lib.auth')
+local Codec = require('lib.codec')
+local Heap = require('lib.heap')
+local Records = require('engine.store.records')
+
+local call = redis.call
+local try_call = redis.pcall
+local escape = Codec.escape
+local int = Codec.int
+local ALL_PROJECTS = '*'
+local BOUND_DIGITS = 16
+-- A segment is full when its events take about this many bytes.
+local SEGMENT_BYTES = 500
+-- The most queues of a project, or of the caller's grants, that a listing merges.
+local MAX_QUEUES = 250
+local ListingIndex = {}
+
+function ListingIndex.key(ctx)
+  return ctx.prefix .. 'rate_log::listing'
+end
+
+local function list_name(project, kind)
+  return escape(project) .. ':' .. escape(kind) .. ':'
+end
+
+local function segment_head(name, event)
+  return name .. string.format('%016d', event)
+end
+
+-- Returns the segment of a list that has the newest events up to `event`, as its head and its events; or nil.
+local function find_segment(ctx, name, event)
+  local to = '(' .. segment_head(name, event + 1)
+  local segment = call('ZRANGE', ListingIndex.key(ctx), to, '(' .. name, 'BYLEX', 'REV', 'LIMIT', '0', '1')[1]
+  if segment then
+    return segment:sub(1, #name + BOUND_DIGITS), segment:sub(#name + BOUND_DIGITS + 1)
+  end
+end
+
+local function lower_bound(head)
+  return tonumber(head:sub(-BOUND_DIGITS)) or 0
+end
+
+-- Returns the creation event up to which the index has every job, and how many jobs it has. Both are 0 if the index is
+-- missing or out of step.
+function ListingIndex.reach(ctx)
+  local listed_to, listed = unpack(call('HMGET', ctx.profile_key, 'listed_to', 'listed'))
+  listed_to = tonumber(listed_to)
+  local is_valid = listed_to
+    and (tonumber(try_call('ZCARD', ListingIndex.key(ctx))) or 0) > 0
+    and call('ZCOUNT', ctx.prefix .. 'jobs', '(0', int(listed_to)) == tonumber(listed)
+  if not is_valid then
+    return 0, 0
+  end
+  return listed_to, tonumber(listed)
+end
+
+-- Writing
+
+-- Deletes the index if it is out of step. Returns the same as `reach`.
+function ListingIndex.discard_if_stale(ctx)
+  local listed_to, listed = ListingIndex.reach(ctx)
+  if listed == 0 then
+    call('UNLINK', ListingIndex.key(ctx))
+  end
+  return listed_to, listed
+end
+
+-- Adds a job to `runs`, a list of runs. A run is a `queue` and the creation events of consecutive jobs in it.
+function ListingIndex.note(runs, queue, event)
+  local run = runs[#runs]
+  if run and run.queue == queue then
+    run[#run + 1] = event
+  else
+    runs[#runs + 1] = { event, queue = queue }
+  end
+end
+
+-- Returns a function that takes a project and a kind, and returns the tables that stand for the two lists of their
+-- jobs. Each table has the list's `name`, and is also added to `lists`.
+local function open_lists(lists)
+  local by_kind = {}
+  local function open(project, kind)
+    local by_project = by_kind[kind] or {}
+    by_kind[kind] = by_project
+    if not by_project[project] then
+      by_project[project] = { name = list_name(project, kind) }
+      lists[#lists + 1] = by_project[project]
+    end
+    return by_project[project]
+  end
+  return function(project, kind)
+    local by_project = by_kind[kind]
+    if by_project and by_project[project] then
+      return by_project[project], by_project[ALL_PROJECTS]
+    end
+    return open(project, kind), open(ALL_PROJECTS, kind)
+  end
+end
+
+-- Appends events, each with a space before it, to a list. Fills the list's last segment first.
+local function append(ctx, name, events)
+  local key = ListingIndex.key(ctx)
+  local head, stored = find_segment(ctx, name, events:match('%d+'))
+  if head and #stored < SEGMENT_BYTES then
+    call('ZREM', key, head .. stored)
+    events = stored .. events
+  end
+  local first = 1
+  while first do
+    local following = events:find(' ', first + SEGMENT_BYTES, true)
+    local segment = events:sub(first, (following or 0) - 1)
+    call('ZADD', key, '0', segment_head(name, segment:match('%d+')) .. segment)
+    first = following
+  end
+end
+
+-- Returns the IDs and creation events of about `budget` jobs after the event `after` and before the event `before`, and
+-- whether there may be more. Jobs that have the same event, which takes corruption, are never separated.
+local function read_unlisted(ctx, after, before, budget)
+  local key = ctx.prefix .. 'jobs'
+  local from = '(' .. int(after)
+  local to = before and '(' .. before or '+inf'
+  local jobs = call('ZRANGE', key, from, to, 'BYSCORE', 'LIMIT', '0', int(budget), 'WITHSCORES')
+  if #jobs < 2 * budget then
+    return jobs, false
+  end
+  return call('ZRANGE', key, from, jobs[#jobs], 'BYSCORE', 'WITHSCORES'), true
+end
+
+-- Adds up to `budget` jobs of earlier calls to the index. If those were all, also adds this call's own jobs, which it
+-- need not read. Returns whether there may be more to add.
+function ListingIndex.extend(ctx, budget)
+  local listed_to, listed = ListingIndex.discard_if_stale(ctx)
+  local runs = ctx.created or {}
+  local jobs, more = read_unlisted(ctx, listed_to, runs[1] and runs[1][1], budget)
+  local lists = {}
+  local get_lists = open_lists(lists)
+  local newest
+  local function add(project, kind, events, count, last)
+    local of_queue, of_kind = get_lists(project, kind)
+    of_queue[#of_queue + 1] = events
+    of_kind[#of_kind + 1] = events
+    listed = listed + count
+    newest = last
+  end
+  for n = 1, #jobs, 2 do
+    local fields = Records.checked(try_call('HMGET', ctx.prefix .. 'job:' .. jobs[n], 'project', 'kind'))
+    add(fields[1] or '', fields[2] or '', jobs[n + 1], 1, jobs[n + 1])
+  end
+  for _, run in ipairs(more and {} or runs) do
+    add(run.queue.project, run.queue.kind, table.concat(run, ' '), #run, run[#run])
+  end
+  for _, list in ipairs(lists) do
+    append(ctx, list.name, ' ' .. table.concat(list, ' '))
+  end
+  if newest then
+    call('HSET', ctx.profile_key, 'listed_to', newest, 'listed', int(listed))
+  end
+  return more
+end
+
+-- Rewrites the segment that a list has open. Only its events from `lowest` to `highest` can be among the deleted ones,
+-- which `replacements` maps to ''.
+local function close_segment(ctx, list, replacements)
+  local segment = list.segment
+  if not segment then
+    return
+  end
+  local stored = segment.events
+  local first = stored:find(' ' .. int(segment.lowest), 1, true) or 1
+  local _, last = stored:find('^%d*', (stored:find(' ' .. int(segment.highest), first, true) or #stored) + 1)
+  local kept = stored:sub(1, first - 1) .. stored:sub(first, last):gsub(' (%d+)', replacements) .. stored:sub(last + 1)
+  call('ZREM', ListingIndex.key(ctx), segment.head .. stored)
+  if kept ~= '' then
+    call('ZADD', ListingIndex.key(ctx), '0', segment.head .. kept)
+  end
+end
+
+-- Notes a deleted event in its segment, which stays open while further events fall into it.
+local function mark_deleted(ctx, list, event, replacements)
+  local segment = list.segment
+  if not segment or event < segment.from or event > segment.to then
+    close_segment(ctx, list, replacements)
+    local head, events = find_segment(ctx, list.name, event)
+    local to = head and tonumber(events:match('.* (%d+)'))
+    list.segment = to
+      and { head = head, events = events, from = lower_bound(head), to = to, lowest = event, highest = event }
+  elseif event > segment.highest then
+    segment.highest = event
+  elseif event < segment.lowest then
+    segment.lowest = event
+  end
+end
+
+-- Takes jobs out of the index. Call it before they leave `jobs`. Each of `jobs` has a `project` and a `kind`.
+function ListingIndex.remove(ctx, jobs, job_ids)
+  local listed_to = tonumber(call('HGET', ctx.profile_key, 'listed_to')) or 0
+  local events = call('ZMSCORE', ctx.prefix .. 'jobs', unpack(job_ids))
+  local lists, replacements = {}, {}
+  local get_lists = open_lists(lists)
+  local removed = 0
+  for n = 1, #jobs do
+    local event = events[n] and events[n] + 0 -- half the cost of `tonumber`
+    if event and event <= listed_to then
+      local of_queue, of_kind = get_lists(jobs[n].project, jobs[n].kind)
+      replacements[events[n]] = ''
+      mark_deleted(ctx, of_queue, event, replacements)
+      mark_deleted(ctx, of_kind, event, replacements)
+      removed = removed + 1
+    end
+  end
+  for _, list in ipairs(lists) do
+    close_segment(ctx, list, replacements)
+  end
+  if removed > 0 then
+    call('HINCRBY', ctx.profile_key, 'listed', int(-removed))
+  end
+end
+
+-- Reading
+
+-- Whether both lists of a job have its creation event.
+function ListingIndex.has(ctx, project, kind, event)
+  for _, each in ipairs({ project, ALL_PROJECTS }) do
+    local head, stored = find_segment(ctx, list_name(each, kind), event)
+    if not (head and (stored .. ' '):find(' ' .. int(event) .. ' ', 1, true)) then
+      return false
+    end
+  end
+  return true
+end
+
+-- Adds the names of a project's lists to `names`, until there are more than MAX_QUEUES.
+local function add_project_lists(ctx, names, project)
+  local start = escape(project)
+  local from = start .. ':'
+  while #names <= MAX_QUEUES do
+    -- ';' follows ':' in ASCII, so `<name>;` comes after everything that begins with `<name>:`.
+    local segment = call('ZRANGE', ListingIndex.key(ctx), '(' .. from, '(' .. start .. ';', 'BYLEX', 'LIMIT', '0', '1')
+    local name = segment[1] and segment[1]:match('^([^:]*:[^:]*):')
+    if not name then
+      return
+    end
+    names[#names + 1] = name .. ':'
+    from = name .. ';'
+  end
+end
+
+-- Returns the names of the lists that have the caller's jobs of a project and a kind, either of which may be nil. No
+-- list has a job outside the caller's grants. Returns nil if it is cheaper to read all jobs.
+function ListingIndex.select(ctx, project, kind)
+  local projects
+  if project then
+    projects = project ~= ALL_PROJECTS and Auth.covers(ctx, project) and { project } or {}
+  elseif ctx.has_wildcard then
+    projects = kind and { ALL_PROJECTS }
+  else
+    projects = kind and Auth.projects(ctx) or Auth.few_projects(ctx)
+  end
+  if not projects then
+    return nil
+  end
+  local names = {}
+  for _, each in ipairs(projects) do
+    if kind then
+      names[#names + 1] = list_name(each, kind)
+    else
+      add_project_lists(ctx, names, each)
+    end
+  end
+  return (kind or #names <= MAX_QUEUES) and names or nil
+end
+
+-- Moves a reader of a list to the newest event before `reader.score`, and returns whether there is one.
+local function advance(ctx, reader)
+  local events = reader.events
+  local from = reader.score - 1
+  while not events[1] do
+    local head, stored = find_segment(ctx, reader.name, from)
+    if not head or lower_bound(head) > from then
+      return false
+    end
+    for event in stored:gmatch('%d+') do
+      events[#events + 1] = tonumber(event) < reader.score and tonumber(event) or nil
+    end
+    from = lower_bound(head) - 1
+  end
+  reader.score = table.remove(events)
+  return true
+end
+
+-- Returns an iterator over the events of the named lists that come before the event `before`, newest first.
+function ListingIndex.merge(ctx, names, before)
+  local readers = {}
+  local function push(reader)
+    if advance(ctx, reader) then
+      Heap.push(readers, reader)
+    end
+  end
+  for _, name in ipairs(names) do
+    push({ name = name, score = before, events = {} })
+  end
+  return function()
+    local reader = readers[1] and Heap.pop(readers)
+    if reader then
+      local event = reader.score
+      push(reader)
+      return event
+    end
+  end
+end
+
+return ListingIndex
