@@ -1,5 +1,5 @@
--- `ctx` holds the state of one call. Module variables outlive the call in a Redis function library, so modules keep no
--- state in them, except for the caches of memo.lua.
+-- Opens `ctx`, which holds the state of one call. Module variables outlive the call in a Redis function library, so
+-- modules keep no state in them, except for the caches of memo.lua.
 --
 -- Every script takes the profile's key, and five arguments before its own:
 --   identity    a client ID, an operator's name, or a token (see auth.lua)
@@ -207,6 +207,15 @@ function Context.set_control(ctx, field, value)
   else
     call('HDEL', ctx.profile_key, 'controls')
   end
+end
+
+-- Sets a field of the profile, and of `ctx`, to the time at which some work is due. Infinity means that none is.
+function Context.set_due_time(ctx, field, at)
+  ctx[field] = at
+  if at == math.huge then
+    return call('HDEL', ctx.profile_key, field)
+  end
+  call('HSET', ctx.profile_key, field, Codec.int(at))
 end
 
 return Context

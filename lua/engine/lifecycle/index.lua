@@ -15,6 +15,7 @@
 -- A waiting job may also be in the profile's `deadlines` (see deadlines.lua).
 local BatchCounts = require('engine.lifecycle.batch_counts')
 local Codec = require('lib.codec')
+local Context = require('lib.context')
 local Controls = require('engine.scheduling.controls')
 local Counters = require('engine.store.counters')
 local Dependencies = require('engine.store.dependencies')
@@ -79,12 +80,8 @@ function Index.watch_rate(ctx, kind, count)
 end
 
 function Index.set_next_deadline(ctx, at)
-  ctx.next_deadline = at
   ctx.check_timer_wakeups = true
-  if at == math.huge then
-    return call('HDEL', ctx.profile_key, 'next_deadline')
-  end
-  call('HSET', ctx.profile_key, 'next_deadline', int(at))
+  Context.set_due_time(ctx, 'next_deadline', at)
 end
 
 local function add_deadline(ctx, job)

@@ -6,6 +6,7 @@
 --
 -- The timers are stored in the Redis sorted set `rechecks`. A member is `group <project>:<group>` or `kind <kind>`. Its
 -- score is the time at which to check that group or kind again.
+local Context = require('lib.context')
 local int = require('lib.codec').int
 
 local call = redis.call
@@ -14,12 +15,8 @@ local SlotTimers = {}
 
 -- Sets the profile's `next_due`, the lower bound of all its timers.
 function SlotTimers.set_next_due(ctx, at)
-  ctx.next_due = at
   ctx.check_timer_wakeups = true
-  if at == math.huge then
-    return call('HDEL', ctx.profile_key, 'next_due')
-  end
-  call('HSET', ctx.profile_key, 'next_due', int(at))
+  Context.set_due_time(ctx, 'next_due', at)
 end
 
 -- Sets a timer to check a group or kind again at the time `at`, unless it already has an earlier timer. `target` is

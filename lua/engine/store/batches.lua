@@ -37,6 +37,7 @@
 --   joined, completed     buffers of scores and IDs of new jobs, and of the IDs of completed jobs
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')
+local Context = require('lib.context')
 
 local call = redis.call
 local int = Codec.int
@@ -194,11 +195,7 @@ end
 
 -- Has batch_upkeep.lua run at the time `at`, or never if that is infinite.
 function Batches.set_due(ctx, at)
-  ctx.batches_due = at
-  if at == math.huge then
-    return call('HDEL', ctx.profile_key, 'batches_due')
-  end
-  call('HSET', ctx.profile_key, 'batches_due', int(at))
+  Context.set_due_time(ctx, 'batches_due', at)
 end
 
 -- Returns the keys of the listings that must hold the batch.
