@@ -10,9 +10,9 @@ from unittest import mock
 import pytest
 
 from shampoo_queue import Client, admin
-from shampoo_queue.contract.errors import LimitReached
+from shampoo_queue.contract.errors import LimitReached, Unavailable
 from shampoo_queue.operations import plans
-from shampoo_queue.storage.steps import ScriptCall
+from shampoo_queue.storage.steps import ScriptCall, run_step
 from shampoo_queue.transport.sync_io import SyncTransport
 from tests.support.cli import Cli
 from tests.support.queue import Queue
@@ -88,6 +88,16 @@ def test_list_of_plans_reads_the_abandoned_lanes_side_by_side(client: Client) ->
 
     assert {lane["lane_id"] for lane in run.lanes} == set(lane_ids[10:])
     assert trips == 3
+
+
+def test_error_in_a_shared_round_trip_is_raised(client: Client) -> None:
+    quorum_id, _ = create_lanes(client, 3)
+    operation = plans.read_tasks(client.caller, "search", quorum_id)
+    lanes = client.execute(run_step(next(operation)))
+    operation.send(lanes)
+
+    with pytest.raises(Unavailable):
+        operation.send([Unavailable()] * 3)
 
 
 def test_missing_grants_are_added_a_hundred_at_a_time(queue: Queue, client: Client) -> None:
