@@ -144,7 +144,7 @@ FEATURES = (
     ),
     Feature(
         "list by status",
-        "linear",
+        "constant",
         cases.newest_failures,
         tool("job_list") | command("job list --status failed") | page("/ui/jobs?status=failed"),
     ),

@@ -6,7 +6,7 @@
 --
 --   <project or *>:<kind>:<a lower bound of its events, in 16 digits> <event> <event> ...
 --
--- A member for each job would take ten times the memory, and writing it at creation would slow down every enqueue. So
+-- A member for each job would take far more memory, and writing it at creation would slow down every enqueue. So
 -- the steps of retention.lua derive the index from `jobs`, and a listing reads the newer jobs one by one. The profile's
 -- hash says how far the index reaches:
 --
