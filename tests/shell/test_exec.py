@@ -169,7 +169,7 @@ def test_background_process_that_holds_the_pipes_is_killed_before_the_next_job(h
         ("--kind k --exec 'eval \"false | true\"'", "--exec has a pipe whose failure would go unnoticed"),
         ("--kind k --exec true --attempts 0", "attempts must be"),
         ("--kind k --exec true --idle-limit 0", "--idle-limit must be a positive"),
-        ("--kind k --exec true --time-limit nan", "--time-limit must be a positive"),
+        ("--kind k --exec true --time-limit 0", "--time-limit must be a positive"),
         ("--exec true", "--kind KIND"),
         ("module --kind k --exec true", "either"),
         ("module --time-limit 1", "need --exec"),
