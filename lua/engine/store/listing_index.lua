@@ -177,8 +177,8 @@ function ListingIndex.extend(ctx, budget)
 end
 
 -- Rewrites the segment that a list has open. Only its events from `lowest` to `highest` can be among the deleted ones,
--- which `replacements` maps to ''.
-local function close_segment(ctx, list, replacements)
+-- which `clean` removes from a text.
+local function close_segment(ctx, list, clean)
   local segment = list.segment
   if not segment then
     return
@@ -186,26 +186,45 @@ local function close_segment(ctx, list, replacements)
   local stored = segment.events
   local first = stored:find(' ' .. int(segment.lowest), 1, true) or 1
   local _, last = stored:find('^%d*', (stored:find(' ' .. int(segment.highest), first, true) or #stored) + 1)
-  local kept = stored:sub(1, first - 1) .. stored:sub(first, last):gsub(' (%d+)', replacements) .. stored:sub(last + 1)
+  local kept = stored:sub(1, first - 1) .. clean(stored:sub(first, last)) .. stored:sub(last + 1)
   call('ZREM', ListingIndex.key(ctx), segment.head .. stored)
   if kept ~= '' then
     call('ZADD', ListingIndex.key(ctx), '0', segment.head .. kept)
   end
 end
 
--- Notes a deleted event in its segment, which stays open while further events fall into it.
-local function mark_deleted(ctx, list, event, replacements)
-  local segment = list.segment
-  if not segment or event < segment.from or event > segment.to then
-    close_segment(ctx, list, replacements)
-    local head, events = find_segment(ctx, list.name, event)
-    local to = head and tonumber(events:match('.* (%d+)'))
-    list.segment = to
-      and { head = head, events = events, from = lower_bound(head), to = to, lowest = event, highest = event }
-  elseif event > segment.highest then
-    segment.highest = event
-  elseif event < segment.lowest then
-    segment.lowest = event
+-- Notes deleted events from `lowest` to `highest` in their segments. The last of those stays open, because further
+-- events are likely to fall into it.
+local function mark_deleted(ctx, list, lowest, highest, clean)
+  while lowest <= highest do
+    local segment = list.segment
+    if not segment or lowest < segment.from or lowest > segment.to then
+      close_segment(ctx, list, clean)
+      local head, events = find_segment(ctx, list.name, lowest)
+      local to = head and tonumber(events:match('.* (%d+)'))
+      segment = to and { head = head, events = events, from = lower_bound(head), to = to, lowest = lowest, highest = 0 }
+      list.segment = segment
+    end
+    if not segment or segment.to < lowest then
+      return
+    end
+    local last = highest < segment.to and highest or segment.to
+    segment.lowest = lowest < segment.lowest and lowest or segment.lowest
+    segment.highest = last > segment.highest and last or segment.highest
+    lowest = last + 1
+  end
+end
+
+-- Returns a function that removes `events` from a text. It caches its results, because the two lists of a kind that
+-- only one project has are the same.
+local function new_cleaner(events)
+  local replacements, results = {}, {}
+  for n = 1, #events do
+    replacements[events[n]] = ''
+  end
+  return function(text)
+    results[text] = results[text] or text:gsub(' (%d+)', replacements)
+    return results[text]
   end
 end
 
@@ -213,21 +232,33 @@ end
 function ListingIndex.remove(ctx, jobs, job_ids)
   local listed_to = tonumber(call('HGET', ctx.profile_key, 'listed_to')) or 0
   local events = call('ZMSCORE', ctx.prefix .. 'jobs', unpack(job_ids))
-  local lists, replacements = {}, {}
+  local clean = new_cleaner(events)
+  local lists = {}
   local get_lists = open_lists(lists)
   local removed = 0
+  local first, lowest, highest -- a run of jobs that one queue got with consecutive events
+  local function end_run()
+    if first then
+      local of_queue, of_kind = get_lists(first.project, first.kind)
+      mark_deleted(ctx, of_queue, lowest, highest, clean)
+      mark_deleted(ctx, of_kind, lowest, highest, clean)
+    end
+  end
   for n = 1, #jobs do
+    local job = jobs[n]
     local event = events[n] and events[n] + 0 -- half the cost of `tonumber`
     if event and event <= listed_to then
-      local of_queue, of_kind = get_lists(jobs[n].project, jobs[n].kind)
-      replacements[events[n]] = ''
-      mark_deleted(ctx, of_queue, event, replacements)
-      mark_deleted(ctx, of_kind, event, replacements)
+      if not first or event ~= highest + 1 or job.kind ~= first.kind or job.project ~= first.project then
+        end_run()
+        first, lowest = job, event
+      end
+      highest = event
       removed = removed + 1
     end
   end
+  end_run()
   for _, list in ipairs(lists) do
-    close_segment(ctx, list, replacements)
+    close_segment(ctx, list, clean)
   end
   if removed > 0 then
     call('HINCRBY', ctx.profile_key, 'listed', int(-removed))
@@ -291,19 +322,22 @@ end
 -- Moves a reader of a list to the newest event before `reader.score`, and returns whether there is one.
 local function advance(ctx, reader)
   local events = reader.events
-  local from = reader.score - 1
-  while not events[1] do
-    local head, stored = find_segment(ctx, reader.name, from)
-    if not head or lower_bound(head) > from then
-      return false
+  while true do
+    local event = tonumber(table.remove(events) or '')
+    if event and event < reader.score then
+      reader.score = event
+      return true
+    elseif not event then
+      local head, stored = find_segment(ctx, reader.name, reader.unread_to)
+      if not head or lower_bound(head) > reader.unread_to then
+        return false
+      end
+      for text in stored:gmatch('%d+') do
+        events[#events + 1] = text
+      end
+      reader.unread_to = lower_bound(head) - 1
     end
-    for event in stored:gmatch('%d+') do
-      events[#events + 1] = tonumber(event) < reader.score and tonumber(event) or nil
-    end
-    from = lower_bound(head) - 1
   end
-  reader.score = table.remove(events)
-  return true
 end
 
 -- Returns an iterator over the events of the named lists that come before the event `before`, newest first.
@@ -315,7 +349,7 @@ function ListingIndex.merge(ctx, names, before)
     end
   end
   for _, name in ipairs(names) do
-    push({ name = name, score = before, events = {} })
+    push({ name = name, score = before, unread_to = before - 1, events = {} })
   end
   return function()
     local reader = readers[1] and Heap.pop(readers)
