@@ -41,7 +41,7 @@ def traffic(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Any, Any]]:
     bodies = []
     send = httpx2.Client.send
 
-    def record(http: httpx2.Client, request: httpx2.Request) -> httpx2.Response:
+    def record(http: httpx2.Client, request: httpx2.Request, stream: bool) -> httpx2.Response:
         response = send(http, request)
         bodies.append((json.loads(request.content), response.json()))
         return response
@@ -64,7 +64,7 @@ def newer_server(monkeypatch: pytest.MonkeyPatch) -> None:
     """Add fields to every reply, and an item to those that are tuples."""
     send = httpx2.Client.send
 
-    def grow(http: httpx2.Client, request: httpx2.Request) -> httpx2.Response:
+    def grow(http: httpx2.Client, request: httpx2.Request, stream: bool) -> httpx2.Response:
         response = send(http, request)
         document = add_fields(response.json())
         if request.url.path.endswith(("worker.exchange.v1", "batch.finish_and_claim.v1")):

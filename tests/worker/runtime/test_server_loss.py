@@ -25,7 +25,7 @@ def test_every_job_runs_once(
 ) -> None:
     harness, send, reached = Harness(queue), httpx2.Client.send, set[int | None]()
 
-    def balance(client: httpx2.Client, request: httpx2.Request) -> Any:
+    def balance(client: httpx2.Client, request: httpx2.Request, stream: bool) -> Any:
         request.url = request.url.copy_with(port=next(ports))
         reached.add(request.url.port)
         return send(client, request)
