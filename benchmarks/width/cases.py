@@ -12,7 +12,7 @@ from typing import Any
 
 from benchmarks.harness import BenchmarkError
 from benchmarks.width.handlers import KIND
-from benchmarks.width.profile import HOUR, RARE_CRON, RARE_KIND, RARE_TEXT, Profile
+from benchmarks.width.profile import HOUR, PAGE, RARE_CRON, RARE_KIND, RARE_TEXT, Profile
 from shampoo_queue import AttemptError, JobOutcome
 from shampoo_queue.conductor.plan import MAX_TASKS
 from shampoo_queue.contract.results import JobClaimResult
@@ -20,8 +20,6 @@ from shampoo_queue.operations.jobs.workers import send_heartbeat
 from shampoo_queue.operations.plans import Status
 from shampoo_queue.operations.reports.stats import read_info
 from shampoo_queue.server.metrics import CACHE_SECONDS
-
-PAGE = 50
 
 
 @dataclass(frozen=True)

@@ -12,6 +12,7 @@ from shampoo_queue import JobOutcome, Shampoo
 
 PRINCIPAL = "app"
 HOUR = 3_600
+PAGE = 50
 RARE_KIND, RARE_TEXT = "jubilé", "Zoë Ångström"  # only the ten oldest jobs have them
 RARE_CRON = "0 3 29 2 *"  # so that no schedule creates a job during a measurement
 
@@ -28,8 +29,9 @@ class Profile:
         queue.registry.add_principal(PRINCIPAL, conductor=True, grants=["*", *self.inputs.projects])
         self.client = queue.client()
         self.quorums = [queue.registry.quorum_open(project, [PRINCIPAL]) for project in self.inputs.projects]
-        self.principals = self.inputs.make_names(size // 20)
-        self.schedules = [f"nightly-{number}" for number in range(size // 20)]
+        records = max(PAGE, size // 20)  # at least a page, or a listing's cost would seem to grow
+        self.principals = self.inputs.make_names(records)
+        self.schedules = [f"nightly-{number}" for number in range(records)]
         rare_jobs = self.inputs.make_jobs(10, kind=RARE_KIND, payload=f"for {RARE_TEXT}", delay_seconds=HOUR)
         self.oldest_jobs = self.create(rare_jobs)
         self._add_records()
