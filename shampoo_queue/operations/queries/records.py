@@ -102,11 +102,14 @@ def _with_lane(job: JobInfo, lane: LaneRecord | None) -> JobInfo:
 
 
 def _add_lanes(scope: Scope, jobs: Sequence[JobInfo]) -> Operation[tuple[JobInfo, ...]]:
-    """Return the jobs with their `lane` filled in. Each lane is read once, and all in one round trip."""
-    by_lane = {job.lane_id: job for job in jobs}
-    found = yield from gather_all(_find_lane(scope, job) for job in by_lane.values())
-    lanes = dict(zip(by_lane, found, strict=True))
-    return tuple(_with_lane(job, lanes[job.lane_id]) for job in jobs)
+    """Return the jobs with their `lane` filled in, in one round trip.
+
+    A lane is read once for each principal that holds some of its jobs, because a live lease gives access to it.
+    """
+    samples = {(job.lane_id, job.status == "claimed" and job.owner): job for job in jobs}
+    found = yield from gather_all(_find_lane(scope, job) for job in samples.values())
+    lanes = {job.lane_id: lane for job, lane in zip(samples.values(), found, strict=True) if lane}
+    return tuple(_with_lane(job, lanes.get(job.lane_id)) for job in jobs)
 
 
 def list_jobs(

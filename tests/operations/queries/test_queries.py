@@ -118,6 +118,18 @@ def test_jobs_of_a_lane_are_listed_in_creation_order(queue: Queue) -> None:
     assert all_jobs(queue, PROJECT_A, lane_id=hidden_lane) == []
 
 
+@pytest.mark.parametrize("held", ["first", "middle", "last"])
+def test_a_lease_on_any_listed_job_opens_its_lane(queue: Queue, held: str) -> None:
+    clients = add_principals(queue)
+    lane_id = clients["boss"].lane_create(quorum_id=queue.shampoo.registry.quorum_open("a")).lane_id
+    for kind in ("first", "middle", "last"):
+        queue.create(clients["boss"], kind=kind, lane_id=lane_id)
+        clients["a" if kind == held else "all"].job_claim(kind=kind)
+    lanes = {job.kind: job.lane for job in queue.shampoo.execute(list_jobs(PROJECT_A)).entries}
+    assert lanes[held] is not None
+    assert all(job.lane is None for job in queue.shampoo.execute(list_jobs(PROJECT_A, owner="all")).entries)
+
+
 def test_search_returns_a_short_page_at_its_deadline(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shampoo_queue.operations.queries.paging.PAGE_SECONDS", 0)
     conductor = add_principals(queue)["boss"]
