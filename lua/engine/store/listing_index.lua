@@ -73,13 +73,10 @@ end
 
 -- Writing
 
--- Deletes the index if it is out of step. Returns the same as `reach`.
+-- Deletes the index if it is out of step. Returns the same as `reach`, and whether there was an index to delete.
 function ListingIndex.discard_if_stale(ctx)
   local listed_to, listed = ListingIndex.reach(ctx)
-  if listed == 0 then
-    call('UNLINK', ListingIndex.key(ctx))
-  end
-  return listed_to, listed
+  return listed_to, listed, listed == 0 and call('UNLINK', ListingIndex.key(ctx)) == 1
 end
 
 -- Adds a job to `runs`, a list of runs. A run is a `queue` and the creation events of consecutive jobs in it.
@@ -145,9 +142,9 @@ local function read_unlisted(ctx, after, before, budget)
 end
 
 -- Adds up to `budget` jobs of earlier calls to the index. If those were all, also adds this call's own jobs, which it
--- need not read. Returns whether there may be more to add.
+-- need not read. If there may be more to add, returns 'more', or 'restarted' if the index was out of step.
 function ListingIndex.extend(ctx, budget)
-  local listed_to, listed = ListingIndex.discard_if_stale(ctx)
+  local listed_to, listed, was_stale = ListingIndex.discard_if_stale(ctx)
   local runs = ctx.created or {}
   local jobs, more = read_unlisted(ctx, listed_to, runs[1] and runs[1][1], budget)
   local lists = {}
@@ -173,7 +170,7 @@ function ListingIndex.extend(ctx, budget)
   if newest then
     call('HSET', ctx.profile_key, 'listed_to', newest, 'listed', int(listed))
   end
-  return more
+  return more and (was_stale and 'restarted' or 'more')
 end
 
 -- Rewrites the segment that a list has open. Only its events from `lowest` to `highest` can be among the deleted ones,

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import count
+
 import pytest
 
 from shampoo_queue.operations.manage.retention import Retention, Step
 from shampoo_queue.storage.steps import Operation
 from tests.cli.helpers import add_jobs
 from tests.support.cli import Cli
+from tests.support.retention import profile_fields
 
 
 def finish_jobs(cli: Cli, count: int) -> list[str]:
@@ -45,6 +48,24 @@ def test_prune_ends_on_a_busy_queue(cli: Cli, monkeypatch: pytest.MonkeyPatch) -
 
     monkeypatch.setattr(Retention, "prune_step", finish_jobs_first)
     assert cli.done("prune") == {"jobs": 3, "events": 0, "status": "done"}
+
+
+@pytest.mark.parametrize(("disturbed_steps", "listed"), [(1, "500"), (10, "200")])
+def test_prune_builds_the_listing_index_anew_only_once(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch, disturbed_steps: int, listed: str
+) -> None:
+    cli.queue.principal("boss", "a", conductor=True).create_many([{"kind": "k", "project": "a"}] * 500)
+    prune_step = Retention.prune_step
+    steps = count()
+
+    def disturb_first(retention: Retention) -> Operation[Step]:
+        if next(steps) < disturbed_steps:  # the count is too high after a process of version 1.x has deleted a job
+            cli.queue.command("HINCRBY", cli.queue.key("profile"), "listed", 1)
+        return prune_step(retention)
+
+    monkeypatch.setattr(Retention, "prune_step", disturb_first)
+    assert cli.done("prune")["status"] == "done"
+    assert profile_fields(cli.queue)["listed"] == listed
 
 
 def test_prune_fails_while_deletion_is_suspended(cli: Cli) -> None:
