@@ -26,7 +26,7 @@ class InvalidJson(ValueError):
     def __init__(self, message: str, key: str | None = None, place: str = "") -> None:
         super().__init__(message)
         self.key = key
-        self.place = place  # of a syntax error, to append to the message
+        self.place = place  # where the error is, which `load_document` appends to the message
 
 
 def load_object(text: str, parse_int: Callable[[str], Any]) -> dict[str, Any]:
@@ -45,7 +45,7 @@ def load_object(text: str, parse_int: Callable[[str], Any]) -> dict[str, Any]:
         place = f" (at line {error.lineno}, column {error.colno}){character}"
         raise InvalidJson("not a JSON document", place=place) from None
     except RecursionError:
-        raise InvalidJson(TOO_DEEP) from None
+        raise InvalidJson("nested too deeply", place=f" (over {_MAX_DEPTH} levels)") from None
     if not isinstance(document, dict):
         raise InvalidJson("not a JSON object")
     return document

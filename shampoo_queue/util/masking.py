@@ -110,7 +110,8 @@ _ARGUMENT = rf"""
 # What follows an option's name in a sentence or in a help text.
 _PROSE = """
     is | are | was | and | or | to | for | with | without | in | on | if | when | as | not | must | may | can | cannot
-    | has | does | needs | requires | takes | expects | instead | option | flag | argument
+    | has | does | needs | requires | takes | expects | instead | via | option | flag | argument | value
+    | required | missing | invalid | expired | given | provided | specified
     | TEXT | VALUE | PASSWORD | TOKEN
 """
 _SECRET_OPTION = re.compile(

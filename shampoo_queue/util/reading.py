@@ -88,4 +88,5 @@ def check_pem_file(path: str | None) -> None:
     """
     with suppress(OSError):
         if path and stat.S_IFMT(os.stat(path).st_mode) in (stat.S_IFREG, stat.S_IFCHR):
-            read_file(path, "file", errors="replace")
+            with open_file(path) as file:
+                decode(read_bytes(file, "file"), errors="replace")  # OpenSSL skips other text, and NUL too

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -81,6 +83,30 @@ def test_resume_skips_finished_work_and_keeps_totals(sample: SampleProfile, cli:
     assert (finding["code"], summary["found"], summary["unrepairable"]) == ("counter_mismatch", 2, 1)
     assert len(json_lines(cli.run("doctor", "--resume", str(path)).out)) == 3  # a new scan
     assert list(tmp_path.iterdir()) == []
+
+
+def test_scan_of_many_groups_resumes(cli: Cli, tmp_path: Path) -> None:
+    state = admin.ScanState("doctor")
+    state.count.seen_groups = {f"{number:0300}" for number in range(60_000)}
+    (tmp_path / "progress").write_text(state.to_json())
+    assert cli.run("doctor", "--resume", str(tmp_path / "progress")).status == 0
+
+
+@pytest.mark.integration
+def test_state_that_could_not_be_read_back_is_not_saved(
+    cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def scan_until_interrupted(*_args: object, **_options: object) -> Iterator[SimpleNamespace]:
+        yield SimpleNamespace(state=admin.ScanState("doctor"), findings=())
+        yield SimpleNamespace(state=admin.ScanState("doctor", server_id="x" * 2**27), findings=())
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("shampoo_queue.cli.subcommands.doctor.SAVE_INTERVAL_SECONDS", 0)
+    with monkeypatch.context() as patch:
+        patch.setattr(admin, "scan_pages", scan_until_interrupted)
+        cli.run("doctor", "--resume", str(tmp_path / "progress"))
+    assert (tmp_path / "progress").exists()
+    assert cli.run("doctor", "--resume", str(tmp_path / "progress")).status == 0
 
 
 def test_unusable_resume_file_is_rejected(cli: Cli, tmp_path: Path) -> None:

@@ -39,7 +39,7 @@ SECRETS = Kind("pump --burst --secrets {}", '{\n"*": null\n}\n', 2**24)
 PLAN = Kind("conduct {}", 'repo = "."\n', 2**22, "plan.toml")
 CURSOR = Kind("history --cursor-file {}", "1\n", 2**16)
 ARCHIVE = Kind("history --resume {}", '{"cursor":"history:1"}\n', 2**24)
-SCAN = Kind("doctor --resume {}", ScanState("doctor").to_json(), 2**24)
+SCAN = Kind("doctor --resume {}", ScanState("doctor").to_json(), 2**27)
 ACL = Kind("acl add {folder} --profile shop", "user default off\n", 2**24, "users.acl")
 CA = Kind("pump --burst --ca-file {}", "", 2**24)
 REWRITTEN = [CURSOR, ARCHIVE, SCAN, ACL]

@@ -326,6 +326,13 @@ def test_tls_verifies_the_host_name_of_the_uri(certificate: Path) -> None:
 
 
 @pytest.mark.integration
+def test_ca_file_may_have_any_bytes_that_openssl_skips(certificate: Path, tmp_path: Path) -> None:
+    (tmp_path / "ca.pem").write_bytes(b"caf\xe9\n" + (certificate / "cert.pem").read_bytes() + b"\0")
+    with Sink(_server_context(certificate)) as sink:
+        assert send(f"https://localhost:{sink.port}/", ca_file=str(tmp_path / "ca.pem")).text == "http:200"
+
+
+@pytest.mark.integration
 def test_tls_rejects_an_untrusted_certificate(certificate: Path) -> None:
     with Sink(_server_context(certificate)) as sink:
         result = send(f"https://localhost:{sink.port}/")

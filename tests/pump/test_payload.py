@@ -79,7 +79,7 @@ def test_uri_is_split_without_normalizing_the_path(uri: str, origin: Origin, tar
     [
         ("", "not a JSON document"),
         ("not json", "not a JSON document"),
-        pytest.param("[" * 100_000, "nested too deeply (over 64 levels)", id="nested"),
+        pytest.param("[" * 100_000, "nested too deeply", id="nested"),
         ("[]", "not a JSON object"),
         ("{}", "uri is missing"),
         ('{"uri": "http://example.com", "uri": "http://example.org"}', "duplicate key in a JSON object"),

@@ -100,6 +100,8 @@ HARMLESS = [
     "curl -s https://example.com | sort -u a:b && curl -V; docker run -u 1000:1000 image\nchown -u a:b",
     'curl -u ann -u "$USER:$PASSWORD" --url https://example.com --user-agent a:b',
     "--password is required; pass --token or --api-key, and --tls-key must be readable",
+    "WARNING! Using --password via the CLI is insecure. Use --password-stdin.",
+    "error: --token required; --api-key missing, --secret invalid. The --token value has expired",
     "usage: login [--password PASSWORD] [--token <token>] --secret TEXT --token --verbose",
     'login --password "$PASSWORD" --password-file a.txt --no-password shop --password \\\n',
     'dial tcp(db:3306) as ann@tcp(db) at 12:30, with "%s:%s@tcp(%s)/%s"',

@@ -17,7 +17,7 @@ from shampoo_queue.cli.invocation import Command, current
 from shampoo_queue.cli.output import emit, progress
 from shampoo_queue.cli.shared_options import connect
 from shampoo_queue.client.environment import LOCAL_SCHEMES
-from shampoo_queue.contract import safe_name
+from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import InvalidArgument, advise_on_setting
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.operations.manage.retention import find_oversized_limits
@@ -115,7 +115,7 @@ def _scan(
     """Run a scan to its end, printing findings and progress, and return its final state."""
     if resume and os.path.exists(resume):
         try:
-            saved = admin.ScanState.from_json(read_file(resume, "file", allow_pipe=False))
+            saved = admin.ScanState.from_json(read_file(resume, "scan_file", allow_pipe=False))
         except InvalidArgument as error:
             raise InvalidArgument(f"{resume}: {error.detail}") from None
         if saved.command != state.command:
@@ -129,7 +129,7 @@ def _scan(
             for finding in page.findings:
                 _print_finding(finding, show_fixes)
             if resume and time.monotonic() >= save_at:
-                files.write_atomically(resume, state.to_json())
+                _save(resume, state)
                 save_at = time.monotonic() + SAVE_INTERVAL_SECONDS
             if state.stage == "events":
                 report("events", history.position - history.start, history.end - history.start)
@@ -141,6 +141,13 @@ def _scan(
     if not (state.found or state.repaired):
         current().note_nothing_found()
     return state
+
+
+def _save(path: str, state: admin.ScanState) -> None:
+    """Save a scan's state, unless it is too large to read back. The scan then resumes from an earlier one."""
+    text = state.to_json()
+    if len(text) <= limit("scan_file"):
+        files.write_atomically(path, text)
 
 
 def _print_finding(finding: admin.Finding, show_fix: bool) -> None:
