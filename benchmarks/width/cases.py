@@ -396,6 +396,13 @@ def sound_profile(profile: Profile) -> Case:
 
 
 def jobs_to_prune(profile: Profile) -> Case:
+    """A step of 100 jobs costs more for each queue that it touches, so they are in 100 queues at both sizes."""
+    jobs = enumerate(profile.inputs.make_jobs(profile.size, project=""))
+    profile.queue.registry.ensure_principal("pruned", conductor=True, grants=[""])
+    client = profile.queue.client("pruned")  # sees only the new jobs
+    client.create_many(job | {"kind": f"{KIND}-{n % 100}"} for n, job in jobs)
+    while claims := client.claim_many(500):
+        client.finish_many(JobOutcome(claim, "completed") for claim in claims)
     profile.queue.ops.change_setting("keep_jobs", 10)
     return Case(is_done=lambda: profile.queue.ops.status().jobs["completed"] <= 10)
 
