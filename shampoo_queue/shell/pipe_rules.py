@@ -104,7 +104,7 @@ def _is_detached(script: Script, pipeline: Pipeline) -> bool:
     """
     commands = sorted(stage for each in script.pipelines for stage in each.stages if stage.words)
     for command in sorted(commands, key=lambda command: command.start < pipeline.end):
-        words = [word.text for word in command.words]
+        words = [word.text.rpartition("/")[2] for word in command.words]  # so that /bin/kill counts too
         if words[0] == "wait" or (_KILL_PROGRAMS.intersection(words) and "-0" not in words):
             return pipeline.is_background and words[0] != "wait"
     return pipeline.is_background

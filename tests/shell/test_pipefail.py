@@ -134,6 +134,7 @@ ORDINARY = [
     "echo a | copy\nno-such-program",
     "dump | copy > out & echo started",
     "dump | copy > out & kill -s CONT $! 2>/dev/null; wait",
+    "dump | copy > out & /no/such/pkill dump 2>/dev/null; wait",
     "stop() { kill -s CONT $! 2>/dev/null; wait; }; dump | copy > out & stop",
     "dump | copy || { [ $? = 3 ] ||\n  exit 1; }",
     "dump | copy || { echo failed | copy; }",
