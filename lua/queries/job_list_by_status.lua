@@ -5,7 +5,7 @@
 -- timers.lua moves it from a lease index to `expired` or `exhausted`, so that move does not disturb the order.
 -- Flags:     no-writes
 -- Arguments: direction (1 or -1), job cursor, count, filters (as in job_list, but a status is required), queue cursor,
---            'details' or ''
+--            'details' or '', a queue cursor at which to end or ''
 -- Reply:     time, next job cursor ('' at the end), the jobs (as in job_list), next queue cursor
 -- Errors:    with the filter `batch_id`: DENIED, BATCH_NOT_FOUND
 -- Cost:      O(grants), O(log^2 N) per queue, and O(log N) per job for at most MAX_READ jobs
@@ -93,7 +93,7 @@ local function advance(merge, range)
   )
 end
 
-return Script.query(function(ctx, direction, cursor, count, filters, queue_cursor, details)
+return Script.query(function(ctx, direction, cursor, count, filters, queue_cursor, details, last_queue)
   local page = Views.new_page(count, filters, details)
   filters = page.filters
   if filters.batch_id then
@@ -113,7 +113,8 @@ return Script.query(function(ctx, direction, cursor, count, filters, queue_curso
     end
     queue_cursor = ''
   else
-    queues, queue_cursor = Stats.queues(ctx, queue_cursor, filters.project, filters.kind)
+    local last = last_queue ~= '' and last_queue
+    queues, queue_cursor = Stats.queues(ctx, queue_cursor, filters.project, filters.kind, last)
   end
   for _, queue in ipairs(queues) do
     for index, part in pairs(INDEXES[filters.status]) do

@@ -75,7 +75,7 @@ class StatusMerge:
             if len(merged) >= count:
                 return self._now, list(merged)[-1], dict(merged)
             row = heapq.heappop(self._rows)
-            if row.key > start:  # sources overlap after a queue was removed, and so can repeat a job
+            if row.key > start:
                 merged[row.position] = decode_job(*row.reply)
         return self._now, self._sources[0].position if self._sources else "", dict(merged)
 
@@ -84,16 +84,14 @@ class StatusMerge:
         after = source.after
         while True:
             arguments = (str(self._direction), source.position, str(count), self._filters, after, self._details)
-            self._now, *reply = yield from run_query(self._scope, "job_list_by_status", *arguments)
+            self._now, *reply = yield from run_query(self._scope, "job_list_by_status", *arguments, source.until)
             stop, rows, last_queue = decode_text(reply[0]), reply[1], decode_text(reply[2])
             for raw_position, *job in rows:
                 position = decode_text(raw_position)
                 heapq.heappush(self._rows, _Row(self._sort_key(position), position, job))
-            is_last = not last_queue or "" < source.until <= last_queue
-            until = source.until if is_last else last_queue
             if stop:
-                heapq.heappush(self._sources, _Source(self._sort_key(stop), stop, after, until))
-            if is_last:
+                heapq.heappush(self._sources, _Source(self._sort_key(stop), stop, after, last_queue or source.until))
+            if not last_queue:
                 return
             after = last_queue
 

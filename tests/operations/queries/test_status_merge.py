@@ -8,6 +8,7 @@ import pytest
 
 from shampoo_queue import Client, JobOutcome
 from shampoo_queue.operations.queries.records import JobListing
+from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.operations.queries.triage import JobFilter, group_failures, select_jobs
 from tests.operations.helpers import PROJECT_A, count_commands, read_pages
 from tests.support.cli import Cli
@@ -81,3 +82,16 @@ def test_a_pass_lists_each_job_once_while_queues_come_and_go(unaudited: Queue, c
         boss.create_many({"kind": name[2:], "project": "a"} for name in empty_queues)
     rest = read_pages(lambda cursor: unaudited.shampoo.execute(listing.read_page(70, cursor or first.cursor)))
     assert [job.job_id for job in (*first.entries, *rest)] == failed[::-1]
+
+
+@pytest.mark.parametrize("grants", [["*"], ["a", "b", "c"]])
+@pytest.mark.parametrize(("last", "expected"), [("a:k1", 2), ("b:k0", 3), ("b:k00", 3), ("bb:k0", 4), ("", 6)])
+def test_the_server_ends_a_range_of_queues(queue: Queue, grants: list[str], last: str, expected: int) -> None:
+    """Only the server can, because it sorts a caller's grants by its own locale."""
+    boss = queue.principal("boss", "a", "b", "c", conductor=True)
+    queue.principal("a", *grants)
+    boss.create_many({"project": project, "kind": kind} for project in "abc" for kind in ("k0", "k1"))
+    boss.claim_many(6)
+    query = run_query(PROJECT_A, "job_list_by_status", "1", "", "100", '{"status": "claimed"}', "", "", last)
+    _, _, rows, next_queue = queue.shampoo.execute(query)
+    assert (len(rows), next_queue) == (expected, b"")
