@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 
 from shampoo_queue import App, Defer, Fail, Job, Lost, Release, current_job
 from tests.support.servers import wait_until
 
-DECISIONS = {"raises Fail": Fail, "raises Release": Release, "raises Defer": Defer}
-WRAPPERS = {"wraps Lost in Fail": Fail, "wraps Lost in Release": Release, "wraps Lost in Defer": Defer}
+_DEFER_AT_ONCE = partial(Defer, delay_seconds=0)
+DECISIONS = {"raises Fail": Fail, "raises Release": Release, "raises Defer": _DEFER_AT_ONCE}
+WRAPPERS = {"wraps Lost in Fail": Fail, "wraps Lost in Release": Release, "wraps Lost in Defer": _DEFER_AT_ONCE}
 
 
 def react(reaction: str) -> int:

@@ -103,7 +103,8 @@ def test_memory_is_published_in_whole_bytes_and_our_equal_setups_share_a_row(pag
     sizes = {"shampoo": 915.2, "shampoo-raw": 907, "shampoo-async": 1312, "rq": 915, "celery": 0.0364, "huey": -0.2}
     report.publish("memory", {name: {"bytes": size} for name, size in sizes.items()}, report.Conditions("A.", ""))
 
-    rows = dict(re.findall(r"^\| +([^|]+) \| +(-?[\d.,]+) \|$", page.read_text("utf-8"), re.MULTILINE))
+    table = page.read_text("utf-8").partition("<!-- results: memory -->")[2].partition("<!-- end -->")[0]
+    rows = dict(re.findall(r"^\| +([^|]+) \| +(-?[\d.,]+) \|$", table, re.MULTILINE))
     assert rows == {
         "shampoo_queue": "915",
         "shampoo_queue, 200 tasks": "1,310",

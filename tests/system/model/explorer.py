@@ -69,7 +69,7 @@ class Explorer:
         contents, before = harness.queue.contents(), self._observe()
         for step in list(self._steps(harness)):
             result = step()
-            may_update_indexes = result in ({"claimed": False}, []) or step == harness.expire
+            may_update_indexes = result in ({"claimed": False}, []) or step in (harness.expire, harness.prune)
             # A renewal stores the lease's length even if its end stays the same.
             is_renewal = isinstance(result, dict) and result.keys() == {"job_id", "lease_until"}
             if self._observe() == before and not may_update_indexes and not is_renewal:

@@ -269,6 +269,7 @@ def test_hidden_entries_look_missing_and_stay_unchanged(server: RunningServer, q
     batch_id = owner.batch_close(owner.batch_create("b", project="hidden").batch_id).batch_id
     owner.add_schedule("s", "0 0 1 1 *", project="hidden")
     claim = owner.job_claim()
+    queue.shampoo.ops.prune()  # indexes the new jobs, which a heartbeat's retention step would otherwise do
     stored = sorted(map(repr, iter_stored(queue, "profile", *TEMPORARY_FAMILIES)))
     assert observe("b" * 12, claim.job_id, claim.fence, MISSING if conductor else lane_id, batch_id) == missing
     assert sorted(map(repr, iter_stored(queue, "profile", *TEMPORARY_FAMILIES))) == stored

@@ -176,7 +176,8 @@ class World:
         return sorted(line for line in lines if "hidden" in line)
 
     def _normalize(self, value: Any) -> str:
-        return normalize(value, lambda entry_id: self._labels.get(entry_id, "hidden"))
+        text = normalize(value, lambda entry_id: self._labels.get(entry_id, "hidden"))
+        return text.replace(f"in profile {self.queue.profile} ", "")  # the command line's hint for an unknown principal
 
 
 def create_worlds(first: Interface, second: Interface, *, lanes: bool = True) -> tuple[World, World]:
