@@ -24,6 +24,7 @@ from tests.support.audit import TEMPORARY_FAMILIES
 from tests.support.http_server import Response, RunningServer
 from tests.support.interfaces import iter_stored
 from tests.support.queue import Queue
+from tests.support.retention import prune_jobs
 
 READS = {
     "log.watch.v1",
@@ -269,7 +270,7 @@ def test_hidden_entries_look_missing_and_stay_unchanged(server: RunningServer, q
     batch_id = owner.batch_close(owner.batch_create("b", project="hidden").batch_id).batch_id
     owner.add_schedule("s", "0 0 1 1 *", project="hidden")
     claim = owner.job_claim()
-    queue.shampoo.ops.prune()  # indexes the new jobs, which a heartbeat's retention step would otherwise do
+    prune_jobs(queue)  # indexes the new jobs, which a heartbeat's retention step would otherwise do
     stored = sorted(map(repr, iter_stored(queue, "profile", *TEMPORARY_FAMILIES)))
     assert observe("b" * 12, claim.job_id, claim.fence, MISSING if conductor else lane_id, batch_id) == missing
     assert sorted(map(repr, iter_stored(queue, "profile", *TEMPORARY_FAMILIES))) == stored
