@@ -52,7 +52,11 @@ class _Page(NamedTuple):
 @click.command(cls=Command)
 @click.argument("entity_id", metavar="[ID]", required=False)
 @click.option("--after", type=str.strip, metavar="EVENT_ID", help="Start after this event.")
-@click.option("--since", metavar="WHEN", help="Start this long ago (90s, 15m, 2h, 7d) or at an ISO 8601 time.")
+@click.option(
+    "--since",
+    metavar="WHEN",
+    help="Start this long ago (15m, 1h30m) or at an ISO 8601 time, which is UTC unless it has an offset.",
+)
 @click.option("--all", "from_start", is_flag=True, help="With --follow, start at the oldest retained event.")
 @click.option("--limit", type=click.IntRange(1, 10**12), help=f"Default: {DEFAULT_LIMIT} events, or all of a stream.")
 @click.option("--follow", is_flag=True, help="Print new events as they happen.")
