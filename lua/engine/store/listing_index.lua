@@ -181,7 +181,8 @@ local function close_segment(ctx, list, clean)
     return
   end
   local stored = segment.events
-  local first = stored:find(' ' .. int(segment.lowest), 1, true) or 1
+  -- An earlier rewrite may have removed `lowest`, so it must not match the start of a longer number.
+  local first = stored:find(' ' .. int(segment.lowest) .. ' ', 1, true) or 1
   local _, last = stored:find('^%d*', (stored:find(' ' .. int(segment.highest), first, true) or #stored) + 1)
   local kept = stored:sub(1, first - 1) .. clean(stored:sub(first, last)) .. stored:sub(last + 1)
   call('ZREM', ListingIndex.key(ctx), segment.head .. stored)
@@ -202,12 +203,13 @@ local function mark_deleted(ctx, list, lowest, highest, clean)
       segment = to and { head = head, events = events, from = lower_bound(head), to = to, lowest = lowest, highest = 0 }
       list.segment = segment
     end
-    if not segment or segment.to < lowest then
-      return
+    -- An earlier rewrite may have removed `lowest` already, while the rest of its run is in the next segment.
+    local last = lowest
+    if segment and lowest <= segment.to then
+      last = highest < segment.to and highest or segment.to
+      segment.lowest = lowest < segment.lowest and lowest or segment.lowest
+      segment.highest = last > segment.highest and last or segment.highest
     end
-    local last = highest < segment.to and highest or segment.to
-    segment.lowest = lowest < segment.lowest and lowest or segment.lowest
-    segment.highest = last > segment.highest and last or segment.highest
     lowest = last + 1
   end
 end

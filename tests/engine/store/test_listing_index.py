@@ -109,6 +109,20 @@ def test_the_index_is_small_and_goes_with_the_last_job(queue: Queue) -> None:
     assert not queue.command("EXISTS", index_key(queue))
 
 
+def test_jobs_that_finished_out_of_order_leave_the_index(queue: Queue) -> None:
+    boss = add_principals(queue)["boss"]
+    create(boss, 190, "a", "k")
+    claims = boss.claim_many(190)
+    # Deletion leaves the first segment, returns to a job between two deleted ones, and later runs across its end.
+    order = [10, 30, 188, 20, 189, *range(40, 188)]
+    for n in order:
+        boss.complete(claims[n])
+    set_retention(queue, keep_jobs=0)
+    prune_jobs(queue)
+    indexed = {event for segment in queue.command("ZRANGE", index_key(queue), 0, -1) for event in segment.split()[1:]}
+    assert len(indexed) == 190 - len(order)
+
+
 @pytest.mark.parametrize("damage", ["missing", "wrong type", "job removed", "job inserted"])
 def test_an_index_that_is_out_of_step_is_ignored_and_built_anew(unaudited: Queue, damage: str) -> None:
     queue, boss = unaudited, add_principals(unaudited)["boss"]
