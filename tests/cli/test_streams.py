@@ -95,7 +95,7 @@ def test_rotation_that_cannot_be_printed_keeps_the_old_token(cli: Cli) -> None:
     assert [token["live"] for token in cli.done("token", "list")["tokens"]] == [True, False]
 
 
-@pytest.mark.parametrize(("mode", "message"), [("rb", "payload is larger than"), ("wb", "cannot read payload")])
+@pytest.mark.parametrize(("mode", "message"), [("rb", "larger than the limit"), ("wb", "cannot read payload")])
 @pytest.mark.integration
 def test_endless_or_unreadable_stdin_is_rejected(cli: Cli, mode: str, message: str) -> None:
     with open("/dev/zero", mode) as stdin:

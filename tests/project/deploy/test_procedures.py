@@ -634,7 +634,7 @@ def test_restore_keeps_withdrawn_access_out(binary: str, tmp_path: Path) -> None
 
         replacements: list[str] = []
         actions = plan_restore(server, [], backup) | {
-            "Withdraw that access again": withdraw_again,
+            "Withdraw again any access": withdraw_again,
             "Revoke each rotated token": lambda _: registry.revoke_token(rotated.token_id),
             "Replace the tokens issued since": lambda _: replacements.append(registry.issue_token("rotated").token),
         }
