@@ -225,6 +225,8 @@ def newest_jobs(profile: Profile) -> Case:
 
 
 def jobs_of_a_rare_kind(profile: Profile) -> Case:
+    # A listing also reads the up to 100 jobs that are newer than the index. A full chunk leaves none, at either size.
+    profile.create(profile.inputs.make_jobs(100))
     return Case({"kind": RARE_KIND}, shows=profile.oldest_jobs)
 
 
