@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
@@ -10,8 +11,16 @@ from shampoo_queue import App, Defer, Fail, Job, Lost, Release, current_job
 from tests.support.servers import wait_until
 
 _DEFER_AT_ONCE = partial(Defer, delay_seconds=0)
-DECISIONS = {"raises Fail": Fail, "raises Release": Release, "raises Defer": _DEFER_AT_ONCE}
-WRAPPERS = {"wraps Lost in Fail": Fail, "wraps Lost in Release": Release, "wraps Lost in Defer": _DEFER_AT_ONCE}
+DECISIONS: dict[str, Callable[[str], Exception]] = {
+    "raises Fail": Fail,
+    "raises Release": Release,
+    "raises Defer": _DEFER_AT_ONCE,
+}
+WRAPPERS: dict[str, Callable[[str], Exception]] = {
+    "wraps Lost in Fail": Fail,
+    "wraps Lost in Release": Release,
+    "wraps Lost in Defer": _DEFER_AT_ONCE,
+}
 
 
 def react(reaction: str) -> int:
