@@ -1,3 +1,3 @@
 """The package version."""
 
-__version__ = "1.8.1"
+__version__ = "2.0.0"

@@ -13,4 +13,4 @@ resources:
 images:
   - name: shampoo_queue
     newName: registry.example.org/shampoo_queue
-    newTag: 1.8.1
+    newTag: 2.0.0
