@@ -64,7 +64,7 @@
 --   check_timer_wakeups   any module sets it after a change to the timers or to the idle workers; index.lua then makes
 --                         sure that an idle worker polls for the next timer
 -- index.lua
---   created               a bulk call's new jobs, for listing_index.lua
+--   created               the queue and the event of each new job of a bulk call, for listing_index.lua
 --   next_deadline         no waiting job's `ttl_seconds` end before this time
 -- timers.lua
 --   promoted              whether this call has promoted due jobs, which it does only once

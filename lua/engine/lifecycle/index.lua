@@ -23,7 +23,6 @@ local Finished = require('engine.store.finished')
 local Groups = require('engine.scheduling.groups')
 local IdleWorkers = require('engine.scheduling.idle_workers')
 local Limits = require('limits')
-local ListingIndex = require('engine.store.listing_index')
 local Metrics = require('engine.store.metrics')
 local OnJobEnd = require('engine.lifecycle.on_job_end')
 local Queues = require('engine.store.queues')
@@ -175,14 +174,15 @@ end
 -- Adds a new job to the sorted set `jobs`, which lists every job by the number of its creation event. The write is
 -- buffered until `flush`.
 function Index.list(ctx, queue, event, job_id)
-  if not queue.created then
-    queue.created = {}
-  elseif not ctx.created then
-    ctx.created = {} -- this is a bulk call, so spare listing_index.lua from reading its jobs
+  -- From a call's second job on, spare listing_index.lua from reading the jobs back.
+  local created = ctx.created
+  if created then
+    created[#created + 1] = queue
+    created[#created + 1] = event
+  elseif queue.created or ctx.queues[2] then
+    ctx.created = { queue, event }
   end
-  if ctx.created then
-    ListingIndex.note(ctx.created, queue, event)
-  end
+  queue.created = queue.created or {}
   local size = #queue.created
   queue.created[size + 1] = event
   queue.created[size + 2] = job_id

@@ -28,6 +28,8 @@ local ALL_PROJECTS = '*'
 local BOUND_DIGITS = 16
 -- A segment is full when its events take about this many bytes.
 local SEGMENT_BYTES = 500
+-- Fewer new events than this do not justify the memory of a segment of their own.
+local FEW_EVENTS = 16
 -- The most queues of a project, or of the caller's grants, that a listing merges.
 local MAX_QUEUES = 250
 local ListingIndex = {}
@@ -79,51 +81,45 @@ function ListingIndex.discard_if_stale(ctx)
   return listed_to, listed, listed == 0 and call('UNLINK', ListingIndex.key(ctx)) == 1
 end
 
--- Adds a job to `runs`, a list of runs. A run is a `queue` and the creation events of consecutive jobs in it.
-function ListingIndex.note(runs, queue, event)
-  local run = runs[#runs]
-  if run and run.queue == queue then
-    run[#run + 1] = event
-  else
-    runs[#runs + 1] = { event, queue = queue }
-  end
-end
-
--- Returns a function that takes a project and a kind, and returns the tables that stand for the two lists of their
--- jobs. Each table has the list's `name`, and is also added to `lists`.
+-- Returns a function that adds an event to the two lists of a project and a kind. A list is an array of events with a
+-- `name`, and joins `lists` when it gets its first event.
 local function open_lists(lists)
   local by_kind = {}
   local function open(project, kind)
-    local by_project = by_kind[kind] or {}
-    by_kind[kind] = by_project
-    if not by_project[project] then
-      by_project[project] = { name = list_name(project, kind) }
-      lists[#lists + 1] = by_project[project]
-    end
-    return by_project[project]
+    local list = { name = list_name(project, kind) }
+    by_kind[kind][project] = list
+    lists[#lists + 1] = list
+    return list
   end
-  return function(project, kind)
+  return function(project, kind, event)
     local by_project = by_kind[kind]
-    if by_project and by_project[project] then
-      return by_project[project], by_project[ALL_PROJECTS]
+    if not by_project then
+      by_project = {}
+      by_kind[kind] = by_project
     end
-    return open(project, kind), open(ALL_PROJECTS, kind)
+    local of_queue = by_project[project] or open(project, kind)
+    local of_kind = by_project[ALL_PROJECTS] or open(ALL_PROJECTS, kind)
+    of_queue[#of_queue + 1] = event
+    of_kind[#of_kind + 1] = event
   end
 end
 
--- Appends events, each with a space before it, to a list. Fills the list's last segment first.
-local function append(ctx, name, events)
+-- Stores a list's new events. A few join the list's last segment, unless that is full.
+local function append(ctx, list)
   local key = ListingIndex.key(ctx)
-  local head, stored = find_segment(ctx, name, events:match('%d+'))
-  if head and #stored < SEGMENT_BYTES then
-    call('ZREM', key, head .. stored)
-    events = stored .. events
+  local events = ' ' .. table.concat(list, ' ')
+  if #list < FEW_EVENTS then
+    local head, stored = find_segment(ctx, list.name, list[1])
+    if head and #stored < SEGMENT_BYTES then
+      call('ZREM', key, head .. stored)
+      events = stored .. events
+    end
   end
   local first = 1
   while first do
     local following = events:find(' ', first + SEGMENT_BYTES, true)
     local segment = events:sub(first, (following or 0) - 1)
-    call('ZADD', key, '0', segment_head(name, segment:match('%d+')) .. segment)
+    call('ZADD', key, '0', segment_head(list.name, segment:match('%d+')) .. segment)
     first = following
   end
 end
@@ -145,27 +141,25 @@ end
 -- need not read. If there may be more to add, returns 'more', or 'restarted' if the index was out of step.
 function ListingIndex.extend(ctx, budget)
   local listed_to, listed, was_stale = ListingIndex.discard_if_stale(ctx)
-  local runs = ctx.created or {}
-  local jobs, more = read_unlisted(ctx, listed_to, runs[1] and runs[1][1], budget)
+  local created = ctx.created or {}
+  local jobs, more = read_unlisted(ctx, listed_to, created[2], budget)
   local lists = {}
-  local get_lists = open_lists(lists)
-  local newest
-  local function add(project, kind, events, count, last)
-    local of_queue, of_kind = get_lists(project, kind)
-    of_queue[#of_queue + 1] = events
-    of_kind[#of_kind + 1] = events
-    listed = listed + count
-    newest = last
-  end
+  local add = open_lists(lists)
+  local newest = jobs[#jobs]
   for n = 1, #jobs, 2 do
     local fields = Records.checked(try_call('HMGET', ctx.prefix .. 'job:' .. jobs[n], 'project', 'kind'))
-    add(fields[1] or '', fields[2] or '', jobs[n + 1], 1, jobs[n + 1])
+    add(fields[1] or '', fields[2] or '', jobs[n + 1])
   end
-  for _, run in ipairs(more and {} or runs) do
-    add(run.queue.project, run.queue.kind, table.concat(run, ' '), #run, run[#run])
+  listed = listed + #jobs / 2
+  if created[1] and not more then
+    for n = 1, #created, 2 do
+      add(created[n].project, created[n].kind, created[n + 1])
+    end
+    newest = created[#created]
+    listed = listed + #created / 2
   end
   for _, list in ipairs(lists) do
-    append(ctx, list.name, ' ' .. table.concat(list, ' '))
+    append(ctx, list)
   end
   if newest then
     call('HSET', ctx.profile_key, 'listed_to', newest, 'listed', int(listed))
@@ -173,44 +167,31 @@ function ListingIndex.extend(ctx, budget)
   return more and (was_stale and 'restarted' or 'more')
 end
 
--- Rewrites the segment that a list has open. Only its events from `lowest` to `highest` can be among the deleted ones,
--- which `clean` removes from a text.
-local function close_segment(ctx, list, clean)
-  local segment = list.segment
-  if not segment then
-    return
-  end
-  local stored = segment.events
-  -- An earlier rewrite may have removed `lowest`, so it must not match the start of a longer number.
-  local first = stored:find(' ' .. int(segment.lowest) .. ' ', 1, true) or 1
-  local _, last = stored:find('^%d*', (stored:find(' ' .. int(segment.highest), first, true) or #stored) + 1)
+-- Rewrites a segment. Only its events from `lowest` to `highest` can be among those that `clean` removes from a text.
+local function clean_segment(ctx, head, stored, lowest, highest, clean)
+  local first = stored:find(' ' .. int(lowest), 1, true) or 1
+  local _, last = stored:find('^%d*', (stored:find(' ' .. int(highest), first, true) or #stored) + 1)
   local kept = stored:sub(1, first - 1) .. clean(stored:sub(first, last)) .. stored:sub(last + 1)
-  call('ZREM', ListingIndex.key(ctx), segment.head .. stored)
+  call('ZREM', ListingIndex.key(ctx), head .. stored)
   if kept ~= '' then
-    call('ZADD', ListingIndex.key(ctx), '0', segment.head .. kept)
+    call('ZADD', ListingIndex.key(ctx), '0', head .. kept)
   end
 end
 
--- Notes deleted events from `lowest` to `highest` in their segments. The last of those stays open, because further
--- events are likely to fall into it.
-local function mark_deleted(ctx, list, lowest, highest, clean)
-  while lowest <= highest do
-    local segment = list.segment
-    if not segment or lowest < segment.from or lowest > segment.to then
-      close_segment(ctx, list, clean)
-      local head, events = find_segment(ctx, list.name, lowest)
-      local to = head and tonumber(events:match('.* (%d+)'))
-      segment = to and { head = head, events = events, from = lower_bound(head), to = to, lowest = lowest, highest = 0 }
-      list.segment = segment
+-- Removes a list's events, which must be in ascending order, with one rewrite of each segment that has any.
+local function remove_events(ctx, list, clean)
+  local n = 1
+  while list[n] do
+    local lowest = list[n]
+    local head, stored = find_segment(ctx, list.name, lowest)
+    if head then
+      local newest = tonumber(stored:match('.* (%d+)')) or 0
+      while list[n + 1] and list[n + 1] <= newest do
+        n = n + 1
+      end
+      clean_segment(ctx, head, stored, lowest, list[n], clean)
     end
-    -- An earlier rewrite may have removed `lowest` already, while the rest of its run is in the next segment.
-    local last = lowest
-    if segment and lowest <= segment.to then
-      last = highest < segment.to and highest or segment.to
-      segment.lowest = lowest < segment.lowest and lowest or segment.lowest
-      segment.highest = last > segment.highest and last or segment.highest
-    end
-    lowest = last + 1
+    n = n + 1
   end
 end
 
@@ -231,33 +212,24 @@ end
 function ListingIndex.remove(ctx, jobs, job_ids)
   local listed_to = tonumber(call('HGET', ctx.profile_key, 'listed_to')) or 0
   local events = call('ZMSCORE', ctx.prefix .. 'jobs', unpack(job_ids))
-  local clean = new_cleaner(events)
   local lists = {}
-  local get_lists = open_lists(lists)
-  local removed = 0
-  local first, lowest, highest -- a run of jobs that one queue got with consecutive events
-  local function end_run()
-    if first then
-      local of_queue, of_kind = get_lists(first.project, first.kind)
-      mark_deleted(ctx, of_queue, lowest, highest, clean)
-      mark_deleted(ctx, of_kind, lowest, highest, clean)
-    end
-  end
+  local add = open_lists(lists)
+  local removed, previous = 0, 0
+  local is_ascending = true
   for n = 1, #jobs do
-    local job = jobs[n]
     local event = events[n] and events[n] + 0 -- half the cost of `tonumber`
     if event and event <= listed_to then
-      if not first or event ~= highest + 1 or job.kind ~= first.kind or job.project ~= first.project then
-        end_run()
-        first, lowest = job, event
-      end
-      highest = event
-      removed = removed + 1
+      add(jobs[n].project, jobs[n].kind, event)
+      is_ascending = is_ascending and event > previous
+      removed, previous = removed + 1, event
     end
   end
-  end_run()
+  local clean = new_cleaner(events)
   for _, list in ipairs(lists) do
-    close_segment(ctx, list, clean)
+    if not is_ascending then
+      table.sort(list)
+    end
+    remove_events(ctx, list, clean)
   end
   if removed > 0 then
     call('HINCRBY', ctx.profile_key, 'listed', int(-removed))
