@@ -1,6 +1,7 @@
 -- Lists the events that the caller may see. A caller without the wildcard grant sees only events of jobs and lanes.
 -- Flags:     no-writes
--- Arguments: cursor; count; 'back' or ''; filters as JSON: event (the start of its name), project, actor
+-- Arguments: cursor; count; 'back' or ''; filters as JSON: event (the start of its name), project, actor,
+--            entity (its ID)
 -- Reply:     time, next cursor, whether there may be more (1 or 0), stream entries
 -- Cost:      O(log N + MAX_SCANNED)
 local Auth = require('lib.auth')
@@ -18,10 +19,16 @@ local function is_visible(ctx, event)
     or event.name:find('^lane%.') and Lanes.sees(ctx, event.project, event.entity_id)
 end
 
+-- A holder is not an entity, although it may have the name of one. No chain links its events (see event_chain.lua).
+local function is_of_entity(event, entity_id)
+  return event.entity_id == entity_id and not event.name:find('^holder%.')
+end
+
 local function matches(event, filters)
   return (not filters.event or filters.event == event.name:sub(1, #filters.event))
     and (not filters.project or filters.project == event.project)
     and (not filters.actor or filters.actor == event.caller:match('^[^\t]*'))
+    and (not filters.entity or is_of_entity(event, filters.entity))
 end
 
 return Script.query(function(ctx, cursor, count, direction, filters)

@@ -144,6 +144,12 @@ def test_command_walks_a_long_history_of_one_entity_once(queue: Queue) -> None:
     assert [event["id"] for event in events] == list(range(1, 1_052))
     assert [call.script for call in calls].count("event_chain") == 6  # each reads 200 events
 
+    with record_scripts() as calls:
+        events = Cli(queue).done("history", "w", "--limit", "3")["events"]
+
+    assert [event["id"] for event in events] == [1, 2, 3]
+    assert [call.script for call in calls].count("event_chain") == 1
+
 
 def test_search_reads_the_details_only_of_its_matches(queue: Queue, client: Client) -> None:
     client.create_many({"kind": "k", "project": "p", "payload": text} for text in ["needle", "hay", "hay", "needle"])

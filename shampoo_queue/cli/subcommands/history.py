@@ -103,7 +103,8 @@ def history(
     elif follow and after is None and not (from_start or saves_position):
         after = str(_newest_event(queue))
     if not (follow or saves_position):
-        _print_document(iter_events(queue, entity_id, after), limit or DEFAULT_LIMIT)
+        limit = limit or DEFAULT_LIMIT
+        _print_document(iter_events(queue, entity_id, after, limit + 1), limit)  # one more shows whether any follow
         return
 
     with ExitStack() as stack:
@@ -135,9 +136,11 @@ def _resolve_entity(queue: Shampoo, text: str) -> str:
     return pasted if encode_id(pasted) == pasted else text.strip()
 
 
-def iter_events(queue: Shampoo, entity_id: str | None = None, after: int | str | None = None) -> Iterator[Event]:
+def iter_events(
+    queue: Shampoo, entity_id: str | None = None, after: int | str | None = None, limit: int | None = None
+) -> Iterator[Event]:
     """Yield the retained events, oldest first."""
-    for page in _iter_pages(queue, entity_id, after):
+    for page in _iter_pages(queue, entity_id, after, limit=limit):
         yield from page.events
 
 
@@ -152,7 +155,7 @@ def _iter_pages(
         return query()
 
     remaining = limit or sys.maxsize
-    page_size = PAGE_SIZE if entity_id is None else sys.maxsize  # each call reads all of an entity's later events
+    page_size = PAGE_SIZE if entity_id is None else sys.maxsize  # one walk of its events is the cheapest
     while True:
         events = read(partial(queue.history, entity_id, after, min(remaining, page_size)))
         if events:

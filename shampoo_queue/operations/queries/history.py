@@ -172,7 +172,7 @@ def events_after(
 
     A list shorter than ``limit`` means there are no more events. In the profile's history, ``limit`` is clamped to
     1..1,000, and the first event after a gap has ``missed``. One entity's history may lack its oldest events, without
-    such a mark. It takes any ``limit``, and costs as much with a low one, so read it in one call.
+    such a mark. It takes any ``limit``.
     """
     if after is not None and not re.fullmatch(r"[0-9]{1,18}", str(after)):
         raise InvalidArgument("after must be an event ID")
@@ -184,9 +184,33 @@ def events_after(
         page = yield from _read_events(operator, "event_list", encode_cursor(start), limit, "", "{}")
         mark_gaps(page.entries, int(after or 0))
         return list(page.entries)
-    # An entity's events are linked from newest to oldest. So read all those after `start`, and then keep the oldest.
-    page = yield from _read_events(operator, "event_chain", "", sys.maxsize, "", entity_id, start)
-    return sorted(page.entries, key=lambda event: event["id"])[:limit]
+    return (yield from _read_entity_events(operator, entity_id, start, limit))
+
+
+def _read_entity_events(operator: Operator, entity_id: str, start: str, limit: int) -> Operation[list[Event]]:
+    """Return an entity's first events after ``start``.
+
+    Its events are linked only from newest to oldest, so that chain reaches a page through all later ones. A scan
+    forward from ``start`` passes other entities' events instead. Either can be far shorter, so once the chain has
+    exceeded a page, they take turns, and the first to finish gives the result.
+    """
+    filters = json.dumps({"entity": entity_id})
+    linked: list[Event] = []
+    scanned: list[Event] = []
+    link, position = "", encode_cursor(start)
+    while True:
+        page = yield from _read_events(operator, "event_chain", link, _MAX_PAGE_SIZE, "", entity_id, start, seconds=0)
+        linked += page.entries
+        link = page.cursor
+        if not link:
+            return sorted(linked, key=lambda event: event["id"])[:limit]
+        if len(linked) > limit:
+            missing = limit - len(scanned)
+            page = yield from _read_events(operator, "event_list", position, missing, "", filters, seconds=0)
+            scanned += page.entries
+            position = page.cursor
+            if len(scanned) == limit or not position:
+                return scanned
 
 
 def mark_gaps(events: Iterable[dict[str, Any]], previous_id: int) -> None:

@@ -5,10 +5,11 @@ from typing import Any
 import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.operations.queries.history import Event, job_history, lane_history, list_events
+from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.queries.history import Event, events_after, job_history, lane_history, list_events
 from shampoo_queue.operations.queries.scope import Scope
 from shampoo_queue.storage.codec import format_timestamp
-from tests.operations.helpers import PROJECT_A, WILDCARD
+from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step
 from tests.support.queue import Clock, Queue
 from tests.support.sample_jobs import (
     add_principals,
@@ -141,3 +142,37 @@ def test_event_before_searches_the_journal(queue: Queue, clock: Clock) -> None:
     queue.shampoo.registry.add_task("third")
     trim_with_jobs(queue, clock)
     assert [queue.shampoo.ops.event_before(since) for since in ("150s", "90s", "30s")] == ["0", "2", "3"]
+
+
+def change_limit(queue: Queue, kind: str, times: int) -> None:
+    for number in range(times):
+        queue.shampoo.ops.limit_kind(kind, 1 + number % 2)
+
+
+def count_calls(queue: Queue, entity_id: str, after: int | None, limit: int) -> tuple[int, list[int]]:
+    """Return how many script calls a page of an entity's history takes, and its event IDs."""
+    steps: list[object] = []
+    operation = events_after(Operator("root"), entity_id, after, limit)
+    events = queue.shampoo.execute(after_each_step(operation, steps.append))
+    return len(steps), [event.id for event in events]
+
+
+def test_page_of_an_entity_does_not_read_its_later_events(queue: Queue) -> None:
+    change_limit(queue, "busy", 20)
+    queue.shampoo.ops.limit_kind("other", 1)
+    queue.shampoo.ops.pause("holder", "busy")  # a holder's events are not part of an entity's history
+    change_limit(queue, "busy", 900)
+    whole = [event.id for event in queue.shampoo.history("busy", limit=1_000)]
+    assert whole == [*range(1, 21), *range(23, 923)]
+    for start in range(0, len(whole) + 1, 46):
+        calls, page = count_calls(queue, "busy", whole[start - 1] if start else None, 46)
+        assert page == whole[start : start + 46]
+        assert calls <= 2
+
+
+def test_page_of_an_entity_does_not_read_a_long_history_of_others(queue: Queue) -> None:
+    add_principals(queue)["boss"].create_many([{"kind": "k", "project": "a"}] * 4_000)
+    change_limit(queue, "late", 300)
+    calls, page = count_calls(queue, "late", None, 10)
+    assert page == [event.id for event in queue.shampoo.history("late", limit=300)][:10]
+    assert calls <= 3
