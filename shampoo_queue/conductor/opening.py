@@ -17,6 +17,7 @@ from shampoo_queue.conductor.repository import Repository
 from shampoo_queue.contract import errors, limit
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.util.git import GitError
+from shampoo_queue.util.reading import read_file
 
 
 @contextmanager
@@ -47,13 +48,12 @@ def open_conductor(
     digest = hashlib.sha256(json.dumps([profile, project, plan.repo]).encode()).hexdigest()
     directory = data_directory / "plans" / f"{plan.name}-{digest[:16]}"
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with open(directory / "quorum", "a+") as saved:
+    with open(directory / "quorum", "a") as saved:
         try:
             fcntl.flock(saved, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise ConfigurationError(f"another conductor is running the plan {plan.name!r}: stop it first") from None
-        saved.seek(0)
-        known = "".join(saved.read().split()[-1:])
+        known = "".join(read_file(saved.name, "file").split()[-1:])
         if quorum_id is not None:
             _check_quorum(client, quorum_id)
         quorum_id = quorum_id or known

@@ -25,6 +25,7 @@ from shampoo_queue.transport.embedded import default_path
 from shampoo_queue.util.git import GitError, check_branch, check_ref, check_repo, open_repository
 from shampoo_queue.util.jitter import uniform
 from shampoo_queue.util.process_tree import is_running, list_session
+from shampoo_queue.util.reading import read_marker
 from shampoo_queue.worker.job import Defer, Fail, Job
 
 # If this worker may not fetch a job's repository, it defers the job for a random time in this range. The delay exceeds
@@ -149,13 +150,13 @@ def _hold_slot(folder: Path, job: Job) -> Iterator[Path]:
     """
     folder.mkdir(parents=True, exist_ok=True)
     for slot in itertools.chain(drafts.list_clones(folder, job.job_id), itertools.count()):
-        with open(folder / f"{slot}.lock", "a+") as lock:
+        path = folder / f"{slot}.lock"
+        with open(path, "a") as lock:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 continue
-            lock.seek(0)
-            holder = lock.read()
+            holder = read_marker(path)
             if holder.isdigit() and any(map(is_running, list_session(int(holder)))):
                 continue  # the last handler was killed, but its command is still running in this clone
             lock.truncate(0)

@@ -18,6 +18,7 @@ from shampoo_queue.shell import cleanup, drafts, uncommitted
 from shampoo_queue.shell.ignored import IgnoreRules, NewFiles
 from shampoo_queue.shell.leftovers import commit_leftovers
 from shampoo_queue.util.git import CHECKOUT_SETTINGS, Git, GitError, is_commit_id, without_location
+from shampoo_queue.util.reading import Unreadable, read_bytes
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, backoff_seconds
 from shampoo_queue.worker.job import Defer, Job, Release
 
@@ -196,8 +197,10 @@ class Clone:
         remote = {"url": self._repo, "fetch": BRANCHES_REFSPEC, "pushurl": os.devnull}
         settings = {f"remote.origin.{key}": value for key, value in remote.items()} | self._git.missing_identity()
         self._git.configure(settings | CHECKOUT_SETTINGS)
-        paths = [path for entry in cleanup.list_metadata(self.directory) for path in (entry, *entry.glob("*"))]
-        self._metadata = {path: path.read_bytes() for path in paths if path.is_file()}
+        # Leave out the hooks, which we never run. The user's template may have whole programs among them.
+        entries = [entry for entry in cleanup.list_metadata(self.directory) if entry.name != "hooks"]
+        paths = [path for entry in entries for path in (entry, *entry.glob("*"))]
+        self._metadata = {path: _read_git_file(path) for path in paths if path.is_file()}
 
     def _restore_metadata(self) -> None:
         """Undo the job's changes to the clone's configuration."""
@@ -236,7 +239,8 @@ class Clone:
         if self._old_refs:
             git.run("update-ref", "--no-deref", "--stdin", stdin="".join(f"delete {ref}\n" for ref in self._old_refs))
         git.run("checkout", "--quiet", "--force", "--no-track", "-b", branch, PUBLISHED_REF, "--")
-        self._start = (self.directory / ".git/refs/heads" / branch).read_text().strip()  # a new ref is a file
+        ref = self.directory / ".git/refs/heads" / branch  # a new ref is a file
+        self._start = _read_git_file(ref).decode().strip()
         self._submodules = cleanup.clean_files(git, keep_ignored=keep_ignored)
 
     def _push(self, commit: str) -> None:
@@ -269,6 +273,14 @@ class Clone:
         self.directory.mkdir()
         self._old_refs = []
         self._initialize()
+
+
+def _read_git_file(path: Path) -> bytes:
+    try:
+        with open(path, "rb") as file:
+            return read_bytes(file, "file")
+    except Unreadable as error:
+        raise GitError(f"cannot read {path}: {error}") from None
 
 
 def use_attempt(job: Job, error_type: str, reason: str, error: Exception) -> Release:

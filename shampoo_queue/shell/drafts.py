@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from shampoo_queue.util.git import Git
+from shampoo_queue.util.reading import read_marker
 
 KEEP_SECONDS = 7 * 86_400  # older patches are deleted, because their job may never run here again
 
@@ -61,10 +62,7 @@ def _marker(clone: Path) -> Path:
 
 def _read(marker: Path) -> tuple[str, str]:
     """Return the hash of the job's ID and the commit that it started from. Both are empty if there is no marker."""
-    text = ""
-    with suppress(FileNotFoundError):
-        text = marker.read_text()
-    name, _, start = text.partition(" ")
+    name, _, start = read_marker(marker).partition(" ")
     return name, start
 
 

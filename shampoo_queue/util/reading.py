@@ -81,12 +81,8 @@ def read_file(path: str | Path, limit_name: str, *, allow_pipe: bool = True, err
         return decode_document(read_bytes(file, limit_name), errors)
 
 
-def check_pem_file(path: str | None) -> None:
-    """Raise `ConfigurationError` for an oversized file or an endless device, which OpenSSL would read to its end.
-
-    OpenSSL reports a missing file itself. A pipe is left to it too, because that can be read only once.
-    """
-    with suppress(OSError):
-        if path and stat.S_IFMT(os.stat(path).st_mode) in (stat.S_IFREG, stat.S_IFCHR):
-            with open_file(path) as file:
-                decode(read_bytes(file, "file"), errors="replace")  # OpenSSL skips other text, and NUL too
+def read_marker(path: Path) -> str:
+    """Return the text of a small file that we wrote, or "" if it is missing or damaged."""
+    with suppress(FileNotFoundError, Unreadable), open(path, "rb") as file:
+        return decode_document(read_bytes(file, "setting_file"))
+    return ""

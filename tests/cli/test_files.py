@@ -14,6 +14,7 @@ import pytest
 from shampoo_queue import App, Worker
 from shampoo_queue.admin import ScanState
 from tests.support.cli import Cli, CliResult
+from tests.support.large_files import write_pipe
 
 
 class Kind(NamedTuple):
@@ -110,6 +111,37 @@ def test_pipe_is_read_once(cli: Cli, tmp_path: Path, kind: Kind) -> None:
         assert kind.run(cli, tmp_path / kind.name).status == 0
 
 
+@pytest.mark.extras
+@pytest.mark.parametrize("command", [CA.command, "serve --port 0 --tls-cert {} --tls-key /nowhere"])
+def test_oversized_pem_pipe_is_refused(cli: Cli, tmp_path: Path, command: str) -> None:
+    path = write_pipe(tmp_path / "pipe", b"\n" * (CA.limit + 1))
+    result = CA._replace(command=command).run(cli, path)
+    assert result.status == 2
+    assert f"{path}: it is larger than the limit of {CA.limit:,} bytes" in result.err
+
+
+@pytest.mark.extras
+@pytest.mark.parametrize("command", [CA.command, "serve --port 0 --tls-cert {0} --tls-key {0}"])
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [(b"", "it is empty"), (b"-----BEGIN CERTIFICATE-----\rMIIB\r", "its lines end with a carriage return alone")],
+)
+def test_unusable_pem_file_names_the_cause(cli: Cli, tmp_path: Path, command: str, content: bytes, cause: str) -> None:
+    path = CA.write(cli, tmp_path, lambda _text: content)
+    result = CA._replace(command=command).run(cli, path)
+    assert result.status == 2
+    assert f"{path}: {cause}" in result.err
+
+
+def test_scan_starts_from_an_empty_file(cli: Cli, tmp_path: Path) -> None:
+    assert SCAN.run(cli, SCAN.write(cli, tmp_path, lambda _text: b"")).status == 0
+
+
+def test_invalid_field_of_a_saved_scan_is_named(cli: Cli, tmp_path: Path) -> None:
+    path = SCAN.write(cli, tmp_path, lambda text: text.replace('"passes": 1', '"passes": null').encode())
+    assert SCAN.run(cli, path).err.endswith("its field passes is missing or invalid\n")
+
+
 @pytest.mark.parametrize("depth", [64, 100_000])
 @for_each(PARSED[1], SCAN)
 def test_deep_json_is_refused(cli: Cli, tmp_path: Path, kind: Kind, depth: int) -> None:
@@ -152,7 +184,7 @@ def test_archive_with_other_line_endings_is_not_cut(cli: Cli, tmp_path: Path) ->
         (PLAN, 'repo = "."\rrounds = 1', "(at line 1, column 11); the character there is CARRIAGE RETURN"),
         (PLAN, "repo = \r\n", "(at line 1, column 8)"),
         (SCAN, "{\n“a”: 1}", "(at line 2, column 1); the character there is LEFT DOUBLE QUOTATION MARK"),
-        (SCAN, "", "(at line 1, column 1)"),
+        (SCAN, "{", "(at line 1, column 2)"),
     ],
 )
 def test_syntax_error_says_where_and_what(cli: Cli, tmp_path: Path, kind: Kind, text: str, ending: str) -> None:

@@ -18,6 +18,7 @@ from shampoo_queue.contract.errors import ConfigurationError
 from tests.conductor.helpers import Scene, git
 from tests.support.cli import Cli, plain
 from tests.support.http_server import RunningServer
+from tests.support.large_files import enlarge
 from tests.support.queue import Clock, Queue
 
 pytestmark = pytest.mark.integration
@@ -408,6 +409,14 @@ def test_a_push_is_seen_while_a_task_waits_for_a_person(scene: Scene, monkeypatc
     with scene.open() as conductor, pytest.raises(InterruptedError):
         conductor.run(report)
     assert next(rounds) > 3
+
+
+def test_an_oversized_quorum_file_is_named(scene: Scene) -> None:
+    scene.set_plan("a")
+    with scene.open():
+        enlarge(next(scene.folder.glob("data/plans/*/quorum")))
+    with pytest.raises(ConfigurationError, match="/quorum: it is larger than the limit"):
+        scene.finish()
 
 
 def test_a_second_conductor_of_a_plan_is_rejected(scene: Scene) -> None:

@@ -26,6 +26,7 @@ from tests.server.helpers import (
 )
 from tests.support.cli import PROGRAM, Cli, signal_until_exit
 from tests.support.http_server import TIMEOUT_SECONDS
+from tests.support.large_files import write_pipe
 from tests.support.queue import Queue
 
 
@@ -45,7 +46,8 @@ def serve(queue: Queue, *options: str) -> Iterator[tuple[subprocess.Popen[str], 
 
 def test_serves_https_logs_requests_and_stops_on_sigterm(queue: Queue, conductor: str, tmp_path: Path) -> None:
     pem = str(write_certificate(tmp_path))
-    with serve(queue, "--tls-cert", pem, "--tls-key", pem) as (process, url):
+    key = write_pipe(tmp_path / "key", Path(pem).read_bytes())
+    with serve(queue, "--tls-cert", pem, "--tls-key", key) as (process, url):
         response = httpx2.post(
             url.replace("https://127.0.0.1", "https://localhost") + CREATE,
             json={"kind": "k"},

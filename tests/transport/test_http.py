@@ -17,6 +17,7 @@ from shampoo_queue import AsyncShampoo, Shampoo
 from shampoo_queue.contract import LIMITS
 from shampoo_queue.contract.errors import ShampooError, Unavailable
 from tests.server.helpers import write_certificate
+from tests.support.large_files import write_pipe
 
 pytestmark = pytest.mark.extras
 
@@ -86,7 +87,8 @@ def test_refused_connection_has_sent_nothing(peer: Peer) -> None:
     assert not error.outcome_unknown
 
 
-def test_certificate_is_verified(peer: Peer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_piped", [False, True])
+def test_certificate_is_verified(peer: Peer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_piped: bool) -> None:
     monkeypatch.setenv("no_proxy", "*")
     certificate = write_certificate(tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -95,7 +97,8 @@ def test_certificate_is_verified(peer: Peer, tmp_path: Path, monkeypatch: pytest
     with pytest.raises((ssl.SSLError, ConnectionError)):
         context.wrap_socket(peer.accept(), server_side=True)
     assert "signed certificate); for a private CA" in str(untrusted.exception())
-    trusted = peer.claim("https", f"?ssl_ca_certs={certificate}")
+    ca_file = write_pipe(tmp_path / "pipe", certificate.read_bytes() * 300) if is_piped else certificate
+    trusted = peer.claim("https", f"?ssl_ca_certs={ca_file}")
     respond_and_close(context.wrap_socket(peer.accept(), server_side=True), build_response(b"hi"))
     assert "status 200" in str(trusted.exception())
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -65,6 +67,13 @@ def test_spellings(url: str, hosts: list[Any], options: dict[str, Any], service:
 def test_unusable_option_is_named(url: str, name: str) -> None:
     with pytest.raises(ConfigurationError, match=f": .*{name}"):
         Shampoo.connect(url)
+
+
+def test_pem_file_of_redis_cannot_be_a_pipe(tmp_path: Path) -> None:
+    path = tmp_path / "ca.pem"
+    os.mkfifo(path)
+    with pytest.raises(ConfigurationError, match="ssl_ca_certs cannot be a pipe"):
+        Shampoo.connect(f"rediss://localhost?ssl_ca_certs={path}")
 
 
 def test_socket_path_in_a_redis_url_gets_a_hint() -> None:

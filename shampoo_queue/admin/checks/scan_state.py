@@ -7,7 +7,7 @@ import uuid
 from dataclasses import asdict, dataclass, field
 from typing import Literal
 
-from pydantic import TypeAdapter
+from pydantic import TypeAdapter, ValidationError
 
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.strict_json import InvalidJson, load_document
@@ -160,6 +160,9 @@ class ScanState:
         try:
             return TypeAdapter(cls).validate_python(load_document(text))
         except InvalidJson as error:
-            raise InvalidArgument(f"cannot resume: this is not the saved state of a scan: {error}") from None
-        except ValueError:
-            raise InvalidArgument("cannot resume: this is not the saved state of a scan") from None
+            cause = f": {error}"
+        except ValidationError as error:
+            cause = f": its field {error.errors()[0]['loc'][0]} is missing or invalid"
+        except ValueError:  # a number has too many digits
+            cause = ""
+        raise InvalidArgument(f"cannot resume: this is not the saved state of a scan{cause}")

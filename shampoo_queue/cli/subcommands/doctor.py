@@ -113,9 +113,10 @@ def _scan(
     queue: Shampoo, state: admin.ScanState, resume: str | None, *, repair: bool = False, show_fixes: bool = False
 ) -> admin.ScanState:
     """Run a scan to its end, printing findings and progress, and return its final state."""
-    if resume and os.path.exists(resume):
+    text = read_file(resume, "scan_file", allow_pipe=False) if resume and os.path.exists(resume) else ""
+    if text:  # `mktemp` makes an empty file
         try:
-            saved = admin.ScanState.from_json(read_file(resume, "scan_file", allow_pipe=False))
+            saved = admin.ScanState.from_json(text)
         except InvalidArgument as error:
             raise InvalidArgument(f"{resume}: {error.detail}") from None
         if saved.command != state.command:

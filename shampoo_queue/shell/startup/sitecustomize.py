@@ -22,6 +22,8 @@ STANDARD_LIBRARY = os.path.dirname(os.path.realpath(os.__file__))
 PACKAGE_FOLDERS = frozenset({"site-packages", "dist-packages"})
 # Git ignores these folders of a working tree, but they hold copies of its code.
 BUILD_FOLDERS = frozenset({"build", "dist", "target"})
+# How much of a `.git/config` is read. Git writes a clone's origin near the top.
+CONFIG_START_BYTES = 65_536
 
 # Shell scripts, which get a working tree as $1 and the checkout as $2. A check that runs Python from a Git hook has the
 # variables that the first line removes, and one that runs it from a test may have no PATH.
@@ -81,7 +83,7 @@ class WorkingTrees:
         link = os.path.join(tree, ".git")
         try:
             with open(link if os.path.isfile(link) else os.path.join(link, "config"), "rb") as file:
-                text = file.read()
+                text = file.read(CONFIG_START_BYTES)
         except OSError:
             return False
         return any(os.fsencode(self._checkout + end) in text for end in "/\n")
