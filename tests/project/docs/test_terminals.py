@@ -137,4 +137,5 @@ def test_batch_guide() -> None:
     assert json.loads(before.splitlines()[-1])["status"] == "failed" and "The index is ready" not in before
     assert json.loads(after.splitlines()[-1])["status"] == "completed" and "The index is ready" in after
     assert json.loads(run(find_open))["count"] == 0
-    assert run("python reindex.py").endswith(find_printed(Path("reindex.py").read_text()))
+    printed = run("python reindex.py")
+    assert find_printed(Path("reindex.py").read_text()) in printed and "The index is ready" in printed
