@@ -14,14 +14,19 @@ from shampoo_queue.worker.job import Job
 PRIVATE_PREFIXES = ("SHAMPOO_", "_SHAMPOO_", "REDISCLI_AUTH", "CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")
 
 
-def build_environment(job: Job, lane: LaneRecord | None) -> dict[str, str]:
-    """Return the worker's environment without its settings and credentials, plus the fields of the job and lane."""
+def read_inherited_variables() -> dict[str, str]:
+    """Return the worker's environment without its settings and credentials."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(PRIVATE_PREFIXES)}
     for secret in _find_secrets():
         environment = {name: value for name, value in environment.items() if secret not in value}
+    return environment
+
+
+def build_environment(inherited: dict[str, str], job: Job, lane: LaneRecord | None) -> dict[str, str]:
+    """Return the inherited variables, plus the fields of the job and lane."""
     fields = {"id": job.job_id, "kind": job.kind, "project": job.project, "attempt": job.attempts, "fence": job.fence}
-    environment["SHAMPOO_PROFILE"] = job.profile
-    return environment | _to_variables("job", fields) | _to_variables("lane", dict(lane or {}))
+    variables = _to_variables("job", fields) | _to_variables("lane", dict(lane or {}))
+    return inherited | {"SHAMPOO_PROFILE": job.profile} | variables
 
 
 def _find_secrets() -> list[str]:

@@ -45,6 +45,8 @@ def test_stdout_becomes_the_result(harness: Harness) -> None:
         "pass": "",
         "print('12e34')": "12e34",
         "print([1, 2])": [1, 2],
+        "print(); print(' {}')": {},
+        "print('[1/2] done')": "[1/2] done",
         r"os.write(1, b'\xef\xbb\xbf[3]')": [3],
         "print(input())\n$(exit 1) '; é": "$(exit 1) '; é",
         r"os.write(1, b'a\xff\0')": "a\ufffd\0",

@@ -15,6 +15,7 @@ from __future__ import annotations
 import gc
 import multiprocessing
 import os
+import select
 import signal
 import socket
 import threading
@@ -127,7 +128,9 @@ class _Launch(popen_fork.Popen):
         self._channel.send_bytes(request)
 
     def poll(self, flag: int = os.WNOHANG) -> int | None:
-        if self.returncode is None and wait([self._channel], 0 if flag == os.WNOHANG else None):
+        poller = select.poll()  # cheaper than `wait`, and the pool calls this before each job
+        poller.register(self._channel, select.POLLIN)
+        if self.returncode is None and poller.poll(0 if flag == os.WNOHANG else None):
             with self._poll_lock:
                 if self.returncode is None:
                     try:
