@@ -19,16 +19,20 @@ local function is_visible(ctx, event)
     or event.name:find('^lane%.') and Lanes.sees(ctx, event.project, event.entity_id)
 end
 
--- A holder is not an entity, although it may have the name of one. No chain links its events (see event_chain.lua).
-local function is_of_entity(event, entity_id)
+-- Whether an event is in an entity's chain (see event_chain.lua). Those of a holder with the same name are not, and
+-- neither are those of a deleted job with the same ID.
+local function is_of_entity(ctx, event, entity_id)
+  if event.entity_id == entity_id and event.name:find('^job%.') then
+    return event.number >= (tonumber(redis.call('ZSCORE', ctx.prefix .. 'jobs', entity_id)) or math.huge)
+  end
   return event.entity_id == entity_id and not event.name:find('^holder%.')
 end
 
-local function matches(event, filters)
+local function matches(ctx, event, filters)
   return (not filters.event or filters.event == event.name:sub(1, #filters.event))
     and (not filters.project or filters.project == event.project)
     and (not filters.actor or filters.actor == event.caller:match('^[^\t]*'))
-    and (not filters.entity or is_of_entity(event, filters.entity))
+    and (not filters.entity or is_of_entity(ctx, event, filters.entity))
 end
 
 return Script.query(function(ctx, cursor, count, direction, filters)
@@ -39,7 +43,7 @@ return Script.query(function(ctx, cursor, count, direction, filters)
   for event in History.scan(ctx, cursor, direction == 'back') do
     cursor = int(event.number)
     scanned = scanned + 1
-    if matches(event, filters) and is_visible(ctx, event) then
+    if matches(ctx, event, filters) and is_visible(ctx, event) then
       entries[#entries + 1] = event.entry
     end
     if #entries == count or scanned == MAX_SCANNED then

@@ -6,11 +6,13 @@ import pytest
 
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.calls.caller import Operator
+from shampoo_queue.operations.jobs.creation import create
 from shampoo_queue.operations.queries.history import Event, events_after, job_history, lane_history, list_events
 from shampoo_queue.operations.queries.scope import Scope
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.helpers import PROJECT_A, WILDCARD, after_each_step
 from tests.support.queue import Clock, Queue
+from tests.support.retention import prune_jobs, set_retention
 from tests.support.sample_jobs import (
     add_principals,
     create_sample_jobs,
@@ -176,3 +178,23 @@ def test_page_of_an_entity_does_not_read_a_long_history_of_others(queue: Queue) 
     calls, page = count_calls(queue, "late", None, 10)
     assert page == [event.id for event in queue.shampoo.history("late", limit=300)][:10]
     assert calls <= 3
+
+
+def test_page_of_a_job_lacks_the_events_of_a_deleted_job_with_its_id(unaudited: Queue) -> None:
+    queue = unaudited  # the audit takes all events with one ID for one job's
+    boss = add_principals(queue)["boss"]
+
+    def send() -> str:
+        """Create a job as a resend from Django's outbox does, with the same ID each time."""
+        return boss.execute(create(boss.caller, {"kind": "k", "project": "a"}, {}, None, "seed")).job_id
+
+    job_id = send()
+    boss.job_complete(job_id=boss.job_claim().job_id, outcome="completed")
+    set_retention(queue, keep_jobs=0)
+    prune_jobs(queue)
+    assert send() == job_id
+    for _ in range(101):
+        boss.defer(boss.job_claim())
+    whole = queue.shampoo.history(job_id, limit=1_000)
+    assert len(whole) == 203
+    assert queue.shampoo.history(job_id, limit=10) == whole[:10]
