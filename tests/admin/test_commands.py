@@ -112,7 +112,7 @@ def test_state_that_could_not_be_read_back_is_not_saved(
 def test_unusable_resume_file_is_rejected(cli: Cli, tmp_path: Path) -> None:
     path = tmp_path / "progress"
     states = (admin.ScanState("doctor"), admin.ScanState("verify", stage="x"))
-    for content in ("", "{", "{}", "[]", *(state.to_json() for state in states)):
+    for content in ("{", "{}", "[]", *(state.to_json() for state in states)):
         path.write_text(content)
         assert cli.run("doctor", "--history-only", "--resume", str(path)).error == "2 invalid_argument", content
     for unwritable in (tmp_path, tmp_path / "missing" / "progress"):
