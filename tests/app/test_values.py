@@ -347,10 +347,10 @@ class Reading(BaseModel):
 @pytest.mark.parametrize(
     ("value", "problem"),
     [
-        ({"key": SecretStr("key")}, "masked"),
+        ({"key": SecretStr("key")}, "masked|SecretStr"),  # pydantic 2.9 cannot convert a bare secret at all
         ([Reading(key=SecretStr("key"))], "masked"),
-        ({SecretStr("key"): 1}, "masked"),
-        ([SecretBytes(b"key")], "masked"),
+        ({SecretStr("key"): 1}, "masked|SecretStr"),
+        ([SecretBytes(b"key")], "masked|SecretBytes"),
         (Reading(value=nan), "NaN"),
         ({"mean": (1.0, -inf)}, "infinity"),
         ({"file": b"abc"}, "bytes"),
