@@ -160,12 +160,19 @@ class Jobs(Turns):
         )
         if job.is_terminal():
             require(job.state == outcome and (is_owner or is_conductor) and same_fence, "job_already_terminal")
+            if outcome == "failed" and self.fence is not None:
+                self._end_stopping(job)
             return {"job_id": job.job_id, "state": outcome, "idempotent": True}
         require(job.state == "claimed", "job_not_claimed")
         require(same_fence, "lease_expired")
         require(is_conductor or is_owner, "job_not_claimed")
         require(is_conductor or job.is_running(), "lease_expired")
         return self._record_outcome(job, outcome, fields)
+
+    def _end_stopping(self, job: Job) -> None:
+        """Free the group's slot of a cancelled job, whose handler has reported a failure and so has stopped."""
+        if self.stopping.pop((job.job_id, job.fence), None):
+            self.last_change[job.project] = self.tick + 1
 
     def _record_outcome(self, job: Job, outcome: str, fields: Fields) -> Fields:
         self._finish(job, outcome, fields.get("reason", ""))
@@ -303,7 +310,7 @@ class Jobs(Turns):
         require(not job.is_terminal(), "job_already_terminal")
         previous = job.state
         if job.group and job.is_running():
-            self.stopping.append((job, job.lease_until))
+            self.stopping[job.job_id, job.fence] = (job, job.lease_until)
         self._finish(job, "failed", reason)
         self._record_job_event(job, "job.failed", previous, actor, reason)
         self.events[-1]["cancelled"] = True

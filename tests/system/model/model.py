@@ -13,6 +13,8 @@ from tests.system.model.registry import Fields, Rejected, format_time, require
 from tests.system.model.retention import Retention
 
 IDEMPOTENCY_WINDOW_MS = 600_000
+CREATE_WINDOW_MS = 86_400_000
+CREATES = ("job_create", "lane_create")
 
 
 class Response(NamedTuple):
@@ -29,6 +31,7 @@ class Model(Retention):
     def __init__(self, now: int) -> None:
         super().__init__(now)
         self.idempotency_records: dict[tuple[str, str], tuple[int, Any, Response]] = {}
+        self.create_records: dict[tuple[str, str], tuple[int, Any, Response]] = {}  # only creates look at these
 
     def call(
         self,
@@ -49,17 +52,19 @@ class Model(Retention):
         self.client_id, self.principal, self.fence, self.new_id = client_id, self.principals[client_id], fence, new_id
         self.options = {"holder": holder} | ({"request_id": request_id} if request_id else {})
         call = (holder, tool, fence, {"lease_seconds": 300, **fields} if tool == "job_claim" else fields)
-        expires_at, original_call, original = self.idempotency_records.get(
-            (client_id, request_id or ""), (0, None, None)
-        )
-        if original and tool != "lane_list" and self.now < expires_at:
-            require(call == original_call, "request_id_reused")
-            return self._replay(original)
+        key = (client_id, request_id or "")
+        for records in (self.create_records if tool in CREATES else {}, self.idempotency_records):
+            expires_at, original_call, original = records.get(key, (0, None, None))
+            if original and tool != "lane_list" and self.now < expires_at:
+                require(call == original_call, "request_id_reused")
+                return self._replay(original)
         result = getattr(self, tool)(fields)
         new_fence = self.jobs[result["job_id"]].fence if result.get("claimed") else None
         response = Response(result, new_fence, "idempotent" in result)
         if request_id and tool not in ("lane_list", "job_complete") and result != {"claimed": False}:
-            self.idempotency_records[client_id, request_id] = (self.now + IDEMPOTENCY_WINDOW_MS, call, response)
+            self.idempotency_records[key] = (self.now + IDEMPOTENCY_WINDOW_MS, call, response)
+            if tool in CREATES:
+                self.create_records[key] = (self.now + CREATE_WINDOW_MS, call, response)
         return response
 
     def call_method(

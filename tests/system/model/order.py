@@ -122,7 +122,8 @@ class ClaimOrder(Lanes):
         self.jobs: dict[str, Job] = {}
         self.limits: dict[str, int] = {}
         self.group_delays: dict[tuple[str, str], int] = {}  # when they end, by project and group
-        self.stopping: list[tuple[Job, int]] = []  # cancelled jobs that keep their group's slot, and until when
+        # By job ID and fence: the cancelled jobs that keep their group's slot, and until when.
+        self.stopping: dict[tuple[str, int], tuple[Job, int]] = {}
         self.rates: dict[str, int] = {}  # claims per RATE_PERIOD_MS, by kind
         self.rated_claims: list[tuple[Job, int, int]] = []  # job, fence and time
         self.past_claims: set[tuple[str, int]] = set()  # job ID and fence of those that have left the window once
@@ -148,7 +149,7 @@ class ClaimOrder(Lanes):
         for project, group in [name for name, ends_at in self.group_delays.items() if ends_at <= now]:
             del self.group_delays[project, group]
             self.last_change[project] = self.tick + 1
-        for job, until in self.stopping:
+        for job, until in self.stopping.values():
             if before < until <= now:
                 self.last_change[job.project] = self.tick + 1
 
@@ -202,7 +203,7 @@ class ClaimOrder(Lanes):
         if (job.project, job.group) in self.group_delays:
             return 0
         users = [other for other in self.jobs.values() if other.is_running()]
-        users += [other for other, until in self.stopping if until > self.now]
+        users += [other for other, until in self.stopping.values() if until > self.now]
         return job.group_limit - sum((other.project, other.group) == (job.project, job.group) for other in users)
 
     def apply_limits(self, ready: list[Job], reserved_ids: set[str]) -> tuple[list[Job], list[Job]]:

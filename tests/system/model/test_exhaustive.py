@@ -139,6 +139,7 @@ def fingerprint_jobs(model: Model) -> Hashable:
         tuple((principal.live, frozenset(principal.grants)) for principal in model.principals.values()),
         tuple(model.limits.items()),
         frozenset(fingerprint_idempotency_records(model)),
+        frozenset(model.create_records),
     )
 
 
