@@ -109,6 +109,7 @@ def test_argument_validation_agrees_with_the_model(queue: Queue) -> None:
 @pytest.mark.slow
 def test_random_command_lines(queue: Queue) -> None:
     queue.principal("c", "p", conductor=True)
+    Cli(queue).run("call", "lane_list")  # on the embedded server, the first call sets up the default principal
     rng = random.Random(7)
     terminating = sorted(COMMANDS.keys() - {"top", "work", "pump", "serve", "mcp", "demo"})
     for _ in range(1_000):
