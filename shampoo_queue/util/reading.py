@@ -14,6 +14,7 @@ from shampoo_queue.contract import limit
 from shampoo_queue.contract.errors import ConfigurationError
 
 BYTE_ORDER_MARK = "\ufeff"
+_CHUNK_BYTES = 65_536  # a read allocates all that it asks for, even from a tiny file
 _UTF16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _IS_UTF16 = "it is UTF-16; save it as UTF-8"
 
@@ -31,9 +32,16 @@ def check_size(size: int, limit_name: str) -> None:
 def read_bytes(file: IO[bytes], limit_name: str, *, one_line: bool = False) -> bytes:
     """Return the rest of a stream, or its next line. Raises `Unreadable` at the first byte beyond the limit."""
     read = file.readline if one_line else file.read
-    content = read(limit(limit_name) + 1)
+    content = bytearray()
+    while len(content) <= limit(limit_name):
+        size = min(_CHUNK_BYTES, limit(limit_name) + 1 - len(content))
+        chunk = read(size)
+        content += chunk
+        # Stop at a short read, because a terminal reports its end only once.
+        if len(chunk) < size or (one_line and chunk.endswith(b"\n")):
+            break
     check_size(len(content), limit_name)
-    return content
+    return bytes(content)
 
 
 def decode(content: bytes, encoding: str = "utf-8-sig", errors: str = "strict") -> str:
