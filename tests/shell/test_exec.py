@@ -44,6 +44,7 @@ def test_stdout_becomes_the_result(harness: Harness) -> None:
     expected = {
         "pass": "",
         "print('12e34')": "12e34",
+        "os.write(1, b'early'); os.closerange(0, 3); time.sleep(0.3); os._exit(0)": "early",
         "print([1, 2])": [1, 2],
         "print(); print(' {}')": {},
         "print('[1/2] done')": "[1/2] done",
@@ -361,6 +362,14 @@ def test_time_limit_and_attempts_apply(harness: Harness) -> None:
     job = harness.job(job_id)
     assert (job.state, job.errors[0].type) == ("failed", "TimeLimitExceeded")
     assert harness.last_reason(job_id).endswith("time limit of 0.2 s exceeded")
+
+
+def test_background_process_sees_a_stopped_command_disappear(harness: Harness) -> None:
+    watch = "trap '' TERM; while kill -0 $$; do :; done; : > cleaned"
+    job_id = harness.create()
+    burst(harness, "--exec", f"({watch}) >/dev/null 2>&1 & wait", "--time-limit", "1", "--attempts", "1")
+    assert harness.job(job_id).errors[0].type == "TimeLimitExceeded"
+    assert Path("cleaned").exists()
 
 
 @pytest.mark.integration

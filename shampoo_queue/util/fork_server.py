@@ -12,7 +12,6 @@ replies with the process's ID and later its exit code, and the process reads wha
 
 from __future__ import annotations
 
-import gc
 import multiprocessing
 import os
 import select
@@ -20,7 +19,6 @@ import signal
 import socket
 import threading
 from contextlib import suppress
-from importlib import import_module
 from multiprocessing import popen_fork, resource_tracker
 from multiprocessing.connection import Connection, wait
 from multiprocessing.context import set_spawning_popen
@@ -28,6 +26,7 @@ from multiprocessing.process import BaseProcess
 from multiprocessing.reduction import ForkingPickler
 from typing import Any, NamedTuple
 
+from shampoo_queue.util.imports import import_and_freeze
 from shampoo_queue.util.signals import STOP_SIGNALS
 
 MAX_DESCRIPTORS = 8
@@ -147,8 +146,7 @@ class _Fork(NamedTuple):
 
 def _serve(requests: socket.socket, module: str) -> None:
     """Fork processes and report their exits, until the worker is gone. The stop signals stay blocked."""
-    import_module(module)
-    gc.freeze()  # a collection in a fork would copy the memory that it shares with the others
+    import_and_freeze(module)  # a collection in a fork would copy the memory that it shares with the others
     forks: dict[Connection[Any, Any], _Fork] = {}  # by a pipe that closes when the process exits
     while True:
         for ready in wait([requests, *forks]):
