@@ -7,7 +7,7 @@ from pydantic import BaseModel
 from shampoo_queue import App, Fail, Release, current_job
 from tests.endurance import ledger
 
-FAIL_EVERY = 25  # often enough that the failed jobs reach their limit before the history does
+FAIL_EVERY = 25  # often enough that the failed jobs reach their default limit before the late kills
 RETRY_EVERY = 101
 
 # The shortest lease with which a worker sends its claim behind a BLPOP, as it does by default.

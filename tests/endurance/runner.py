@@ -17,13 +17,12 @@ from typing import Any
 from prometheus_client.parser import text_string_to_metric_families
 
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.contract.limits import limit
 from shampoo_queue.server.metrics import CACHE_SECONDS
 from tests.endurance import checks, plot
 from tests.endurance.checks import Fault, Probe, Sample, Tally, Verdict
 from tests.endurance.fleet import WORKERS, EnduranceFleet
 from tests.endurance.ledger import Reader
-from tests.endurance.workload import PRIMARY, PROBE_PROJECT, PROJECTS, SCHEDULES, SHARES, plan_kills
+from tests.endurance.workload import PRIMARY, PROBE_PROJECT, PROJECTS, SCHEDULES, SHARES, plan_kills, plan_retention
 from tests.soak.progress import DELAYS_SECONDS
 from tests.support.commit import find_commit
 from tests.support.long_run.runner import describe_server
@@ -58,9 +57,7 @@ class Run:
         server = describe_server(self._fleet.redis.primary)
         self._header = asdict(options) | {"commit": find_commit(), "server": server, "cpu_count": os.cpu_count()}
         del self._header["output"]
-        self._limits = {
-            name: round(limit(name) * options.retention) for name in ("keep_jobs", "keep_failed", "keep_history")
-        }
+        self._limits = plan_retention(options.retention)
         self._schedule = Schedule(self._watch, poll_seconds=0.2)
         self._now = self._schedule.now
         self._report_at = REPORT_SECONDS

@@ -13,7 +13,7 @@ import pytest
 from tests.endurance import checks, plot
 from tests.endurance.checks import Fault, Probe, Reading, Sample, Tally
 from tests.endurance.ledger import Reader
-from tests.endurance.workload import PRIMARY, plan_kills
+from tests.endurance.workload import PRIMARY, plan_kills, plan_retention
 
 HOUR = 3600
 LEVELS: dict[str, float] = {"memory_mib": 60, "data_mib": 220, "keys": 110_000, "connections": 8, "files": 20}
@@ -138,6 +138,12 @@ def test_every_process_is_killed_twice_and_lives_through_the_failovers() -> None
         [(born, killed)] = itertools.pairwise(at for at, target in plan if target == name)
         assert killed - born > HOUR / 2
         assert born < min(failovers) < max(failovers) < killed
+
+
+@pytest.mark.parametrize(("scale", "completed", "failed"), [(1, 100_000, 100_000), (0.5, 50_000, 5_000)])
+def test_only_default_retention_keeps_extra_failed_jobs(scale: float, completed: int, failed: int) -> None:
+    limits = plan_retention(scale)
+    assert (limits["keep_jobs"], limits["keep_failed"]) == (completed, failed)
 
 
 def test_the_ledger_is_read_once_and_in_whole_records(tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
+from shampoo_queue.contract.limits import limit
 from tests.support.long_run.schedule import Entry, spread
 
 PROJECTS = ("shop", "billing", "search", "mail")
@@ -20,6 +21,17 @@ EARLY_KILLS = (0.05, 0.25)
 FAILOVERS = (0.32, 0.44, 0.56, 0.68)
 LATE_KILLS = (0.78, 0.92)
 FULL_PLAN_SECONDS = 1200
+
+
+def plan_retention(scale: float) -> dict[str, int]:
+    """Return the amount at which each setting stops Redis from growing. A run sets these unless `scale` is 1.
+
+    The servers have a `maxmemory` and room to spare, so by default they keep more failed jobs than `keep_failed`.
+    """
+    limits = {name: round(limit(name) * scale) for name in ("keep_jobs", "keep_failed", "keep_history")}
+    if scale == 1:
+        limits["keep_jobs"] = limits["keep_failed"] = limit("keep_with_room")
+    return limits
 
 
 def plan_kills(names: Sequence[str], seconds: float, seed: int) -> list[Entry]:
