@@ -102,6 +102,18 @@ def test_ordinary_white_space_is_ignored(app: App, blanks: str) -> None:
     assert describe(job.handle(job_id).result()) == describe(FIXED)
 
 
+def test_stored_zone_is_read(app: App) -> None:
+    blanks = (
+        ".TTTT...T..TTT..T.T.T.TT.T.T.TT.T...T.T.T...TTT..T.T...T..T.T.T..T..T.TTTT..TT....T.T..T.T..TT.T"
+        "T...TT.T.T.T...TT...T.T..T.T.T.TT.TT..T.T...T.T..T.T.TT..TTT..T...T.TT.T..T.TT.TTT..T.T...T.TTTT"
+        ".T..T...TT.T.T.T.TTT.TTT.T..T.T...T.TT.TTT..T.T.TT..T..TTT..TT...T.T..TTTT.T..T..T..T..T.T..T.TT"
+        "TT..TT....T.T..T.T..TTT.T...TT.TT.T.TT.T.....T.T.............T....TTTTTT....TT.T.TTT.TT."
+    ).translate(str.maketrans(".T", " \t"))
+    job = app.job(echo_of(datetime))
+    job_id = app.client.enqueue(kind=job.kind, payload='{"value":"2027-03-27T09:00:00+01:00"}' + blanks).job_id
+    assert describe(job.handle(job_id).result()) == describe(BERLIN)
+
+
 def test_zone_from_a_validator_stays(app: App) -> None:
     received: list[Any] = []
     in_utc = Annotated[datetime, AfterValidator(lambda value: value.astimezone(UTC))]

@@ -56,11 +56,12 @@ class Folder:
         assert process.returncode == 0, output
         return output
 
-    def run_programs(self, function: str) -> None:
-        """Call a function of `programs`. Tasks are stored under their module's name, so it cannot be a script."""
-        self.run(
-            "programs", "-c", f"import sys; sys.path.append({str(HERE)!r}); import programs; programs.{function}()"
-        )
+    def call(self, module: str, function: str) -> None:
+        """Call a function of a module beside this one, on the profile of the module's name.
+
+        Tasks are stored under their module's name, so it cannot be a script.
+        """
+        self.run(module, "-c", f"import sys; sys.path.append({str(HERE)!r}); import {module}; {module}.{function}()")
 
     def configure_git(self) -> None:
         (self.path / ".gitconfig").write_text(

@@ -14,6 +14,7 @@ from tests.support.programs import require
 from tests.support.servers import wait_until
 from tests.system.upgrade import sample
 from tests.system.upgrade.__main__ import check_out
+from tests.system.upgrade.migration import read_schema
 from tests.system.upgrade.stored.folder import CLI, CONDUCT, HERE, REPO, WORK, Folder
 
 PLAN = f"""\
@@ -29,6 +30,20 @@ SAVE_SCAN = """
 from shampoo_queue import Shampoo, admin
 print(next(iter(admin.scan_pages(Shampoo.connect(), admin.ScanState("doctor")))).state.to_json())
 """
+
+WITHOUT_BATCHES = "6c38e2f9"  # 1.8.1, which could share a queue with 2.0.0
+
+
+def write_pipelines(folder: Folder) -> None:
+    """Fill the profile of `pipelines`. On schema 9, a worker that knows no batches ends the jobs of one."""
+    for function in ("write_batches", "write_rates", "write_listing", "write_outbox"):
+        folder.call("pipelines", function)
+    folder.run("pipelines", *CLI, "prune")  # builds the listing index
+    tree = folder.tree
+    if read_schema(tree) == 9:
+        tree = tree.with_name("older")
+        check_out(WITHOUT_BATCHES, tree)
+    Folder(folder.path, tree).run("pipelines", *CLI, "work", "--kind=uncounted", "--exec=true", "--burst")
 
 
 def write_sample(folder: Folder) -> None:
@@ -81,7 +96,8 @@ def main(commit: str) -> None:
             assert server.stdout
             server.stdout.readline()
             write_plan(folder)
-            folder.run_programs("write")
+            folder.call("programs", "write")
+            write_pipelines(folder)
             write_sample(folder)
         wait_until(lambda: not (folder.path / "queue/valkey.sock").exists(), "the server stops")
         with tarfile.open(HERE / f"{commit}.tar.xz", "w:xz") as archive:

@@ -26,9 +26,10 @@ from tests.system.upgrade.stored.folder import CLI, CONDUCT, HERE, WORK, Folder
 
 SCHEMA_8 = "6c9850c"
 SCHEMA_9 = "d783abfb"
+WITH_BATCHES = "c6969430"  # also schema 9
 
 
-@pytest.fixture(params=[SCHEMA_8, SCHEMA_9])
+@pytest.fixture(params=[SCHEMA_8, SCHEMA_9, WITH_BATCHES])
 def folder(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Folder]:
     """The commit's folder as the working directory, with its embedded server running."""
     folder = Folder(tmp_path / request.param, ROOT)
@@ -113,7 +114,16 @@ def test_saved_scan_continues(cli: Cli) -> None:
 
 def test_typed_jobs_and_django_tasks_keep_their_values(folder: Folder) -> None:
     folder.run("programs", *CLI, "upgrade")
-    folder.run_programs("finish")
+    folder.call("programs", "finish")
+
+
+@pytest.mark.parametrize("folder", [WITH_BATCHES], indirect=True)
+@pytest.mark.parametrize("subject", ["batches", "rates", "listing", "zones", "outbox"])
+def test_pipelines_continue(folder: Folder, subject: str) -> None:
+    folder.run("pipelines", *CLI, "upgrade")
+    folder.run("pipelines", *CLI, "prune")  # counts the jobs that 1.8.1 has ended
+    folder.call("pipelines", f"check_{subject}")
+    folder.run("pipelines", *CLI, "doctor")
 
 
 def test_plan_and_its_notes_can_be_read(folder: Folder) -> None:
