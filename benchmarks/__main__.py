@@ -1,7 +1,5 @@
 """Run the benchmarks and print their results as Markdown tables."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

@@ -1,7 +1,5 @@
 """What a batch adds to loading and draining its jobs, and the longest script of each step in its life."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What shell commands cost as jobs: `--exec` against `xargs`, the start of its slots, and a plan's Git commands."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Throughput, latency and memory, measured the same way for every queue."""
 
-from __future__ import annotations
-
 import random
 import statistics
 import sys

@@ -1,7 +1,5 @@
 """Server cost per job, in instructions and commands."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

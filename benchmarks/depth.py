@@ -1,7 +1,5 @@
 """The cost of a claim on a long queue, behind a full group, and during a burst of timers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from benchmarks.cost import JOB, PROFILE, WARM_UP_JOBS, Workload, add_principals, connect, run_callgrind

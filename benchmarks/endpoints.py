@@ -1,7 +1,5 @@
 """A table of endpoints in SQLite, and the function that ``shampoo pump --secrets-from`` reads it with."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Options, child processes, a throwaway server and result tables."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

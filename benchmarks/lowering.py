@@ -1,7 +1,5 @@
 """What lowering the retention limits on a large profile adds to the calls that follow."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 

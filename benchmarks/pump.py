@@ -1,7 +1,5 @@
 """The throughput of `shampoo pump`, compared with a bare aiohttp loop and with what its per-host limit allows."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

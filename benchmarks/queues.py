@@ -1,7 +1,5 @@
 """The queues under comparison: how to install each one and run its producer and worker."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A local webhook receiver. POST records a delivery; GET returns and resets the number of distinct ones."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import sys

@@ -1,7 +1,5 @@
 """A TCP relay that delays each reply, like a network: ``python -m benchmarks.relay PORT TARGET SECONDS``."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import sys

@@ -1,7 +1,5 @@
 """A worker that reaches the queue through `shampoo serve`, against one with direct access."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import closing
 

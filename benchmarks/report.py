@@ -1,7 +1,5 @@
 """Write results into ``docs/performance.md``, and draw the chart that it and the README show."""
 
-from __future__ import annotations
-
 import math
 import os
 import platform

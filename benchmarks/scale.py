@@ -1,7 +1,5 @@
 """What one profile, several profiles on one server, and a three-node cluster carry under the same load."""
 
-from __future__ import annotations
-
 import logging
 import multiprocessing
 import sys

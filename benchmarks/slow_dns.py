@@ -3,8 +3,6 @@
 At its exit, it copies ``/proc/self/status``, which has its peak memory, to FILE.
 """
 
-from __future__ import annotations
-
 import runpy
 import socket
 import sys

@@ -1,7 +1,5 @@
 """How long short commands take from start to exit, against Dramatiq's and against another checkout's."""
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

@@ -1,7 +1,5 @@
 """The overhead of `App`: typed no-op jobs against raw handlers that ignore the same payload."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 

@@ -30,7 +30,7 @@ class Receiver(BaseHTTPRequestHandler):
         try:
             Webhook(os.environ["SECRET"]).verify(body, dict(self.headers), json_parse=False)
             job_id, fence = self.headers["Webhook-Id"], int(self.headers["Shampoo-Fence"])
-        except (WebhookVerificationError, TypeError, ValueError):
+        except WebhookVerificationError, TypeError, ValueError:
             return self.respond(401)
         with lock:
             if fence < highest_fence.get(job_id, 0):

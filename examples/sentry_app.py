@@ -1,7 +1,5 @@
 """Report each failed attempt to Sentry once, tagged with the job's kind and ID. See README.md for the commands."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -3,18 +3,17 @@
 Annotations are copied as they are written, so the text is the same for every version of Python and pydantic.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re
 import sys
+from annotationlib import Format
 from collections.abc import Callable, Iterator
 from functools import cache
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
-from typing import Any, ForwardRef, Literal, get_args, get_origin, get_overloads
+from typing import Any, Literal, get_args, get_origin, get_overloads
 
 import shampoo_queue
 from shampoo_queue.worker.inline import InlineWorker
@@ -85,7 +84,7 @@ class _Snapshot:
             yield from self._describe_exception(cls)
             return
         yield f"class {cls.__name__}"
-        if hasattr(cls, "__required_keys__"):  # a TypedDict, from `typing` or `typing_extensions`
+        if hasattr(cls, "__required_keys__"):  # a TypedDict
             yield from self._describe_keys(cls)
         elif cls.__name__ not in _OPAQUE_CLASSES:
             yield from self._describe_members(cls, [base for base in reversed(cls.__mro__) if _is_ours(base)])
@@ -100,15 +99,16 @@ class _Snapshot:
         yield from self._describe_members(cls, [cls])
 
     def _describe_keys(self, cls: Any) -> Iterator[str]:
-        """Describe a typed dict, whose annotations include those of its bases."""
-        for name, annotation in cls.__annotations__.items():
-            if isinstance(annotation, ForwardRef):
-                text = annotation.__forward_arg__
-            else:
-                text = inspect.formatannotation(annotation)
-            self._follow(text, cls.__module__)
-            optional = "?" if name in cls.__optional_keys__ else ""
-            yield f"{name}{optional}: {text}"
+        """Describe the keys of a typed dict, including those of its bases."""
+        for base in filter(_is_record, cls.__orig_bases__):
+            yield from self._describe_keys(base)
+        for node in _parse_class(cls).body:
+            if isinstance(node, ast.AnnAssign):
+                name = ast.unparse(node.target)
+                text = ast.unparse(node.annotation)
+                self._follow(text, cls.__module__)
+                optional = "?" if name in cls.__optional_keys__ else ""
+                yield f"{name}{optional}: {text}"
 
     def _describe_members(self, cls: type, owners: list[type]) -> Iterator[str]:
         """Describe the fields and methods that `cls` has from these classes."""
@@ -136,7 +136,7 @@ class _Snapshot:
     def _describe_function(self, name: str, function: Callable[..., Any]) -> Iterator[str]:
         keyword = "async def" if inspect.iscoroutinefunction(function) else "def"
         for variant in get_overloads(function) or [function]:
-            signature = inspect.signature(variant)
+            signature = inspect.signature(variant, annotation_format=Format.STRING)
             parameters = [
                 each.replace(annotation=_Source.of(each.annotation)) for each in signature.parameters.values()
             ]
@@ -161,11 +161,7 @@ class _Source(str):
 
     @classmethod
     def of(cls, annotation: object) -> object:
-        if annotation is inspect.Signature.empty:
-            return annotation
-        if not isinstance(annotation, str):
-            raise TypeError(f"add `from __future__ import annotations` to the module that uses {annotation!r}")
-        return cls(annotation)
+        return annotation if annotation is inspect.Signature.empty else cls(annotation)
 
 
 def _describe_field(node: ast.AnnAssign) -> str:

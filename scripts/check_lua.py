@@ -4,8 +4,6 @@
 - The tables that many modules share use only the fields that their owner's header lists.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Rewrite tests/constraints.txt with the newest releases that pip would install. `make constraints` runs this."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

@@ -1,7 +1,5 @@
 """Print the pip requirements of one environment of `make test-lowest`, pinned to the lower bounds in pyproject.toml."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

@@ -1,7 +1,5 @@
 """Backends shared by the test session, and a fresh, audited profile for each test."""
 
-from __future__ import annotations
-
 import gc
 import resource
 import secrets

@@ -1,7 +1,5 @@
 """What a row acts on, and how to tell that the call did its work. Preparing and checking are not measured."""
 
-from __future__ import annotations
-
 import json
 import math
 import time

@@ -1,7 +1,5 @@
 """The table of features: how the work of each grows with the size, what it acts on, and the ways to use it."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from benchmarks.width import cases, programs

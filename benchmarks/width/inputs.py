@@ -1,7 +1,5 @@
 """Varied names, payloads and errors, which are the same in every run."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Measure what one call costs, and decide whether that grows faster than its work."""
 
-from __future__ import annotations
-
 import os
 import resource
 import time

@@ -1,7 +1,5 @@
 """Fill a profile as some weeks of use would, in proportion to its size."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """What a user of the library writes for the features that take more than one call."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Measure the rows of the table at both sizes, and lay out the results."""
 
-from __future__ import annotations
-
 import re
 import sys
 import time

@@ -1,7 +1,5 @@
 """A Redis with a filled profile, a `shampoo serve` in front of it, and clients of both."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -3,8 +3,6 @@
 Addresses and command lines are templates, whose fields are the values of the case.
 """
 
-from __future__ import annotations
-
 import html
 import json
 import re

@@ -1,7 +1,5 @@
 """Manage the function libraries on the server that stores a profile. All its profiles and databases share them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Convert a profile of the previous schema. lua/manage/upgrade_step.lua says what changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from shampoo_queue.client import Shampoo

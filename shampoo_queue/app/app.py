@@ -1,7 +1,5 @@
 """`App`: registers typed jobs and connects to their queue."""
 
-from __future__ import annotations
-
 import atexit
 import inspect
 import os

@@ -1,17 +1,13 @@
 """`Batch`: the handle of a set of jobs that end together."""
 
-from __future__ import annotations
-
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
+from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.contract import BatchInfo
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.option_types import Duration
 from shampoo_queue.worker.invoke import find_running_job
-
-if TYPE_CHECKING:
-    from shampoo_queue.app.connection import LazyConnection
 
 
 class Batch:

@@ -1,7 +1,5 @@
 """Compare a value with what its receiver would get. `==` is not enough: `True == 1`, and it ignores unset fields."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections import deque

@@ -1,7 +1,5 @@
 """The connection that an app's functions and handles share."""
 
-from __future__ import annotations
-
 import logging
 import os
 import uuid

@@ -1,7 +1,5 @@
 """Find a decorator above `@app.job` or Django's `@task`. A worker calls the inner function, and so would skip it."""
 
-from __future__ import annotations
-
 import gc
 import inspect
 from collections import deque

@@ -1,7 +1,5 @@
 """Leave a job that has an unknown argument for a worker with newer code."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from shampoo_queue.client import Client

@@ -1,7 +1,5 @@
 """`JobFunction`: a typed function that can be enqueued."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

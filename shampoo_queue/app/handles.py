@@ -1,7 +1,5 @@
 """`JobHandle`: the handle of an enqueued job, with which its producer waits for it or cancels it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

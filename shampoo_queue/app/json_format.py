@@ -1,7 +1,5 @@
 """Convert a function's arguments and result to and from JSON, according to its annotations."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

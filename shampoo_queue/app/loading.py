@@ -1,7 +1,5 @@
 """Import the app or worker that `shampoo work` names, or the function of `shampoo pump --secrets-from`."""
 
-from __future__ import annotations
-
 import os
 import sys
 import traceback

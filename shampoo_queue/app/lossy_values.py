@@ -1,7 +1,5 @@
 """Find what JSON would lose or disguise in a result that has no annotation to convert it back."""
 
-from __future__ import annotations
-
 import json
 import math
 from typing import Any

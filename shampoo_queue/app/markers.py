@@ -9,8 +9,6 @@ Two keys may be added to the JSON object of one:
 Neither names a class. They apply to the objects that the annotations produce.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections import deque
@@ -96,7 +94,7 @@ def read_with_markers(adapter: TypeAdapter[Any], text: str) -> Any:
     try:
         data = json.loads(text)
         plain_text = _dump(json.loads(text, object_hook=_drop_markers))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         # The text could not be parsed. Pass it to pydantic, so that the caller gets the usual `ValidationError`.
         return adapter.validate_json(text)
     value = adapter.validate_json(plain_text)

@@ -1,7 +1,5 @@
 """Visit or replace the values inside containers, models and dataclasses."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, MutableMapping

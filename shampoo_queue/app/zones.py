@@ -6,8 +6,6 @@ reject an unknown argument and a result need not be an object. Nor would the job
 bytes and does not reach the reader of a result.
 """
 
-from __future__ import annotations
-
 import json
 import zlib
 from datetime import datetime, time, timedelta
@@ -79,14 +77,14 @@ def _read_table(text: str) -> _Table:
     try:
         packed = int(bits, 2).to_bytes(len(bits) // 8)
         return _TABLE.validate_json(zlib.decompressobj().decompress(packed, MAX_TABLE_BYTES))
-    except (zlib.error, ValueError):  # ordinary white space, from another producer
+    except zlib.error, ValueError:  # ordinary white space, from another producer
         return {}
 
 
 def _move_to_zone(leaf: datetime | time, name: str, fold: bool) -> datetime | time:
     try:
         zone = ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise UnknownZone("a time zone is missing from this machine's database: update tzdata") from None
     if isinstance(leaf, time):
         return leaf.replace(tzinfo=zone, fold=int(fold))

@@ -1,7 +1,5 @@
 """The arguments and options with which commands select jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import click

@@ -1,7 +1,5 @@
 """Read an input with one payload on each line, in constant memory."""
 
-from __future__ import annotations
-
 import select
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The paging options and the output of commands that list or show records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any

@@ -3,8 +3,6 @@
 rich is imported on demand, because scripts that only read JSON should not pay for it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

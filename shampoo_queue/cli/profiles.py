@@ -1,7 +1,5 @@
 """Connections for the commands that accept `--profile` more than once. One node may be down while the others work."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, as_completed, wait

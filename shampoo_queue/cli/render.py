@@ -1,7 +1,5 @@
 """Terminal tables, bars and value formatting."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """What commands share: the connection that the global options describe, and the parsing of option values."""
 
-from __future__ import annotations
-
 import os
 import re
 import resource

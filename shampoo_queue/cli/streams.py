@@ -1,7 +1,5 @@
 """Standard stream I/O that copes with closed pipes, full disks, unusual encodings and untrusted text."""
 
-from __future__ import annotations
-
 import io
 import json
 import os
@@ -170,7 +168,7 @@ def flush() -> None:
             stream.flush()
         except OSError:
             _discard(stream)
-        except (AttributeError, ValueError):  # a job has closed the stream, or set it to None
+        except AttributeError, ValueError:  # a job has closed the stream, or set it to None
             pass
 
 
@@ -179,7 +177,7 @@ def wait_for_hangup(seconds: float) -> bool:
     try:
         poller = select.poll()
         descriptor = sys.stdout.fileno()
-    except (AttributeError, io.UnsupportedOperation):  # no poll() on this platform, or stdout is not a file
+    except AttributeError, io.UnsupportedOperation:  # no poll() on this platform, or stdout is not a file
         time.sleep(seconds)
         return False
     # Ask for the hang-up, because macOS reports only the events that were asked for. Linux always reports it. Ask only

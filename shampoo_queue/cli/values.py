@@ -3,8 +3,6 @@
 `shampoo --help` loads this module, so it imports the contract, and with it pydantic, only to convert a value.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable

@@ -4,10 +4,9 @@ A base class lists its operations with `Method`. A subclass that also inherits f
 ordinary function for each, which passes the operation to its `execute`.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, overload
 
@@ -92,7 +91,7 @@ class Method(Generic[P, T]):
         async def run_async(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Any:
             return await run(self, *args, **kwargs)
 
-        signature = inspect.signature(operation)
+        signature = inspect.signature(operation, annotation_format=Format.STRING)
         first, *parameters = signature.parameters.values()
         result = signature.return_annotation.removeprefix("Operation[").removesuffix("]")
         function: Any = functools.wraps(operation)(run_async if is_async else run)

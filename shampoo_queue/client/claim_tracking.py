@@ -3,8 +3,6 @@
 The servers run the same operations without this, because one of their callers may act for many processes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The methods of a principal's client, of `registry` and of `ops`. Each is documented at its operation."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Generic, TypeVar, cast
 

@@ -1,7 +1,5 @@
 """`Shampoo` and `AsyncShampoo`: connection options and lifecycle."""
 
-from __future__ import annotations
-
 import getpass
 from collections.abc import Callable
 from functools import cached_property
@@ -319,7 +317,7 @@ def _is_remote(target: object) -> bool:
 def _login_name() -> str:
     try:
         return getpass.getuser()[: limit("project")] or "operator"
-    except (KeyError, OSError, ImportError):  # Containers often run under a UID without a passwd entry.
+    except KeyError, OSError, ImportError:  # Containers often run under a UID without a passwd entry.
         return "operator"
 
 

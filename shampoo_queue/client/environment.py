@@ -1,7 +1,5 @@
 """The `SHAMPOO_*` variables, read in one place so that an application and its workers use the same queue."""
 
-from __future__ import annotations
-
 import os
 from contextvars import ContextVar
 from dataclasses import dataclass, field, fields

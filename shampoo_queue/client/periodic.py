@@ -1,7 +1,5 @@
 """Periodic tasks of workers and servers, such as firing schedules. A failure never stops the host process."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from abc import ABC, abstractmethod

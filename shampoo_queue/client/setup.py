@@ -5,8 +5,6 @@ another server it is registered only if the profile has no principal at all, as 
 data. Nothing is checked in advance there: the first call is rejected, and is sent again after the set-up.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The commands that do a plan's steps when the conductor runs its own workers, and presets for two coding agents."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

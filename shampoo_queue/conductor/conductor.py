@@ -1,7 +1,5 @@
 """The conductor's loop: read, decide, write."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections import Counter

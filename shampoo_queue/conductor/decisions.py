@@ -1,7 +1,5 @@
 """What the rules can decide for a task, and the writes that they can ask for."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from shampoo_queue.contract.states import LaneState, MergeOutcome, ReviewDecision

@@ -8,8 +8,6 @@ somebody resets it to A. To Git, the branch now contains the target, and B would
 bringing the branch up to date takes B's change out again.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Sequence
 from functools import lru_cache

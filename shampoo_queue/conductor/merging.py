@@ -1,7 +1,5 @@
 """Merge trees in the conductor's clone, and find the conflicts that those merges have left."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Find or create a plan's directory, clone and quorum, and give them to a conductor."""
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import json

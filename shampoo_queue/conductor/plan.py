@@ -1,7 +1,5 @@
 """Read and validate a plan."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import tomllib

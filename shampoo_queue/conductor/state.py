@@ -1,7 +1,5 @@
 """What the conductor has read from the queue and the repository. It is all that the rules know."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Hints for names that people know from Celery, RQ and Dramatiq. We reject those names, and say what to use instead."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The types of job options. Each defines how a value is validated, encoded for Lua, and checked again in Lua."""
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """The job options. Their validation, schemas, CLI options and Lua field lists are derived from `JOB_OPTIONS`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Why a queue that can be read may reject all new work, and what to do about it."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

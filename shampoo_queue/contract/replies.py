@@ -3,8 +3,6 @@
 The server may be another version, so everything is sent by name, and decoding ignores the fields that it does not know.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from shampoo_queue.contract import results

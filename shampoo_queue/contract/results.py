@@ -1,7 +1,5 @@
 """The result models of the tools. Times come from the Redis server's clock, and are ISO 8601 strings in UTC in JSON."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Annotated, Any, Literal, NamedTuple, get_args

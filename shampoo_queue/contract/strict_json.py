@@ -1,7 +1,5 @@
 """Parse JSON objects, rejecting the duplicate keys, NaN and Infinity that `json.loads` accepts."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """The rules for text and IDs that the tools' arguments and the job options share."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """Generate and parse access tokens, `shp_<id>_<secret><checksum>`. Only a hash of a token is ever stored."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import secrets

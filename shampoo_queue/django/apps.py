@@ -1,7 +1,5 @@
 """The Django app: it loads every installed app's tasks, and registers the system checks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

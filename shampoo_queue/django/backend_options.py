@@ -1,7 +1,5 @@
 """The `OPTIONS` of a backend in the `TASKS` setting."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any

@@ -4,8 +4,6 @@ Wagtail declares its tasks with the backport even on Django 6. The two read the 
 own classes, signals and exceptions. A task must get those of the API that declared it.
 """
 
-from __future__ import annotations
-
 import sys
 from functools import cache
 from importlib import import_module

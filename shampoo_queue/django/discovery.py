@@ -4,8 +4,6 @@ Whoever can create a job chooses these paths. So nothing here imports a module, 
 passes, such as a module's `__getattr__` or the `__class__` property of a lazy object.
 """
 
-from __future__ import annotations
-
 import sys
 from inspect import getattr_static
 from typing import Any

@@ -1,7 +1,5 @@
 """Run tasks in a worker, and send their signals."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Mapping, Sequence
@@ -178,7 +176,7 @@ def run_task(job: Job) -> Result:
     backend = NEWEST_API.backends[alias]
     try:
         result = decode_result(backend.client.job(job.job_id), job.payload, alias, queue_name)
-    except (Unavailable, RequestRejected):
+    except Unavailable, RequestRejected:
         raise Defer("could not read the job", delay_seconds=UNAVAILABLE_DELAY_SECONDS) from None
     except UndeclaredTask as error:
         policy = UnknownArgumentPolicy(backend.config.unknown_task_seconds, "unknown_task_seconds")
@@ -191,7 +189,7 @@ def run_task(job: Job) -> Result:
     api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
         value = call_unwrapping(_call, result)
-    except (Defer, Fail, Release, Lost):
+    except Defer, Fail, Release, Lost:
         raise
     except BaseException as error:
         options = backend.config.for_task(result.task.module_path)

@@ -1,7 +1,5 @@
 """Keep the tasks of a site's tests away from its real workers."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -3,8 +3,6 @@
 The process that commits sends the task at once. A sweep, in a worker or a producer, sends whatever is left.
 """
 
-from __future__ import annotations
-
 import atexit
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The queries on the outbox table. Each names its database, because a row must share its caller's transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple

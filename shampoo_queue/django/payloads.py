@@ -1,7 +1,5 @@
 """The payload of a task's job, and the `TaskResult` that a job stands for."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -76,7 +74,7 @@ def read_task_path(payload_json: str) -> str | None:
 def _decode_payload(payload_json: str) -> Payload:
     try:
         return Payload.model_validate(json.loads(payload_json.removeprefix(BYTE_ORDER_MARK)))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         # Hide the original error, because its message can quote the payload.
         raise UnknownTask('the payload must be a JSON object such as {"task": "shop.tasks.report"}') from None
 

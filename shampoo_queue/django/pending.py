@@ -1,7 +1,5 @@
 """A job that has its ID before it is created."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any, Self
 

@@ -1,7 +1,5 @@
 """The options of single tasks: retries, limits and schedules."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypedDict, TypeVar, Unpack
 

@@ -3,8 +3,6 @@
 Handler processes import and run a worker's hooks too. They do not call `add_sweep_hooks`, so they sweep nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """The thread that sweeps an outbox."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Run a function once the open transactions of all databases have committed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ The batch stores how many lines it has loaded, and a digest of them and of the j
 both in the same step in which it creates the jobs, so no line is ever loaded twice.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -3,8 +3,6 @@
 The scripts are in `lua/batches/`. A job joins a batch through the option `batch_id`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from functools import partial

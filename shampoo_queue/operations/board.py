@@ -3,8 +3,6 @@
 The cost of reading a column is bounded, however many lanes, jobs or notes there are.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

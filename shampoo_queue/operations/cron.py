@@ -1,7 +1,5 @@
 """Compute the ticks of a cron expression, also across a change of the clocks."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from datetime import datetime, timedelta
 from functools import partial
@@ -17,7 +15,7 @@ def next_tick(cron: str, timezone: str, after_ms: int) -> int:
     """Return the first tick after a time, in Unix milliseconds. Raises `InvalidArgument` if there is none."""
     try:
         zone = ZoneInfo(timezone)
-    except (KeyError, ValueError, OSError, TypeError, ImportError):
+    except KeyError, ValueError, OSError, TypeError, ImportError:
         # ImportError is possible because `ZoneInfo` imports the folders in the name as subpackages of `tzdata`.
         raise InvalidArgument(f"unknown time zone {safe_name(timezone)}: use a name such as Europe/Berlin") from None
     try:

@@ -1,7 +1,5 @@
 """The lane tools."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import suppress
 from typing import Any, ClassVar

@@ -4,8 +4,6 @@ The queue has no record of a plan. Its lanes have branches such as `lanes/search
 task's status and the change that it submits. So the server needs neither Git nor the conductor's rules.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

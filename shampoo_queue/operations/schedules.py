@@ -4,8 +4,6 @@ Any process computes ticks from the server's time, and a compare-and-set script 
 A schedule that is declared in code is fired only by workers that run that code, so it stops with the last of them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -325,7 +323,7 @@ def _describe(record: Record, now_ms: int) -> Schedule:
     try:
         next_tick(record["cron"], record["timezone"], now_ms)
         record["options"] = _decode_options(record["options"])
-    except (InvalidArgument, ValueError, TypeError):
+    except InvalidArgument, ValueError, TypeError:
         record |= {"status": "damaged", "options": {}}
     record["skipped_at"] = 0
     if record.setdefault("blocked_by", ""):

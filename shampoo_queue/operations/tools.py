@@ -3,8 +3,6 @@
 Each extension that writes is one script, like the nine tools; a query can take several.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any

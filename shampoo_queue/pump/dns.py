@@ -1,7 +1,5 @@
 """Look up host names in threads, so that a slow lookup delays no other delivery."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import resource

@@ -6,8 +6,6 @@ Without ``body``, the payload itself is sent byte for byte, except for its ``hea
 A `Destination` has a ``uri`` and ``headers`` too, which follow the same rules.
 """
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 import json

@@ -1,7 +1,5 @@
 """Decide how long a delivery and its group wait after a 429, which uses no attempt."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import timedelta
 from itertools import takewhile
@@ -31,7 +29,7 @@ async def _read_info(job: Job) -> JobInfo | None:
     """Return the job's record, or None if Redis is unavailable or no thread can start."""
     try:
         return await asyncio.to_thread(job.client.job, job.job_id)
-    except (Unavailable, RuntimeError):
+    except Unavailable, RuntimeError:
         return None
 
 

@@ -1,7 +1,5 @@
 """List the forms in which a response might quote a request's credentials, so that they can be masked."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Call the function of `Signer.lookup`, so that it can neither hold up the pump nor put a secret in its log."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import traceback

@@ -1,7 +1,5 @@
 """Sign deliveries according to the Standard Webhooks specification."""
 
-from __future__ import annotations
-
 import base64
 import os
 import stat

@@ -1,7 +1,5 @@
 """The HTTP API: ``POST /v1/tools/{tool}``, and the documents that describe it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

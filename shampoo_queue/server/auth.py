@@ -7,8 +7,6 @@ A `RequestContext` therefore only shows that the credential was valid recently. 
 script on the caller's behalf must call `RequestContext.verify` first.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -128,7 +126,7 @@ class RequestContext:
         """
         try:
             return await self.execute(op(self.caller, *args, **kwargs))
-        except (errors.InvalidArgument, errors.UnknownTool):
+        except errors.InvalidArgument, errors.UnknownTool:
             await self.verify()
             raise
         except errors.Unavailable as error:

@@ -1,7 +1,5 @@
 """Rate limits, and each principal's share of the server's concurrency and of its memory for request bodies."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """Monitoring endpoints: ``/livez``, ``/readyz`` and ``/metrics``."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

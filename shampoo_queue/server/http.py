@@ -1,7 +1,5 @@
 """Request bodies and JSON responses, shared by all HTTP endpoints."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Mapping

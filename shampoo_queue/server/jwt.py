@@ -4,8 +4,6 @@ A JWT cannot be revoked, so it should be short-lived. It only names a principal:
 Redis on every call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

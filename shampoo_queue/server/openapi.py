@@ -1,7 +1,5 @@
 """Generate the OpenAPI 3.1 document from the tool table."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """Where a request came from and which site it was meant for, with or without a reverse proxy in between."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The server's Redis connections: one client per profile, and one for the keys shared by all profiles."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """``POST /v1/client/{operation}``, the server's half of `Shampoo.connect("https://...")`."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 from functools import cache

@@ -1,7 +1,5 @@
 """Apply the age limits of profiles that nobody writes to. Steps are atomic, so several servers need no lock."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import cache

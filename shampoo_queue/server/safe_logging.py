@@ -1,7 +1,5 @@
 """Keep secrets and payloads out of the server's log."""
 
-from __future__ import annotations
-
 import logging
 import re
 import secrets

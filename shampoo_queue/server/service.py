@@ -1,7 +1,5 @@
 """Tool calls as all interfaces share them: scope checks, rate limits, long polling and instrumentation."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import nullcontext, suppress

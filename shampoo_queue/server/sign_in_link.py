@@ -1,7 +1,5 @@
 """The code in the link that `shampoo serve` prints on a developer's terminal."""
 
-from __future__ import annotations
-
 import hmac
 import secrets
 

@@ -3,8 +3,6 @@
 The URL or path that Git gets comes from the worker's list of allowed repositories, never from the lane.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import itertools

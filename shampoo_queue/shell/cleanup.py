@@ -1,7 +1,5 @@
 """Remove from a reused clone what the next job must not find there."""
 
-from __future__ import annotations
-
 import glob
 import os
 from collections.abc import Collection

@@ -4,8 +4,6 @@ A clone keeps its objects, refs and ignored files between jobs, but not its conf
 redirect the fetches and pushes of the next.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence

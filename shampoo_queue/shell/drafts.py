@@ -4,8 +4,6 @@ An attempt may be killed at any moment, so it only marks its clone: `2.draft` sa
 The next job in that clone turns what it finds into a patch beside the clones, where a retry in any of them finds it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The environment variables that a command gets."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import Any

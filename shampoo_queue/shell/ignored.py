@@ -4,8 +4,6 @@ A clone gets only the committed `.gitignore` files. The user's repository may al
 and `core.excludesFile`. We ask Git there instead of copying the rules, so that a job cannot override them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import tempfile

@@ -7,8 +7,6 @@ A command that replaces `PYTHONPATH` loses that file. So the check also gets a b
 afterwards what its Python has imported.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Inspect the shell command of an option such as `--exec` without running it."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

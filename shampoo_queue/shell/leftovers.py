@@ -1,7 +1,5 @@
 """Save the changes that a job has left in its clone, before the next job's checkout discards them."""
 
-from __future__ import annotations
-
 import stat
 from pathlib import Path
 
@@ -45,7 +43,7 @@ def _list_mount_points(git: Git) -> list[str]:
 def _is_empty_and_read_only(path: Path) -> bool:
     try:
         status = path.lstat()
-    except (OSError, UnicodeEncodeError):  # the locale's encoding may lack a character of the name
+    except OSError, UnicodeEncodeError:  # the locale's encoding may lack a character of the name
         return False
     is_writable = status.st_mode & (stat.S_IWUSR | stat.S_IWGRP | stat.S_IWOTH)
     return stat.S_ISREG(status.st_mode) and status.st_size == 0 and not is_writable

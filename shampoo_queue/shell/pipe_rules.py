@@ -1,7 +1,5 @@
 """Decide which pipes of a shell command must succeed in every stage: all but those that the command itself tests."""
 
-from __future__ import annotations
-
 import re
 
 from shampoo_queue.shell.syntax import Command, Pipeline, Script

@@ -16,8 +16,6 @@ has failed, and the writer's status counts. If it keeps coming, the writer is cu
 In a plan's check, the moment after `head` lasts much longer, because tests that are cut off have proved nothing.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

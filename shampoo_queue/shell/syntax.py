@@ -3,8 +3,6 @@
 This finds only where things begin and end. It expands nothing, and expects a command that the shell has accepted.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from typing import NamedTuple

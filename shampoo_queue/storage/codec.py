@@ -1,7 +1,5 @@
 """Decode values from Redis replies."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any

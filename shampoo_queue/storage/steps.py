@@ -4,8 +4,6 @@ An operation is a generator that yields steps and receives their replies. It doe
 synchronous and the asyncio client.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum

@@ -1,7 +1,5 @@
 """The Redis transport for asyncio. It merges concurrent script calls into shared pipelines."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable
@@ -220,7 +218,7 @@ class _Session:
         usable = False
         try:
             usable = connection.is_connected and not await has_unread_data(connection)
-        except (RedisError, OSError):
+        except RedisError, OSError:
             pass
         finally:
             if not usable:

@@ -4,8 +4,6 @@ Transports are written once, as coroutines. Those of a blocking transport do blo
 `run_blocking` completes them without an event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """Find the primary under Sentinel or in a cluster, and find it again after a failover."""
 
-from __future__ import annotations
-
 import math
 import threading
 from collections import Counter

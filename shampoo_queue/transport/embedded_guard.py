@@ -4,8 +4,6 @@ Usage: ``embedded_guard.py LOCK_FILE COMMAND...``. Standard input is a pipe whos
 process. The kernel closes that end however the process dies, so end-of-file reliably signals its exit.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

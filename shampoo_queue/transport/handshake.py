@@ -1,7 +1,5 @@
 """What a client asks a server when it connects, and which answers it rejects or warns about."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -8,8 +8,6 @@ A stale connection is replaced only after a new one has worked. At ``maxclients`
 DNS, the stale connections are the only way to the server.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

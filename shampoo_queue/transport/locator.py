@@ -1,7 +1,5 @@
 """Keep track of the server that has a client's profile, through failovers and changes to SHAMPOO_URL_FILE."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """One attempt at some calls on one connection: what to write, when to read, and which reply belongs to which call."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator

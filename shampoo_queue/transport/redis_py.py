@@ -1,7 +1,5 @@
 """Hide the differences between the supported versions of redis-py, from 5.2 on."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Awaitable
 from functools import cache

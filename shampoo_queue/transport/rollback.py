@@ -5,8 +5,6 @@ number than before proves a rollback, and so does a different event under a know
 number from these checks and from durability checks; it cannot notice the loss of later events.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -1,7 +1,5 @@
 """The base class of all routes to a server, and how they create connections."""
 
-from __future__ import annotations
-
 import math
 import re
 import socket

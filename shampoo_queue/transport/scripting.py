@@ -6,8 +6,6 @@ accept SCRIPT LOAD. ``functions`` and ``evalsha`` force one mode. Where SCRIPT L
 sent with EVAL, which also caches it.
 """
 
-from __future__ import annotations
-
 import math
 import os
 

@@ -1,7 +1,5 @@
 """Settings that are kept in a file, so that they can be rotated while a process runs."""
 
-from __future__ import annotations
-
 import os
 
 from shampoo_queue.contract.errors import ConfigurationError

@@ -5,8 +5,6 @@ Otherwise the handshakes of a fleet could keep the sentinels too busy to fail ov
 each query has a connection of its own.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -1,7 +1,5 @@
 """A clock for local timeouts. Timestamps in the queue always come from the server."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Parse and format durations, such as "1 h 30 min"."""
 
-from __future__ import annotations
-
 import math
 import re
 

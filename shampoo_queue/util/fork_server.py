@@ -10,8 +10,6 @@ For each process, the worker sends a channel and the descriptors of the process'
 replies with the process's ID and later its exit code, and the process reads what it is to run.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import select
@@ -134,7 +132,7 @@ class _Launch(popen_fork.Popen):
                 if self.returncode is None:
                     try:
                         self.returncode = self._channel.recv()
-                    except (EOFError, OSError):
+                    except EOFError, OSError:
                         self.returncode = UNKNOWN_EXIT_CODE
         return self.returncode
 

@@ -4,8 +4,6 @@ A fork inherits every lock that is held at that moment, but not the thread that 
 only those two kinds of lock. A child can still hang on any other, such as a library's.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import os

@@ -1,7 +1,5 @@
 """Run Git unattended, and validate the names that reach it from lanes, plans and job results."""
 
-from __future__ import annotations
-
 import copy
 import os
 import re

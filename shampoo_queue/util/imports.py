@@ -1,7 +1,5 @@
 """Import a large module at the start of a process."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from importlib import import_module

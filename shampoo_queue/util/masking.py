@@ -6,8 +6,6 @@ A job chooses the text, so every pattern must take linear time: a match either f
 could start, or succeeds and consumes all that it has read.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Container, Iterable
 from functools import lru_cache, partial

@@ -1,7 +1,5 @@
 """Apply the limit of files to the PEM files that OpenSSL opens by their path, and would read to their end."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Read files and messages as UTF-8 text, up to a limit from `contract.limits`."""
 
-from __future__ import annotations
-
 import codecs
 import os
 import stat

@@ -1,7 +1,5 @@
 """Read HTTP's ``Retry-After`` header."""
 
-from __future__ import annotations
-
 import calendar
 import re
 import time
@@ -19,6 +17,6 @@ def parse_retry_after(value: str) -> float | None:
         return min(float(value[:20]), MAX_RETRY_AFTER_SECONDS)
     try:
         seconds = calendar.timegm(parsedate_to_datetime(value).utctimetuple()) - time.time()  # no zone means UTC
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return None
     return min(max(seconds, 0.0), MAX_RETRY_AFTER_SECONDS)

@@ -1,7 +1,5 @@
 """Turn a program's output into the text that a terminal would leave on its screen."""
 
-from __future__ import annotations
-
 import re
 
 # A CSI sequence, an OSC sequence such as a title or a link, a choice of character set, a return or a backspace.

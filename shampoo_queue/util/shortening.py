@@ -4,8 +4,6 @@ A path does not tell which code is the job's, because that can be installed like
 outermost and innermost frames first: of 3 frames in `shop` and 40 in `sqlalchemy`, only the middle of the 40 is lost.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

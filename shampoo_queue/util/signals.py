@@ -1,7 +1,5 @@
 """Stop signals, handled the same way by workers, pumps and servers."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

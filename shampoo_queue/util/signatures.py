@@ -1,15 +1,11 @@
 """Read the signatures of an application's functions."""
 
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Callable
 from typing import Any
 
 
 def read_signature(function: Callable[..., Any]) -> inspect.Signature:
     """Like `inspect.signature`, but an annotation may name a class further down in the module (PEP 649)."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)

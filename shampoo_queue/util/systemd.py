@@ -1,7 +1,5 @@
 """systemd's notification protocol (sd_notify) and its journal. Does nothing outside a systemd service."""
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

@@ -4,8 +4,6 @@ Spans are recorded only if the application has set up a tracer provider, and nev
 tokens. The stored context is one query string, with the fields of the enqueue hooks and those of OpenTelemetry.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping

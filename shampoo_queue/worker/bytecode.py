@@ -3,8 +3,6 @@
 No other module reads bytecode. It differs between Python versions, so test `except_clauses` on each new one.
 """
 
-from __future__ import annotations
-
 import dis
 from collections.abc import Mapping
 from contextlib import suppress

@@ -3,8 +3,6 @@
 `decimal` keeps its settings in a context variable, and each job starts with those empty.
 """
 
-from __future__ import annotations
-
 import decimal
 import threading
 from collections.abc import Iterator

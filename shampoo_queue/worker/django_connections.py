@@ -1,7 +1,5 @@
 """Clean up Django's database connections around the application's code. Without Django, nothing here has an effect."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import AsyncExitStack, suppress
 

@@ -5,8 +5,6 @@ arrived in its last frame. From there, this module follows the `bytecode` throug
 ``finally`` and ``with`` blocks, and collects those in which the exception can have ended.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """User callbacks for job events and for the start and end of a process."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator

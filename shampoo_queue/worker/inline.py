@@ -1,7 +1,5 @@
 """Run jobs one at a time in a test, on an in-memory queue whose clock skips ahead."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

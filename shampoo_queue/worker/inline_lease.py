@@ -1,7 +1,5 @@
 """The lease of a job that an inline worker runs, which calls the queue directly."""
 
-from __future__ import annotations
-
 import time
 
 from shampoo_queue.client import Client

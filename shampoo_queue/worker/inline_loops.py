@@ -1,7 +1,5 @@
 """Choose and run the event loop for the async jobs and hooks of an inline worker."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

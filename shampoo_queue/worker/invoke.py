@@ -1,7 +1,5 @@
 """Call a handler, with its middleware and Django's connection cleanup around it. Every pool goes through here."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """The connection between a running handler and its lease. Everything here runs in the handler's thread."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable
@@ -105,7 +103,7 @@ class WorkerLeaseHandle(LeaseHandle):
             # Treat `NotDurable` as success, because the Redis primary has applied the renewal.
             with suppress(NotDurable):
                 self._client.renew(lease.claim)
-        except (Unavailable, Internal):
+        except Unavailable, Internal:
             raise
         except RequestRejected as error:  # this says nothing about who owns the job
             raise Unavailable(error.detail) from None

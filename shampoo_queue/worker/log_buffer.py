@@ -1,7 +1,5 @@
 """The part of a job's log that the queue has yet to receive."""
 
-from __future__ import annotations
-
 import threading
 
 from shampoo_queue.client import Client

@@ -4,8 +4,6 @@ Nothing says which job such a thread works for. But if ``future.result()`` raise
 frame that catches it leads back to that job. A finished coroutine's frame leads nowhere, so async jobs find none.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 from types import FrameType

@@ -4,8 +4,6 @@ Decisions are ordinary exceptions, so that a rollback in ``except Exception`` ru
 the decisions that it creates. When its handler ends, any that was raised, and not caught by name, is raised again.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from functools import cache

@@ -1,7 +1,5 @@
 """Find the frames in which an exception arrives after it has ended a task of an `asyncio.TaskGroup`."""
 
-from __future__ import annotations
-
 import asyncio
 from types import FrameType
 from typing import Any

@@ -1,7 +1,5 @@
 """The output, exit status and resume files of `shampoo doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Scans stay correct while other clients work, prune and repair, and across a server restart."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """`shampoo export` writes every job and event exactly once, even when it is interrupted."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Corrupt one key at random: doctor must notice, repair or give advice, and leave a queue that still works."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Replaying events reproduces the stored records and rejects impossible events."""
 
-from __future__ import annotations
-
 import pytest
 
 from shampoo_queue import JobOutcome

@@ -1,7 +1,5 @@
 """`shampoo upgrade`, on profiles that are rewritten to the previous layout. `make test-upgrade` uses real ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any

@@ -1,7 +1,5 @@
 """Verify detects changes to records and events, also after a trim."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

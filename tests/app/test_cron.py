@@ -1,7 +1,5 @@
 """`@app.job(cron=...)`."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any
 

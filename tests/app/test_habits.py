@@ -1,7 +1,5 @@
 """What people bring from other queues gets an error that names our spelling."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Arguments, results, options and handles of typed jobs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """A function's `max_attempts` applies to the jobs that are created without one, whoever creates them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

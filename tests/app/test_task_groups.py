@@ -1,7 +1,5 @@
 """`Fail`, `Release` and `Defer` keep their meaning inside an exception group."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

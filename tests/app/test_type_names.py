@@ -1,7 +1,5 @@
 """The error for a value that JSON cannot hold names its type, and never quotes it."""
 
-from __future__ import annotations
-
 from dataclasses import make_dataclass
 from typing import Any
 

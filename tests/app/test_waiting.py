@@ -1,7 +1,5 @@
 """The warning about a job that waits for another job."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Fixtures for the command line tests."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cli.helpers import add_exhausted_job, add_jobs

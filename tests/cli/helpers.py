@@ -1,7 +1,5 @@
 """Helpers shared by the command line tests."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Iterator

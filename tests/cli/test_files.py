@@ -1,7 +1,5 @@
 """Every kind of file that a command reads: as editors save it, too large, or not a regular file."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

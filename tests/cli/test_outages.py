@@ -1,7 +1,5 @@
 """Commands that watch the queue outlast an outage."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import count

@@ -1,7 +1,5 @@
 """Terminal layout, escaping and progress."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Help, start-up, error messages and exit statuses."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

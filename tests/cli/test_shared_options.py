@@ -1,7 +1,5 @@
 """Global options, environment variables and connection errors."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Closed pipes, full disks, encodings and interrupts."""
 
-from __future__ import annotations
-
 import errno
 import os
 import select

@@ -1,7 +1,5 @@
 """Durations, choices, IDs and times as people type or paste them, in every command."""
 
-from __future__ import annotations
-
 import logging
 import re
 import time

@@ -1,7 +1,5 @@
 """A long scenario that exercises the whole client API, with random values normalized so that runs can be compared."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import re

@@ -1,7 +1,5 @@
 """Cron schedules through the client, on a fake clock that starts at 2027-01-15 08:00 UTC."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Settings from the environment, the local principal and `shampoo init`."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import Callable

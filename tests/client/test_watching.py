@@ -1,7 +1,5 @@
 """`Client.wait` and `Client.result` are notified when a job ends."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from typing import Any

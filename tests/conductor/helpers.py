@@ -1,7 +1,5 @@
 """A real repository, scripted executors and a conductor, which take turns in one thread."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The conductor with real Git, over Redis and HTTP."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reading a plan."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

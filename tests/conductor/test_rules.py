@@ -1,7 +1,5 @@
 """The rules, as a function from a snapshot to decisions."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Shared setup and assertions for tests of tools and operations."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, ParamSpec

@@ -1,7 +1,5 @@
 """What the specification fixes about the nine tools. Written by hand: never derive it from the code."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

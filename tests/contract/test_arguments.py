@@ -1,7 +1,5 @@
 """Argument validation for all nine tools."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

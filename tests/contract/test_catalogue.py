@@ -1,7 +1,5 @@
 """The tool definitions, schemas and client methods match the table in `specification`."""
 
-from __future__ import annotations
-
 import inspect
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """One workflow through all nine tools on every backend."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import warnings

@@ -1,7 +1,5 @@
 """Every error that a script can return."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

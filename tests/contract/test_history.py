@@ -1,7 +1,5 @@
 """Every change records an event, and replaying the events yields the current state."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

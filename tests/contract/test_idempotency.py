@@ -1,7 +1,5 @@
 """The scope and lifetime of request IDs. Each tool's own replay is tested in that tool's file."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

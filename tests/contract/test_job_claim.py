@@ -1,7 +1,5 @@
 """``job_claim``: one claimable job goes to one caller, under a lease."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """``job_complete``: record the final outcome of a claimed job."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.contract.helpers import (

@@ -1,7 +1,5 @@
 """``job_create``: the conductor puts one unit of work into the queue."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``job_release``: return a claimed job to the queue without resetting its attempts."""
 
-from __future__ import annotations
-
 from tests.contract.helpers import (
     MISSING,
     PROJECT,

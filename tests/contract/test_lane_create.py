@@ -1,7 +1,5 @@
 """``lane_create``: the conductor opens one reviewable lane_id of work under an open quorum."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``lane_list``: list the lanes visible to the caller without revealing any others."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

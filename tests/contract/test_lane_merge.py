@@ -1,7 +1,5 @@
 """``lane_merge``: the conductor records how merging a lane ended."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``lane_review``: a lane is submitted, and a conductor gives the verdict."""
 
-from __future__ import annotations
-
 import pytest
 
 from shampoo_queue.contract.states import ReviewDecision

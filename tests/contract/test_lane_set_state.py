@@ -1,7 +1,5 @@
 """``lane_set_state``: a conductor changes a lane's execution state."""
 
-from __future__ import annotations
-
 from shampoo_queue.contract.states import LaneState
 from tests.contract.helpers import (
     MISSING,

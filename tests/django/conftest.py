@@ -1,7 +1,5 @@
 """Django's settings are global, and a worker behaves differently with them, so they last for one module only."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

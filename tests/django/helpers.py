@@ -1,7 +1,5 @@
 """A Django project inside the test process."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from importlib import import_module
 from typing import Any

@@ -1,7 +1,5 @@
 """The tasks of a site's tests stay in a private queue, under each test runner."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The outbox, on SQLite and on PostgreSQL."""
 
-from __future__ import annotations
-
 import json
 import logging
 import signal

@@ -1,7 +1,5 @@
 """A project from `django-admin startproject`, set up as the guide says and run through its manage.py."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The pump cleans up Django's connections around the lookup of a secret, and not around the delivery."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from typing import Any

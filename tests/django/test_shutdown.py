@@ -1,7 +1,5 @@
 """Each way of running a job, of which a Django task is one, against each way of reacting to a shutdown."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any

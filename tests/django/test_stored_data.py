@@ -1,7 +1,5 @@
 """Jobs that the backend did not create or finish itself. Their content never causes an import."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from types import ModuleType

@@ -1,7 +1,5 @@
 """A task's swallowed decision decides its outcome."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.django.helpers import Site

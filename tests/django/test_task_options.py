@@ -1,7 +1,5 @@
 """`task_options`, and the same options as defaults of a backend."""
 
-from __future__ import annotations
-
 import logging
 import re
 import sys

@@ -1,7 +1,5 @@
 """The backend's options, the system checks and `manage.py shampoo_work`."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 from unittest.mock import patch

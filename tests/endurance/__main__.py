@@ -3,8 +3,6 @@
 Exits with status 0 if every check passed, 1 if one failed, and 2 if the run was too short to decide them all.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Judge the measurements of a run. Nothing here does I/O, and times are seconds since the run's start."""
 
-from __future__ import annotations
-
 import itertools
 import statistics
 from collections import Counter, defaultdict

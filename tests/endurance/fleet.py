@@ -1,7 +1,5 @@
 """The processes of the endurance run, and how they are measured."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

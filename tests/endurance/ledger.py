@@ -1,7 +1,5 @@
 """Append-only files in which the fleet records what it did. They outlive `kill -9` and the queue's retention."""
 
-from __future__ import annotations
-
 import os
 import time
 from array import array

@@ -1,7 +1,5 @@
 """Draw a run as SVG. A line breaks where its process was restarted."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import defaultdict

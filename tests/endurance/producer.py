@@ -3,8 +3,6 @@
 Arguments: the start on the monotonic clock, the duration in seconds, the receiver's URL, and `STREAM=RATE` pairs.
 """
 
-from __future__ import annotations
-
 import itertools
 import sys
 import time

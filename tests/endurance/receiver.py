@@ -1,7 +1,5 @@
 """A receiver that records what arrives. Some deliveries succeed only at their second attempt."""
 
-from __future__ import annotations
-
 from tests.endurance import ledger
 from tests.support.long_run.receiver import Delivery, serve
 

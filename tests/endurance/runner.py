@@ -1,7 +1,5 @@
 """Run the fleet. The main thread kills processes, while other threads probe, scrape and sample."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

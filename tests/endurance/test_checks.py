@@ -1,7 +1,5 @@
 """Each check of the endurance run passes a healthy fleet, and fails on the defect that it is for."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """What the fleet is asked to do, and when its processes are killed."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The extension tools: schemas, results and errors."""
 
-from __future__ import annotations
-
 import copy
 import uuid
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Work on many records shares its round trips to Redis, so that a distant server does not multiply its time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """The list of live workers."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

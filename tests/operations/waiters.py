@@ -1,7 +1,5 @@
 """Simulate waiting workers without blocking a thread. This is the only test helper that knows the waiter keys."""
 
-from __future__ import annotations
-
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.operations.calls.caller import Caller, CallHeader
 from shampoo_queue.operations.jobs.claim_spec import ANY_KIND, ClaimSpec

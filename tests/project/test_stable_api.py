@@ -1,7 +1,5 @@
 """The stable Python API changes only on purpose."""
 
-from __future__ import annotations
-
 import re
 
 from scripts import api_snapshot, generate

@@ -1,7 +1,5 @@
 """The README's opening example and the tutorial work from a wheel, outside the checkout and with no settings."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

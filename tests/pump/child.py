@@ -1,7 +1,5 @@
 """A pump process that resolves every name to loopback, and can freeze itself just before sending."""
 
-from __future__ import annotations
-
 import logging
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Fixtures for the pump tests."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Send single deliveries, and run pumps against the profile under test."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import ipaddress

@@ -1,7 +1,5 @@
 """A local HTTP receiver that records requests. It uses raw sockets so that tests can make it misbehave."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

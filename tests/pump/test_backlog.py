@@ -1,7 +1,5 @@
 """Three `shampoo pump` processes work through a large backlog while they are restarted and killed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import selectors

@@ -1,7 +1,5 @@
 """``shampoo pump``: options, environment variables, startup errors and signals."""
 
-from __future__ import annotations
-
 import base64
 import json
 import signal

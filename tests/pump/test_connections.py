@@ -1,7 +1,5 @@
 """Several deliveries over keep-alive connections."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path

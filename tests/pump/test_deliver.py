@@ -1,7 +1,5 @@
 """Single requests to well-behaved and hostile receivers."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """A lookup that returns a `Destination` decides where each attempt goes, and with which credentials."""
 
-from __future__ import annotations
-
 import base64
 import logging
 import threading

@@ -1,7 +1,5 @@
 """SSRF protection and name resolution."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import ipaddress

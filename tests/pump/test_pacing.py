@@ -1,7 +1,5 @@
 """A burst waits for the pump's threads and CPU, which costs it no attempt."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import socket

@@ -1,7 +1,5 @@
 """Payload parsing and validation."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

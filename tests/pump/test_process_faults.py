@@ -1,7 +1,5 @@
 """Pump processes that are frozen past their leases or killed."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

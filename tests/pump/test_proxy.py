@@ -1,7 +1,5 @@
 """Deliveries through an egress proxy."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

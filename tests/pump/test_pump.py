@@ -1,7 +1,5 @@
 """The pump end to end: jobs in, HTTP requests out."""
 
-from __future__ import annotations
-
 import base64
 import json
 import logging

@@ -1,7 +1,5 @@
 """Receivers that respond with 429."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from unittest.mock import Mock
 

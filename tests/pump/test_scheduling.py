@@ -1,7 +1,5 @@
 """Per-host limits, retry timing and attempt accounting."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

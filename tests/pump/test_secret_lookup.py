@@ -1,7 +1,5 @@
 """`Signer.lookup` and ``--secrets-from``: the application provides the secret of each delivery."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

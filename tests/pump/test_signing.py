@@ -1,7 +1,5 @@
 """Signatures, verified with the Standard Webhooks library, and the secrets file."""
 
-from __future__ import annotations
-
 import base64
 import json
 import logging

@@ -1,7 +1,5 @@
 """A shared HTTP server, and tokens for the profile under test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import cache

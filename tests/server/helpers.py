@@ -1,7 +1,5 @@
 """Helpers shared by the server tests."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Tool calls over HTTP: results, headers, bodies, and the precedence of errors."""
 
-from __future__ import annotations
-
 import pytest
 
 from shampoo_queue import Shampoo

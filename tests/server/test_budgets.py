@@ -1,7 +1,5 @@
 """No caller can exhaust the server: the limits on connections, buffered bytes, request rates and sessions."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """`shampoo serve`: options, output and signals."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

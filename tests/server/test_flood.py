@@ -1,7 +1,5 @@
 """A default `shampoo serve` under a flood of anonymous connections."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import resource

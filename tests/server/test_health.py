@@ -1,7 +1,5 @@
 """Readiness checks, and how the server behaves while Redis is unhealthy."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Hints are arguments that travel where an older server ignores them."""
 
-from __future__ import annotations
-
 import json
 
 import httpx2

@@ -1,7 +1,5 @@
 """A create that is resent after its stored result has expired never makes a second job, directly or over HTTP."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import Any, TypeVar

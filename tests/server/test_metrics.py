@@ -1,7 +1,5 @@
 """What ``/metrics`` reports, and to whom."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Host and origin checks, request limits, internal errors, logging and tracing."""
 
-from __future__ import annotations
-
 import json
 import logging
 import re

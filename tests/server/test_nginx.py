@@ -1,7 +1,5 @@
 """Every interface through a real nginx, in the configurations that people write."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The OpenAPI document is complete and consistent."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """The root path, forwarded headers, and what a reverse proxy does to Host and Origin."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The client over HTTP. The tests in ``tests/worker`` also run through it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

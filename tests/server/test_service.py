@@ -1,7 +1,5 @@
 """Rate limits under load, holders and background work."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

@@ -1,7 +1,5 @@
 """The request body parser."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

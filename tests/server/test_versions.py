@@ -1,7 +1,5 @@
 """The protocol between a client and a server of different versions."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

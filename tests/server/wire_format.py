@@ -3,8 +3,6 @@
 ``python -m tests.server.wire_format > tests/server/wire_format.txt`` updates the snapshot.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections import abc
 from collections.abc import Iterator

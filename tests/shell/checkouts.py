@@ -1,7 +1,5 @@
 """A user's repository, and checkouts of it without a queue."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from contextlib import AbstractContextManager

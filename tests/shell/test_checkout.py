@@ -1,7 +1,5 @@
 """``shampoo work --checkout``, with real Git. The command executes its payload as a shell script."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

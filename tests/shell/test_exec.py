@@ -1,7 +1,5 @@
 """``shampoo work --exec``. Most tests run a command that executes the first line of its payload as Python."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

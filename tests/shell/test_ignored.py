@@ -1,7 +1,5 @@
 """A plan's code job never pushes a file that the user's repository ignores."""
 
-from __future__ import annotations
-
 import pytest
 
 from shampoo_queue.shell.uncommitted import split_output

@@ -1,7 +1,5 @@
 """A check imports its checkout's code, however the user's working tree got onto the import path."""
 
-from __future__ import annotations
-
 import os
 import venv
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Shell syntax that makes a command succeed although its program has failed."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """The files that a checkout reads for itself cost little memory, whatever their size."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

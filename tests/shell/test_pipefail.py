@@ -1,7 +1,5 @@
 """A failure in any stage of a pipe is noticed, and every other command means what it does in the shell alone."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

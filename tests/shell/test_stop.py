@@ -3,8 +3,6 @@
 Each command reads its stdin before it reports its start. The payload arrives only once the command is supervised.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import shlex
 import signal

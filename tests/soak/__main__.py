@@ -1,7 +1,5 @@
 """Run a concurrent workload under faults and check every result. Exits with status 1 on a violation."""
 
-from __future__ import annotations
-
 import gc
 import json
 import os

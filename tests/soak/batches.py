@@ -3,8 +3,6 @@
 `invariants` reports a follow-up that never finishes, or that runs again while it runs or after it has finished.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from math import inf

@@ -1,7 +1,5 @@
 """Run all checks on a round's history and describe the violations."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """After a round: finish the remaining jobs and check the stored data. Each step returns its problems."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A server clock that can step back: the scripts' clock module is replaced by one that subtracts an offset."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Only this module knows the scripts' argument and reply layouts. It does not reus
 in them cannot hide itself.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Inject faults at random times."""
 
-from __future__ import annotations
-
 import random
 import signal
 import time

@@ -1,7 +1,5 @@
 """The client processes of the soak test, which run a workload in rounds."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 from contextlib import ExitStack, suppress
@@ -82,7 +80,7 @@ class ClientProcess:
             while self._pipe.poll(TIMEOUT_SECONDS):
                 if self._pipe.recv() == message:
                     return True
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             self.process.join(TIMEOUT_SECONDS)  # let it write its traceback
         self.kill()
         return False

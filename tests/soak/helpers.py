@@ -1,7 +1,5 @@
 """Build histories by hand, to test the checker."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

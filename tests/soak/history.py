@@ -3,8 +3,6 @@
 An event gives its call an exact server time. A call with neither a reply nor an event never ran, and is dropped.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

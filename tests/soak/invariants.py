@@ -1,7 +1,5 @@
 """Safety checks that do not depend on the linearizability search."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Recording happens above the transport, so a call and its retries count as one call, as they do for the user.
 """
 
-from __future__ import annotations
-
 import itertools
 import marshal
 import time
@@ -116,7 +114,7 @@ def _read_journal(path: Path) -> list[Record]:
         while True:
             try:
                 entry_type, call_id, timestamp, body = marshal.load(file)
-            except (EOFError, ValueError, TypeError):  # end of file, possibly in the middle of an entry
+            except EOFError, ValueError, TypeError:  # end of file, possibly in the middle of an entry
                 return list(records.values())
             if entry_type == "call":
                 records[call_id] = Record.from_call(timestamp, *body)

@@ -5,8 +5,6 @@ the algorithm of Wing and Gong (Testing and Verifying Concurrent Objects, 1993) 
 Linearizability, 2017). Because leases expire, the search also picks a server time for each call within its bounds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, NamedTuple

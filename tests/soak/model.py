@@ -4,8 +4,6 @@ A model takes a state, a call and the server time, and returns the expected resu
 changes nothing, it returns the same state object.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ It sends ``ready`` and then receives two messages per round: a `RoundConfig`, an
 stopped it sends ``done``. It exits on an unexpected exception, which the fleet reports as a violation.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import threading
@@ -31,7 +29,7 @@ WORKLOADS = {
 def _receive(pipe: Connection) -> Any:
     try:
         return pipe.recv()
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         os._exit(0)  # the runner is gone
 
 

@@ -5,8 +5,6 @@ A probe's kind has a free slot however busy the worker is, and no limit or group
 Its handler answers in a file, because retention may delete a result before it is read.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 Retention removes the evidence while a round is still running, faster than a reader under faults could save it.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Limits so low that deletion never stops, and the checks that the writers alone keep the profile within them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Run rounds of the workload under faults, and check each round."""
 
-from __future__ import annotations
-
 import gc
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Checks across jobs: unique keys, dependencies, deleted parents, the rate limit and the schedule."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from itertools import chain

@@ -1,7 +1,5 @@
 """The checks of batches: on hand-built histories, and on a real round with a bug in the scripts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

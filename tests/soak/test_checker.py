@@ -1,7 +1,5 @@
 """A recording from a real server passes, and each corruption of it is blamed on the right job or lane."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The invariant checks, on hand-built histories."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

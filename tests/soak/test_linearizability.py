@@ -1,7 +1,5 @@
 """The models and the search reject impossible histories for the right reason, and accept similar valid ones."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from math import inf

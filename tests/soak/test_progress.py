@@ -1,7 +1,5 @@
 """The progress check, against a real worker."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

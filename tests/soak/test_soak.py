@@ -1,7 +1,5 @@
 """``python -m tests.soak``, end to end."""
 
-from __future__ import annotations
-
 import json
 import re
 import tempfile

@@ -3,8 +3,6 @@
 A busy worker competes for the producer's jobs. An idle one gets only a few, so it depends on wake-ups and polling.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """The workloads that call the client directly, and what all workloads share."""
 
-from __future__ import annotations
-
 import heapq
 import json
 import random
@@ -120,7 +118,7 @@ class Session:
                 return RecordingQueue.open(
                     config.url, config.profile, config.journal, retry_seconds=retry_seconds, operator="operator"
                 )
-            except (EngineError, Unavailable):
+            except EngineError, Unavailable:
                 time.sleep(0.1)
 
     @contextmanager

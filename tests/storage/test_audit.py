@@ -1,7 +1,5 @@
 """The key audit that runs after every test detects injected corruption."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

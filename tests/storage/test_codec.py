@@ -1,7 +1,5 @@
 """Decoding replies, including corrupt ones."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Key names."""
 
-from __future__ import annotations
-
 import pytest
 from redis.crc import key_slot
 

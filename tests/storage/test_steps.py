@@ -1,7 +1,5 @@
 """Chunk limits."""
 
-from __future__ import annotations
-
 import pytest
 
 from shampoo_queue.storage.steps import split_chunks

@@ -1,7 +1,5 @@
 """The audit's rules for batches: their sets of jobs, status and listings must follow from the hashes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any

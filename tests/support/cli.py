@@ -1,7 +1,5 @@
 """Run the `shampoo` command against the profile under test."""
 
-from __future__ import annotations
-
 import gc
 import io
 import json

@@ -1,7 +1,5 @@
 """Run the same blocking test code against the sync and the async client."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from dataclasses import dataclass, field

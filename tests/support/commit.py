@@ -1,7 +1,5 @@
 """The commit that a report describes."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 
@@ -11,5 +9,5 @@ def find_commit() -> str | None:
     command = ["git", "describe", "--always", "--dirty", "--abbrev=40", "--exclude=*"]
     try:
         return subprocess.check_output(command, cwd=Path(__file__).parent, text=True, stderr=subprocess.DEVNULL).strip()
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return None

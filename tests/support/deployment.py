@@ -1,7 +1,5 @@
 """Servers that run with the configuration files in ``deploy/redis/``."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from pathlib import Path

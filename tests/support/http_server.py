@@ -1,7 +1,5 @@
 """The real HTTP server on a background thread, and a client that can send it arbitrary bytes."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

@@ -3,8 +3,6 @@
 Arguments are JSON text and are sent verbatim, so a test can use notations that `json.dumps` never produces.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Files that are too large to read whole, and pipes in the place of files."""
 
-from __future__ import annotations
-
 import os
 import threading
 import tracemalloc

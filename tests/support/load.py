@@ -1,7 +1,5 @@
 """Threads that create, claim and complete jobs while a test disturbs their server."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """A real nginx in front of a server. Tests that use it are marked ``integration`` or ``slow``."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

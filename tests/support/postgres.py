@@ -1,7 +1,5 @@
 """A throwaway PostgreSQL server, and a PgBouncer in front of it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -3,8 +3,6 @@
 ``python -m tests.support.programs [all]`` lists the missing ones and exits with status 1 if there are any.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 

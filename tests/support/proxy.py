@@ -4,8 +4,6 @@ It forwards one RESP2 request and then its reply, so a fault hits exactly the re
 connection has its own thread.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

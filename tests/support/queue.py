@@ -1,7 +1,5 @@
 """A profile under test, with access to its raw keys and a fake server clock."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil

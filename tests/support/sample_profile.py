@@ -1,7 +1,5 @@
 """A profile that contains every kind of record and event, for tests that corrupt it on purpose."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A stand-in for Sentry on this machine."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import threading

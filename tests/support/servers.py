@@ -4,8 +4,6 @@ Each process listens on free loopback ports and keeps its files in the caller's 
 at interpreter exit and, on Linux, by the kernel if the test process dies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import importlib

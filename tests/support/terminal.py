@@ -1,7 +1,5 @@
 """An emulated terminal. It shows what a person would see, which the bytes that a program writes do not."""
 
-from __future__ import annotations
-
 import os
 import pty
 import select

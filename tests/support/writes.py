@@ -1,7 +1,5 @@
 """A table of write operations, for tests that apply one fault or restriction to each of them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

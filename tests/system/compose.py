@@ -4,8 +4,6 @@ It works in a temporary copy with its own project, image, ports and secrets, so 
 It needs only the standard library.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A server that each test may stop or reconfigure, and clients for both drivers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path

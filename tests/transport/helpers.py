@@ -1,7 +1,5 @@
 """Helpers shared by the transport tests."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from collections.abc import Callable

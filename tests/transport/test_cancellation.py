@@ -1,7 +1,5 @@
 """A cancelled call's reply never reaches another call, and its result can be recovered."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

@@ -1,7 +1,5 @@
 """Cluster routing, on single nodes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

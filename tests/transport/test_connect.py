@@ -1,7 +1,5 @@
 """Invalid options and unreachable servers produce a one-line error that contains no secret."""
 
-from __future__ import annotations
-
 import logging
 import socket
 import sys

@@ -1,7 +1,5 @@
 """How many connections a client keeps, and what it says when the server takes no more."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

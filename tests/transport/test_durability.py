@@ -1,7 +1,5 @@
 """A write returns once it is as durable as requested. Otherwise it stays applied and raises `NotDurable`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

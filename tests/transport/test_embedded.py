@@ -1,7 +1,5 @@
 """Starting, sharing and stopping the embedded server, tested with real processes."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

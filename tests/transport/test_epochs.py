@@ -1,7 +1,5 @@
 """When a client follows sentinels whose epoch is lower than that of its primary."""
 
-from __future__ import annotations
-
 import asyncio
 from threading import Timer
 

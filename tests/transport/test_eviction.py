@@ -1,7 +1,5 @@
 """A server that evicts any key gets no new work."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

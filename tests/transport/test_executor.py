@@ -1,7 +1,5 @@
 """The retry state machine, driven by canned replies and a fake clock."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """An app connects at its first call, which waits for the server like any later one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """The blocking HTTP client, against a socket that each test serves by hand."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import socket

@@ -1,7 +1,5 @@
 """Both drivers against a real server that stops, stalls or rejects writes."""
 
-from __future__ import annotations
-
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Concurrent asyncio calls share pipelines, and each still gets its own reply."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Connecting through the caller's own redis-py client."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import urlsplit
 

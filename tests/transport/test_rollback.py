@@ -1,7 +1,5 @@
 """The check after a reconnect reports lost events once, and never raises a false alarm."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A URL or token in a file may change while a client is in use."""
 
-from __future__ import annotations
-
 import logging
 import math
 from pathlib import Path

@@ -1,7 +1,5 @@
 """TLS connections to sentinels and cluster nodes are kept during an outage, and closed after it."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The test suite's own servers report startup problems and never outlive the test run."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Silent sentinels and nodes. The socket timeouts are so long that waiting for one would hang a test."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

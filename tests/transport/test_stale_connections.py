@@ -1,7 +1,5 @@
 """After a connection fails, a client prefers a new one, but keeps its idle ones until a new one has worked."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """TLS and passwords reach every server of a standalone, Sentinel or Cluster deployment."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partialmethod

@@ -1,7 +1,5 @@
 """Script calls are traced, without their arguments."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

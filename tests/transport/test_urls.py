@@ -1,7 +1,5 @@
 """URLs as users of Celery and redis-py write them work, and a setting that cannot work is named."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

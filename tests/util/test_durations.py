@@ -1,7 +1,5 @@
 """The spellings of a duration."""
 
-from __future__ import annotations
-
 import pytest
 
 from shampoo_queue.util.durations import format_duration, format_timer, parse_duration

@@ -1,7 +1,5 @@
 """The names that may reach Git, and how it is run."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

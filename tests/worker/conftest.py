@@ -1,7 +1,5 @@
 """Fixtures for the worker tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from multiprocessing.context import ForkServerContext
 from pathlib import Path

@@ -4,8 +4,6 @@ The worker itself always spawns them. Tests that run ``shampoo work`` in a subpr
 ``real_spawn``.
 """
 
-from __future__ import annotations
-
 import os
 from multiprocessing import forkserver
 from multiprocessing.context import ForkServerContext, ForkServerProcess

@@ -3,8 +3,6 @@
 A payload is a JSON list: the name of an action, followed by its arguments.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

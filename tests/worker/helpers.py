@@ -1,7 +1,5 @@
 """Run workers against the profile under test, in a thread or as ``shampoo work``."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Hooks, middleware and handlers that child processes can import. They append to the file ``$TEST_TRACE``."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

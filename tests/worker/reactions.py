@@ -1,7 +1,5 @@
 """The ways in which a handler can react to a shutdown, as raw handlers and as typed jobs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

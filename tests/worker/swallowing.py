@@ -1,7 +1,5 @@
 """A job whose ``except Exception`` catches its own decision, for each way of running a job."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

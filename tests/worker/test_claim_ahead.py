@@ -1,7 +1,5 @@
 """A worker with short jobs claims ahead of its slots, and overlaps its calls."""
 
-from __future__ import annotations
-
 from itertools import accumulate
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How a worker's ``concurrency`` relates to the limits of its kinds."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

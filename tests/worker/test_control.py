@@ -1,7 +1,5 @@
 """Progress and cancellation of running jobs."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """A worker does not run two copies of a job, whatever has put the job back in the queue."""
 
-from __future__ import annotations
-
 import pytest
 
 from shampoo_queue.worker.state import jobs, slots

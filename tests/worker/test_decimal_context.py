@@ -1,7 +1,5 @@
 """Jobs round as a direct call does."""
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Iterator
 from decimal import Decimal

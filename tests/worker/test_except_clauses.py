@@ -1,7 +1,6 @@
 """Which ways of catching a decision cancel it. The code under test reads bytecode, which differs between versions."""
 
 # ruff: noqa: SIM105, TRY203, TRY301 - the form of each clause is what is being tested
-from __future__ import annotations
 
 import asyncio
 import contextlib

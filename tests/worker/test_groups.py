@@ -1,7 +1,5 @@
 """Handlers that defer jobs and use concurrency groups."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """What surrounds a job, and that nothing of it outlives it."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import subprocess

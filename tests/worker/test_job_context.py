@@ -1,7 +1,5 @@
 """The fields of enqueue hooks travel with a job."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A running handler keeps its lease. A handler that loses it is stopped and its result is discarded."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """`Job.log`, and how a worker sends it."""
 
-from __future__ import annotations
-
 import os
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """No path stores a credential in a job's error, reason or log."""
 
-from __future__ import annotations
-
 import pytest
 
 from shampoo_queue import AttemptError, JobOutcome

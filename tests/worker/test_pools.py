@@ -1,7 +1,5 @@
 """Behavior that depends on where a handler runs."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from multiprocessing.context import SpawnProcess

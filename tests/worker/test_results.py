@@ -1,7 +1,5 @@
 """How return values and exceptions become job outcomes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from math import inf

@@ -1,7 +1,5 @@
 """`retry_on` and `no_retry_on`."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

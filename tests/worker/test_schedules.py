@@ -1,7 +1,5 @@
 """Workers and servers fire schedules without a scheduler process."""
 
-from __future__ import annotations
-
 import random
 import shlex
 import subprocess

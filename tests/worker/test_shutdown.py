@@ -1,7 +1,5 @@
 """Graceful and forced shutdown, by `Worker.stop` and by signals."""
 
-from __future__ import annotations
-
 import logging
 import os
 import random

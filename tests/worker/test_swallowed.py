@@ -1,7 +1,5 @@
 """A swallowed decision decides the outcome in every mode. `test_except_clauses` has the ways to catch one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Log lines, hooks, statistics, spans and systemd notifications."""
 
-from __future__ import annotations
-
 import json
 import logging
 import socket

@@ -1,7 +1,5 @@
 """The OpenTelemetry context travels with a job."""
 
-from __future__ import annotations
-
 from contextvars import copy_context
 from typing import Any
 

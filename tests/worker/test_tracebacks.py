@@ -1,7 +1,5 @@
 """What a failed attempt stores and logs about its exception."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Registering handlers and hooks, and starting a worker."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -4,8 +4,6 @@ A line is `user NAME`, followed by words that Redis applies from left to right. 
 we recognize as rights. We keep every other word, because it may be a mistyped password.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Compare each batch's total and status with its sets of jobs."""
 
-from __future__ import annotations
-
 from shampoo_queue.admin.checks.reads import key
 from shampoo_queue.admin.checks.scan import IndexCheck, Scanner
 

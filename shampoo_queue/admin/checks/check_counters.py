@@ -5,8 +5,6 @@ had at that event. A fix adds the difference instead of setting a value, so it s
 No event records how groups move, so a wrong `grouped` or `markers` counter shows only if the profile was idle.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """Read the history in pages, report its gaps and malformed events, and pass the others to `check_records`."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Choose the checks for each key and index entry. The checks themselves are in lua/engine/doctor/checks.lua."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from shampoo_queue.admin.checks.check_records import check_has_history

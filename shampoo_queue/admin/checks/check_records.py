@@ -4,8 +4,6 @@ The retained events of an entity must be a suffix of its history that ends in it
 deleted during a scan, so whatever is absent is read in one snapshot with the mark of how far deletion has come.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

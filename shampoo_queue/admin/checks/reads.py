@@ -4,8 +4,6 @@ A check is a generator. It yields a list of reads, receives their values, and re
 of one yield run in one script, so they are a consistent snapshot even on a live queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any, NamedTuple
 

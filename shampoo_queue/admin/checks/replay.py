@@ -4,8 +4,6 @@ An entity's replayed `Fields` are the non-empty fields of its Redis hash, plus `
 If its first events were trimmed, the fields that the others do not determine are `UNKNOWN`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 

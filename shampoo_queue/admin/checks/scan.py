@@ -1,7 +1,5 @@
 """The scanner behind ``doctor``: it pages through keys, runs checks in chunks and collects findings."""
 
-from __future__ import annotations
-
 import json
 import logging
 import time

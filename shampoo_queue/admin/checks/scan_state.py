@@ -1,7 +1,5 @@
 """The findings of a scan, and its progress in a form that another process can resume from."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from dataclasses import asdict, dataclass, field

@@ -1,7 +1,5 @@
 """``doctor`` as a sequence of scan stages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 

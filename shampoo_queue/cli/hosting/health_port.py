@@ -1,7 +1,5 @@
 """The health port of workers and pumps: ``/livez``, ``/readyz`` and ``/metrics``."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Keep the INFO and DEBUG messages of libraries out of a worker's log. Many log URLs, with the tokens in them."""
 
-from __future__ import annotations
-
 import logging
 import sysconfig
 from collections.abc import Sequence

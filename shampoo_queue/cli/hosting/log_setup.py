@@ -1,7 +1,5 @@
 """Logging for the long-running commands: `work`, `pump` and `serve`."""
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

@@ -3,8 +3,6 @@
 This process does not import the application, so no mistake in the application can end it. Needs the `reload` extra.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Generator

@@ -4,8 +4,6 @@ The process itself is run by `main_loop`, `supervisor` or `reloader`. It never r
 would erase what the application prints.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import logging
 import os

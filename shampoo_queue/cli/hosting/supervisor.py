@@ -4,8 +4,6 @@ Each child sends its `Stats` through a pipe, or None if a restart would not help
 it does not outlive a supervisor that was killed.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The command `acl`, which writes ACL files without connecting to Redis."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Commands that load, watch, close and cancel batches."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

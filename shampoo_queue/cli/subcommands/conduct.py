@@ -1,7 +1,5 @@
 """`shampoo conduct`, which takes the tasks of a plan to merged branches."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import ExitStack
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`shampoo doctor`, which checks and repairs a profile."""
 
-from __future__ import annotations
-
 import os
 import time
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """`shampoo explain`, which says why a job is not claimable or a claim finds nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import asdict
 

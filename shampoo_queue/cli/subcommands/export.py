@@ -1,7 +1,5 @@
 """`shampoo export`, which writes jobs, events and schedules as JSON lines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 

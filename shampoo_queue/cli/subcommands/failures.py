@@ -1,7 +1,5 @@
 """`shampoo failures`, which groups failed jobs by cause."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`shampoo history`, which lists and follows a profile's events."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Commands that change one job, or all that match filters: retry, run now, prioritize and cancel."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """`shampoo job`: listing jobs, and showing a job or its log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """`shampoo kind`, which limits the concurrency and the rate of a kind."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import get_args

@@ -1,7 +1,5 @@
 """`shampoo lane`: listing and showing lanes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What `shampoo conduct` shows while it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 

@@ -1,7 +1,5 @@
 """`shampoo pump`, which delivers jobs as HTTP requests."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Commands that manage principals, quorums, tasks and access tokens."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from functools import partial
@@ -243,7 +241,7 @@ def _print_token(queue: Shampoo, issued: IssuedToken, error_suffix: str = "", **
         else:
             streams.write_text(details.pop("token") + "\n")
             streams.log(*(f"{name}: {value or 'never'}" for name, value in details.items()))
-    except (streams.OutputClosed, streams.OutputError):
+    except streams.OutputClosed, streams.OutputError:
         try:
             queue.registry.revoke_token(issued.token_id)
             outcome = "has been revoked"

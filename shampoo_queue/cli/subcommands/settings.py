@@ -1,7 +1,5 @@
 """`shampoo settings`, which shows and changes quotas and retention limits."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Any
 

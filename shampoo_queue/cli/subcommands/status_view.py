@@ -1,7 +1,5 @@
 """Draw a profile's status and workers for a terminal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """`shampoo tools` and `shampoo call`, both generated from the contract's tool table."""
 
-from __future__ import annotations
-
 import json
 import socket
 from contextlib import suppress
@@ -249,7 +247,7 @@ def parse_value(tool: contract.Tool, name: str, text: str) -> Any:
             return parse_duration(text)
     try:
         return json.loads(text.removeprefix(BYTE_ORDER_MARK))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         if is_duration:
             raise InvalidArgument(f"{name} must be a number of seconds, or a duration such as 5m") from None
         example = {"array": '["a", "b"]', "boolean": "false", "number": "0.5"}.get(str(json_type), '{"key": "value"}')

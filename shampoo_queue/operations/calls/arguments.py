@@ -1,7 +1,5 @@
 """Validate and encode the values that the tools' models do not cover: IDs, options, delays and stored errors."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """The identities that run scripts: a `Caller` is a principal limited by its grants, an `Operator` is not."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Sequence

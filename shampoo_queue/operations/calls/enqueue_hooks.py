@@ -1,7 +1,5 @@
 """Enqueue hooks, whose fields are stored with a job beside its trace context and become `Job.context`."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping
 from typing import TypeVar

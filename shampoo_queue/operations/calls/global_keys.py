@@ -1,7 +1,5 @@
 """Writes to the keys outside all profiles, which locate tokens and hold dashboard sessions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from shampoo_queue.storage.steps import Command, Operation

@@ -1,7 +1,5 @@
 """The fences of a client's own claims, which keep its late calls from ending a successor's run."""
 
-from __future__ import annotations
-
 import itertools
 from collections import OrderedDict
 from typing import NamedTuple

@@ -7,8 +7,6 @@ Client and server may be different versions. Each operation therefore has an exp
 and a snapshot test pins its parameters and its reply. CONTRIBUTING.md says which changes need a new name.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 from collections.abc import Callable, Iterable, Mapping
@@ -201,7 +199,7 @@ def dump_json(value: Any) -> str:
     """
     try:
         return _encode(value)
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         raise InvalidArgument("the arguments cannot be encoded as JSON") from None
 
 

@@ -8,8 +8,6 @@ The server forgets a result in the end, but a create must not be applied twice h
 ID is derived from a generated request ID, and a resent create tells the server its age (see `job_create.lua`).
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """What the tools share: validate, add a request ID, run the script alone or pipelined, decode its reply."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from itertools import islice

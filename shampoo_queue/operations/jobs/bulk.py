@@ -4,8 +4,6 @@ Each item has its own checks, event, and result or error. The items of one scrip
 fails, its error's `resend` sends it again, and leaves alone the calls that already have their reply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from functools import partial

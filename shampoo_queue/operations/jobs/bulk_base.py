@@ -1,7 +1,5 @@
 """Split a bulk call into requests, which `bulk_script` sends to Redis, and `bulk_http` to a server."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Bulk calls for a caller with only a token. Each request asks a server to run one chunk in one script call."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from functools import partial

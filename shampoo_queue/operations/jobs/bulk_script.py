@@ -1,7 +1,5 @@
 """Bulk calls for a caller with access to Redis. Each request is a script call, and they share a pipeline."""
 
-from __future__ import annotations
-
 import itertools
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """What a claim asks for. The server chooses the jobs; see `lua/engine/claim/claims.lua`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Create a job. `bulk` uses the same encoding."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable
 from datetime import datetime

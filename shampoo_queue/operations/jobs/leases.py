@@ -1,7 +1,5 @@
 """The scripts that take a lease, renew it and report progress. `claims` and `bulk` share them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 from urllib.parse import unquote

@@ -1,7 +1,5 @@
 """Write and read the log of a job. `lua/engine/store/logs.lua` describes how logs are stored and bounded."""
 
-from __future__ import annotations
-
 import re
 import time
 

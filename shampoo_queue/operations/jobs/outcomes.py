@@ -1,7 +1,5 @@
 """Encode the outcome of a claim, and decode the script's reply. `claims` and `bulk` share this."""
 
-# Do not add `from __future__ import annotations` here. When another module uses a NamedTuple from this file, pydantic
-# 2.9 cannot resolve the tuple's postponed annotations.
 from collections.abc import Iterable, Sequence
 from typing import Annotated, Any, Literal, NamedTuple
 

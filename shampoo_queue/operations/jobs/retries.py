@@ -1,7 +1,5 @@
 """Follow the retry of a job through to its dependents, which the scripts revive in bounded steps."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress

@@ -5,8 +5,6 @@ that makes a job claimable pushes a notification to one waiter. Delays and lease
 a waiter also claims again after an interval that the server chooses, and that it can cut short with a notification.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import secrets

@@ -1,7 +1,5 @@
 """Retry, run now, prioritize or cancel many jobs, chunk by chunk, and add up the results."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace

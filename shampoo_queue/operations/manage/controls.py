@@ -1,7 +1,5 @@
 """Operator controls: retry and cancel jobs, limit kinds, and pause claims or the whole profile."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from functools import partial
@@ -219,7 +217,7 @@ class Controls(ProfileOperations):
             yield from self._operator.run_script(
                 "job_force_release", encode_id(job_id), check_fence(fence), check_reason(reason)
             )
-        except (errors.JobNotClaimed, errors.LeaseExpired, errors.JobNotFound):
+        except errors.JobNotClaimed, errors.LeaseExpired, errors.JobNotFound:
             return False
         return True
 

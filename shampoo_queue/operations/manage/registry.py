@@ -3,8 +3,6 @@
 Each change is atomic and recorded in the history. A call that changes nothing succeeds and records no event.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress

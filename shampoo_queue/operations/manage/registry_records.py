@@ -1,7 +1,5 @@
 """The records that the registry returns, and their decoding."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The manual controls of retention, which otherwise runs inside the scripts that write; see ``retention.lua``."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Quotas and retention settings, stored in Redis so that every client applies the same values."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from shampoo_queue.contract import limit

@@ -4,8 +4,6 @@ Two errors do if they differ only in what varies from job to job: IDs, numbers a
 from another still counts, even if it is a number or is quoted: hosts, ports, statuses and exit codes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 

@@ -4,8 +4,6 @@ Each profile has one event stream. An entity (a job, lane, principal and so on) 
 each event stores the ID of that entity's previous one, so per-entity history needs no second copy.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re
@@ -230,7 +228,7 @@ def event_before(operator: Operator, since: str) -> Operation[str]:
     """
     try:
         mode, seconds = _parse_since(since)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         message = "since must be a duration such as 90s, 2h or 7d, or a timestamp such as 2027-01-31T09:00Z"
         raise InvalidArgument(message) from None
     return str((yield from run_query(operator, "event_before", mode, str(max(0, round(seconds * 1000))))))

@@ -1,7 +1,5 @@
 """Decode the jobs that queries return. A corrupt value counts as unset, so that a damaged job stays readable."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -65,7 +63,7 @@ def decode_progress(report: bytes) -> Progress | None:
     fraction, _, message = decode_text(report).partition(" ")
     try:
         return check_progress(float(fraction), message)
-    except (ValueError, InvalidArgument):
+    except ValueError, InvalidArgument:
         return None
 
 

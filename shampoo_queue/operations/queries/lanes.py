@@ -1,7 +1,5 @@
 """Read and list lanes, whose unset fields are empty strings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, cast
 

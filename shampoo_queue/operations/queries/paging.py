@@ -4,8 +4,6 @@
 had, but nothing else about hidden entries.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A probe calls a real script with an empty client ID. The server rejects it exact
 If the script runs, it fails authentication before its first write, so a read-only Redis user can send a probe too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from shampoo_queue.contract.rejections import REJECTIONS, Rejection

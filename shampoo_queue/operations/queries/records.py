@@ -1,7 +1,5 @@
 """Read and list jobs and claims."""
 
-from __future__ import annotations
-
 import json
 import math
 import sys

@@ -4,8 +4,6 @@ A principal sees only what its grants cover: a hidden entry looks like a missing
 operator sees everything. Any query can raise `Unauthenticated`, `Unavailable` or `InvalidArgument`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

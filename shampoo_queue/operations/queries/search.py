@@ -1,7 +1,5 @@
 """Search and preview the payloads of listed jobs, with their credentials masked."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Find jobs and lanes by the shortened IDs that lists show."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from shampoo_queue.contract import LANE_STATES

@@ -1,7 +1,5 @@
 """Merge the jobs of one status from all queues, in the order of their indexes."""
 
-from __future__ import annotations
-
 import heapq
 from dataclasses import dataclass, field
 from typing import Any

@@ -3,8 +3,6 @@
 Causes are computed when they are read, so workers pay nothing for them.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Count jobs by status, kind and project."""
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Mapping, Sequence

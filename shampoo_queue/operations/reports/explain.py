@@ -1,7 +1,5 @@
 """Explain why a job cannot be claimed, or why a principal's claim would return nothing."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

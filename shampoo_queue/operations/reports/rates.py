@@ -4,8 +4,6 @@
 the totals of ``metrics.lua``.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from typing import Literal, TypedDict

@@ -1,7 +1,5 @@
 """Find the kinds that have claimable jobs, but no worker to claim them."""
 
-from __future__ import annotations
-
 from typing import NotRequired
 
 from typing_extensions import TypedDict

@@ -1,7 +1,5 @@
 """MCP over streamable HTTP: stateless, with one JSON response per request."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from mcp.server.streamable_http_manager import StreamableHTTPSessionManager

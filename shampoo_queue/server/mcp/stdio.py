@@ -1,7 +1,5 @@
 """MCP over standard input and output, for a single principal."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

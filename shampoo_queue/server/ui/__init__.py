@@ -1,7 +1,5 @@
 """The dashboard under ``/ui`` and the tool catalogue at ``/tools``. Every page works without JavaScript."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from starlette.routing import BaseRoute, Route

@@ -1,7 +1,5 @@
 """The query parameters that several pages share: filters, the time window and paging."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

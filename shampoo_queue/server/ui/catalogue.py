@@ -1,7 +1,5 @@
 """The public tool catalogue at ``/tools``, generated from the tool table."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Compute SVG geometry for charts from the buckets of `read_rates` or `read_kind_rates`, oldest first."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Which forms a page offers. Hiding a form is a convenience: the Lua scripts enforce the rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

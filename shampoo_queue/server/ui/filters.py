@@ -1,7 +1,5 @@
 """The Jinja filters, which format durations, counts, times and links."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Submitting a form: it acts once, and redirects to a page that shows its outcome."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace

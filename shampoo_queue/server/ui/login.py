@@ -1,7 +1,5 @@
 """Sign-in, sign-out, and the session and CSRF checks in front of every view."""
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Awaitable, Callable
 from dataclasses import replace

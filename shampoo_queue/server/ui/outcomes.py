@@ -3,8 +3,6 @@
 They are kept in Redis, so that any replica can show one after the redirect, and recognize a form that is sent again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import secrets

@@ -1,7 +1,5 @@
 """Dashboard responses: pages, redirects and static files."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Sessions and their cookies. Redis stores only digests of a session's cookie and token, never the secrets."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import secrets

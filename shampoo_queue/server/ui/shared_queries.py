@@ -4,8 +4,6 @@ A refresh may show a result from the last two seconds. Loading a page takes only
 request arrived. Any form that is submitted in a profile outdates that profile's results, on every replica.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Callable, Hashable

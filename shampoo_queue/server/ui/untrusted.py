@@ -1,7 +1,5 @@
 """Show users' text safely: escape it, and reveal the characters that could hide or reorder it."""
 
-from __future__ import annotations
-
 import json
 import re
 import unicodedata
@@ -66,7 +64,7 @@ def indent_json(text: str) -> str:
     try:
         if not isinstance(json.loads(text.removeprefix(BYTE_ORDER_MARK)), dict | list):
             return text
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
     depth = 0
     parts = []

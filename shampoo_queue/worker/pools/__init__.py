@@ -1,7 +1,5 @@
 """Pools run handlers in threads, asyncio tasks or child processes."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Run async handlers as asyncio tasks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Run handlers in threads."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Sequence

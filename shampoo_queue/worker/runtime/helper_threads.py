@@ -1,7 +1,5 @@
 """The threads that do a worker's slow work, so that the dispatcher never waits for it."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterable

@@ -3,8 +3,6 @@
 A line costs more CPU time than a quick job. And past 10,000 lines in 30 seconds, journald drops even errors.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import defaultdict
 

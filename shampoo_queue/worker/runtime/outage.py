@@ -1,7 +1,5 @@
 """Reconnect delays and rate-limited logging while Redis is unavailable."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 Each profile has its own threads for these, so a node that does not reply delays no other profile.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable
 from contextlib import suppress

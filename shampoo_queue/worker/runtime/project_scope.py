@@ -1,7 +1,5 @@
 """Choose the projects that a worker claims from in one profile, and warn of the jobs that this leaves waiting."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 

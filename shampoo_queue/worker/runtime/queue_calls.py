@@ -3,8 +3,6 @@
 Each sort of call has its own thread, so a slow claim delays no renewal, and a long poll delays nothing.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress

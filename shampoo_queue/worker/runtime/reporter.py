@@ -3,8 +3,6 @@
 Logs and hooks each have a thread. A full pipe or a slow hook then delays new claims, but never a renewal.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import suppress

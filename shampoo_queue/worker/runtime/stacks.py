@@ -1,7 +1,5 @@
 """Find out where handlers are, and notice an event loop that one of them blocks."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import traceback

@@ -7,8 +7,6 @@ many jobs may wait as the worker has run in the last 50 ms. With 8 threads, that
 The server decides which jobs may wait; see `lua/engine/claim/ahead.lua`.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from itertools import count

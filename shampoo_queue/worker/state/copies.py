@@ -9,8 +9,6 @@ worker that still runs it, the new lease is held instead, and the job returns to
 A handler may never end, so a hold lasts until `OVERRUN_SECONDS` after the handler was told to stop.
 """
 
-from __future__ import annotations
-
 from shampoo_queue.worker.state.leases import Lease
 
 # How long a handler may go on after it was told to stop. This is generous, as a healthy one may never check `Job.lost`.

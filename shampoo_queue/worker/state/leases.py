@@ -5,8 +5,6 @@ comes before the server's. It renews after a third of the lease, which leaves ti
 requested at 0 s is renewed at 10 s. If no renewal succeeds, the handler is interrupted at 29.5 s.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ outcome is *held* until the rest has been sent. But the outcome matters more tha
 for 2 s if no append succeeds, and never into the last third of the lease. Output that is still unsent then is dropped.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from math import inf

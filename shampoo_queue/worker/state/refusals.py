@@ -5,8 +5,6 @@ An outcome that is refused at 0 s is sent again every 0.25 s. From 10 s on, each
 *bare*: without its result, reason or traceback. So a refusal can cost that text, but never changes a job's verdict.
 """
 
-from __future__ import annotations
-
 from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import Internal, RequestRejected, Unavailable
 from shampoo_queue.operations.jobs.outcomes import RESULT_NOT_STORED, JobOutcome

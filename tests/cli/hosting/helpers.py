@@ -1,7 +1,5 @@
 """Run an application's jobs in a process of their own, where they may fork, replace streams and leave threads."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Jobs that replace or close the standard streams, and logging that raises."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from pathlib import Path

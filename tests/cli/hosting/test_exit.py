@@ -1,7 +1,5 @@
 """How a worker's process ends if its jobs have left threads behind."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A job's forked child works as that of a script does."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

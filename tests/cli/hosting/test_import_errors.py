@@ -1,7 +1,5 @@
 """What `work` and `pump` say when the application cannot be imported."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

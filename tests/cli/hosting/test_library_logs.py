@@ -1,7 +1,5 @@
 """Whose messages a worker logs by default, and how it marks them for the journal."""
 
-from __future__ import annotations
-
 import logging
 import os
 import subprocess

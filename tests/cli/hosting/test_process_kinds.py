@@ -1,7 +1,5 @@
 """Each kind that runs in processes has its own, and keeps them. DECISIONS.md has the reason."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

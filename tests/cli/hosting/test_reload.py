@@ -1,7 +1,5 @@
 """`shampoo work --reload`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """``shampoo work``: loading a worker, exit statuses and logging."""
 
-from __future__ import annotations
-
 import re
 import sys
 import threading

@@ -1,7 +1,5 @@
 """A worker as a service: logging setups, signals, supervised processes and the health port."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """What a developer sees who runs ``shampoo work`` in a terminal."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from contextlib import AbstractContextManager

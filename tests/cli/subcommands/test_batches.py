@@ -1,7 +1,5 @@
 """`shampoo batch`, and the option `--batch` of other commands."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The pause, resume, kind and settings commands."""
 
-from __future__ import annotations
-
 import re
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """`shampoo demo`: a full run, process clean-up, and the checks it prints."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -1,7 +1,5 @@
 """`shampoo history`."""
 
-from __future__ import annotations
-
 import errno
 import re
 import signal

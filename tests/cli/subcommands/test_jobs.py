@@ -1,7 +1,5 @@
 """The job, lane, explain and expire commands."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """The rows that `shampoo conduct` keeps at the bottom of a terminal."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

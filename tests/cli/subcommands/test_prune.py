@@ -1,7 +1,5 @@
 """`shampoo prune`: counts, and steps that cannot run."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,7 +1,5 @@
 """The principal, quorum, task and token commands."""
 
-from __future__ import annotations
-
 import json
 import re
 import uuid

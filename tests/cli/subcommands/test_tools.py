@@ -1,7 +1,5 @@
 """`shampoo tools` and `shampoo call`. The tools' own rules are tested in tests/contract."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """The tasks under test. Only the app's discovery imports this module, because declaring a task needs the settings."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import suppress

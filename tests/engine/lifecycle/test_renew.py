@@ -1,7 +1,5 @@
 """Lease renewal."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import pytest

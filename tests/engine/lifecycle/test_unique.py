@@ -1,7 +1,5 @@
 """At most one unfinished job per project, kind and unique key."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Which jobs a claim takes beyond its free slots, and how they go back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

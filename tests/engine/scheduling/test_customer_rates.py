@@ -1,7 +1,5 @@
 """Rate limits that each group or each project gets."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections import Counter

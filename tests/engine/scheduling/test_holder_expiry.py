@@ -1,7 +1,5 @@
 """The pause of a holder expires after seven days without a heartbeat or claim."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Profile-wide concurrency limits per job kind."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

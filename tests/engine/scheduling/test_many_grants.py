@@ -1,7 +1,5 @@
 """Claims by a principal with many grants, which take a different path through the indexes."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from random import Random
 

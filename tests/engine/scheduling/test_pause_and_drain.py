@@ -1,7 +1,5 @@
 """Pausing a kind, principal, holder, project or profile, and releasing its jobs."""
 
-from __future__ import annotations
-
 import pytest
 
 from shampoo_queue import Client

@@ -1,7 +1,5 @@
 """Changing the priority of jobs that are already waiting."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Profile-wide rate limits per job kind."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

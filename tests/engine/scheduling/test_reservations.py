@@ -1,7 +1,5 @@
 """Who gets a free slot of a concurrency limit, a rate limit or a group."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Which jobs a claim for several kinds gets."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

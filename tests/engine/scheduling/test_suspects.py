@@ -1,7 +1,5 @@
 """A worker gets one suspect at a time: a job whose lease has expired twice."""
 
-from __future__ import annotations
-
 import pytest
 
 from shampoo_queue import Client

@@ -1,7 +1,5 @@
 """Which waiter is woken when a job becomes claimable, and when waiters poll."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The errors stored with a job. The `queue` fixture audits the byte counts after each test."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, astuple, replace
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Job logs: fencing, paging, waiting and bounds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

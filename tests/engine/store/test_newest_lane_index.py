@@ -1,7 +1,5 @@
 """The index of each quorum's newest lane makes ``lane_list`` cheaper but never changes its result."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The result stored with a job. The `queue` fixture audits the byte counts after each test."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

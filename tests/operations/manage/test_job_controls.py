@@ -1,7 +1,5 @@
 """Operator controls for jobs: requeue, cancel and expire."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

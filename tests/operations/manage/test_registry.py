@@ -1,7 +1,5 @@
 """The registry of principals, quorums and tasks."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

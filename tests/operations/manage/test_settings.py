@@ -1,7 +1,5 @@
 """Profile and project settings, and the quotas they enforce."""
 
-from __future__ import annotations
-
 import pytest
 
 from shampoo_queue.contract import AttemptError

@@ -1,7 +1,5 @@
 """Which errors have the same cause."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import cast
 

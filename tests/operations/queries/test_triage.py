@@ -1,7 +1,5 @@
 """Failure groups, selections for bulk actions, and operator actions with a token."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Smoke tests of ``python -m benchmarks`` at a tiny scale, without installing peers."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from functools import partial

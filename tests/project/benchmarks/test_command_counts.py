@@ -1,7 +1,5 @@
 """The performance gate: each operation runs a known number of Redis commands, however large the queue is."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from typing import Any

@@ -1,7 +1,5 @@
 """The `width` benchmark: its rows work, and it fails on a row that is idle or grows too fast."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Helpers for reading and validating the files in ``deploy/``."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The backup and restore procedures, under load."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from pathlib import Path

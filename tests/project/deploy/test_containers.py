@@ -1,7 +1,5 @@
 """The Containerfile and the Compose file."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

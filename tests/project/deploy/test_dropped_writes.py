@@ -3,8 +3,6 @@
 Only some servers drop writes, such as Redis 7.0. The others must come through the same steps with all their data.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The Kubernetes manifests match the published schemas and each other."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Moving data by replication and by slot migration, as the guide to backups describes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The Prometheus configuration, alerts and Grafana dashboard."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

@@ -1,7 +1,5 @@
 """With the shipped roles and alerts, an operator sees why new work is rejected, and can empty a full server."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -5,8 +5,6 @@ has restarted. The slow variants leave out one precaution and must lose jobs, wh
 and that the test can fail.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The nginx configuration in front of two servers."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

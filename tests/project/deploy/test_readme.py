@@ -1,7 +1,5 @@
 """The commands, links and paths in the deployment guide."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """The Redis configuration files, on real servers."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The systemd units and the commands they start."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """Read the Markdown files and the examples in them."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

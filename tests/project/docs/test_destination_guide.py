@@ -1,7 +1,5 @@
 """Run the guide on changing a webhook's address, as written except for its port."""
 
-from __future__ import annotations
-
 import shlex
 import sqlite3
 import subprocess

@@ -1,7 +1,5 @@
 """Run the Django section of the signing guide, and the OAuth function that builds on it, on PostgreSQL."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

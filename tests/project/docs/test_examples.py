@@ -1,7 +1,5 @@
 """Run the examples in the README and the documentation."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

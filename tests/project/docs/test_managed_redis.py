@@ -1,7 +1,5 @@
 """Run the deployment guide's ACL rule and limits on a Redis that finished jobs could fill."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Run the examples in docs/redis-cli.md and compare their output with the page."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

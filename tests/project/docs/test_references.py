@@ -1,7 +1,5 @@
 """Check that the commands, files and names in the documentation exist. `make docs` checks anchors and navigation."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from itertools import takewhile

@@ -1,7 +1,5 @@
 """Run the reference's relay for client certificates, as written except for its addresses and files."""
 
-from __future__ import annotations
-
 import ssl
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Follow the scaling guide on a three-node cluster."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Follow the guides that need several terminals, in a real shell and with default settings."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

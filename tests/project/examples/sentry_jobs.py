@@ -1,7 +1,5 @@
 """Jobs that end in every way, for a worker with the Sentry example's setup."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Run the commands in the examples' README, on smaller inputs, and check their results independently."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

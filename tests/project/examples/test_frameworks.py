@@ -1,7 +1,5 @@
 """The FastAPI and Flask examples."""
 
-from __future__ import annotations
-
 import runpy
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """examples/worker.mjs against a real server, while its processes are killed, frozen and stopped."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import uuid

@@ -1,7 +1,5 @@
 """The example webhook receiver."""
 
-from __future__ import annotations
-
 import base64
 import os
 import re

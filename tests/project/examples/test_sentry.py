@@ -1,7 +1,5 @@
 """The Sentry example, with the real SDK and a DSN on this machine."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Token-authenticated clients, and ways to invalidate or forge a token."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

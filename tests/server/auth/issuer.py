@@ -1,7 +1,5 @@
 """A fake JWT issuer: generated keys, signed tokens and a JWKS endpoint."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

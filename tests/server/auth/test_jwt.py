@@ -1,7 +1,5 @@
 """JWT verification and key set handling."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

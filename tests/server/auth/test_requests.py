@@ -1,7 +1,5 @@
 """Authentication, scopes and rate limits on HTTP requests."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 from shampoo_queue.contract import tokens

@@ -1,7 +1,5 @@
 """A token's secret is returned once, and never stored, sent to Redis or logged."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The token format and its checksum."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 

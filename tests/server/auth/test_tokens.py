@@ -3,8 +3,6 @@
 Comparison timing is not tested: both sides are SHA-256 digests, which an attacker cannot choose byte by byte.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

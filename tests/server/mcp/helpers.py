@@ -1,7 +1,5 @@
 """The official MCP client, connected to a running server."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """An agent with Git and the nine tools works for `shampoo conduct`, knowing only what the payload says."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``POST /mcp`` with input that the SDK alone would accept, alter or echo."""
 
-from __future__ import annotations
-
 import json
 import logging
 from typing import Any

@@ -1,7 +1,5 @@
 """`shampoo mcp`: framing, signals and exit statuses."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """The tools as the official MCP client sees them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Agents with only tokens and tool arguments take lanes from a new quorum to a recorded merge."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

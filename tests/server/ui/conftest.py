@@ -1,7 +1,5 @@
 """Signed-in and anonymous dashboard users."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 

@@ -1,7 +1,5 @@
 """Start the Node program that drives Chromium."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

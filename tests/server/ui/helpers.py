@@ -1,7 +1,5 @@
 """A minimal browser and a strict HTML checker."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """An hour of realistic queue activity, for dashboard tests and screenshots."""
 
-from __future__ import annotations
-
 import random
 import time
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Dashboard forms: authorization, CSRF protection and flash messages."""
 
-from __future__ import annotations
-
 import re
 import time
 

@@ -1,7 +1,5 @@
 """The pages of batches, and the batch filter of other pages."""
 
-from __future__ import annotations
-
 import re
 from html import unescape
 

@@ -1,7 +1,5 @@
 """The lane board, reviews with a comment, and the notes and logs on the pages of lanes and jobs."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

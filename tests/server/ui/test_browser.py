@@ -3,8 +3,6 @@
 Set ``SHAMPOO_SCREENSHOTS=DIRECTORY`` to save screenshots for the documentation.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Iterator

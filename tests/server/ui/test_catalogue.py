@@ -1,7 +1,5 @@
 """The tool catalogue page and its search."""
 
-from __future__ import annotations
-
 import json
 import re
 

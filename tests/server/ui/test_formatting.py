@@ -1,7 +1,5 @@
 """Chart geometry and template filters."""
 
-from __future__ import annotations
-
 import unicodedata
 from typing import Any
 

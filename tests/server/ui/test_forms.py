@@ -1,7 +1,5 @@
 """The rules that every form follows. The forms are found on the pages, so a new one is tested too."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import Counter

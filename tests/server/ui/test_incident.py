@@ -1,7 +1,5 @@
 """One kind fails, one retries and one has no worker. The overview shows each, and two clicks lead to its cause."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

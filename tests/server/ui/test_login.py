@@ -1,7 +1,5 @@
 """Dashboard sign-in, cookies and session lifetime."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The pages for failures, bulk actions, kinds and schedules."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Pagination and filters on the dashboard."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import parse_qs, urlsplit
 

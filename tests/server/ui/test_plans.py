@@ -1,7 +1,5 @@
 """The page of a plan. `test_browser.py` approves a task that a real conductor has submitted."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """In Chromium, a page follows the queue, but never moves what its user is reading or about to press."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Tabs with the same rights share their counts, and still show only what is true and theirs to see."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import threading

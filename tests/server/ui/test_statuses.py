@@ -1,7 +1,5 @@
 """A status on a page follows the engine's rules, and agrees with the command line."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

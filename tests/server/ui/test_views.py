@@ -1,7 +1,5 @@
 """Dashboard pages: content, visibility, headers and escaping."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

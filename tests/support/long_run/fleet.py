@@ -1,7 +1,5 @@
 """Start and kill the processes of a long run."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A webhook receiver for the pump, on the port in the program's argument."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The command line of a long run, and what its report says about the server."""
 
-from __future__ import annotations
-
 import argparse
 import random
 import shlex

@@ -1,7 +1,5 @@
 """Plan when faults are injected, and follow such a plan."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ Every task adds a module and lists it in an index that it shares with other task
 next migration number, so they pass the check alone and fail it together.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A shell in a temporary folder, with the `shampoo` command and none of the user's settings."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

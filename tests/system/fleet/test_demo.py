@@ -1,7 +1,5 @@
 """`shampoo demo --fleet`."""
 
-from __future__ import annotations
-
 import re
 import signal
 

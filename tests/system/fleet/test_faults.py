@@ -3,8 +3,6 @@
 FLEET_SEED chooses the faults. Their timing against the work still varies. Run pytest with ``-rP`` to see the counts.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """How many Git commands a plan takes, counting those of the conductor and of its workers."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks.commands import count_git_commands

@@ -1,7 +1,5 @@
 """The user's Git settings do not break a plan. An older Git ignores those that it does not know."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.fleet.helpers import Shell, write_program

@@ -1,7 +1,5 @@
 """Follow the agents guide, through a rejected review, a conflict, a hung agent and a killed conductor."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """`shampoo conduct` with its own workers, as in the README, and scripted programs in place of the agents."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

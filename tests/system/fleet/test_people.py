@@ -4,8 +4,6 @@ The agents amend their commits. After each run of the conductor, promises 1 and 
 and the review each record what they saw in a ref. FLEET_SEEDS sets the number of seeds.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

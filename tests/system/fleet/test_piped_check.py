@@ -1,7 +1,5 @@
 """A plan's check fails if any stage of its pipe does."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.fleet.helpers import Shell

@@ -1,7 +1,5 @@
 """Work that would be missing from a clone of the target goes back to the agent."""
 
-from __future__ import annotations
-
 import pytest
 
 from shampoo_queue.shell.uncommitted import describe, read_status, split_output

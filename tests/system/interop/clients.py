@@ -1,7 +1,5 @@
 """Locate and run the third-party clients."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Install third-party clients from their lock files into ``.interop``, or into ``$SHAMPOO_INTEROP``."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -1,7 +1,6 @@
 """Hooks that Schemathesis loads in its own environment."""
 
 # mypy: ignore-errors
-from __future__ import annotations
 
 import os
 from typing import Any

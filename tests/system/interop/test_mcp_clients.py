@@ -1,7 +1,5 @@
 """Third-party MCP clients and the conformance suite work with the server."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

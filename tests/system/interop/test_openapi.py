@@ -1,7 +1,5 @@
 """Third-party tools validate the OpenAPI document and fuzz the API against it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

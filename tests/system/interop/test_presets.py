@@ -1,7 +1,5 @@
 """The real programs accept the commands of `shampoo conduct --agent`, and send the prompt from stdin to their model."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

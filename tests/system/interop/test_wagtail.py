@@ -1,7 +1,5 @@
 """A site from `wagtail start` works with the settings of the Django guide, while editors use its admin."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The contract's argument rules, written independently of the package's validation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 from unicodedata import category

@@ -1,7 +1,5 @@
 """Breadth-first search over queue states: try every step in every distinct state, up to a depth."""
 
-from __future__ import annotations
-
 import itertools
 import pickle
 from collections.abc import Callable, Hashable, Iterable, Iterator

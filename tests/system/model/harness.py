@@ -1,7 +1,5 @@
 """Send each operation to a real queue and to the model, and require equal results."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime

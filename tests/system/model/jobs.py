@@ -1,7 +1,5 @@
 """The model of the job tools and operator actions. Checks run in the contract's order."""
 
-from __future__ import annotations
-
 from tests.system.model.order import Job
 from tests.system.model.registry import Fields, Rejected, format_time, require
 from tests.system.model.turns import Turns

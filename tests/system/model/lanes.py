@@ -1,7 +1,5 @@
 """The model of the five lane tools. Checks run in the contract's order."""
 
-from __future__ import annotations
-
 from tests.system.model.registry import Fields, Registry, format_time, require
 
 TRANSITIONS = {"open": ("in_progress", "cancelled"), "in_progress": ("done", "failed", "cancelled")}

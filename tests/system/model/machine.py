@@ -1,7 +1,5 @@
 """A Hypothesis state machine that sends the same operations to a real queue and the model."""
 
-from __future__ import annotations
-
 import operator
 from collections import Counter
 from typing import Any

@@ -3,8 +3,6 @@
 The model receives the same calls as a real queue, along with the IDs that the queue generated or chose.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

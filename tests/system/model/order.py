@@ -1,7 +1,5 @@
 """What the order of claims depends on: the jobs, their timers, the limits, and each project's place in line."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The model of the registry, and the event log shared by all parts of the model."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

@@ -5,8 +5,6 @@ such a reservation begin, so the model counts from the first claim that nothing 
 claims may be refused until 5 s, and again from 10 s or as soon as that queue has been served.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 

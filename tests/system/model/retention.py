@@ -1,7 +1,5 @@
 """The model of retention: which jobs a step deletes."""
 
-from __future__ import annotations
-
 from tests.system.model.order import Job
 from tests.system.model.schedules import Schedules
 

@@ -1,7 +1,5 @@
 """The model of cron schedules, for expressions that tick every few seconds."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.system.model.jobs import Jobs

@@ -1,7 +1,5 @@
 """Under a dense mix of job options, limits and clock steps, every claim returns a job that the model allows."""
 
-from __future__ import annotations
-
 from collections import Counter
 from copy import deepcopy
 

@@ -3,8 +3,6 @@
 The soak test checks each job separately. This also checks which job every claim returned.
 """
 
-from __future__ import annotations
-
 import pickle
 import random
 import time

@@ -3,8 +3,6 @@
 The state counts keep a search from shrinking unnoticed. They are minimums, because random job IDs break ties.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator
 from functools import partial
 from itertools import product

@@ -1,7 +1,5 @@
 """Random sequences of operations match the model. Set SHAMPOO_SEED to try different ones."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from functools import partial

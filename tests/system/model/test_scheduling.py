@@ -1,7 +1,5 @@
 """Unique keys, dependencies, rate limits, schedules and job outcomes match the model when they are combined."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.queue import Queue

@@ -4,8 +4,6 @@ A claim of one kind follows that kind's rotation. A claim of any kind merges the
 kinds that have a free slot. The entry that has waited longest has the turn, and its project spends it on its first job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from math import ceil, inf

@@ -1,7 +1,5 @@
 """Random job operations, dense enough that options, limits and clock steps interact."""
 
-from __future__ import annotations
-
 import random
 
 from tests.support.queue import Queue

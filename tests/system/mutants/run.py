@@ -1,7 +1,5 @@
 """Check that the tests catch each bug in ``mutants.toml``. Bugs are applied to a temporary copy of the repository."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The mutant table stays in sync with the code, and the runner counts only real kills."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The calls to compare. ``$label`` in the arguments refers to an entry created by `populate`."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An HTTP server, and interfaces to fresh profiles."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """Each interface behaves exactly like the synchronous Python client."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """HTTP servers are stateless: a call retried on another replica is applied once."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import signal

@@ -1,7 +1,5 @@
 """The command behind `make test-partitions`."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The worker, the producers and the ledger that they write. Run as a module, this is a "sync" or "async" producer."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

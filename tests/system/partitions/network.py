@@ -4,8 +4,6 @@ The namespaces have no names, so the kernel removes each with its last process. 
 this one.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -4,8 +4,6 @@ Two hosts each run a worker and two producers. The host "near" shares the primar
 does.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter, defaultdict
 from itertools import combinations, pairwise

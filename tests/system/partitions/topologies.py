@@ -1,7 +1,5 @@
 """Redis deployments with the shipped configuration files, and one host for each server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Random tool calls that target visible, hidden and malformed IDs."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any

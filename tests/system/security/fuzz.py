@@ -1,7 +1,5 @@
 """Coverage-guided fuzzing of the parsers. Run it with ``make fuzz``, which installs Atheris."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import re

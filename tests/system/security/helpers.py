@@ -1,7 +1,5 @@
 """Run every read-only command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from tests.support.cli import Cli, CliResult

@@ -1,7 +1,5 @@
 """The parsers of untrusted input, as fuzzing targets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

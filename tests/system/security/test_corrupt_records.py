@@ -1,7 +1,5 @@
 """A hand-edited record leads to a result or a clear error, never to a crash."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

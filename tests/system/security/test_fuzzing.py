@@ -1,7 +1,5 @@
 """Random input is accepted or cleanly rejected, and a rejection writes nothing. `make fuzz` searches for longer."""
 
-from __future__ import annotations
-
 import json
 import logging
 import random

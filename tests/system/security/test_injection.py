@@ -1,7 +1,5 @@
 """Caller-supplied names and text cannot escape into other keys, the terminal, metrics or exports."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import closing

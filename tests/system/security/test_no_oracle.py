@@ -1,7 +1,5 @@
 """A caller cannot distinguish a profile with hidden entries from one without them."""
 
-from __future__ import annotations
-
 import random
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A token holder who writes requests to ``/v1/client`` by hand gains nothing and breaks nothing."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

@@ -1,7 +1,5 @@
 """Passwords, tokens and signing secrets never appear in responses, logs or errors."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator

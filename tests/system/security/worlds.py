@@ -4,8 +4,6 @@ One world has hidden jobs in every state, batches, lanes, quorums, principals, t
 In the other, the same labels refer to IDs that do not exist. Every hidden name and label contains "hidden".
 """
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """Run many seeds of the simulation. Prints a JSON summary, and exits with status 1 if any seed fails."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import multiprocessing

@@ -1,7 +1,5 @@
 """Checks the rules for jobs that a worker claims ahead of its free slots."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any

@@ -4,8 +4,6 @@ A batch is the `parent` of its follow-ups, so `ledger.py` catches one that runs 
 that runs late or never.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from shampoo_queue.contract import BatchInfo

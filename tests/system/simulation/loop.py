@@ -1,7 +1,5 @@
 """A discrete-event loop. Time is in whole milliseconds since the start of the run."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from collections.abc import Callable, Generator

@@ -1,7 +1,5 @@
 """Takes the place of the transport: runs real operations over a link that delays and loses messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """A loop that calls plain `job_claim` about once a second, as a client without the worker library does."""
 
-from __future__ import annotations
-
 from random import Random
 
 from shampoo_queue.operations.calls.caller import Caller

@@ -1,7 +1,5 @@
 """Checks what retention deletes. The limits are so low that it deletes throughout a run."""
 
-from __future__ import annotations
-
 from tests.support.queue import Queue
 from tests.system.simulation.ledger import Ledger
 from tests.system.simulation.records import Job, Violation

@@ -1,7 +1,5 @@
 """One run: set up a profile, play a scenario until every job has ended, then watch the idle fleet."""
 
-from __future__ import annotations
-
 import itertools
 import uuid
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """What a seed stands for: the fleet, the limits, the jobs and the incidents."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """The real scripts on the embedded server, at the simulation's time."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable

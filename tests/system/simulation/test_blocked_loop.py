@@ -1,7 +1,5 @@
 """A worker whose event loop is blocked for a while, with one profile or several, under the simulation's checks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path

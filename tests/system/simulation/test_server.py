@@ -1,7 +1,5 @@
 """The simulated server behaves like Redis where the checks depend on it."""
 
-from __future__ import annotations
-
 from shampoo_queue.storage.steps import BlockingPop
 from tests.support.queue import Queue
 from tests.system.simulation.loop import Loop, Process

@@ -1,7 +1,5 @@
 """Run a few seeds, and show that they replay and that the checks catch bugs. `make simulate` runs many more."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from operator import add

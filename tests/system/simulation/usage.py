@@ -1,7 +1,5 @@
 """The use of a limited resource over time: slots, a rate's window, or a pause, which is a single slot."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.system.simulation.loop import NEVER

@@ -1,7 +1,5 @@
 """The command behind `make test-upgrade`."""
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 from pathlib import Path

@@ -5,8 +5,6 @@ for every other, and for a kind that they all compete for. Before that, each ver
 and paused kind; see `handover.py`.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -4,8 +4,6 @@
 ``handover.py use SUBJECT NAME`` checks that record and acts on it.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -4,8 +4,6 @@
 checks their results, while it runs the jobs of the kinds NAME and ``shared`` until SIGTERM.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

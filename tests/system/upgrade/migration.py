@@ -3,8 +3,6 @@
 Each version connects with its own ACL rules, and the new one also tries those of the old.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import signal

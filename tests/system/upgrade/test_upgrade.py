@@ -1,7 +1,5 @@
 """The checkers of `make test-upgrade` find planted faults."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Claiming: batches, concurrency limits and long polling."""
 
-from __future__ import annotations
-
 import random
 import sys
 import threading

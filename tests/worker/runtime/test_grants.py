@@ -1,7 +1,5 @@
 """A worker whose grants change while it runs."""
 
-from __future__ import annotations
-
 import shlex
 from unittest.mock import patch
 

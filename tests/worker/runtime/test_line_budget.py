@@ -1,7 +1,5 @@
 """A busy worker counts completed jobs instead of logging each."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

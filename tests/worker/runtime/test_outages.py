@@ -1,7 +1,5 @@
 """Lost and late replies, server restarts and failovers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """One worker with several profiles."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

@@ -1,7 +1,5 @@
 """How long the end of a run waits for job hooks."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Iterator

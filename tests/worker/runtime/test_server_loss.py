@@ -1,7 +1,5 @@
 """A worker with only a token, behind a load balancer that loses one of two servers."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import ExitStack
 from typing import Any

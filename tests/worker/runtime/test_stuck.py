@@ -1,7 +1,5 @@
 """Handlers that hang are reported and replaced, up to a limit."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from unittest.mock import Mock

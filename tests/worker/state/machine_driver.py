@@ -1,7 +1,5 @@
 """Steps the worker's state machine by hand, with scripted replies."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Any, TypeVar
 

@@ -1,7 +1,5 @@
 """A job does not start again while a handler that was told to stop still runs it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

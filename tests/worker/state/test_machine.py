@@ -1,7 +1,5 @@
 """The state machine's decisions, with scripted replies. The simulation runs it against the real scripts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

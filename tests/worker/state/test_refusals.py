@@ -1,7 +1,5 @@
 """A proxy's refusal can cost a job's result or error text, but never changes its verdict."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """What the state machine does with the outcomes of a call that is rejected as a whole."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

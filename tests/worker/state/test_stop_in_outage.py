@@ -1,7 +1,5 @@
 """How long a stopping worker waits for a queue that is down."""
 
-from __future__ import annotations
-
 import pytest
 
 from shampoo_queue.contract.errors import LeaseExpired, Unavailable

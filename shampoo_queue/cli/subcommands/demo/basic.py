@@ -1,7 +1,5 @@
 """`shampoo demo`: hash files with several worker processes, kill one of them, and check the results."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """`shampoo demo --fleet`: merge a plan with the real commands and a scripted agent, through four faults."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The workers of `shampoo demo`, and their processes."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """`manage.py shampoo_outbox`: list or discard the tasks that wait in the outbox."""
 
-from __future__ import annotations
-
 import json
 from argparse import ArgumentParser
 from typing import Any

@@ -1,7 +1,5 @@
 """`manage.py shampoo_work`: run `shampoo work` on the tasks of one backend."""
 
-from __future__ import annotations
-
 import os
 import sys
 from argparse import ArgumentParser

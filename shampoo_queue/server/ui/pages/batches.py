@@ -1,7 +1,5 @@
 """The pages and forms of batches."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from starlette.responses import Response

@@ -1,7 +1,5 @@
 """A bulk action: its confirmation, its form and its result."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The pages of failures, grouped by cause."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from starlette.responses import Response

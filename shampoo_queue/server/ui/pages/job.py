@@ -1,7 +1,5 @@
 """The pages and forms of one job. A form names the version that its page showed, and does nothing to a newer one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import groupby, islice

@@ -1,7 +1,5 @@
 """The list of jobs, and the search box."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """The pages of kinds, and the form that pauses or resumes one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The pages and forms of lanes. A form names the version that its page showed, and does nothing to a newer one."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from starlette.responses import Response

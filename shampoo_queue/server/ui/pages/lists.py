@@ -1,7 +1,5 @@
 """The pages that are one list and have no form: schedules, workers and the history."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from shampoo_queue.operations import schedules

@@ -1,7 +1,5 @@
 """The pages of plans."""
 
-from __future__ import annotations
-
 from urllib.parse import urlencode
 
 from starlette.responses import Response

@@ -1,7 +1,5 @@
 """The page of principals and tokens, and the form that revokes a token."""
 
-from __future__ import annotations
-
 from starlette.responses import Response
 
 from shampoo_queue.operations.manage.registry import RegistryOperations

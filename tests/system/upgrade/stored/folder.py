@@ -1,7 +1,5 @@
 """A user's folder: an embedded queue, a Git repository with a plan, and the files that commands keep."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """An `App` and a Django site. An old commit runs ``write``, and the working tree runs ``finish``."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta

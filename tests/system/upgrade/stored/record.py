@@ -1,7 +1,5 @@
 """Record what a commit stores, as ``COMMIT.tar.xz``. Run it once for each release that changes a stored format."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import tarfile

@@ -1,7 +1,5 @@
 """What earlier releases stored still opens. `record` wrote each archive with the commit that names it."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tarfile
