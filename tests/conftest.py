@@ -52,17 +52,11 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Keep every case that is parametrized with Redis, Cluster or Sentinel out of `make test`, and mark extras."""
+    """Keep every case that is parametrized with Redis, Cluster or Sentinel out of `make test`."""
     for item in items:
         params = item.callspec.params if hasattr(item, "callspec") else {}
         if any(isinstance(value, str) and value in INTEGRATION_BACKENDS for value in params.values()):
             item.add_marker(pytest.mark.integration)
-        folders = item.nodeid.partition("::")[0].split("/")
-        uses_memory = params.get("engine") == "memory" or "inline" in getattr(item, "fixturenames", ())
-        if uses_memory or "server" in folders or "pump" in folders:
-            item.add_marker(pytest.mark.extras)
-        if "mcp" in folders:
-            item.add_marker(pytest.mark.mcp)
 
 
 def pytest_collection_finish() -> None:

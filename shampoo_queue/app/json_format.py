@@ -7,12 +7,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from types import MethodType
-from typing import Any, NamedTuple, NotRequired, cast, get_type_hints
+from typing import Any, NamedTuple, NotRequired, TypedDict, cast, get_type_hints
 
 from pydantic import PydanticUserError, ValidationError
 from pydantic.fields import FieldInfo
 from pydantic_core import PydanticSerializationError
-from typing_extensions import TypedDict
 
 from shampoo_queue.app import markers, zones
 from shampoo_queue.app.comparison import ChangedValue, Predicate, build_exact_test, check_same

@@ -59,10 +59,7 @@ def show(*parts: RenderableType) -> None:
 
 
 def line(text: str, style: str = "") -> Segments:
-    """Escape a line and leave its wrapping to the terminal, so that it can be copied in one piece.
-
-    It is not a `Text`, which takes quadratic time for a run of spaces in older versions of rich.
-    """
+    """Escape a line and leave its wrapping to the terminal, so that it can be copied in one piece."""
     return Segments([Segment(streams.escape(text), Style.parse(style)), Segment.line()])
 
 

@@ -2,11 +2,10 @@
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Annotated, Any, Literal, NamedTuple, get_args
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict, get_args
 
 from pydantic import BaseModel, ConfigDict, Field, InstanceOf, PlainSerializer, StrictInt, field_validator, with_config
 from pydantic.json_schema import SkipJsonSchema
-from typing_extensions import TypedDict  # pydantic rejects typing.TypedDict before Python 3.12
 
 from shampoo_queue.contract.limits import limit
 from shampoo_queue.contract.states import (

@@ -13,7 +13,7 @@ from django.utils.module_loading import autodiscover_modules
 from shampoo_queue.client.environment import LOCAL_SCHEMES, read_url
 from shampoo_queue.django import outbox_table
 from shampoo_queue.django.backend import ShampooBackend
-from shampoo_queue.django.compat import NEWEST_API
+from shampoo_queue.django.compat import DJANGO_API
 from shampoo_queue.django.discovery import list_tasks
 from shampoo_queue.django.execution import set_up_django
 from shampoo_queue.django.isolation import is_under_test
@@ -42,7 +42,7 @@ class ShampooConfig(AppConfig):
 
 def list_backends() -> list[ShampooBackend]:
     """Return the configured backends that are ours."""
-    return [backend for backend in NEWEST_API.backends.all() if isinstance(backend, ShampooBackend)]
+    return [backend for backend in DJANGO_API.backends.all() if isinstance(backend, ShampooBackend)]
 
 
 def check_backends(**kwargs: Any) -> Iterator[checks.CheckMessage]:

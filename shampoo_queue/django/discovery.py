@@ -8,9 +8,11 @@ import sys
 from inspect import getattr_static
 from typing import Any
 
+from django.tasks.base import Task
+
 from shampoo_queue.app.definition import Definition
 from shampoo_queue.contract.errors import ConfigurationError, JobFailed
-from shampoo_queue.django.compat import Task, list_apis
+from shampoo_queue.django.compat import list_apis
 
 _declared: dict[str, Task] = {}
 _definitions: dict[str, Definition] = {}

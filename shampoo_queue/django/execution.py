@@ -11,7 +11,9 @@ import django
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
+from django.tasks.base import Task, TaskResult
 from django.utils import timezone
+from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
 from shampoo_queue.app import App
@@ -21,7 +23,7 @@ from shampoo_queue.contract import AttemptError
 from shampoo_queue.contract.errors import InvalidArgument, JobFailed, RequestRejected, Unavailable
 from shampoo_queue.django.backend import ShampooBackend, log, parse_kind
 from shampoo_queue.django.backend_options import Options
-from shampoo_queue.django.compat import NEWEST_API, Task, TaskResult, api_of, normalize_json
+from shampoo_queue.django.compat import DJANGO_API, api_of
 from shampoo_queue.django.discovery import check_decorators, class_path, find_task, list_queue_names, list_tasks
 from shampoo_queue.django.payloads import (
     UndeclaredTask,
@@ -173,7 +175,7 @@ def set_up_django() -> None:
 def run_task(job: Job) -> Result:
     """Handle a task's job."""
     alias, queue_name = parse_kind(job.kind)
-    backend = NEWEST_API.backends[alias]
+    backend = DJANGO_API.backends[alias]
     try:
         result = decode_result(backend.client.job(job.job_id), job.payload, alias, queue_name)
     except Unavailable, RequestRejected:
@@ -264,7 +266,7 @@ def _send_finished(job: Job, stored: JobResult) -> None:
     if stored.outcome not in ("completed", "failed"):
         return
     alias, _ = parse_kind(job.kind)
-    backend = NEWEST_API.backends[alias]
+    backend = DJANGO_API.backends[alias]
     has_failed = stored.outcome == "failed"
     # Read the result from the queue if `_endings` has none, or if the job failed although the task returned normally.
     # For example, a job fails if its task's return value is too large.

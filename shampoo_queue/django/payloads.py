@@ -6,12 +6,13 @@ from datetime import datetime
 from typing import Any
 
 from django.conf import settings
+from django.tasks.base import Task, TaskError, TaskResult
 from django.utils import timezone
 from pydantic import AwareDatetime, BaseModel, Field
 
 from shampoo_queue.contract import AttemptError, JobInfo, safe_name
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.django.compat import Task, TaskApi, TaskError, TaskResult, api_of
+from shampoo_queue.django.compat import TaskApi, api_of
 from shampoo_queue.django.discovery import find_task, safe_exception_path
 from shampoo_queue.django.pending import PendingJob
 from shampoo_queue.util.reading import BYTE_ORDER_MARK

@@ -3,11 +3,13 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypedDict, TypeVar, Unpack
 
+from django.tasks.base import Task
+
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.habits import advise_on_option
 from shampoo_queue.contract.option_types import Duration
-from shampoo_queue.django.compat import Task, list_apis
+from shampoo_queue.django.compat import list_apis
 from shampoo_queue.operations import schedules
 from shampoo_queue.operations.calls.arguments import encode_job_options
 from shampoo_queue.util.signatures import read_signature

@@ -7,9 +7,7 @@ A schedule that is declared in code is fired only by workers that run that code,
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any, NotRequired, Unpack, cast
-
-from typing_extensions import TypedDict
+from typing import Any, NotRequired, TypedDict, Unpack, cast
 
 from shampoo_queue.contract import JobOptions, limit, safe_name
 from shampoo_queue.contract.errors import InvalidArgument, NotDurable, ToolError, Unavailable

@@ -47,14 +47,14 @@ def remove_worktrees(directory: Path) -> None:
     `git clean` would leave their ignored files, and the next job could then not add a worktree at the same path.
     """
     # The clone and each submodule record their worktrees in a folder beside their objects.
-    candidates = _find_named(directory / ".git", "worktrees")
+    candidates = list((directory / ".git").rglob("worktrees"))
     record_folders = [path for path in candidates if os.path.isdir(path.with_name("objects"))]
     if not record_folders:
         return
     # Find the worktrees by their `.git` files, because Git's records miss one that was moved or copied.
-    for link in _find_named(directory, ".git"):
+    for link in list(directory.rglob(".git")):
         # Leave a worktree that cannot be read or removed to `clean_files`, which cleans it like any other folder.
-        with suppress(OSError, ValueError, RecursionError):
+        with suppress(OSError, ValueError):
             if link.is_file() and _read_git_link(link).parent in record_folders:
                 remove(link.parent)
     for folder in record_folders:
@@ -101,23 +101,6 @@ def _remove_build_output(git: Git, ignored: Collection[Path], projects: Collecti
     if projects:
         # Record the new timestamps in the index. Otherwise `git apply --index` would reject a draft of those files.
         git.call("update-index", "--refresh")
-
-
-def _find_named(root: Path, name: str) -> list[Path]:
-    """Return the paths below ``root`` that have this name. Skip the folders that cannot be read, and follow no links.
-
-    On Python 3.11, `Path.rglob` fails on a very long path, and both it and `os.walk` fail on a very deep one.
-    """
-    found = []
-    folders = [str(root)]
-    while folders:
-        with suppress(OSError), os.scandir(folders.pop()) as entries:
-            for entry in entries:
-                if entry.name == name:
-                    found.append(Path(entry))
-                if entry.is_dir(follow_symlinks=False):
-                    folders.append(entry.path)
-    return found
 
 
 def _read_git_link(link: Path) -> Path:

@@ -7,7 +7,6 @@
 - What to send: after the `handshake`, `executor` runs the retry loop under the rules in `retry`. Each attempt is a
   `pipeline`, which adds the `durability` and `rollback` checks.
 - The Lua: `scripts` links it, and `scripting` chooses between FCALL and EVALSHA.
-- The I/O itself: `sync_io` and `async_io`. For both, `idle` decides which connection a call takes, and `redis_py`
-  hides the differences between that library's versions.
+- The I/O itself: `sync_io` and `async_io`. For both, `idle` decides which connection a call takes.
 - Without Redis access: `http` sends operations to ``shampoo serve`` instead.
 """

@@ -19,7 +19,6 @@ from shampoo_queue.transport.base import PerLoop
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.transport.executor import CHECK_SECONDS, RedisTransport, split_calls
 from shampoo_queue.transport.pipeline import Pipeline
-from shampoo_queue.transport.redis_py import GET_CONNECTION_ARGS, has_unread_data
 from shampoo_queue.transport.retry import Call, ClientClosedError
 from shampoo_queue.transport.topology import Endpoint, Pools
 from shampoo_queue.util.clock import now
@@ -125,22 +124,9 @@ class _Session:
         if self._closed:
             pipeline.fail(ClientClosedError())
             return
-        task: Any = asyncio.current_task()
-        cancellations = task.cancelling()
-        if cancellations:
-            # Yield to the event loop, so that a pending cancellation is raised now. `check_cancelled` notices only
-            # later ones.
-            await asyncio.sleep(0)
-
-        def check_cancelled() -> None:
-            # Raise a cancellation that redis-py has swallowed. Its `asyncio.wait_for` can do that on Python 3.11.
-            if task.cancelling() > cancellations:
-                raise asyncio.CancelledError
 
         async def write(data: bytes) -> None:
             await connection.send_packed_command([data], check_health=False)
-            # Check before reading the reply, which can take seconds for a BLPOP.
-            check_cancelled()
 
         async def release() -> None:
             if self._closed or not pipeline.reusable:
@@ -163,7 +149,6 @@ class _Session:
         try:
             async with asyncio.timeout(None) as timeout:
                 connection = await self._take_idle(pipeline) or await self._connect(pipeline)
-                check_cancelled()
                 await connection.check_health()
                 read = partial(connection.read_response, disable_decoding=True, disconnect_on_error=False)
                 await pipeline.run(connection, write, read)
@@ -183,12 +168,11 @@ class _Session:
                 self._pools.idle[pipeline.endpoint].mark_stale()
             if pipeline.reusable and pipeline.endpoint.route.may_cache_connections and not self._closed:
                 self._pools.idle[pipeline.endpoint].add(connection)
-            elif connection and task in self._shared_tasks:
+            elif connection and asyncio.current_task() in self._shared_tasks:
                 # Skip the costly `asyncio.shield`, because callers cannot cancel the task of a shared pipeline.
                 await release()
             elif connection:
                 await asyncio.shield(release())
-        check_cancelled()
 
     async def _replace_stale(self, pipeline: Pipeline) -> None:
         """Try a new connection for a pipeline. If it works, it joins the idle ones, and a stale one is closed."""
@@ -217,7 +201,7 @@ class _Session:
             return None
         usable = False
         try:
-            usable = connection.is_connected and not await has_unread_data(connection)
+            usable = connection.is_connected and not await connection.can_read()
         except RedisError, OSError:
             pass
         finally:
@@ -230,7 +214,7 @@ class _Session:
         for outdated, pool in self._pools.take_outdated(self._transport.route):
             await outdated.disconnect(nowait=True)
             await pool.release(outdated)
-        return await self._pools[pipeline.endpoint].get_connection(*GET_CONNECTION_ARGS)
+        return await self._pools[pipeline.endpoint].get_connection()
 
     async def send_shared(self, call: Call) -> None:
         """Make one attempt at a call, in one pipeline with the others from this iteration of the event loop.

@@ -21,7 +21,6 @@ from shampoo_queue.contract.errors import (
     Unavailable,
     connection_failed,
 )
-from shampoo_queue.transport.redis_py import choose_hostname_check
 from shampoo_queue.transport.retry import is_host_mismatch
 from shampoo_queue.transport.urls import Address, redacted
 from shampoo_queue.util.masking import mask_url_secrets
@@ -55,7 +54,6 @@ def create_pool(library: Any, node: Node, options: dict[str, Any]) -> Any:
         return library.ConnectionPool(**options | {"connection_class": library.UnixDomainSocketConnection})
     if node:
         options["host"], options["port"] = node
-    choose_hostname_check(options, node)
     return library.ConnectionPool(**options)
 
 

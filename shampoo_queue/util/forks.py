@@ -26,7 +26,7 @@ def reset_locks_in_forks() -> None:
 def _forget_executors() -> None:
     """Empty Python's private table of running `ProcessPoolExecutor`s, which all belong to the parent.
 
-    At its exit, a child wakes every executor in that table. From Python 3.12, this takes a lock of each executor.
+    At its exit, a child wakes every executor in that table. This takes a lock of each executor.
     """
     # Do nothing if the module has not been imported, or if a later Python has removed the table.
     with suppress(KeyError, AttributeError):

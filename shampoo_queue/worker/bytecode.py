@@ -12,7 +12,7 @@ from types import CodeType
 from typing import Any
 
 # The instructions that can occur in a list of exception classes, and in the first line of a `with` block.
-_OPERAND_PREFIXES = ("LOAD", "PUSH_NULL", "PRECALL", "CALL", "BUILD", "LIST", "BINARY", "COPY", "SWAP", "BEFORE", "EXT")
+_OPERAND_PREFIXES = ("LOAD", "PUSH_NULL", "CALL", "BUILD", "LIST", "BINARY", "COPY", "SWAP", "EXT")
 _VARIABLE_PREFIXES = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_FAST")
 
 
@@ -32,7 +32,6 @@ class Role(Enum):
 _ROLES = {
     "CHECK_EXC_MATCH": Role.EXCEPT,
     "CHECK_EG_MATCH": Role.EXCEPT_STAR,
-    "PREP_RERAISE_STAR": Role.END_EXCEPT_STAR,
     "WITH_EXCEPT_START": Role.EXIT_WITH,
     "POP_EXCEPT": Role.END_HANDLER,
     "RERAISE": Role.RERAISE,
@@ -57,7 +56,7 @@ class Code:
         instruction = self._instructions[index]
         if instruction.opname == "RAISE_VARARGS":
             return Role.RAISE_ANOTHER if instruction.arg else Role.RERAISE
-        if instruction.argrepr == "INTRINSIC_PREP_RERAISE_STAR":  # from Python 3.12
+        if instruction.argrepr == "INTRINSIC_PREP_RERAISE_STAR":
             return Role.END_EXCEPT_STAR
         return _ROLES.get(instruction.opname, Role.NONE)
 
@@ -111,7 +110,7 @@ class Code:
             if instruction.opname.startswith(_VARIABLE_PREFIXES):
                 names = instruction.argval if isinstance(instruction.argval, tuple) else [instruction.argval]
                 values += map(variables.get, names)
-            elif instruction.opname in ("LOAD_ATTR", "LOAD_METHOD") and values:
+            elif instruction.opname == "LOAD_ATTR" and values:
                 with suppress(Exception):  # a property can raise anything
                     values.append(getattr(values.pop(), instruction.argval))
         return values

@@ -23,8 +23,6 @@ MISMATCH = f"now has schema {SCHEMA + 1}, but this process needs schema {SCHEMA}
 
 
 @pytest.mark.parametrize("schema", [SCHEMA - 1, SCHEMA + 1])
-@pytest.mark.extras
-@pytest.mark.mcp
 def test_any_other_schema_is_rejected(queue: Queue, schema: int) -> None:
     queue.principal("c", "p")
     token = queue.shampoo.registry.issue_token("c").token
@@ -68,7 +66,6 @@ def test_every_writing_script_rejects_another_schema(queue: Queue) -> None:
                 queue.shampoo.execute(Caller("c").run_script(name))
 
 
-@pytest.mark.extras
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("over_http", [False, True])
 def test_connected_client_stops_writing(queue: Queue, mode: str, over_http: bool) -> None:

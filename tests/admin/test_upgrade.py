@@ -180,7 +180,6 @@ def test_everything_else_names_the_command(queue: Queue) -> None:
     Cli(queue).done("upgrade")
 
 
-@pytest.mark.extras
 def test_server_needs_no_restart(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
     fill(queue)
     token = queue.shampoo.registry.issue_token("c").token

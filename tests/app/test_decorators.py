@@ -70,7 +70,7 @@ def test_wrapper_above_is_refused(app: App, decorators: str) -> None:
     [
         lambda app: app.worker.run(app.queue, burst=True, projects=["*"]),
         lambda app: asyncio.run(app.worker.arun(app.queue, burst=True)),
-        pytest.param(lambda app: app.testing().__enter__(), marks=pytest.mark.extras),
+        lambda app: app.testing().__enter__(),
     ],
 )
 def test_every_start_refuses_a_wrapper_inside_a_function(app: App, start: Callable[[App], object]) -> None:

@@ -14,7 +14,6 @@ def break_down() -> None:
     raise KeyError
 
 
-@pytest.mark.extras
 def test_decorator_replaces_defaults_and_options_replace_both() -> None:
     app = App(defaults={"priority": 1, "max_attempts": 3, "no_retry_on": KeyError})
     plain = app.job(kind="plain")(break_down)
@@ -26,7 +25,6 @@ def test_decorator_replaces_defaults_and_options_replace_both() -> None:
     assert [(job.priority, job.attempts) for job in jobs] == [(1, 1), (2, 3), (3, 5)]
 
 
-@pytest.mark.extras
 def test_scheduled_jobs_get_the_defaults() -> None:
     app = App(defaults={"priority": 7})
     app.job(kind="tick", cron="* * * * *")(lambda: None)
@@ -34,7 +32,6 @@ def test_scheduled_jobs_get_the_defaults() -> None:
         assert {job.priority for job in inline.drain(120)} == {7}
 
 
-@pytest.mark.extras
 def test_default_ttl_fails_a_late_job_and_releases_its_cleanup() -> None:
     app = App(defaults={"ttl_seconds": 10})
     step = app.job(kind="step")(lambda: "done")
@@ -48,7 +45,6 @@ def test_default_ttl_fails_a_late_job_and_releases_its_cleanup() -> None:
             late.result()
 
 
-@pytest.mark.extras
 def test_defaults_that_do_not_fit_a_job_are_left_out() -> None:
     app = App(defaults={"max_memory_mb": 100, "group": "g", "group_limit": 2, "delay_seconds": 60})
     job = app.job(group=None, run_at=datetime(2020, 1, 1, tzinfo=UTC))(break_down)
@@ -89,7 +85,6 @@ def test_rejected_decoration_registers_nothing(app: App, settings: Any, message:
     assert app.job(cron="* * * * *")(break_down).kind == "break_down"
 
 
-@pytest.mark.extras
 def test_options_in_seconds_take_a_timedelta() -> None:
     minute = timedelta(minutes=1)
     app = App(defaults={"time_limit": minute, "ttl_seconds": 9 * minute}, unknown_argument_seconds=minute)

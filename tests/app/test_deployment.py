@@ -115,7 +115,6 @@ def test_project_that_is_set_after_the_app_binds_its_worker(monkeypatch: pytest.
     assert [handle.info().status for handle in handles] == ["completed", "queued"]
 
 
-@pytest.mark.extras
 def test_late_project_applies_in_tests_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SHAMPOO_PROJECT", "staging")
     with app.testing() as worker:

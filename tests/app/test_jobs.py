@@ -244,7 +244,6 @@ class Point:
 """
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="earlier versions evaluate annotations at once")
 def test_unquoted_annotation_may_be_defined_later(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     module = ModuleType("points")
     monkeypatch.setitem(sys.modules, "points", module)

@@ -49,7 +49,6 @@ def client(queue: Queue, clock: Clock) -> Client:
 
 @pytest.mark.parametrize("max_attempts", [2, 7])
 @pytest.mark.parametrize("producer", [*EXTENSIONS, *TOOLS])
-@pytest.mark.extras
 def test_function_sets_the_attempts_but_cannot_raise_those_of_job_create(
     app: App, producer: str, max_attempts: int
 ) -> None:
@@ -62,7 +61,6 @@ def test_function_sets_the_attempts_but_cannot_raise_those_of_job_create(
 
 
 @pytest.mark.parametrize("chosen", [1, 5, 8])
-@pytest.mark.extras
 def test_number_that_the_producer_chose_wins(app: App, chosen: int) -> None:
     runs = declare(app, 2)
     with app.testing() as worker:
@@ -71,7 +69,6 @@ def test_number_that_the_producer_chose_wins(app: App, chosen: int) -> None:
     assert len(runs) == chosen
 
 
-@pytest.mark.extras
 def test_added_schedule_gets_the_attempts_of_the_function(app: App) -> None:
     runs = declare(app, 7)
     with app.testing() as worker:

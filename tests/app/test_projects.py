@@ -60,7 +60,6 @@ def test_grant_for_default_keeps_the_worker_from_other_projects(
     assert "no grant" not in caplog.text
 
 
-@pytest.mark.extras
 def test_remote_worker_keeps_to_default_and_warns(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
     create_jobs(queue)
     token = queue.shampoo.registry.issue_token("c").token

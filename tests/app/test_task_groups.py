@@ -17,7 +17,6 @@ async def raise_together(errors: list[Exception]) -> None:
             group.create_task(throw(error))
 
 
-@pytest.mark.extras
 @pytest.mark.parametrize("runs_in", ["async", "thread"])
 @pytest.mark.parametrize(
     ("errors", "status", "attempts", "last_error"),

@@ -89,7 +89,6 @@ def test_progress_is_visible_through_a_handle(app: App, inline: InlineWorker) ->
     assert halfway.enqueue().result() == 0.5
 
 
-@pytest.mark.extras
 def test_log_is_stored_when_the_job_ends(app: App, inline: InlineWorker) -> None:
     @app.job
     def chatty() -> None:
@@ -101,7 +100,6 @@ def test_log_is_stored_when_the_job_ends(app: App, inline: InlineWorker) -> None
     assert app.client.job_log(job_id=handle.job_id).entries[-1].text.endswith("x\ndone\n")
 
 
-@pytest.mark.extras
 def test_hooks_and_async_jobs_share_one_loop_for_the_whole_block(app: App) -> None:
     loops = []
 

@@ -8,13 +8,12 @@ from dataclasses import field, make_dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, IntEnum
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, TypedDict, cast
 from uuid import UUID, uuid4
 
 from hypothesis import HealthCheck, event, given, settings
 from hypothesis import strategies as st
 from pydantic import Field, create_model
-from typing_extensions import TypedDict
 
 from shampoo_queue.app.json_format import Codec
 from shampoo_queue.contract.errors import InvalidArgument

@@ -9,7 +9,7 @@ from enum import Enum, IntEnum
 from functools import cached_property
 from math import inf, nan
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NotRequired, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NotRequired, TypedDict, TypeVar
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -30,7 +30,6 @@ from pydantic import (
     computed_field,
 )
 from pydantic.alias_generators import to_camel
-from typing_extensions import TypedDict
 
 from shampoo_queue import App, JobFailed
 from shampoo_queue.contract.errors import InvalidArgument, ResultNotStored
@@ -347,7 +346,7 @@ class Reading(BaseModel):
 @pytest.mark.parametrize(
     ("value", "problem"),
     [
-        ({"key": SecretStr("key")}, "masked|SecretStr"),  # pydantic 2.9 cannot convert a bare secret at all
+        ({"key": SecretStr("key")}, "masked"),
         ([Reading(key=SecretStr("key"))], "masked"),
         ({SecretStr("key"): 1}, "masked|SecretStr"),
         ([SecretBytes(b"key")], "masked|SecretBytes"),

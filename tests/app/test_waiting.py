@@ -17,8 +17,6 @@ from shampoo_queue.app import handles
 from tests.support.cli import Cli
 from tests.support.queue import Queue
 
-pytestmark = pytest.mark.extras
-
 
 @pytest.fixture(autouse=True)
 def _forget_warnings() -> Iterator[None]:

@@ -15,7 +15,7 @@ from shampoo_queue import App
 from shampoo_queue.app import zones
 from tests.app.helpers import describe, echo_of
 
-pytestmark = [pytest.mark.extras, pytest.mark.usefixtures("inline")]
+pytestmark = pytest.mark.usefixtures("inline")
 
 BERLIN = datetime(2027, 3, 27, 9, tzinfo=ZoneInfo("Europe/Berlin"))
 PARIS = BERLIN.astimezone(ZoneInfo("Europe/Paris"))  # the same text as BERLIN

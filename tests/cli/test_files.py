@@ -42,8 +42,8 @@ SCAN = Kind("doctor --resume {}", ScanState("doctor").to_json(), 2**27)
 ACL = Kind("acl add {folder} --profile shop", "user default off\n", 2**24, "users.acl")
 CA = Kind("pump --burst --ca-file {}", "", 2**24)
 REWRITTEN = [CURSOR, ARCHIVE, SCAN, ACL]
-PARSED = [URL, pytest.param(SECRETS, marks=pytest.mark.extras), *REWRITTEN]
-PEM = pytest.param(CA, marks=pytest.mark.extras)
+PARSED = [URL, SECRETS, *REWRITTEN]
+PEM = CA
 
 
 def for_each(*kinds: object) -> pytest.MarkDecorator:
@@ -109,7 +109,6 @@ def test_pipe_is_read_once(cli: Cli, tmp_path: Path, kind: Kind) -> None:
         assert kind.run(cli, tmp_path / kind.name).status == 0
 
 
-@pytest.mark.extras
 @pytest.mark.parametrize("command", [CA.command, "serve --port 0 --tls-cert {} --tls-key /nowhere"])
 def test_oversized_pem_pipe_is_refused(cli: Cli, tmp_path: Path, command: str) -> None:
     path = write_pipe(tmp_path / "pipe", b"\n" * (CA.limit + 1))
@@ -118,7 +117,6 @@ def test_oversized_pem_pipe_is_refused(cli: Cli, tmp_path: Path, command: str) -
     assert f"{path}: it is larger than the limit of {CA.limit:,} bytes" in result.err
 
 
-@pytest.mark.extras
 @pytest.mark.parametrize("command", [CA.command, "serve --port 0 --tls-cert {0} --tls-key {0}"])
 @pytest.mark.parametrize(
     ("content", "cause"),

@@ -53,7 +53,7 @@ def test_connect_fails_if_the_server_is_unreachable(mode: ClientMode, tmp_path: 
         mode.connect(f"unix://{tmp_path}/missing", retry_seconds=0)
 
 
-@pytest.mark.parametrize("url", ["redis://127.0.0.1:1", pytest.param("http://127.0.0.1:1", marks=pytest.mark.extras)])
+@pytest.mark.parametrize("url", ["redis://127.0.0.1:1", "http://127.0.0.1:1"])
 def test_outage_on_the_first_call_is_unavailable(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if url.startswith("http"):
         monkeypatch.setenv("SHAMPOO_TOKEN", "token")

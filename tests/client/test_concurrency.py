@@ -4,21 +4,20 @@ import asyncio
 import gc
 import multiprocessing
 import threading
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
-from functools import partial, partialmethod
+from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import pytest
-import redis
 
 from shampoo_queue import AsyncClient, AsyncShampoo, Client, JobOutcome, Shampoo, ToolError
 from tests.client.helpers import JOB, TIMEOUT, each_topology
 from tests.support.queue import Queue
 
-# Connections of a finished event loop are left to the garbage collector, and Python 3.12 warns of forks with threads.
+# Connections of a finished event loop are left to the garbage collector, and Python warns of forks with threads.
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore:.*fork:DeprecationWarning")
 
 JOBS_PER_CALLER = 6
@@ -146,35 +145,6 @@ def test_client_can_be_forked_while_in_use(queue: Queue, threads: ThreadPoolExec
     background.result(TIMEOUT)
     process_jobs(client, "after")
     assert_separate_identities(queue, processes=5)
-
-
-@pytest.mark.parametrize("engine", ["embedded", "cluster", "sentinel"], indirect=True)
-@pytest.mark.parametrize("first_step", ["call", "close"])
-@pytest.mark.usefixtures("client")
-def test_fork_does_not_wait_for_the_lock_of_an_inherited_pool(
-    queue: Queue, monkeypatch: pytest.MonkeyPatch, first_step: str
-) -> None:
-    """The pools of redis-py 6 to 8.1 keep their lock in a fork. This gives the pools of any version such a lock."""
-    locks: defaultdict[object, threading.Lock] = defaultdict(threading.Lock)
-
-    def call_locked(pool: object, method: Callable[..., object], *arguments: object) -> object:
-        with locks[pool]:
-            return method(pool, *arguments)
-
-    def run_child(kind: str) -> None:
-        if first_step == "call":
-            process_jobs(shampoo.client("c"), kind)
-        shampoo.close()
-
-    for name in ("get_connection", "disconnect"):
-        monkeypatch.setattr(redis.ConnectionPool, name, partialmethod(call_locked, getattr(redis.ConnectionPool, name)))
-    with queue.connect() as shampoo, ExitStack() as held:
-        assert locks
-        for lock in locks.values():
-            held.enter_context(lock)
-        with child_processes(run_child, 1):
-            held.close()
-        process_jobs(shampoo.client("c"), "parent")
 
 
 @pytest.mark.usefixtures("client")

@@ -33,7 +33,7 @@ ACTS: dict[str, Act] = {
 each_act = pytest.mark.parametrize("act", ACTS.values(), ids=ACTS)
 
 
-@pytest.fixture(params=["direct", pytest.param("http", marks=pytest.mark.extras)])
+@pytest.fixture(params=["direct", "http"])
 def slow(request: pytest.FixtureRequest, queue: Queue, clock: Clock) -> Iterator[Client]:
     """A client of the principal ``w``."""
     client = queue.principal("w", "p")

@@ -371,7 +371,6 @@ def test_rolling_deployment_and_rollback(queue: Queue, clock: Clock, owner: Clie
     assert fire(owner, OLD) == 1
 
 
-@pytest.mark.extras
 def test_schedule_defaults_to_the_clients_project() -> None:
     with Shampoo.connect("memory://", profile="schedules", project="shop") as shampoo:
         client = shampoo.client()

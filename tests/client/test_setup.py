@@ -16,7 +16,6 @@ from tests.support.cli import Cli
 from tests.support.queue import Queue
 
 
-@pytest.mark.extras
 def test_arguments_override_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {
         "URL": "memory://a",
@@ -187,7 +186,6 @@ def test_disabled_principal_stays_disabled(queue: Queue) -> None:
         queue.shampoo.client().job_claim()
 
 
-@pytest.mark.extras
 @pytest.mark.parametrize(("variable", "argument", "expected"), [("", None, 10), ("2", None, 2), ("2", 0, 0)])
 def test_retry_seconds_come_from_the_app_or_the_environment(
     monkeypatch: pytest.MonkeyPatch, variable: str, argument: float | None, expected: float

@@ -237,7 +237,7 @@ async def run_loop_iterations(count: int) -> None:
 
 @pytest.mark.usefixtures("client")
 def test_wait_can_be_cancelled_at_any_step(queue: Queue) -> None:
-    """Python 3.11 can swallow a cancellation that arrives during a send, which would leave the wait running."""
+    """A cancellation that was swallowed during a send would leave the wait running."""
 
     async def cancel_after(iterations: int) -> None:
         async with AsyncShampoo.connect(queue.engine.url, profile=queue.profile) as shampoo:

@@ -20,7 +20,7 @@ from tests.support.large_files import enlarge
 from tests.support.queue import Clock, Queue
 
 pytestmark = pytest.mark.integration
-SLOW_HTTP = pytest.param("http", marks=[pytest.mark.extras, pytest.mark.slow])
+SLOW_HTTP = pytest.param("http", marks=pytest.mark.slow)
 both = pytest.mark.parametrize("scene", ["direct", SLOW_HTTP], indirect=True)
 
 
@@ -167,7 +167,7 @@ def test_a_lane_that_is_cancelled_just_before_its_push_never_lands(scene: Scene)
     assert scene.subjects() == []
 
 
-@pytest.mark.parametrize("scene", ["direct", pytest.param("http", marks=pytest.mark.extras)], indirect=True)
+@pytest.mark.parametrize("scene", ["direct", "http"], indirect=True)
 def test_a_manual_rejection_waits_for_its_note_which_reaches_the_agent(scene: Scene) -> None:
     scene.set_plan("a", settings='review = "manual"\ncheck = false')
     assert scene.finish() == {"a": "review"}

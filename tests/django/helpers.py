@@ -4,7 +4,6 @@ from dataclasses import dataclass, field
 from importlib import import_module
 from typing import Any
 
-import django
 from django.core.management import call_command
 from django.test import override_settings
 
@@ -14,11 +13,10 @@ from shampoo_queue.django.outbox import Outbox
 from tests.support.cli import restore_process_state
 from tests.support.queue import Queue
 
-API_NAME = "django.tasks" if django.VERSION >= (6, 0) else "django_tasks"
 BACKEND = "shampoo_queue.django.ShampooBackend"
-IMMEDIATE = {"BACKEND": f"{API_NAME}.backends.immediate.ImmediateBackend"}
+IMMEDIATE = {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend"}
 
-api: Any = import_module(API_NAME)
+api: Any = import_module("django.tasks")
 
 
 def backends(queues: tuple[str, ...] = ("default", "mail"), **options: Any) -> dict[str, Any]:

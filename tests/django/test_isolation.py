@@ -14,11 +14,9 @@ from django.test.utils import CaptureQueriesContext, setup_test_environment, tea
 
 from scripts.generate import ROOT
 from shampoo_queue.django import outbox_table
-from tests.django.helpers import API_NAME, Site
+from tests.django.helpers import Site
 from tests.project.docs.pages import find_block
 from tests.support.queue import Queue
-
-pytestmark = pytest.mark.extras
 
 SETTINGS = """
 SECRET_KEY = "test"
@@ -98,7 +96,7 @@ def test_guides_test_passes_and_leaves_nothing(queue: Queue, tmp_path: Path, com
     for folder in ("mysite", "tmp"):
         (tmp_path / folder).mkdir()
     for name, source in files.items():
-        (tmp_path / f"mysite/{name}.py").write_text(source.replace("django.tasks", API_NAME))
+        (tmp_path / f"mysite/{name}.py").write_text(source)
     queue.principal("web", "default", conductor=True)
     environment = {
         "PATH": os.environ["PATH"],

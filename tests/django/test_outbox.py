@@ -28,13 +28,13 @@ from scripts.generate import ROOT
 from shampoo_queue import Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, Denied, Unavailable
 from shampoo_queue.django import outbox_table
-from shampoo_queue.django.compat import NEWEST_API
+from shampoo_queue.django.compat import DJANGO_API
 from shampoo_queue.django.pending import PendingJob
 from tests.django.helpers import Site, api, backends
 from tests.support.postgres import run_postgres
 from tests.support.servers import HOST, Server, valkey, wait_until
 
-pytestmark = [pytest.mark.extras, pytest.mark.usefixtures("databases")]
+pytestmark = pytest.mark.usefixtures("databases")
 
 ALIASES = ("default", "other")
 CRASH = """
@@ -399,7 +399,7 @@ def test_rollback_of_either_database_sends_nothing(site: Site, outer: str, inner
         result = site.tasks.echo.enqueue()
         transaction.set_rollback(True, using=rolled_back)
     sweep()
-    with pytest.raises(NEWEST_API.TaskResultDoesNotExist):
+    with pytest.raises(DJANGO_API.TaskResultDoesNotExist):
         result.refresh()
     pass_time(hours=25)
     sweep()
@@ -450,7 +450,7 @@ def test_missing_table_leaves_the_transaction_usable(site: Site) -> None:
     call_command("migrate", "shampoo", "zero", verbosity=0)
     with transaction.atomic(), connections["default"].cursor() as cursor:
         result = site.tasks.echo.enqueue()
-        with pytest.raises(NEWEST_API.TaskResultDoesNotExist):
+        with pytest.raises(DJANGO_API.TaskResultDoesNotExist):
             result.refresh()
         cursor.execute("SELECT 1")
     assert list_job_ids(site) == [result.id]
@@ -504,7 +504,7 @@ def test_waiting_task_has_a_result_and_keeps_its_options(site: Site) -> None:
     with commit_without_sending():
         result = site.tasks.echo.using(priority=7, run_after=run_after, queue_name="mail").enqueue(1, b=2**70)
     assert site.tasks.echo.get_result(result.id) == result
-    with pytest.raises(NEWEST_API.TaskResultDoesNotExist):
+    with pytest.raises(DJANGO_API.TaskResultDoesNotExist):
         api.task_backends["second"].get_result(result.id)
     sweep()
     job = site.client.job(result.id)

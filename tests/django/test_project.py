@@ -13,14 +13,13 @@ import pytest
 
 from scripts.generate import ROOT
 from shampoo_queue import Shampoo
-from tests.django.helpers import API_NAME
 from tests.project.docs.pages import find_block, find_blocks, find_commands, find_section
 from tests.server.ui.helpers import Browser
 from tests.support.http_server import RunningServer
 from tests.support.sentry import run_sentry
 from tests.support.servers import wait_until
 
-pytestmark = [pytest.mark.extras, pytest.mark.integration]
+pytestmark = pytest.mark.integration
 
 PAGE = "docs/how-to/django.md"
 CELERY_PAGE = "docs/how-to/celery-in-django.md"
@@ -30,7 +29,7 @@ TESTING_PAGE = "docs/how-to/testing.md"
 
 def find_examples(page: str, heading: str) -> list[str]:
     """Return a section's Python blocks, adapted to the installed task API."""
-    return [block.replace("django.tasks", API_NAME) for block in find_blocks(page, "python", heading=heading)]
+    return find_blocks(page, "python", heading=heading)
 
 
 (SETTINGS,) = find_examples(PAGE, "Set up the project")
@@ -53,7 +52,7 @@ DATABASE_TASKS = """
 import pathlib, time
 from django.db import connection
 from django.dispatch import receiver
-from shampoo_queue.django.compat import NEWEST_API
+from shampoo_queue.django.compat import DJANGO_API
 
 def use_and_break_the_connection():
     connection.cursor().execute("SELECT 1")
@@ -67,7 +66,7 @@ def wait_for(name):
         time.sleep(0.01)
     return name
 
-@receiver(NEWEST_API.signals.task_finished)
+@receiver(DJANGO_API.signals.task_finished)
 def record(task_result, **kwargs):
     use_and_break_the_connection()
     pathlib.Path(task_result.return_value + ".finished").touch()

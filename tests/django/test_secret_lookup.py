@@ -14,7 +14,7 @@ from tests.pump.helpers import LOOPBACK, Producer, enqueue
 from tests.pump.sink import Sink
 from tests.support.queue import Queue
 
-pytestmark = [pytest.mark.extras, pytest.mark.usefixtures("_django")]
+pytestmark = pytest.mark.usefixtures("_django")
 
 SECRET = "whsec_" + "A" * 44
 Events = list[tuple[str, threading.Thread]]

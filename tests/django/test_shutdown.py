@@ -12,8 +12,6 @@ from tests.django.helpers import Site, api
 from tests.support.servers import wait_until
 from tests.worker import reactions
 
-pytestmark = pytest.mark.extras
-
 DJANGO = "django:default"
 KINDS = ["thread", "async", "typed thread", "typed async", DJANGO, pytest.param("process", marks=pytest.mark.slow)]
 

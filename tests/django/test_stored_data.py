@@ -8,11 +8,9 @@ import pytest
 from django.utils.functional import SimpleLazyObject
 
 from shampoo_queue import AttemptError, JobFailed, JobOutcome
-from shampoo_queue.django.compat import NEWEST_API
+from shampoo_queue.django.compat import DJANGO_API
 from tests.django.helpers import Site, api
 from tests.support.queue import Clock
-
-pytestmark = pytest.mark.extras
 
 TRAPS = ["trap.run", "lazy.attribute", "lazy.proxy", "lazy.proxy.run", "os.system", "builtins.int", "", ".", "os."]
 
@@ -38,7 +36,7 @@ def test_unknown_task_or_bad_payload_runs_nothing(site: Site) -> None:
         job = site.client.job(job_id)
         assert (job.status, job.attempts) == ("failed", 1)
         assert str(job.reason).startswith(("unknown task", "the payload must be")) and "secret" not in str(job.errors)
-        with pytest.raises(NEWEST_API.TaskResultDoesNotExist, match=r"unknown task|the payload must be"):
+        with pytest.raises(DJANGO_API.TaskResultDoesNotExist, match=r"unknown task|the payload must be"):
             api.default_task_backend.get_result(job_id)
     assert "trap" not in sys.modules
 
@@ -114,5 +112,5 @@ def test_cancelled_task_has_failed(site: Site) -> None:
 def test_result_in_a_removed_queue(site: Site) -> None:
     result = site.tasks.send_mail.enqueue()
     site.configure(queues=("default",))
-    with pytest.raises(NEWEST_API.TaskResultDoesNotExist, match="'mail' is not valid"):
+    with pytest.raises(DJANGO_API.TaskResultDoesNotExist, match="'mail' is not valid"):
         result.refresh()

@@ -5,8 +5,6 @@ import pytest
 from tests.django.helpers import Site
 from tests.worker import swallowing
 
-pytestmark = pytest.mark.extras
-
 
 def test_swallowed_decision_decides(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.worker.reactions.react", swallowing.ship)

@@ -22,8 +22,6 @@ from tests.django.helpers import Site, api
 from tests.support.cli import Cli
 from tests.support.queue import Clock
 
-pytestmark = pytest.mark.extras
-
 
 @pytest.fixture(autouse=True)
 def _forget_options() -> Iterator[None]:
@@ -162,7 +160,6 @@ def test_check_reports_options_that_retry_nothing(site: Site, defaults: Any, own
         assert "max_attempts" in warning.hint
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="earlier versions evaluate annotations at once")
 @pytest.mark.usefixtures("site")
 def test_annotation_of_a_cron_task_may_be_defined_later() -> None:
     module = {"__name__": "reports"}

@@ -14,11 +14,9 @@ from django.test import override_settings
 from shampoo_queue import App, Client, Unavailable
 from shampoo_queue.contract.errors import RequestRejected
 from shampoo_queue.django import execution
-from shampoo_queue.django.compat import NEWEST_API
+from shampoo_queue.django.compat import DJANGO_API
 from tests.django.helpers import BACKEND, IMMEDIATE, Site, api
 from tests.support.queue import Clock
-
-pytestmark = pytest.mark.extras
 
 
 def list_problems(deploy: bool = False) -> set[str]:
@@ -68,7 +66,7 @@ def test_any_queue_name(site: Site) -> None:
     site.configure(queues=())
     site.tasks.send_mail.enqueue()
     site.tasks.echo.using(queue_name="x" * 57).enqueue("long")
-    with pytest.raises(NEWEST_API.InvalidTask, match="at most 57 characters"):
+    with pytest.raises(DJANGO_API.InvalidTask, match="at most 57 characters"):
         site.tasks.echo.using(queue_name="x" * 58)
     site.work()
     assert site.tasks.calls == ["mail"]
@@ -160,11 +158,11 @@ def test_receiver_that_raises_changes_nothing_and_nothing_is_kept(site: Site) ->
         raise RuntimeError
 
     site.tasks.fail.enqueue("plain")
-    NEWEST_API.signals.task_started.connect(receive)
+    DJANGO_API.signals.task_started.connect(receive)
     try:
         assert site.run(site.tasks.echo).status == "SUCCESSFUL"
     finally:
-        NEWEST_API.signals.task_started.disconnect(receive)
+        DJANGO_API.signals.task_started.disconnect(receive)
     assert not execution._endings
 
 

@@ -22,7 +22,6 @@ def listed(viewer: Client, field: str = "principal") -> list[object]:
     return [dict(row)[field] for row in viewer.execute(list_workers(viewer.caller)).workers]
 
 
-@pytest.mark.extras
 @pytest.mark.parametrize("in_memory", [False, True])
 def test_idle_worker_is_listed_until_it_stops(queue: Queue, in_memory: bool) -> None:
     with Shampoo.connect("memory://" if in_memory else queue.engine.url, profile=queue.profile) as shampoo:
@@ -42,7 +41,6 @@ def test_idle_worker_is_listed_until_it_stops(queue: Queue, in_memory: bool) -> 
         wait_until(lambda: not shampoo.ops.workers().workers, "the worker is removed", 10)
 
 
-@pytest.mark.extras
 def test_heartbeats_work_over_http(queue: Queue) -> None:
     viewer = queue.principal("w", "a")
     token = queue.shampoo.registry.issue_token("w").token

@@ -155,7 +155,6 @@ def test_revoked_token_takes_precedence_over_other_errors(server: RunningServer,
     assert {response.error for response in responses} == {(401, "unauthenticated")}
 
 
-@pytest.mark.mcp
 def test_wrong_method_gets_405_with_allow(server: RunningServer) -> None:
     for method, path, allow in (("GET", CLAIM, "POST"), ("GET", "/mcp", "POST"), ("OPTIONS", "/v1/tools", "GET, HEAD")):
         response = server.request(method, path)

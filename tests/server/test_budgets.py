@@ -38,7 +38,7 @@ def wait_for_close(connection: socket.socket) -> int:
     return size
 
 
-@pytest.mark.parametrize("path", [CLAIM, "/v1/client/worker.exchange.v1", pytest.param("/mcp", marks=pytest.mark.mcp)])
+@pytest.mark.parametrize("path", [CLAIM, "/v1/client/worker.exchange.v1", "/mcp"])
 def test_credential_and_scope_are_checked_before_the_body(server: RunningServer, queue: Queue, path: str) -> None:
     revoked = revoke(queue, issue_token(queue, "worker"))
     viewer = issue_token(queue, "viewer", scope="ops:read")
@@ -164,7 +164,6 @@ def test_anonymous_budget_is_apart_from_valid_tokens(queue: Queue, worker: str) 
         assert [server.request("GET", path).status for path in ("/livez", "/readyz")] == [200, 200]
 
 
-@pytest.mark.mcp
 def test_rate_limit_applies_to_every_route(queue: Queue, worker: str) -> None:
     viewer = issue_token(queue, "worker", scope="ops:read")
     scraper = issue_token(queue, "worker", scope="metrics")

@@ -62,7 +62,6 @@ def test_serves_https_logs_requests_and_stops_on_sigterm(queue: Queue, conductor
     assert "Traceback" not in log and conductor.split("_")[2] not in log
 
 
-@pytest.mark.mcp
 @pytest.mark.integration
 def test_second_signal_aborts_the_drain(queue: Queue, worker: str) -> None:
     with (

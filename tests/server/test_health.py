@@ -86,7 +86,6 @@ def test_readiness_times_out_when_redis_hangs(
     assert get_checks(server) == ALL_OK
 
 
-@pytest.mark.mcp
 def test_outage_is_reported_and_the_server_recovers(redis: Server, own_queue: Queue) -> None:
     worker, scraper = issue_token(own_queue, "worker"), issue_token(own_queue, "scraper", scope="metrics")
 

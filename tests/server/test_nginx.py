@@ -53,7 +53,6 @@ def publish(queue: Queue, setup: Setup, folder: Path) -> Iterator[tuple[RunningS
         yield server, url + setup.root_path
 
 
-@pytest.mark.mcp
 @pytest.mark.parametrize("name", SETUPS)
 def test_api_openapi_and_mcp(queue: Queue, conductor: str, tmp_path: Path, name: str) -> None:
     headers = {"Authorization": f"Bearer {conductor}", "Accept": "application/json, text/event-stream"}

@@ -8,10 +8,9 @@ from collections import abc
 from collections.abc import Iterator
 from dataclasses import is_dataclass
 from types import NoneType, UnionType
-from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Any, Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 from pydantic import BaseModel
-from typing_extensions import is_typeddict
 
 import shampoo_queue.server.api  # noqa: F401  # registers every operation
 from shampoo_queue.contract import Meta, ToolResult

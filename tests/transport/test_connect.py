@@ -88,7 +88,6 @@ def test_invalid_option_is_rejected_before_connecting(option: str) -> None:
         assert_safe_one_liner(raised.value)
 
 
-@pytest.mark.extras
 @pytest.mark.parametrize("profile", ["0", "a" * 64, "a.b_c-d"])
 def test_valid_profile_names(profile: str) -> None:
     with Shampoo.connect("memory://profiles", profile=profile) as shampoo:

@@ -46,7 +46,6 @@ def replica(server: Server, start_server: StartServer) -> Server:
     return replica
 
 
-@pytest.mark.extras
 @pytest.mark.parametrize("level", ["fsynced", "replicated:1"])
 def test_fakeredis_supports_only_memory(level: str) -> None:
     with pytest.raises(EngineError, match="neither disk nor replicas"):

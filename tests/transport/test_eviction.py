@@ -85,7 +85,6 @@ def test_refused_tick_is_reported_and_fires_later(
     assert len(shampoo.ops.jobs().entries) == 1
 
 
-@pytest.mark.extras
 def test_http_client_does_not_retry_the_refusal(
     private_queue: Queue, server: Server, caplog: pytest.LogCaptureFixture
 ) -> None:

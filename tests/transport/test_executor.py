@@ -16,8 +16,6 @@ from shampoo_queue.transport.base import run_blocking
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.transport.sync_io import SyncTransport
 
-pytestmark = pytest.mark.extras
-
 OK = [b"written"]
 NEWEST_EVENT = [[b"0-1", []]]
 LOST = exceptions.ConnectionError("reset")

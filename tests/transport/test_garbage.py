@@ -41,7 +41,7 @@ def test_a_call_frees_its_payload_without_the_collector(queue: Queue, mode: str)
 @pytest.mark.parametrize("template", ["redis+sentinel://{}/service", "redis+cluster://{}"])
 def test_searches_for_the_primary_leave_no_read_buffers_behind(template: str, monkeypatch: pytest.MonkeyPatch) -> None:
     searches = 50
-    read_buffer_bytes = 32_768  # in redis-py 8; twice that in earlier versions
+    read_buffer_bytes = 32_768  # redis-py's default
     monkeypatch.setattr(discovery, "SEARCH_SECONDS", 0)
     monkeypatch.setattr(discovery, "start_thread", run_to_end)
     route = topology.resolve_route(template.format(f"{HOST}:{free_port()}"), "default")

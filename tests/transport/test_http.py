@@ -17,8 +17,6 @@ from shampoo_queue.contract.errors import ShampooError, Unavailable
 from tests.server.helpers import write_certificate
 from tests.support.large_files import write_pipe
 
-pytestmark = pytest.mark.extras
-
 OK = b"HTTP/1.1 200 OK\r\nConnection: close\r\n"
 
 

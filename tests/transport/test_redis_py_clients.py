@@ -75,7 +75,6 @@ def test_cluster_and_sentinel_clients(queue: Queue, mode: ClientMode) -> None:
     close_client(client, mode)
 
 
-@pytest.mark.extras
 def test_fakeredis_client(mode: ClientMode) -> None:
     import fakeredis
 

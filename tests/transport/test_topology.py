@@ -2,17 +2,12 @@
 
 import re
 from collections.abc import Callable
-from functools import partialmethod
 from pathlib import Path
-from typing import Any
 
 import pytest
-import redis
-import redis.asyncio
 
 from shampoo_queue import ConfigurationError, EngineError, Shampoo
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.transport.redis_py import warn_of_unchecked_addresses
 from tests.support.client_modes import ClientMode
 from tests.support.deployment import CONFIGS
 from tests.support.servers import HOST, Cluster, free_port, valkey, wait_until
@@ -62,24 +57,11 @@ def test_invalid_certificate_is_rejected_unless_verification_is_off(
 ) -> None:
     url = tls_url(name)
     verified_url = f"{url}?{certificates.trust}"
-    if redis.VERSION < (6,) and "sentinel" in url and name == "other-host":
-        # With redis-py 5, a sentinel's IP address is checked only on request; see docs/how-to/tls.md.
-        mode.connect(verified_url)
-        verified_url += "&ssl_check_hostname=true"
     with pytest.raises(Unavailable, match=reason):
         mode.connect(verified_url)
     mode.connect(f"{url}?ssl_cert_reqs=none&ssl_check_hostname=false")
 
 
-@pytest.fixture
-def redis_py_5(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Give the installed redis-py the version number of 5.2, and its default of not checking host names."""
-    monkeypatch.setattr(redis, "VERSION", (5, 2, 1))
-    for connection in (redis.SSLConnection, redis.asyncio.SSLConnection):
-        monkeypatch.setattr(connection, "__init__", partialmethod(connection.__init__, ssl_check_hostname=False))
-
-
-@pytest.mark.usefixtures("redis_py_5")
 @pytest.mark.parametrize(
     "template",
     [
@@ -89,45 +71,12 @@ def redis_py_5(monkeypatch: pytest.MonkeyPatch) -> None:
         "rediss+cluster://localhost:{}",
     ],
 )
-def test_redis_py_5_refuses_another_hosts_certificate_and_names_the_option(
+def test_another_hosts_certificate_is_refused_and_the_option_named(
     start_tls: StartTls, certificates: Certificates, mode: ClientMode, template: str
 ) -> None:
     _, port = start_tls(certificate="other-host")
     with pytest.raises(Unavailable, match=r"mismatch.*ssl_check_hostname=false"):
         mode.connect(f"{template.format(port)}?{certificates.trust}")
-
-
-@pytest.mark.usefixtures("redis_py_5")
-def test_redis_py_5_skips_the_host_on_request_and_for_a_passed_client(
-    start_tls: StartTls, certificates: Certificates
-) -> None:
-    _, port = start_tls(certificate="other-host")
-    _, sentinel_port = start_tls(*monitor(port), certificate="other-host", server_class=Sentinel)
-    options: dict[str, Any] = {"ssl": True, "ssl_ca_certs": f"{certificates.folder}/ca.pem"}
-    sentinel_options = options | {"ssl_check_hostname": False}
-    sentinels = redis.Sentinel([("localhost", sentinel_port)], sentinel_kwargs=sentinel_options, **options)
-    for target in (
-        f"rediss://localhost:{port}?ssl_cert_reqs=none",
-        f"rediss://localhost:{port}?ssl_check_hostname=false&{certificates.trust}",
-        sentinels.master_for("service"),
-    ):
-        with Shampoo.connect(target) as shampoo:
-            run_one_job(shampoo)
-
-
-@pytest.mark.usefixtures("redis_py_5")
-def test_redis_py_5_accepts_an_announced_address_with_one_warning(
-    start_tls: StartTls, certificates: Certificates, mode: ClientMode, caplog: pytest.LogCaptureFixture
-) -> None:
-    warn_of_unchecked_addresses.cache_clear()
-    _, primary_port = start_tls(certificate="name-only")
-    _, port = start_tls(*monitor(primary_port), certificate="name-only", server_class=Sentinel)
-    url = f"rediss+sentinel://localhost:{port}/service?{certificates.trust}"
-    for _ in range(2):
-        run_one_job(mode.connect(url))
-    assert sum("ssl_check_hostname=true" in message for message in caplog.messages) == 1
-    with pytest.raises(Unavailable, match="IP address mismatch"):
-        mode.connect(f"{url}&ssl_check_hostname=true", retry_seconds=0)
 
 
 def test_mismatch_at_a_later_connection_names_the_option(

@@ -53,7 +53,6 @@ def test_changed_default_context_reaches_jobs(harness: Harness, monkeypatch: pyt
     assert harness.job(job_id).result_ref == "2.67"
 
 
-@pytest.mark.extras
 def test_context_reaches_the_jobs_of_a_test() -> None:
     decimal.getcontext().rounding = decimal.ROUND_HALF_UP
     app = App()

@@ -39,7 +39,7 @@ def read_context() -> dict[str, str]:
     return dict(current_job().context)
 
 
-@pytest.fixture(params=["direct", pytest.param("http", marks=pytest.mark.extras)])
+@pytest.fixture(params=["direct", "http"])
 def app(request: pytest.FixtureRequest, queue: Queue) -> Iterator[App]:
     queue.principal("c", "p", conductor=True)
     with ExitStack() as stack:
@@ -128,7 +128,7 @@ def test_baggage_makes_room_for_it(harness: Harness) -> None:
     assert harness.conductor.result(job_id) == [LARGEST, span.get_span_context().trace_id]
 
 
-@pytest.mark.parametrize("runner", ["worker", pytest.param("testing", marks=pytest.mark.extras)])
+@pytest.mark.parametrize("runner", ["worker", "testing"])
 def test_jobs_pass_it_on(harness: Harness, runner: str) -> None:
     app = App(harness.queue.engine.url, profile=harness.queue.profile, principal="c", project="p")
     app.on_enqueue(lambda: {"id": request_id.get()})

@@ -24,7 +24,6 @@ def test_swallowed_decision_decides(harness: Harness, pool: Any) -> None:
     assert jobs["fail"].reason == "not paid"
 
 
-@pytest.mark.extras
 def test_swallowed_decision_decides_in_a_test() -> None:
     app = App()
     ship = app.job(swallowing.ship)

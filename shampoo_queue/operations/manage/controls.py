@@ -3,9 +3,7 @@
 import re
 from collections.abc import Iterable, Mapping
 from functools import partial
-from typing import Literal, get_args
-
-from typing_extensions import TypedDict
+from typing import Literal, TypedDict, get_args
 
 from shampoo_queue import contract
 from shampoo_queue.contract import errors

@@ -1,9 +1,7 @@
 """Read and list lanes, whose unset fields are empty strings."""
 
 from collections.abc import Iterable
-from typing import Any, cast
-
-from typing_extensions import TypedDict
+from typing import Any, TypedDict, cast
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import InvalidArgument

@@ -1,8 +1,6 @@
 """Find the kinds that have claimable jobs, but no worker to claim them."""
 
-from typing import NotRequired
-
-from typing_extensions import TypedDict
+from typing import NotRequired, TypedDict
 
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.queries.scope import MAX_QUEUE_PAGES, Scope, run_query

@@ -12,7 +12,6 @@ from urllib.parse import quote, unquote
 
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.datastructures import URL
-from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.staticfiles import StaticFiles
@@ -149,9 +148,6 @@ def render(request: Request, name: str, error: CallError | None = None, **values
 async def serve_static(request: Request) -> Response:
     """Serve a static file with the dashboard's security headers. Browsers may cache it but must revalidate."""
     name = request.path_params["name"]
-    # Answer 404 for a name that contains NUL. Older releases of Starlette would raise ValueError.
-    if "\0" in name:
-        raise HTTPException(404)
     response = await _STATIC_FILES.get_response(name, request.scope)
     response.headers.update(HEADERS | {"cache-control": "no-cache"})
     return response

@@ -170,7 +170,7 @@ def fork(job):
         pool.submit(int).result()
         (wakeup,) = _threads_wakeups.values()
         child = FORK.Process(target=lambda: sys.exit(len(_threads_wakeups)))
-        with getattr(wakeup, "_lock", contextlib.nullcontext()):  # Python 3.11 has no such lock
+        with wakeup._lock:
             child.start()
         child.join(20)
         status = child.exitcode

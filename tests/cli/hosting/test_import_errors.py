@@ -61,7 +61,6 @@ def test_traceback_has_the_cause_and_is_masked_and_escaped(cli: Cli) -> None:
     assert "hunter2" not in log and "\x1b" not in log
 
 
-@pytest.mark.extras
 def test_secrets_module_gets_the_summary_without_source_lines(cli: Cli) -> None:
     Path("prices.py").write_text(BAD_JSON)
     result = cli.run("pump", "--secrets-from", "broken_tasks:find")

@@ -75,7 +75,6 @@ def project(harness: Harness, tmp_path: Path) -> Project:
     return project
 
 
-@pytest.mark.extras
 @pytest.mark.integration
 def test_running_job_finishes_and_the_next_gets_the_new_code(harness: Harness, project: Project, gate: Gate) -> None:
     with project.work("--grace-seconds", "600") as process:

@@ -200,7 +200,6 @@ def test_pid_1_forwards_signals_and_the_exit_status(harness: Harness, gate: Gate
 # Supervised processes
 
 
-@pytest.mark.extras
 @pytest.mark.integration
 def test_crashed_process_is_restarted_until_the_burst_ends(harness: Harness, gate: Gate) -> None:
     jobs = harness.create_many(2, "wait", gate.path, kind="thread")
@@ -246,7 +245,6 @@ def test_supervisor_without_its_directory_exits_instead_of_restarting(
         assert process.wait(TIMEOUT) == 1
 
 
-@pytest.mark.extras
 def test_configuration_error_is_not_retried(harness: Harness) -> None:
     cli = Cli(harness.queue)
     assert cli.run("work", "missing", "--as", "w", "--processes", "2").status == 2
@@ -279,7 +277,6 @@ def test_supervisor_forwards_a_forced_stop(harness: Harness, gate: Gate) -> None
 # Health port
 
 
-@pytest.mark.extras
 def test_only_readiness_depends_on_redis(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     from shampoo_queue.cli.hosting import health_port
 
@@ -306,7 +303,6 @@ def test_only_readiness_depends_on_redis(harness: Harness, monkeypatch: pytest.M
         assert get(port, "/livez")[0] == 503
 
 
-@pytest.mark.extras
 def test_process_that_is_out_of_threads_answers_probes() -> None:
     from shampoo_queue.cli.hosting.health_port import HealthServer
 

@@ -28,7 +28,7 @@ def client(cli: Cli) -> Client:
     return cli.queue.shampoo.client("c")
 
 
-@pytest.fixture(params=["direct", pytest.param("http", marks=pytest.mark.extras)])
+@pytest.fixture(params=["direct", "http"])
 def anywhere(request: pytest.FixtureRequest, cli: Cli) -> Iterator[Cli]:
     """The command line of the conductor, with access to Redis or with only a token."""
     if request.param == "direct":

@@ -81,7 +81,6 @@ def test_missing_job_is_an_error(cli: Cli) -> None:
     assert cli.run("job", "log", MISSING, "--follow").error == "1 job_not_found"
 
 
-@pytest.mark.extras
 def test_token_is_enough(cli: Cli, client: Client, claim: JobClaimResult) -> None:
     client.append_log(claim, 1, "text\n")
     token = cli.queue.shampoo.registry.issue_token("w").token

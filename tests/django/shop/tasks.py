@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from typing import Any
 
 from shampoo_queue import Defer, Fail, Release, current_job
-from shampoo_queue.django.compat import NEWEST_API
+from shampoo_queue.django.compat import DJANGO_API
 from tests.django.helpers import api
 from tests.worker import reactions
 
@@ -99,7 +99,7 @@ async def swallow_async(decision: str) -> str:
 def outlast_the_lease(cancel: bool = False) -> None:
     job = current_job()
     if cancel:
-        NEWEST_API.backends["default"].client.cancel(job.job_id)
+        DJANGO_API.backends["default"].client.cancel(job.job_id)
     while not job.lost:
         job.check()
 
@@ -119,7 +119,7 @@ def declared_elsewhere() -> str:
     return "here"
 
 
-if find_spec("django_tasks"):  # Wagtail uses the backport even on Django 6
+if find_spec("django_tasks"):  # Wagtail uses the backport
 
     @import_module("django_tasks").task(takes_context=True)
     def from_the_backport(context: Any) -> None:

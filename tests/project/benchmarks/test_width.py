@@ -15,8 +15,6 @@ from shampoo_queue import Shampoo
 from tests.support.programs import require
 from tests.support.servers import valkey
 
-pytestmark = pytest.mark.extras
-
 USUAL = Cost(ms=100, cpu_ms=100, commands=100, mib=100)
 
 

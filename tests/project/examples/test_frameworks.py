@@ -11,8 +11,6 @@ from fastapi.testclient import TestClient
 from examples import fastapi_app
 from scripts.generate import ROOT
 
-pytestmark = pytest.mark.extras
-
 
 def test_fastapi_reports_the_status_and_then_the_result() -> None:
     with fastapi_app.app.testing() as worker, TestClient(fastapi_app.api) as http:

@@ -90,7 +90,6 @@ def test_worker_drains_three_profiles_through_a_failover(binary: str, tmp_path: 
     assert len(fleet.runs("shard-2")) == len(fleet.runs("shard-3")) == JOBS
 
 
-@pytest.mark.extras
 def test_node_that_is_down_at_startup_stops_only_its_profile(binary: str, tmp_path: Path, cleanup: ExitStack) -> None:
     fleet = Fleet(binary, tmp_path, cleanup, replicas=0)
     victim = fleet.primaries[0]

@@ -34,7 +34,7 @@ def _create_repository(shell: Shell) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("route", ["direct", pytest.param("http", marks=pytest.mark.extras)])
+@pytest.mark.parametrize("route", ["direct", "http"])
 def test_plan_is_merged_through_four_faults(shell: Shell, route: str) -> None:
     work = WORK.removesuffix("&")
     conduct = CONDUCT

@@ -153,7 +153,6 @@ def test_commands_get_their_profile(both: tuple[Harness, Harness], options: tupl
         assert each.conductor.result(job_id, timeout=0) == each.queue.profile
 
 
-@pytest.mark.extras
 def test_pump_serves_each_profile(both: tuple[Harness, Harness], caplog: pytest.LogCaptureFixture) -> None:
     job_ids = [each.create(kind="delivery") for each in both]
     result = Cli(both[0].queue).run("pump", "--as=w", "--burst", *profile_options(both))
@@ -163,7 +162,6 @@ def test_pump_serves_each_profile(both: tuple[Harness, Harness], caplog: pytest.
         assert f"job {job_id} of profile {each.queue.profile}," in caplog.text
 
 
-@pytest.mark.extras
 def test_http_url_takes_one_profile(both: tuple[Harness, Harness]) -> None:
     env = {"SHAMPOO_URL": "http://127.0.0.1:1", "SHAMPOO_TOKEN": "t"}
     result = Cli(both[0].queue).run("work", "--kind=k", "--exec=true", *profile_options(both), env=env)

@@ -13,8 +13,6 @@ from tests.support.servers import wait_until
 from tests.worker.handlers import Gate
 from tests.worker.helpers import Harness, make_worker
 
-pytestmark = pytest.mark.extras
-
 
 @pytest.mark.integration
 @pytest.mark.parametrize(("stop", "backlog"), [("kill", 200), ("terminate", 0)])

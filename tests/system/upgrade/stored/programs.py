@@ -4,13 +4,13 @@ import json
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from importlib import import_module
 from pathlib import Path
 from uuid import UUID
 
 import django
 from django.conf import settings
 from django.core.management import call_command
+from django.tasks import task
 
 from shampoo_queue import App
 
@@ -44,7 +44,6 @@ settings.configure(
     TASKS={"default": {"BACKEND": "shampoo_queue.django.ShampooBackend"}},
 )
 django.setup()
-tasks = import_module("django.tasks" if django.VERSION >= (6, 0) else "django_tasks")
 app = App()
 
 
@@ -53,7 +52,7 @@ def echo(order: Order) -> Order:
     return order
 
 
-@tasks.task  # type: ignore[untyped-decorator]
+@task  # type: ignore[untyped-decorator]
 def echo_task(*arguments: object) -> list[object]:
     return list(arguments)
 
