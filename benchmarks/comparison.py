@@ -7,13 +7,10 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from operator import itemgetter, truediv
-from typing import TypeVar
 
 from benchmarks.harness import Options, Row, Table, choose_cores, median_row, on_core, run_relay, run_server
 from benchmarks.queues import QUEUES, Deployment, Queue, RunningWorker
 
-T = TypeVar("T")
-S = TypeVar("S")
 OURS = ("shampoo", "shampoo-async")
 RIVALS = ("bullmq", "dramatiq", "blitzq")
 WARM_UP_JOBS = 5
@@ -73,7 +70,7 @@ def compare_rounds(rates: dict[str, list[float]]) -> Table:
         row = {"drain/s": statistics.median(rounds)}
         for rival in RIVALS:
             if name in OURS and rival in rates:
-                row[f"x {QUEUES[rival].title}"] = statistics.median(map(truediv, rounds, rates[rival]))
+                row[f"x {QUEUES[rival].title}"] = statistics.median(map(truediv, rounds, rates[rival], strict=False))
         table[QUEUES[name].label] = row
     return table
 
@@ -155,7 +152,7 @@ def measure_memory(options: Options) -> Table:
     return _run_rounds(options, 1, measure, median_row, keep_finished=True)
 
 
-def _run_rounds(
+def _run_rounds[T, S](
     options: Options,
     rounds: int,
     measure: Callable[[Deployment], T],

@@ -212,7 +212,7 @@ def format_table(table: Table | str) -> str:
     lines = [["", *columns], ["---", *["---:"] * len(columns)]]
     lines += [[label, *(format_number(row.get(column)) for column in columns)] for label, row in table.items()]
     widths = [max(map(len, cells)) for cells in zip(*lines, strict=True)]
-    return "\n".join(f"| {' | '.join(map(str.rjust, line, widths))} |" for line in lines)
+    return "\n".join(f"| {' | '.join(map(str.rjust, line, widths, strict=True))} |" for line in lines)
 
 
 def format_number(value: float | None) -> str:

@@ -14,7 +14,7 @@ from shampoo_queue.app.batches import Batch
 from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.app.definition import Definition
 from shampoo_queue.app.deployment import DEFAULT_WAIT_SECONDS, UnknownArgumentPolicy
-from shampoo_queue.app.functions import EnqueueOptions, JobFunction, P, R, T, log, warn_of_bad_annotations
+from shampoo_queue.app.functions import EnqueueOptions, JobFunction, log, warn_of_bad_annotations
 from shampoo_queue.app.handles import JobHandle
 from shampoo_queue.client import Client, Shampoo
 from shampoo_queue.client.environment import Environment
@@ -23,7 +23,7 @@ from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.habits import advise_on_option, explain_missing
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.operations.calls.arguments import encode_job_options, is_number
-from shampoo_queue.operations.calls.enqueue_hooks import Hook
+from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHook
 from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.handlers import PROCESS_OPTIONS, ExecutionOptions, check_handler_options
@@ -83,11 +83,11 @@ class RunSettings(TypedDict, total=False):
 
 class _Decorator(Protocol):
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Callable[P, Coroutine[Any, Any, R]], /
     ) -> JobFunction[P, Coroutine[Any, Any, R], R]: ...
     @overload
-    def __call__(self, function: Callable[P, T], /) -> JobFunction[P, T, T]: ...
+    def __call__[**P, T](self, function: Callable[P, T], /) -> JobFunction[P, T, T]: ...
 
 
 class App:
@@ -175,9 +175,11 @@ class App:
         atexit.register(self.connection.close)
 
     @overload
-    def job(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> JobFunction[P, Coroutine[Any, Any, R], R]: ...
+    def job[**P, R](
+        self, function: Callable[P, Coroutine[Any, Any, R]], /
+    ) -> JobFunction[P, Coroutine[Any, Any, R], R]: ...
     @overload
-    def job(self, function: Callable[P, T], /) -> JobFunction[P, T, T]: ...
+    def job[**P, T](self, function: Callable[P, T], /) -> JobFunction[P, T, T]: ...
     @overload
     def job(self, /, **settings: Unpack[JobSettings]) -> _Decorator: ...
     def job(self, function: Any = None, /, **settings: Any) -> Any:
@@ -269,7 +271,7 @@ class App:
             unused.append("delay_seconds")
         return {name: value for name, value in merged.items() if name in settings or name not in unused}
 
-    def on_enqueue(self, hook: Hook) -> Hook:
+    def on_enqueue[Hook: EnqueueHook](self, hook: Hook) -> Hook:
         """Register `hook()`, which returns a dict of strings to store with new jobs, outside their payload.
 
         Middleware and handlers read it as `Job.context`. The hook runs in the thread or task that enqueues, and one

@@ -5,7 +5,7 @@ import os
 import uuid
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
 from shampoo_queue.client.environment import DEFAULT_NAME, Environment, has_url, job_profile
@@ -18,7 +18,6 @@ from shampoo_queue.worker.inline import InlineWorker
 
 log = logging.getLogger("shampoo_queue")
 
-Queue = TypeVar("Queue", bound=Shampoo | AsyncShampoo)
 
 TESTING_RETENTION_SECONDS = 3_650 * 86_400
 STANDARD_STREAMS = (0, 1, 2)
@@ -46,7 +45,7 @@ class LazyConnection:
         """The asyncio client. Creating it does not wait for the server."""
         return cast(AsyncClient, self.open(AsyncShampoo)[1])
 
-    def open(
+    def open[Queue: Shampoo | AsyncShampoo](
         self, factory: type[Queue], environment: Environment | None = None, *, waits_for_restart: bool = False
     ) -> tuple[Queue, Any]:
         """Return the queue of this class and its default client."""

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import copy
 from functools import update_wrapper
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, Self, Unpack, cast
 from uuid import UUID
 
 from shampoo_queue.app.batches import Batch, resolve_batch
@@ -25,9 +25,6 @@ from shampoo_queue.worker.invoke import ensure_current_job
 
 log = logging.getLogger("shampoo_queue")
 
-P = ParamSpec("P")
-T = TypeVar("T")  # what a direct call returns
-R = TypeVar("R")  # the job's result, which differs from T for an async function
 Calls = Iterable[tuple[Any, ...] | Mapping[str, Any]]
 
 _FUNCTION_HINTS = {
@@ -51,7 +48,7 @@ class EnqueueOptions(JobOptions, total=False):
     batch: Batch | str | None
 
 
-class JobFunction(Generic[P, T, R]):
+class JobFunction[**P, T, R]:
     """A function decorated with `App.job`. Calling it just runs the function.
 
     Attributes:

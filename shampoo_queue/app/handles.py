@@ -5,7 +5,7 @@ import json
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.contract import JobInfo
@@ -18,7 +18,6 @@ from shampoo_queue.worker.invoke import find_running_job
 
 log = logging.getLogger("shampoo_queue")
 
-R = TypeVar("R")  # the job's result
 
 _HANDLE_HINTS = {
     "get": "use .result(timeout=...)",
@@ -34,7 +33,7 @@ _warned_kinds: dict[str, object] = {}  # maps each kind that has had its warning
 
 
 @dataclass(frozen=True)
-class JobHandle(Generic[R]):
+class JobHandle[R]:
     """An enqueued job. Its methods raise `JobNotFound` if it was pruned or is outside the caller's grants."""
 
     job_id: str

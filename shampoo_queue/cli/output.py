@@ -14,7 +14,6 @@ from typing import Any, NoReturn
 from shampoo_queue.cli import streams
 from shampoo_queue.cli.invocation import current
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.storage.steps import T
 from shampoo_queue.util import terminal
 
 PROGRESS_INTERVAL_SECONDS = 5.0
@@ -94,7 +93,7 @@ def progress() -> Iterator[ProgressCallback]:
     yield log_progress
 
 
-def retry_during_outage(query: Callable[[], T], report: Callable[[str], None] = streams.log) -> T:
+def retry_during_outage[T](query: Callable[[], T], report: Callable[[str], None] = streams.log) -> T:
     """Repeat a query until the queue is available. Raises `Unavailable` if access is denied or stdout is closed."""
     reported = ""
     while True:

@@ -4,7 +4,7 @@ import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, as_completed, wait
 from contextlib import suppress
-from typing import TypeVar, cast
+from typing import cast
 
 from shampoo_queue.cli.invocation import current
 from shampoo_queue.cli.shared_options import connect
@@ -12,8 +12,6 @@ from shampoo_queue.client import Shampoo
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.storage.steps import Operation
 from shampoo_queue.transport.base import run_blocking
-
-T = TypeVar("T")
 
 # Once one profile has connected, wait this long for the others, so that their configuration errors are raised too.
 STRAGGLER_SECONDS = 1.0
@@ -40,7 +38,7 @@ class LazyShampoo(Shampoo):
             run_blocking(self.transport.start())
             self._is_open = True
 
-    def execute(self, operation: Operation[T]) -> T:
+    def execute[T](self, operation: Operation[T]) -> T:
         self.open()
         return super().execute(operation)
 
@@ -51,7 +49,7 @@ def select_profiles() -> list[LazyShampoo]:
     return [cast(LazyShampoo, connect(LazyShampoo, name)) for name in names]
 
 
-def call_each(function: Callable[[LazyShampoo], T], queues: Sequence[LazyShampoo]) -> list[Future[T]]:
+def call_each[T](function: Callable[[LazyShampoo], T], queues: Sequence[LazyShampoo]) -> list[Future[T]]:
     """Call a function for all queues in parallel, so that their timeouts do not add up.
 
     This uses daemon threads, because after Ctrl-C an executor would wait for the running calls.

@@ -7,7 +7,6 @@ import sys
 from contextlib import suppress
 from dataclasses import replace
 from importlib.util import find_spec
-from typing import TypeVar
 
 import click
 
@@ -22,7 +21,6 @@ from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util.durations import parse_duration
 from shampoo_queue.util.reading import Unreadable, decode, decode_document, read_bytes
 
-T = TypeVar("T")
 AS_OPERATOR = "act as an operator, even if SHAMPOO_PRINCIPAL is set"
 MAX_OPEN_FILES = 65_536
 
@@ -30,7 +28,7 @@ MAX_OPEN_FILES = 65_536
 class _DeferringShampoo(Shampoo):
     """Reports `NotDurable` on exit instead of raising it, so that the user still sees a new token or job id."""
 
-    def execute(self, operation: Operation[T]) -> T:
+    def execute[T](self, operation: Operation[T]) -> T:
         try:
             return super().execute(operation)
         except NotDurable as error:

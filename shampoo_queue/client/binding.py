@@ -8,25 +8,23 @@ import functools
 import inspect
 from annotationlib import Format
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, overload
+from typing import Any, Concatenate, Protocol, overload
 
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.calls.remote import AnyOperation
-from shampoo_queue.storage.steps import Operation, T
-
-P = ParamSpec("P")
+from shampoo_queue.storage.steps import Operation
 
 
 class SyncExecute(Protocol):
     """The signature of `Shampoo.execute`."""
 
-    def __call__(self, operation: Operation[T], /) -> T: ...
+    def __call__[T](self, operation: Operation[T], /) -> T: ...
 
 
 class AsyncExecute(Protocol):
     """The signature of `AsyncShampoo.execute`."""
 
-    async def __call__(self, operation: Operation[T], /) -> T: ...
+    async def __call__[T](self, operation: Operation[T], /) -> T: ...
 
 
 class Blocking:
@@ -45,7 +43,7 @@ class Async:
         _define_methods(cls, is_async=True)
 
 
-class Method(Generic[P, T]):
+class Method[**P, T]:
     """Declares a method with an operation's docstring, and all its parameters but the first.
 
     Args:

@@ -10,7 +10,7 @@ from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobRelease
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import AnyOperation, find_all
-from shampoo_queue.storage.steps import Operation, T
+from shampoo_queue.storage.steps import Operation
 
 _ENDING_TOOLS = ("job_complete", "job_release", "job_finish", "job_defer")
 
@@ -33,7 +33,7 @@ def track_tool_claims(call_tool: AnyOperation) -> AnyOperation:
     return run
 
 
-def _track(caller: Caller, operation: Operation[T], is_ending_tool: bool) -> Operation[T]:
+def _track[T](caller: Caller, operation: Operation[T], is_ending_tool: bool) -> Operation[T]:
     sent_at = caller.own_claims.tick()
     reply: Any = None
     try:

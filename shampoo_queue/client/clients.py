@@ -1,7 +1,7 @@
 """The methods of a principal's client, of `registry` and of `ops`. Each is documented at its operation."""
 
 from collections.abc import Sequence
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 from shampoo_queue.client.binding import Async, AsyncExecute, Blocking, Method, SyncExecute
 from shampoo_queue.client.claim_tracking import track_claims, track_tool_claims
@@ -20,13 +20,11 @@ from shampoo_queue.operations.queries.scope import list_grants
 from shampoo_queue.operations.reports import stats
 from shampoo_queue.operations.reports.explain import explain_claim, explain_job
 from shampoo_queue.storage.keys import build_key
-from shampoo_queue.storage.steps import Command, Operation, T
+from shampoo_queue.storage.steps import Command, Operation
 from shampoo_queue.transport import scripts
 
-Execute = TypeVar("Execute")
 
-
-class _ClientMethods(Generic[Execute]):
+class _ClientMethods[Execute]:
     def __init__(self, caller: Caller, execute: Execute) -> None:
         self.caller = self._identity = caller
         self._execute = execute
@@ -126,7 +124,7 @@ class Client(_ClientMethods[SyncExecute], Blocking):
         caller: The identity to pass to low-level operations.
     """
 
-    def execute(self, operation: Operation[T], projects: Sequence[object] = ()) -> T:
+    def execute[T](self, operation: Operation[T], projects: Sequence[object] = ()) -> T:
         """Run a low-level operation. `projects` are those that it creates in, which the local principal is granted."""
         return self._execute(self.caller.with_setup(operation, projects))
 
@@ -134,7 +132,7 @@ class Client(_ClientMethods[SyncExecute], Blocking):
 class AsyncClient(_ClientMethods[AsyncExecute], Async):
     """The methods of `Client`, as coroutines."""
 
-    async def execute(self, operation: Operation[T], projects: Sequence[object] = ()) -> T:
+    async def execute[T](self, operation: Operation[T], projects: Sequence[object] = ()) -> T:
         """Run a low-level operation, like `Client.execute`."""
         return await self._execute(self.caller.with_setup(operation, projects))
 
@@ -178,7 +176,7 @@ class _Queries(ProfileOperations):
         return stats.read_status(self._operator, self._profile, scripts.library().digest, thorough=thorough)
 
 
-class Namespace(Generic[Execute]):
+class Namespace[Execute]:
     """A set of methods that run as one operator on one profile."""
 
     def __init__(self, operator: Operator, profile: str, execute: Execute) -> None:
@@ -187,7 +185,7 @@ class Namespace(Generic[Execute]):
         self.execute = execute
 
 
-class _RegistryMethods(Namespace[Execute]):
+class _RegistryMethods[Execute](Namespace[Execute]):
     add_principal = Method(RegistryOperations.add_principal, RegistryOperations)
     ensure_principal = Method(RegistryOperations.ensure_principal, RegistryOperations)
     grant = Method(RegistryOperations.grant, RegistryOperations)
@@ -209,7 +207,7 @@ class _RegistryMethods(Namespace[Execute]):
     tokens = Method(RegistryOperations.tokens, RegistryOperations)
 
 
-class _OpsMethods(Namespace[Execute]):
+class _OpsMethods[Execute](Namespace[Execute]):
     job = Method(records.get_job)
     job_log = Method(logs.job_log)
     lane = Method(_Queries.lane, _Queries)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import cached_property
 from importlib.util import find_spec
 from types import EllipsisType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from shampoo_queue.client.binding import Async, Blocking, Method
 from shampoo_queue.client.clients import AsyncClient, AsyncOps, AsyncRegistry, Client, Ops, Registry
@@ -21,12 +21,12 @@ from shampoo_queue.contract.errors import (
 from shampoo_queue.contract.option_types import to_seconds
 from shampoo_queue.operations.calls.arguments import is_number
 from shampoo_queue.operations.calls.caller import Caller, Operator
-from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks, Hook
+from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHook, EnqueueHooks
 from shampoo_queue.operations.calls.remote import IDENTIFY
 from shampoo_queue.operations.manage.registry import RegistryOperations
 from shampoo_queue.operations.queries.history import events_after
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.steps import Operation, RemoteCall, T
+from shampoo_queue.storage.steps import Operation, RemoteCall
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.base import Transport, run_blocking
 from shampoo_queue.transport.durability import DurabilityLevel, defer_not_durable
@@ -38,12 +38,8 @@ from shampoo_queue.transport.sync_io import SyncTransport
 # seconds, and a later retry could apply a write twice.
 MAX_RETRY_SECONDS = 45
 
-ClientT = TypeVar("ClientT")
-RegistryT = TypeVar("RegistryT")
-OpsT = TypeVar("OpsT")
 
-
-class Connection(Generic[ClientT, RegistryT, OpsT]):
+class Connection[ClientT, RegistryT, OpsT]:
     """What `Shampoo` and `AsyncShampoo` have in common."""
 
     transport: RedisTransport
@@ -223,7 +219,7 @@ class Connection(Generic[ClientT, RegistryT, OpsT]):
             caller.with_setup = self.default_principal.wrap
         return self._client_type(caller, self.execute)
 
-    def on_enqueue(self, hook: Hook) -> Hook:
+    def on_enqueue[Hook: EnqueueHook](self, hook: Hook) -> Hook:
         """Register `hook()` for the jobs that this connection's clients create. See `App.on_enqueue`."""
         return self.enqueue_hooks.add(hook)
 
@@ -268,7 +264,7 @@ class Shampoo(Connection[Client, Registry, Ops], Blocking):
     _registry_type = Registry
     _ops_type = Ops
 
-    def execute(self, operation: Operation[T]) -> T:
+    def execute[T](self, operation: Operation[T]) -> T:
         """Run a low-level operation from `shampoo_queue.operations` and return its result."""
         return run_blocking(self._transport.run(operation))
 
@@ -292,7 +288,7 @@ class AsyncShampoo(Connection[AsyncClient, AsyncRegistry, AsyncOps], Async):
     _ops_type = AsyncOps
     transport: AsyncTransport
 
-    async def execute(self, operation: Operation[T]) -> T:
+    async def execute[T](self, operation: Operation[T]) -> T:
         """Run a low-level operation from `shampoo_queue.operations` and return its result."""
         if self._needs_identity:
             await self._transport.run(self._identify())

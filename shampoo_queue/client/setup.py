@@ -26,7 +26,7 @@ from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.manage.registry import RegistryOperations
 from shampoo_queue.operations.queries.scope import list_grants
-from shampoo_queue.storage.steps import Operation, ScriptCall, Step, Stream, T
+from shampoo_queue.storage.steps import Operation, ScriptCall, Step, Stream
 from shampoo_queue.transport.durability import defer_not_durable
 from shampoo_queue.transport.executor import RedisTransport
 from shampoo_queue.util.safe_logger import SafeLogger
@@ -63,7 +63,7 @@ class DefaultPrincipal:
     def _is_local(self) -> bool:
         return not self.is_named and self.transport.url.startswith(LOCAL_SCHEMES)
 
-    def wrap(self, operation: Operation[T], projects: Sequence[object] = ()) -> Operation[T]:
+    def wrap[T](self, operation: Operation[T], projects: Sequence[object] = ()) -> Operation[T]:
         """Run an operation. `projects` has the project of each entry that it creates, not yet validated."""
         if not self.is_named:
             yield from self._note_projects(projects)
@@ -221,7 +221,7 @@ class DefaultPrincipal:
         error.args = (error.message,)
 
 
-def _drive(operation: Operation[T], send: Callable[[Step], Operation[Any]]) -> Operation[T]:
+def _drive[T](operation: Operation[T], send: Callable[[Step], Operation[Any]]) -> Operation[T]:
     """Run an operation, but pass each step that it yields to ``send``, and resume it with the reply or error."""
     resume: Callable[[Any], Step] = operation.send
     value = None

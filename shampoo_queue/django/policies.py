@@ -1,7 +1,7 @@
 """The options of single tasks: retries, limits and schedules."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypedDict, TypeVar, Unpack
+from typing import Any, TypedDict, Unpack
 
 from django.tasks.base import Task
 
@@ -14,8 +14,6 @@ from shampoo_queue.operations import schedules
 from shampoo_queue.operations.calls.arguments import encode_job_options
 from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.worker.handlers import ExceptionClasses, check_handler_options
-
-T = TypeVar("T")
 
 
 class TaskOptions(TypedDict, total=False):
@@ -49,7 +47,7 @@ _options: dict[str, dict[str, Any]] = {}
 _cron_tasks: dict[str, Task] = {}
 
 
-def task_options(**options: Unpack[TaskOptions]) -> Callable[[T], T]:
+def task_options[T](**options: Unpack[TaskOptions]) -> Callable[[T], T]:
     """Return a decorator that gives a task its own options. Put it above ``@task``.
 
     It returns the task unchanged, so other backends ignore it. For a task of another package, call it in one of your

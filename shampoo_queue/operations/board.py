@@ -4,6 +4,7 @@ The cost of reading a column is bounded, however many lanes, jobs or notes there
 """
 
 from dataclasses import dataclass
+from itertools import batched
 from typing import Any
 
 from shampoo_queue.contract import limit
@@ -86,8 +87,7 @@ def read_column(caller: Caller, /, state: str, review_state: str | None = None, 
     if state in ("open", "in_progress"):
         shown.reverse()
     cards = []
-    for start in range(0, len(shown), _LANES_PER_CALL):
-        batch = shown[start : start + _LANES_PER_CALL]
+    for batch in batched(shown, _LANES_PER_CALL, strict=False):
         lane_ids = [lane["lane_id"] for lane in batch]
         replies = yield from run_query(caller, "lane_cards", str(_PREVIEW_BYTES), *lane_ids)
         cards += [_decode_card(lane, reply) for lane, reply in zip(batch, replies, strict=True) if reply]

@@ -15,13 +15,13 @@ from shampoo_queue.contract import (
     limit,
 )
 from shampoo_queue.contract.errors import UnknownLane
-from shampoo_queue.contract.results import LaneEntry, LaneInfo
+from shampoo_queue.contract.results import LaneEntry, LaneInfo, ToolReply
 from shampoo_queue.contract.states import LaneState, MergeOutcome, ReviewDecision
 from shampoo_queue.contract.text import INVALID_ID, encode_id
 from shampoo_queue.operations.calls.arguments import ScriptArgs, new_id
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
-from shampoo_queue.operations.calls.tool_script import Fields, R, Reply, ToolScript
+from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.lanes import decode_listed_lane, read_lane
 from shampoo_queue.operations.queries.scope import Scope, run_query
@@ -72,7 +72,7 @@ class _OutdatedError(Exception):
     """The lane has changed since the version that the call named."""
 
 
-class _Change(ToolScript[R]):
+class _Change[R: ToolReply](ToolScript[R]):
     """Changes a lane's execution, review or merge state. The last item of the reply is the new state."""
 
     field: ClassVar[str]  # the name of that state in the result

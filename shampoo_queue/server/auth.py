@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Concatenate, ParamSpec, Protocol
+from typing import Concatenate, Protocol
 
 from cachetools import LRUCache, TTLCache, cached
 from starlette.requests import Request
@@ -29,10 +29,9 @@ from shampoo_queue.server.redis_clients import Backend
 from shampoo_queue.server.safe_logging import log
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_text
-from shampoo_queue.storage.steps import Operation, ScriptCall, T
+from shampoo_queue.storage.steps import Operation, ScriptCall
 from shampoo_queue.transport.retry import advise_on_schema
 
-P = ParamSpec("P")
 _CACHE_SIZE = 10_000
 
 
@@ -118,7 +117,9 @@ class RequestContext:
                 hint = f"this needs a token with the tools scope, not {held}; tools:read can only read"
             raise errors.Denied(hint or f"this needs a token with the {scope} scope, not {held}")
 
-    async def run(self, op: Callable[Concatenate[Caller, P], Operation[T]], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run[**P, T](
+        self, op: Callable[Concatenate[Caller, P], Operation[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         """Run an operation as the caller.
 
         If it fails before a script has checked the token, check the token now. An invalid token then raises
@@ -134,7 +135,7 @@ class RequestContext:
                 await self.verify_if_reachable()
             raise
 
-    async def execute(self, operation: Operation[T]) -> T:
+    async def execute[T](self, operation: Operation[T]) -> T:
         """Run an operation in the caller's profile, counting authentication failures."""
         try:
             return await self.queue.execute(operation)

@@ -2,14 +2,12 @@
 
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from cachetools import LRUCache
 
 from shampoo_queue.contract.errors import RateLimited, Unavailable
 from shampoo_queue.util.clock import now
 
-T = TypeVar("T")
 Principal = tuple[str, str]  # profile and client ID
 
 SMALL_BODY_BYTES = 64 * 1024
@@ -96,7 +94,7 @@ class Ticket:
         self._usage.body_bytes += extra
         self._body_bytes = body_bytes
 
-    async def wait(self, receive: Callable[[], Awaitable[T]]) -> T:
+    async def wait[T](self, receive: Callable[[], Awaitable[T]]) -> T:
         """Await the client's next message. Meanwhile the request does not count against the concurrency limit."""
         self._add_active(-1)
         try:

@@ -8,7 +8,7 @@ from shampoo_queue.client import AsyncShampoo
 from shampoo_queue.client.environment import Environment
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.steps import Command, Operation, T, run_step
+from shampoo_queue.storage.steps import Command, Operation, run_step
 from shampoo_queue.transport.async_io import AsyncTransport
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.util.clock import now
@@ -50,7 +50,7 @@ class Backend:
         """Run a Redis command on the shared keys and return its reply. Raises as `execute` does."""
         return await self.execute(run_step(Command(command)))
 
-    async def execute(self, operation: Operation[T]) -> T:
+    async def execute[T](self, operation: Operation[T]) -> T:
         """Run an operation on the shared keys. Raises `Unavailable` if too many are waiting."""
         if self._pending_commands >= _MAX_PENDING_COMMANDS:
             raise Unavailable("too many credentials are being checked")

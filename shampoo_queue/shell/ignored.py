@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache, cached_property
-from itertools import islice
+from itertools import batched
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
@@ -58,8 +58,7 @@ class IgnoreRules:
         """
         was_committed = cache(lambda rule: self._was_committed(rule, commit))
         selected = set()
-        remaining = iter(paths)
-        while batch := list(islice(remaining, BATCH_SIZE)):
+        for batch in batched(paths, BATCH_SIZE, strict=False):
             for tree in self._trees:
                 for path, rule in _match(Git(tree), tree / ".git", batch):
                     if os.path.lexists(tree / path) or not was_committed(rule):

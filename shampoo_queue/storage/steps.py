@@ -7,9 +7,7 @@ synchronous and the asyncio client.
 from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 MAX_CHUNK_BYTES = 2**20
 
@@ -116,7 +114,7 @@ class DurableReply(list[Any]):
 RedisRequest = ScriptCall | Command | BlockingPop
 # A list of requests is pipelined. Its reply is a list with a reply or a `ShampooError` for each request, in order.
 Step = RedisRequest | RemoteCall | Sleep | Watch | Stream | list[RedisRequest]
-Operation = Generator[Step, Any, T]
+type Operation[T] = Generator[Step, Any, T]
 
 
 def run_step(step: Step) -> Operation[Any]:
@@ -124,7 +122,7 @@ def run_step(step: Step) -> Operation[Any]:
     return (yield step)
 
 
-def split_chunks(items: Iterable[T], size_of: Callable[[T], int], max_items: int) -> Iterator[list[T]]:
+def split_chunks[T](items: Iterable[T], size_of: Callable[[T], int], max_items: int) -> Iterator[list[T]]:
     """Split items into chunks of at most ``max_items`` and `MAX_CHUNK_BYTES`. A larger item gets its own chunk."""
     chunk: list[T] = []
     chunk_size = 0

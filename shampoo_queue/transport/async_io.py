@@ -14,7 +14,7 @@ from redis.exceptions import TimeoutError as RedisTimeoutError
 
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.storage.keys import build_key
-from shampoo_queue.storage.steps import BlockingPop, Command, Operation, ScriptCall, T, Watch, run_step
+from shampoo_queue.storage.steps import BlockingPop, Command, Operation, ScriptCall, Watch, run_step
 from shampoo_queue.transport.base import PerLoop
 from shampoo_queue.transport.durability import DurabilityLevel
 from shampoo_queue.transport.executor import CHECK_SECONDS, RedisTransport, split_calls
@@ -41,7 +41,7 @@ class AsyncTransport(RedisTransport):
     async def start(self, waits_for_restart: bool = False) -> None:
         await self._ensure_started(self.retry_seconds, always_retry=waits_for_restart)
 
-    async def run(self, operation: Operation[T]) -> T:
+    async def run[T](self, operation: Operation[T]) -> T:
         await self._ensure_started(self.retry_seconds, always_retry=True)
         return await super().run(operation)
 

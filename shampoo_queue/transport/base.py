@@ -10,10 +10,10 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Generic
+from typing import Any
 
 from shampoo_queue.contract.errors import ShampooError
-from shampoo_queue.storage.steps import Operation, OperationCancelled, Step, T
+from shampoo_queue.storage.steps import Operation, OperationCancelled, Step
 
 CLEANUP_SECONDS = 0.5
 
@@ -28,7 +28,7 @@ class Transport(ABC):
     def url(self) -> str:
         """The server's name, without secrets."""
 
-    async def run(self, operation: Operation[T]) -> T:
+    async def run[T](self, operation: Operation[T]) -> T:
         """Run an operation and return its result. If interrupted, try once to send its cleanup call."""
         try:
             step = next(operation)
@@ -77,7 +77,7 @@ async def sleep(seconds: float, *, asynchronous: bool) -> None:
         time.sleep(seconds)
 
 
-def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Return the result of a blocking transport's coroutine."""
     try:
         coroutine.send(None)
@@ -87,13 +87,13 @@ def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("a blocking transport must not suspend")
 
 
-class PerLoop(Generic[T]):
+class PerLoop[T]:
     """One resource for each event loop in each process. It is closed at the latest when its loop ends."""
 
     def __init__(self, create: Callable[[], T], close: Callable[[T], Awaitable[None]]) -> None:
         self._create = create
         self._close = close
-        self._entries: dict[tuple[int, asyncio.AbstractEventLoop], tuple[T, AsyncGenerator[None, None]]] = {}
+        self._entries: dict[tuple[int, asyncio.AbstractEventLoop], tuple[T, AsyncGenerator[None]]] = {}
 
     def get(self) -> T | None:
         """Return the running loop's resource if it is open."""
@@ -110,7 +110,7 @@ class PerLoop(Generic[T]):
 
         # Use an async generator to close the resource when the loop ends. An event loop has no shutdown hook, but
         # `asyncio.run` closes suspended async generators, which runs this `finally`.
-        async def close_with_loop() -> AsyncGenerator[None, None]:
+        async def close_with_loop() -> AsyncGenerator[None]:
             try:
                 yield
             finally:

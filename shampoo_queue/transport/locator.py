@@ -9,7 +9,7 @@ from typing import Any
 from redis.exceptions import RedisError
 
 from shampoo_queue.contract.errors import ConfigurationError, EngineError, Unavailable
-from shampoo_queue.storage.steps import Command, T
+from shampoo_queue.storage.steps import Command
 from shampoo_queue.transport.base import sleep
 from shampoo_queue.transport.retry import Call
 from shampoo_queue.transport.route import Route, warn_once
@@ -72,7 +72,7 @@ class Locator:
             log.debug("%s is still unreachable: %s", self.route.name, failure)
         await self._finish_search()
 
-    async def call(self, method: Callable[..., T], *arguments: Any) -> T:
+    async def call[T](self, method: Callable[..., T], *arguments: Any) -> T:
         """Call a method of the route that may block, without blocking an event loop."""
         if self._asynchronous:
             return await asyncio.to_thread(method, *arguments)

@@ -213,7 +213,7 @@ def mask_response(body: bytes, secrets: Iterable[bytes]) -> bytes:
     return text
 
 
-def _replace_secrets(text: AnyStr, secrets: Iterable[AnyStr], mask: AnyStr) -> AnyStr:
+def _replace_secrets[AnyStr: (bytes, str)](text: AnyStr, secrets: Iterable[AnyStr], mask: AnyStr) -> AnyStr:
     for secret in secrets:
         head = secret[:HEAD_BYTES]
         start = text.find(head)

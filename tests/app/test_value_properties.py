@@ -136,7 +136,7 @@ def matches(sent: Any, received: Any) -> bool:
         return sent.keys() == received.keys() and all(matches(sent[key], received[key]) for key in sent)
     if sent[:1] == (int,) and received[:1] == (float,):
         return int(sent[1]) == float(received[1])
-    return len(sent) == len(received) and all(map(matches, sent, received))
+    return len(sent) == len(received) and all(map(matches, sent, received, strict=True))
 
 
 @examples

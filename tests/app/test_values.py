@@ -9,7 +9,7 @@ from enum import Enum, IntEnum
 from functools import cached_property
 from math import inf, nan
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NotRequired, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict, TypeVar
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -134,13 +134,13 @@ class HiddenDay(BaseModel):
     day: date = Field(default_factory=date.today, exclude=True)
 
 
-class Box(BaseModel, Generic[T]):
+class Box[T](BaseModel):
     item: T
 
 
 class Tree(BaseModel):
     label: str = "leaf"
-    children: list["Tree"] = []
+    children: list[Tree] = []
 
 
 @dataclass
@@ -168,7 +168,7 @@ class Envelope:
 @pydantic.dataclasses.dataclass(config=ConfigDict(alias_generator=to_camel))
 class Parcel:
     last_event: Event
-    inner: "Parcel | None" = None
+    inner: Parcel | None = None
 
 
 @pydantic.dataclasses.dataclass
@@ -186,7 +186,7 @@ class Row(TypedDict):
     second: NotRequired[Update]
 
 
-def changed(value: T, change: Any) -> T:
+def changed[T](value: T, change: Any) -> T:
     change(value)
     return value
 
@@ -304,7 +304,7 @@ class Tagged(BaseModel):
 
 @dataclass
 class Listed:
-    tags: "Sequence[str]"
+    tags: Sequence[str]
 
 
 @pytest.mark.parametrize(

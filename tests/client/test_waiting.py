@@ -14,7 +14,7 @@ import pytest
 from shampoo_queue import AsyncClient, AsyncShampoo, Client
 from shampoo_queue.contract import JobClaimResult, errors
 from shampoo_queue.operations.jobs import waiting
-from shampoo_queue.storage.steps import BlockingPop, Operation, Sleep, T
+from shampoo_queue.storage.steps import BlockingPop, Operation, Sleep
 from tests.client.helpers import JOB, TIMEOUT, count_commands, each_topology, flush_scripts, server_stat
 from tests.operations.waiters import TTL_MS, Waiters
 from tests.support.client_modes import ClientMode
@@ -44,7 +44,7 @@ class FakeTime:
     def monotonic(self) -> float:
         return (self._clock.now - self._start_ms) / 1000
 
-    def _intercept(self, operation: Operation[T]) -> Operation[T]:
+    def _intercept[T](self, operation: Operation[T]) -> Operation[T]:
         reply = None
         while True:
             try:

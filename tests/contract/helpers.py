@@ -2,7 +2,7 @@
 
 import uuid
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, ParamSpec
+from typing import Any
 
 import pytest
 
@@ -10,8 +10,6 @@ from shampoo_queue import Client, ToolError, ToolResult
 from shampoo_queue.contract import BY_NAME, COMMON_ERRORS, JobClaimResult
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
 from tests.support.queue import Clock, Queue
-
-P = ParamSpec("P")
 
 PROJECT = "p"
 MISSING = "00000000-0000-4000-8000-000000000000"
@@ -45,7 +43,7 @@ def expected_by_role(result: str, **overrides: str) -> dict[str, str]:
     return results | {role.replace("_", " "): other for role, other in overrides.items()}
 
 
-def result_code(call: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> str:
+def result_code[**P](call: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> str:
     """Make a call and return its error code, or `done` if it succeeds."""
     try:
         call(*args, **kwargs)
@@ -60,7 +58,7 @@ def unchanged(queue: Queue, before: dict[str, Any]) -> bool:
     return now.items() <= before.items() and all(":replay:" in key for key in before.keys() - now.keys())
 
 
-def rejected(queue: Queue, code: str, call: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> CallError:
+def rejected[**P](queue: Queue, code: str, call: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> CallError:
     """Assert that a call fails with `code` and changes no key. Return the error."""
     before = queue.contents()
     error = _expect_error(code, call, *args, **kwargs)
@@ -78,7 +76,7 @@ def rejected_identically(
     assert queue.contents() == before, f"{code} changed something"
 
 
-def _expect_error(code: str, call: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> CallError:
+def _expect_error[**P](code: str, call: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> CallError:
     with pytest.raises(CallError) as caught:
         call(*args, **kwargs)
     error = caught.value

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable, Mapping, Sequence
 from itertools import count
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from shampoo_queue import Client, JobOutcome
 from shampoo_queue.contract.results import JobClaimResult, JobInfo
@@ -15,8 +15,6 @@ from shampoo_queue.operations.queries.records import list_jobs
 from shampoo_queue.storage.steps import Operation
 from tests.support.queue import Queue
 
-T = TypeVar("T")
-
 # The principals of add_principals.
 WILDCARD = Caller("star")
 PROJECT_A = Caller("a")
@@ -24,7 +22,7 @@ PROJECT_A = Caller("a")
 MISSING_ID = "6f2f1a52-0000-4000-8000-000000000000"
 
 
-def read_pages(read: Callable[..., Page[T]], **filters: Any) -> list[T]:
+def read_pages[T](read: Callable[..., Page[T]], **filters: Any) -> list[T]:
     """Return the entries of every page of a listing."""
     entries: list[T] = []
     cursor = None
@@ -47,7 +45,7 @@ def count_commands(queue: Queue) -> int:
     return sum(map(int, re.findall(r"^cmdstat_(?!hello)[hzx]\w+:calls=(\d+)", stats, re.MULTILINE)))
 
 
-def after_each_step(operation: Operation[T], callback: Callable[[int], object]) -> Operation[T]:
+def after_each_step[T](operation: Operation[T], callback: Callable[[int], object]) -> Operation[T]:
     """Run an operation, passing each step's index to ``callback`` once its reply has arrived."""
     reply, steps = None, count()
     while True:

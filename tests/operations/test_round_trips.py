@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -15,10 +15,8 @@ from shampoo_queue.transport.sync_io import SyncTransport
 from tests.support.cli import Cli
 from tests.support.queue import Queue
 
-T = TypeVar("T")
 
-
-def count_round_trips(call: Callable[[], T]) -> tuple[int, T]:
+def count_round_trips[T](call: Callable[[], T]) -> tuple[int, T]:
     with mock.patch.object(
         SyncTransport, "_send_pipeline", autospec=True, side_effect=SyncTransport._send_pipeline
     ) as spy:

@@ -151,7 +151,7 @@ def test_loopback_is_never_dialed_in_any_notation(host: str, sink: Sink) -> None
     send(sink.uri())  # connections are accepted in order, so any earlier one has now been counted
     assert sink.connections == 1
     # Some systems do not resolve every notation.
-    assert result.text in ("network: the name does not resolve",) or result.text.startswith("blocked: ")
+    assert result.text == "network: the name does not resolve" or result.text.startswith("blocked: ")
     assert host not in result.text
 
 

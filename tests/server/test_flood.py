@@ -7,6 +7,7 @@ import socket
 import ssl
 import subprocess
 import time
+from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import cycle
@@ -56,7 +57,9 @@ def test_valid_calls_succeed_in_bounded_memory(
 ) -> None:
     raise_open_file_limit()
     command = [*PROGRAM, "serve", "--url", queue.engine.url, "--port", "0", "--json"]
-    connect = partial(http.client.HTTPConnection, "localhost", timeout=TIMEOUT_SECONDS)
+    connect: Callable[..., http.client.HTTPConnection] = partial(
+        http.client.HTTPConnection, "localhost", timeout=TIMEOUT_SECONDS
+    )
     if tls:
         pem = str(write_certificate(tmp_path))
         command += ["--tls-cert", pem, "--tls-key", pem]

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx2
 import pytest
@@ -17,7 +17,6 @@ from tests.support.proxy import Kind, Proxy
 from tests.support.queue import Clock, Queue
 from tests.support.retention import prune_jobs, set_retention
 
-E = TypeVar("E", bound=ToolError)
 JOB: dict[str, Any] = {"kind": "k", "project": "p"}
 DAY = 86_400
 CREATES: dict[str, Callable[[Client], Any]] = {
@@ -42,7 +41,7 @@ class Producer:
         return first_error(lambda: create(self.client), Unavailable)
 
 
-def first_error(call: Callable[[], Any], expected: type[E]) -> E:
+def first_error[E: ToolError](call: Callable[[], Any], expected: type[E]) -> E:
     """Return the error of a call, or of the first job of a bulk call."""
     try:
         error = call()[0]

@@ -74,7 +74,7 @@ def describe_operation(operation: RemoteOperation) -> Lines:
         optional = "" if parameter.default is parameter.empty else "?"
         place = "hints" if parameter.name in operation.hints else "arguments"
         yield from describe_type(f"{place}.{parameter.name}{optional}", hints[parameter.name])
-    _step, _step_reply, returned = get_args(hints["return"])
+    (returned,) = get_args(hints["return"])
     yield from describe_type("reply", returned)
 
 

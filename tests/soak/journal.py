@@ -8,15 +8,13 @@ import marshal
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from shampoo_queue import Shampoo, ShampooError
 from shampoo_queue.contract.errors import CallError
 from shampoo_queue.storage.steps import Operation, ScriptCall, Step, Stream
 from tests.soak.decoding import DECODERS, Record
 from tests.soak.model import UNKNOWN
-
-T = TypeVar("T")
 
 
 class Journal:
@@ -26,7 +24,7 @@ class Journal:
         self._file = path.open("ab", buffering=0)
         self._ids = itertools.count(1)
 
-    def record(self, operation: Operation[T]) -> Operation[T]:
+    def record[T](self, operation: Operation[T]) -> Operation[T]:
         """Wrap an operation, recording its script calls without changing its behavior."""
         resume, reply = operation.send, None
         while True:
@@ -94,7 +92,7 @@ class RecordingQueue(Shampoo):
         queue._journal = Journal(journal)
         return queue
 
-    def execute(self, operation: Operation[T]) -> T:
+    def execute[T](self, operation: Operation[T]) -> T:
         return super().execute(self._journal.record(operation) if self._journal else operation)
 
     def close(self) -> None:

@@ -18,7 +18,7 @@ from shampoo_queue import AsyncShampoo
 from shampoo_queue.cli.invocation import ExitStatus
 from shampoo_queue.cli.root import run as run_command
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.storage.steps import Operation, T
+from shampoo_queue.storage.steps import Operation
 from shampoo_queue.worker import Fail, Job, Release, Worker
 from tests.soak import progress
 from tests.soak.journal import Journal
@@ -143,7 +143,7 @@ def run_http_server(session: Session) -> None:
     journal = Journal(config.journal)
 
     class RecordingBackend(AsyncShampoo):
-        async def execute(self, operation: Operation[T]) -> T:
+        async def execute[T](self, operation: Operation[T]) -> T:
             return await super().execute(journal.record(operation))
 
     command = ["--url", config.url, "serve", "--port", str(config.http_port)]

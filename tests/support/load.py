@@ -4,7 +4,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from shampoo_queue import Client, Shampoo, admin
 from shampoo_queue.contract.errors import JobAlreadyTerminal, JobNotClaimed, LeaseExpired, Unavailable
@@ -12,7 +12,6 @@ from shampoo_queue.operations.queries.history import Event
 from tests.support.queue import Engine, Queue
 from tests.support.servers import wait_until
 
-T = TypeVar("T")
 LEASE_LOST = (LeaseExpired, JobNotClaimed, JobAlreadyTerminal)
 
 
@@ -120,7 +119,7 @@ class Load:
             if not self._leases_may_expire:
                 raise
 
-    def _call(self, method: Callable[..., T], **arguments: Any) -> T:
+    def _call[T](self, method: Callable[..., T], **arguments: Any) -> T:
         return method(**arguments)
 
 
@@ -140,7 +139,7 @@ class RetryingLoad(Load):
         )
         assert not self.errors, self.errors
 
-    def _call(self, method: Callable[..., T], **arguments: Any) -> T:
+    def _call[T](self, method: Callable[..., T], **arguments: Any) -> T:
         while True:
             try:
                 return method(**arguments)

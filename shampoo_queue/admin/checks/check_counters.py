@@ -7,7 +7,7 @@ No event records how groups move, so a wrong `grouped` or `markers` counter show
 
 import re
 from collections.abc import Iterator
-from itertools import islice
+from itertools import batched
 from typing import NamedTuple
 
 from shampoo_queue.admin.checks.reads import (
@@ -79,7 +79,7 @@ def recount(scanner: Scanner) -> bool:
     pruned, last_event = (value or "" for value in guard)
     idle = first_number(newest) == count.start and offset == count.offset
     differences = _differences(scanner, idle=idle)
-    while chunk := list(islice(differences, CHECKS_PER_CALL)):
+    for chunk in batched(differences, CHECKS_PER_CALL, strict=False):
         checks = [IndexCheck(("counter", *difference, pruned, last_event)) for difference in chunk]
         last_event = scanner.check_chunk(checks) or last_event
     return False

@@ -10,11 +10,10 @@ from typing import Any, NamedTuple
 from shampoo_queue.admin.checks.replay import StoredEvent, family_of, parse_event
 from shampoo_queue.operations.queries.history import event_id
 from shampoo_queue.storage import keys
-from shampoo_queue.storage.steps import T
 
 # A command from lua/manage/inspect.lua, a key without the profile's prefix, and the command's arguments.
 Read = tuple[str, ...]
-Reading = Generator[list[Read], list[Any], T]
+type Reading[T] = Generator[list[Read], list[Any], T]
 Check = Reading[None]
 
 # A read returns this instead of a value if its key has the wrong Redis type.

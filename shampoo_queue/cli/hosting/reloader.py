@@ -65,7 +65,7 @@ class Reloader:
         self._outdated = True
 
 
-def _watch(folder: str) -> Generator[list[str], None, None]:
+def _watch(folder: str) -> Generator[list[str]]:
     """Yield the Python files that have changed, or an empty list after `POLL_SECONDS` without a change."""
     logging.getLogger("watchfiles").setLevel(logging.WARNING)
     is_source = watchfiles.PythonFilter()

@@ -21,7 +21,6 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.events import label_event
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.queries.history import list_events
-from shampoo_queue.storage.steps import T
 from shampoo_queue.util.reading import read_file
 
 PAGE_SIZE = contract.limit("history_page")
@@ -147,7 +146,7 @@ def _iter_pages(
 ) -> Iterator[_Page]:
     """Yield up to `limit` events in pages. With `follow`, poll for new ones until stdout is closed."""
 
-    def read(query: Callable[[], T]) -> T:
+    def read[T](query: Callable[[], T]) -> T:
         if follow:
             return retry_during_outage(query)
         return query()

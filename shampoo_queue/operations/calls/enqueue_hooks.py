@@ -2,7 +2,6 @@
 
 import inspect
 from collections.abc import Callable, Mapping
-from typing import TypeVar
 
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
@@ -11,7 +10,6 @@ from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.util.trace import MAX_FIELDS_BYTES, encode_fields, export_context
 
 EnqueueHook = Callable[[], Mapping[str, str | None] | None]
-Hook = TypeVar("Hook", bound=EnqueueHook)
 
 
 class EnqueueHooks:
@@ -20,7 +18,7 @@ class EnqueueHooks:
     def __init__(self) -> None:
         self.functions: list[EnqueueHook] = []
 
-    def add(self, hook: Hook) -> Hook:
+    def add[Hook: EnqueueHook](self, hook: Hook) -> Hook:
         """Register a hook. Raises `ConfigurationError` unless it is a plain function without parameters."""
         if not callable(hook) or inspect.iscoroutinefunction(hook) or _needs_arguments(hook):
             raise ConfigurationError("an enqueue hook must be a plain function, not async, that takes no arguments")

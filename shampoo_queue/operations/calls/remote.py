@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, fields
 from functools import wraps
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import CallError, Internal, InvalidArgument, RequestRejected, Unavailable
@@ -22,7 +22,6 @@ from shampoo_queue.operations.calls.request_ids import Reservation, is_final
 from shampoo_queue.storage.steps import Operation, OperationCancelled, RemoteCall, ScriptCall
 
 AnyOperation = Callable[..., Operation[Any]]
-F = TypeVar("F", bound=AnyOperation)
 
 # Caps the `timeout` of an operation that blocks, to keep its HTTP request below the idle timeout of common proxies.
 MAX_WAIT_SECONDS = 25.0
@@ -49,7 +48,7 @@ class RemoteOperation:
 OPERATIONS: dict[str, RemoteOperation] = {}  # the allowlist, by wire name
 
 
-def remote(
+def remote[F: AnyOperation](
     name: str, /, tool: str, forward: bool = True, hints: tuple[str, ...] = (), **converters: Callable[[Any], Any]
 ) -> Callable[[F], F]:
     """Offer an operation over HTTP. Its first parameter is the caller, and it must not trust the others.

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from itertools import islice
-from typing import Any, ClassVar, Generic, TypeVar
+from itertools import batched
+from typing import Any, ClassVar
 
 from shampoo_queue.contract import BY_NAME, Meta, ToolReply, limit, validate_arguments
 from shampoo_queue.contract.errors import (
@@ -28,14 +28,13 @@ from shampoo_queue.operations.calls.request_ids import (
     is_generated,
     slot_of,
 )
-from shampoo_queue.storage.steps import Operation, OperationCancelled, ScriptCall, T
+from shampoo_queue.storage.steps import Operation, OperationCancelled, ScriptCall
 
-R = TypeVar("R", bound=ToolReply)
 Fields = Mapping[str, Any]
 Reply = list[Any]
 
 
-class ToolScript(Generic[R]):
+class ToolScript[R: ToolReply]:
     """Connects a tool to a Lua script, by default the one of the same name.
 
     Subclasses implement `encode`, and either `decode` or `build_result`.
@@ -210,7 +209,7 @@ def _add_fence(fields: dict[str, Any], fence: int | None) -> None:
         fields["fence"] = check_fence(fields["fence"])
 
 
-def convert_result(run: Callable[[], Operation[Any]], convert: Callable[[Any], T]) -> Operation[T]:
+def convert_result[T](run: Callable[[], Operation[Any]], convert: Callable[[Any], T]) -> Operation[T]:
     """Run an operation and apply `convert` to its result, also to one in `NotDurable` or from a later `resend`."""
     try:
         return convert((yield from run()))
@@ -227,7 +226,7 @@ def decode_meta(reply: Reply, request_id: str | None) -> Meta:
     return Meta(request_id, reply[0] == b"replayed", getattr(reply, "durability", "memory"))
 
 
-def gather(operations: Iterable[Operation[T]]) -> Operation[list[T | ToolError]]:
+def gather[T](operations: Iterable[Operation[T]]) -> Operation[list[T | ToolError]]:
     """Advance operations in lockstep, one pipeline per step, and return each result or error in order."""
     running = list(enumerate(operations))
     results: list[Any] = [None] * len(running)
@@ -251,14 +250,13 @@ def gather(operations: Iterable[Operation[T]]) -> Operation[list[T | ToolError]]
         replies = yield requests
 
 
-def gather_all(operations: Iterable[Operation[T]]) -> Operation[list[T]]:
+def gather_all[T](operations: Iterable[Operation[T]]) -> Operation[list[T]]:
     """Return the results of independent operations, which share round trips a chunk at a time.
 
     An error is raised once its chunk has ended, and the later chunks do not start.
     """
     results: list[T] = []
-    remaining = iter(operations)
-    while chunk := list(islice(remaining, limit("chunk_jobs"))):
+    for chunk in batched(operations, limit("chunk_jobs"), strict=False):
         for result in (yield from gather(chunk)):
             if isinstance(result, ToolError):
                 raise result

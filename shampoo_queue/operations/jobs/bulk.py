@@ -7,7 +7,7 @@ fails, its error's `resend` sends it again, and leaves alone the calls that alre
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from functools import partial
-from typing import Any, Generic
+from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobCreateResult, JobRenewResult
 from shampoo_queue.contract.errors import (
@@ -25,7 +25,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields
 from shampoo_queue.operations.jobs import bulk_base, leases
-from shampoo_queue.operations.jobs.bulk_base import BulkCall, R
+from shampoo_queue.operations.jobs.bulk_base import BulkCall, Request
 from shampoo_queue.operations.jobs.bulk_http import HttpBulkCall
 from shampoo_queue.operations.jobs.bulk_script import ScriptBulkCall, WorkerRequest
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
@@ -217,7 +217,7 @@ def _new_call(caller: Caller) -> BulkCall[Any]:
     return ScriptBulkCall(caller)
 
 
-class _ClaimMany(Generic[R]):
+class _ClaimMany[R: Request]:
     """Claims until it has `count` jobs or none is left. After an error, `run` continues with the same requests."""
 
     def __init__(self, call: BulkCall[R], count: int, filters: Fields) -> None:
@@ -246,7 +246,7 @@ class _ClaimMany(Generic[R]):
         return claims
 
 
-class _FinishAndClaim(Generic[R]):
+class _FinishAndClaim[R: Request]:
     """Records outcomes, then claims until it has a job or none is left. After an error, call `run` again to resume."""
 
     def __init__(self, call: BulkCall[R], outcomes: Iterable[JobOutcome], count: int, filters: Fields) -> None:

@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, JobRenewResult, limit
 from shampoo_queue.contract.errors import ToolError
@@ -39,10 +39,7 @@ class Request:
         self.done = False
 
 
-R = TypeVar("R", bound=Request)
-
-
-class BulkCall(ABC, Generic[R]):
+class BulkCall[R: Request](ABC):
     """Builds and sends the requests for one list of items, and collects a result or error per item.
 
     `filters` are the validated arguments of `job_claim`.

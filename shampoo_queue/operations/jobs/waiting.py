@@ -11,7 +11,7 @@ import secrets
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from shampoo_queue.contract import BatchInfo, JobClaimResult, JobInfo, limit, safe_name
 from shampoo_queue.contract.errors import InvalidArgument, JobFailed, ResultNotStored, Unavailable
@@ -23,8 +23,6 @@ from shampoo_queue.operations.jobs.claim_spec import ANY_KIND, ClaimSpec, check_
 from shampoo_queue.operations.queries import records
 from shampoo_queue.storage.steps import BlockingPop, Operation, OperationCancelled, Sleep, Watch
 from shampoo_queue.util.jitter import uniform
-
-Watched = TypeVar("Watched", JobInfo, BatchInfo)
 
 POLL_SECONDS = limit("wait_poll") / 1000
 _READ_ONLY_POLL_SECONDS = 1.0
@@ -145,7 +143,9 @@ def wait(caller: Caller, job_id: str, *, timeout: float | None = None) -> Operat
     return job
 
 
-def watch_until_ended(watch: Callable[[float], Operation[Watched]], timeout: float | None) -> Operation[Watched]:
+def watch_until_ended[Watched: (JobInfo, BatchInfo)](
+    watch: Callable[[float], Operation[Watched]], timeout: float | None
+) -> Operation[Watched]:
     """Return a job or batch once it has ended, or as it is after `timeout` seconds, however long that is."""
     deadline = deadline_after(timeout)
     while True:
@@ -160,7 +160,7 @@ def watch_job(caller: Caller, job_id: str, timeout: float) -> Operation[JobInfo]
     return watch(partial(caller.run_script, "job_watch"), job_id, partial(records.get_job, caller, job_id), timeout)
 
 
-def watch(
+def watch[Watched: (JobInfo, BatchInfo)](
     script: Callable[[str, str], Operation[Any]], entry_id: str, read: Callable[[], Operation[Watched]], timeout: float
 ) -> Operation[Watched]:
     """Call `read` until a job or batch has ended or the time is up. In between, `script` registers for its end."""

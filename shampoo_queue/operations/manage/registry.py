@@ -24,7 +24,7 @@ from shampoo_queue.operations.queries.paging import encode_cursor
 from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.storage import keys
 from shampoo_queue.storage.codec import decode_hash, decode_text, decode_timestamp
-from shampoo_queue.storage.steps import Command, Operation, T
+from shampoo_queue.storage.steps import Command, Operation
 
 log = logging.getLogger("shampoo_queue")
 
@@ -208,7 +208,7 @@ class RegistryOperations(ProfileOperations):
         """Return all tokens, including revoked and expired ones, oldest first."""
         return self._read_all(Token)
 
-    def read_page(self, record_type: type[T], cursor: str = "") -> Operation[tuple[list[T], str]]:
+    def read_page[T](self, record_type: type[T], cursor: str = "") -> Operation[tuple[list[T], str]]:
         """Return up to 100 records of one type, and the next page's cursor, which is empty at the end."""
         family = record_type.__name__.lower()
         start = encode_cursor(cursor) or "0"
@@ -245,7 +245,7 @@ class RegistryOperations(ProfileOperations):
             raise
         return IssuedToken(token, credential.token_id, principal, scope, decode_timestamp(expires_at_ms))
 
-    def _read_all(self, record_type: type[T]) -> Operation[list[T]]:
+    def _read_all[T](self, record_type: type[T]) -> Operation[list[T]]:
         records, cursor = yield from self.read_page(record_type)
         while cursor:
             page, cursor = yield from self.read_page(record_type, cursor)

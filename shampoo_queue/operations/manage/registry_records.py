@@ -4,7 +4,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from shampoo_queue.storage.codec import decode_timestamp
-from shampoo_queue.storage.steps import T
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +68,7 @@ class IssuedToken:
     expires_at: str
 
 
-def decode_record(record_type: Callable[..., T], record_id: str, stored: dict[str, str]) -> T:
+def decode_record[T](record_type: Callable[..., T], record_id: str, stored: dict[str, str]) -> T:
     """Build a record from its ID, which is its first field, and its Redis hash."""
     _, *names = record_type.__annotations__
     return record_type(record_id, *(_decode_field(name, stored) for name in names))

@@ -7,7 +7,6 @@ had, but nothing else about hidden entries.
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import InvalidArgument
@@ -16,10 +15,9 @@ from shampoo_queue.storage.codec import decode_timestamp
 from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util import clock
 
-T = TypeVar("T")
 # One step of a listing: the server's time, the next cursor, and the entries. Each entry's key is the cursor that
 # continues the listing after that entry.
-ListingStep = tuple[bytes, str, dict[str, T]]
+type ListingStep[T] = tuple[bytes, str, dict[str, T]]
 PAGE_SECONDS = 1.0
 """How long a filtered listing searches before it returns a short page."""
 
@@ -27,7 +25,7 @@ MAX_PAGE_SIZE = 100
 
 
 @dataclass(frozen=True, slots=True)
-class Page(Generic[T]):
+class Page[T]:
     """One page of a listing. A page can be short or empty before the end, so continue until ``cursor`` is empty.
 
     For a search of payloads, ``searched`` is the number that were read for this page.
@@ -39,7 +37,7 @@ class Page(Generic[T]):
     searched: int = 0
 
 
-def fill_page(
+def fill_page[T](
     read: Callable[[str, int], Operation[ListingStep[T]]], cursor: str, limit: int, seconds: float
 ) -> Operation[Page[T]]:
     """Call ``read`` with a cursor and a count until the page is full, the listing ends or the time is up."""

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
+from itertools import batched
 
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
 from shampoo_queue.contract.results import JobInfo
@@ -81,8 +82,7 @@ class Selection:
         # them in the order they were listed, which is newest first.
         newest_first = sorted(self.events.items(), key=lambda item: item[1], reverse=True)
         oldest_first = newest_first[::-1]
-        for start in range(0, len(oldest_first), 100):
-            yield dict(oldest_first[start : start + 100])
+        yield from map(dict, batched(oldest_first, 100, strict=False))
 
 
 def describe_action(action: str, jobs: str) -> str:

@@ -128,8 +128,7 @@ def add_group_waits(scope: Scope, tally: Tally, *, thorough: bool = False) -> Op
     queues = tally.queues
     has_more = False
     projects = sorted({queue.project for queue in queues.values() if queue.grouped})
-    for start in range(0, len(projects), _PROJECTS_PER_CALL):
-        batch = projects[start : start + _PROJECTS_PER_CALL]
+    for batch in itertools.batched(projects, _PROJECTS_PER_CALL, strict=False):
         offset = 0
         for pages_read in itertools.count(1):
             offset, rows = yield from run_query(scope, "group_waits", str(offset), *batch)

@@ -7,7 +7,7 @@ request arrived. Any form that is submitted in a profile outdates that profile's
 import asyncio
 import hashlib
 from collections.abc import Callable, Hashable
-from typing import Any, Concatenate, NamedTuple, ParamSpec, cast
+from typing import Any, Concatenate, NamedTuple, cast
 from weakref import WeakValueDictionary
 
 import orjson
@@ -17,10 +17,8 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.queries.scope import Rights, read_rights
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui.outcomes import Outcomes
-from shampoo_queue.storage.steps import Operation, T
+from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util import clock
-
-P = ParamSpec("P")
 
 KEEP_SECONDS = 2.0  # the interval of a tab's refreshes
 MAX_RESULTS = 64
@@ -57,7 +55,7 @@ class SharedQueries:
         self._rights: Rights | None = None
         self._audience = b""
 
-    async def run(
+    async def run[**P, T](
         self, query: Callable[Concatenate[Caller, P], Operation[T]], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Like `RequestContext.run`, for a query that depends only on the caller's rights. Do not change its result.

@@ -6,6 +6,7 @@ Each sort of call has its own thread, so a slow claim delays no renewal, and a l
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import batched
 from typing import Protocol, cast
 
 from shampoo_queue.client import Client
@@ -253,8 +254,8 @@ class QueueCalls:
         batch_size = limit("chunk_jobs")
         errors: list[CallError | None] = []
         with suppress(ToolError):
-            for start in range(0, len(changes), batch_size):
-                errors += self._report_progress(changes[start : start + batch_size])
+            for batch in batched(changes, batch_size, strict=False):
+                errors += self._report_progress(list(batch))
         self._post(self._machine.jobs.progress_sent, command.reports, errors)
 
     def _report_progress(self, changes: list[tuple[JobClaimResult, Progress | None]]) -> list[CallError | None]:

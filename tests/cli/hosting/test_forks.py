@@ -157,7 +157,7 @@ def test_child_does_not_keep_a_log_lock_that_processes_share(harness: Harness, t
 
 
 FORK_DURING_A_WAKE_UP = """
-import contextlib, multiprocessing, sys
+import multiprocessing, sys
 
 FORK = multiprocessing.get_context("fork")
 

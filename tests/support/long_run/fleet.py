@@ -6,7 +6,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 from urllib.request import ProxyHandler, Request, build_opener
 
 from tests.support.servers import HOST, free_port, spawn, wait_until
@@ -33,9 +33,6 @@ class Member(Protocol):
     def start(self) -> None: ...
 
     def kill(self) -> None: ...
-
-
-M = TypeVar("M", bound=Member)
 
 
 class Program:
@@ -90,7 +87,7 @@ class Fleet:
         self._receiver_port = free_port()
         self.receiver_url = f"http://{HOST}:{self._receiver_port}"
 
-    def start(self, name: str, member: M) -> M:
+    def start[M: Member](self, name: str, member: M) -> M:
         """Start a process as a member."""
         self.members[name] = member
         self._stack.callback(member.kill)

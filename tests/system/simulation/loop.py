@@ -3,9 +3,8 @@
 import heapq
 import itertools
 from collections.abc import Callable, Generator
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 NEVER = 10**12
 
 
@@ -17,7 +16,7 @@ class Wait:
         self.process: Process[Any] | None = None
 
 
-Process = Generator[Wait, Any, T]
+type Process[T] = Generator[Wait, Any, T]
 
 
 class Loop:

@@ -7,7 +7,7 @@ from typing import Any
 
 from shampoo_queue.contract.errors import ShampooError, Unavailable
 from shampoo_queue.storage.steps import BlockingPop, Operation, ScriptCall
-from tests.system.simulation.loop import Process, T, Wait
+from tests.system.simulation.loop import Process, Wait
 from tests.system.simulation.server import Server
 
 MISHAPS = ("lost request", "lost reply", "late request", "late reply")
@@ -29,7 +29,7 @@ class Link:
         self._max_delay_ms = max_delay_ms
         self._on_fault = on_fault
 
-    def execute(self, operation: Operation[T]) -> Process[T]:
+    def execute[T](self, operation: Operation[T]) -> Process[T]:
         """Run an operation, like `Client.execute`."""
         reply: Any = None
         while True:

@@ -208,7 +208,7 @@ class Simulation:
 
     def _create(self, plans: list[JobPlan]) -> None:
         parents = [self._choose_parent(plan) for plan in plans]
-        arguments = list(map(_to_arguments, plans, parents))
+        arguments = list(map(_to_arguments, plans, parents, strict=True))
         for plan, each in zip(plans, arguments, strict=True):
             if plan.batch:
                 each["batch_id"] = self._batches[plan.batch].id

@@ -29,7 +29,7 @@ def overstate_free_slots(**fields: Any) -> ClaimSpec:
     spec = ClaimSpec(**fields)
     if spec.ahead and spec.free:
         spec.count = min(100, spec.count + sum(spec.ahead))
-        spec.free = tuple(map(add, spec.free, spec.ahead))
+        spec.free = tuple(map(add, spec.free, spec.ahead, strict=False))
     return spec
 
 

@@ -1,7 +1,7 @@
 """Steps the worker's state machine by hand, with scripted replies."""
 
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 from shampoo_queue.contract import JobClaimResult, Meta
 from shampoo_queue.worker.handler_results import HandlerResult
@@ -19,7 +19,6 @@ from shampoo_queue.worker.state.shared import SharedSlots
 from shampoo_queue.worker.state.slots import Slots
 from tests.worker.handlers import handle
 
-C = TypeVar("C")
 _numbers = count(1)
 
 
@@ -50,7 +49,7 @@ class Driver:
             self.now = min(end, self.machine.wake_at)
             self.commands += self.machine.step(self.now)
 
-    def take(self, command_type: type[C]) -> list[C]:
+    def take[C](self, command_type: type[C]) -> list[C]:
         taken: list[C] = [command for command in self.commands if isinstance(command, command_type)]
         self.commands = [command for command in self.commands if not isinstance(command, command_type)]
         return taken
