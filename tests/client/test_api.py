@@ -17,6 +17,10 @@ from tests.support.client_modes import ClientMode
 from tests.support.queue import Clock, Queue
 
 
+def list_parameters(method: Any) -> list[str]:
+    return [str(parameter) for parameter in inspect.signature(method).parameters.values()]
+
+
 def public_methods(cls: type) -> dict[str, Any]:
     return {name: method for name, method in inspect.getmembers(cls, callable) if not name.startswith("_")}
 
@@ -29,7 +33,7 @@ def test_sync_and_async_classes_have_the_same_documented_methods(sync_class: typ
     assert public_methods(sync_class).keys() == public_methods(async_class).keys()
     for name, method in public_methods(sync_class).items():
         async_method = getattr(async_class, name)
-        assert inspect.signature(method).parameters == inspect.signature(async_method).parameters
+        assert list_parameters(method) == list_parameters(async_method)
         assert method.__doc__, name
         assert not inspect.iscoroutinefunction(method)
         assert inspect.iscoroutinefunction(async_method) == (name not in ("connect", "client", "on_enqueue"))

@@ -22,6 +22,7 @@ _LEAVES: dict[Any, str] = {
     **{result_type: f"<{name}>" for result_type, name in WIRE_NAMES.items()},
     ToolResult: "<tool result>",
     NoneType: "null",
+    None: "null",  # as the argument of a type alias
     Any: "any",
     bool: "boolean",
     int: "integer",
