@@ -19,6 +19,7 @@ CONTEXT_CHARS = 8_192  # how much text around a cut is read, so that a credentia
 SEARCHED_BYTES = 8192  # how much of a response is searched
 HEAD_BYTES = 64  # how much of a secret is searched for; the rest is compared only where this part is found
 
+# The large patterns are strings, which `re` compiles on first use. Most commands need none of them.
 _TOKEN = re.compile(r"(shp_[0-9A-Za-z]{12}_)[0-9A-Za-z*]+|shp_[0-9A-Za-z_*]+")
 
 _SCHEME_END = re.compile(r"(://|:\\{1,4}/\\{1,4}/)")  # JSON may escape the slashes
@@ -30,14 +31,14 @@ _PORT = r"[0-9]{1,5} | port | %[sd] | <\w*port> | \$ \w*port | \$? \{ [\w.]* (?:
 _USER_AND_COLON = re.compile(
     rf"[^:\[]*+ : (?! (?:{_PORT}) (?: [,:;.)\]}}>'`\\\x1b] | $ ) | $ )", re.IGNORECASE | re.VERBOSE
 )
-_PARAMETER = re.compile(r'(?P<separator>[?&#])(?P<name>[^=?&#\s"]++)=(?P<value>[^&\s"]++)')
+_PARAMETER = r'(?P<separator>[?&#])(?P<name>[^=?&#\s"]++)=(?P<value>[^&\s"]++)'
 _PUNCTUATION = "\\':,)]}>"
 
 # Suffixes of the names of secret headers and fields. There are two patterns because an unquoted "name: value" is masked
 # only for a header or as a whole line. Field names also occur in ordinary messages, such as "invalid token: ...".
 _HEADER = r"authorization|cookie|api[-_]?key|(?<!idempotency)-(?:key|token|secret|password|auth|signature)"
 _FIELD = rf"{_HEADER}|token|secret|pass(?:word|wd|phrase)|(?<=[_;])pwd|(?<=db_)pass|(?:access|secret|private)_?key"
-_SECRET_NAME = re.compile(rf"(?:{_FIELD})$", re.IGNORECASE)
+_SECRET_NAME = rf"(?i)(?:{_FIELD})$"
 # The end of a variable's name such as STRIPE_KEY, unless the word before it shows that it is only an identifier.
 _IDENTIFYING_WORDS = (
     "CACHE DEDUP FOREIGN GROUP IDEMPOTENCY LOCK LOOKUP OBJECT PARTITION PRIMARY PUBLIC ROUTING SHARD SORT UNIQUE"
@@ -46,8 +47,7 @@ _NOT_IDENTIFYING = "".join(f"(?<!{word})" for word in _IDENTIFYING_WORDS.split()
 _NAME = rf"{_FIELD}|(?-i:(?=_KEY){_NOT_IDENTIFYING}_KEY)"
 _HINTS = re.compile(rf"""(?=[acpst-])(?:{_FIELD})\\*+["']?\s*+[:=,]|bearer """)
 # Names that are secret only in a URL's query. A short `code` is a country or a status, and not one of OAuth.
-_SECRET_PARAMETER = re.compile(
-    rf"""
+_SECRET_PARAMETER = rf"""(?ix)
     (?P<separator> [?&\#] )
     (?P<name>
         [^=?&\#\s"]*? (?:
@@ -57,9 +57,7 @@ _SECRET_PARAMETER = re.compile(
         | (?:amp;)? (?: key | code (?= =[^&\s"]{{6}} ) )
     )
     = (?P<value> [^&\s"]++ )
-    """,
-    re.IGNORECASE | re.VERBOSE,
-)
+    """
 # What source code has in place of a value. Tracebacks and the output of tests and compilers quote such code.
 _CODE = r"""
     (?: (?-i: None | null | nil | undefined | [Tt]rue | [Ff]alse | &?str | bytes | [Ss]tring | Optional\[str\]
@@ -68,8 +66,7 @@ _CODE = r"""
       | [a-z_.]++ (?: \(\) | [(\[] ["'] )   # a call or a lookup
     )
 """
-_QUOTED_VALUE = re.compile(
-    rf"""
+_QUOTED_VALUE = rf"""(?isx)
     (?P<name>
         (?: (?:{_NAME}) (?:\\*+["'])? \s*+ (?:=>|[:=])
           | (?:{_HEADER}) \\*+["'] \s*+ , (?: \s*+ \\*+["']value\\*+["'] \s*+ : )?   # a pair, or a name and a value
@@ -79,11 +76,8 @@ _QUOTED_VALUE = re.compile(
     .*? (?P<end>
         (?(list) (?: (?<!\\) (?P=quote) \s*+ \] | \] [,;)}}]*+ \n ) | (?: (?<!\\) (?P=quote) | \n ) ) | \Z
     )
-    """,
-    re.IGNORECASE | re.VERBOSE | re.DOTALL,
-)
-_BARE_VALUE = re.compile(
-    rf"""
+    """
+_BARE_VALUE = rf"""(?ix)
     (?P<header>
         (?: authorization | cookie | (?<![\w/-]) (?!-) [\w-]*? (?:{_HEADER}) )   # not /run/api-token or --tls-key
         : [ \t]*+
@@ -95,9 +89,7 @@ _BARE_VALUE = re.compile(
     | (?P<setting> (?<![^\r\n]) [ \t]*+ [\w.-]*? (?:{_NAME}) [ ]*+ [:=] [ ]++ )   # a line of a YAML or INI file
         (?= \S*? [0-9] ) (?= \S*? [a-z] ) [^\s"'.,()\[\]{{}}]++ (?![^\r\n])   # letters and digits, and not code
     | (?P<scheme> \b bearer \ ) [\w.~+/=-]{{16,}}+
-    """,
-    re.IGNORECASE | re.VERBOSE,
-)
+    """
 
 # The value of an option in a command line, unless it is a variable.
 _QUOTE = r"""\\{0,3} ["']"""
@@ -112,25 +104,19 @@ _PROSE = """
     | required | missing | invalid | expired | given | provided | specified
     | TEXT | VALUE | PASSWORD | TOKEN
 """
-_SECRET_OPTION = re.compile(
-    rf"""
+_SECRET_OPTION = rf"""(?x)
     (?P<option>
         -- (?<![\w-]--) (?! no- | ask- ) (?:\w++-)*?
         (?: pass(?:word|wd|phrase) | token | secret | (?:api|access|secret)-?key ) [ ]   # a help text has more spaces
     )
     (?! [-<\[(=] | (?:{_PROSE}) [,.:;\])]? (?!\S) ) {_ARGUMENT}
-    """,
-    re.VERBOSE,
-)
+    """
 # Other programs have a `-u` too, so it is searched for only from `curl` to the end of that command.
 _CURL_COMMAND = re.compile(r"\bcurl\b (?: \\\n | (?! [|&;] [ ]++ [\w./-]++ [ ] ) . )*+", re.VERBOSE)
-_CURL_USER = re.compile(
-    rf"""
+_CURL_USER = rf"""(?x)
     (?P<option> (?<![^\s"']) (?: (?: -[a-zA-Z]*[uU] | --(?:proxy-)?user ) (?: [ ]++ | = | {_QUOTE} , [ ]*+ ) | -u ) )
     (?= (?:{_QUOTE})? [^\s:"']*+ : (?! {_CODE} ) ) {_ARGUMENT}
-    """,
-    re.VERBOSE,
-)
+    """
 # The address of a MySQL database in Go, as in user:password@tcp(host:3306)/shop.
 _GO_DSN = re.compile(
     r"""(?P<user> (?<![^\s"]) [^\s":]*+ : ) (?! \\*+/\\*+/ | %[sv]@ ) [^\s"]+ (?= @ (?:tcp[46]?|unix) (?:\(|\Z) )""",
@@ -270,28 +256,26 @@ def _count_common(first: str, second: str) -> int:
     return next(index for index, character in enumerate(shorter) if character != longer[index])
 
 
-def _mask(
-    text: str, parameters: re.Pattern[str], *, truncated: bool, is_public: Callable[[str], bool] | None = None
-) -> str:
+def _mask(text: str, parameters: str, *, truncated: bool, is_public: Callable[[str], bool] | None = None) -> str:
     if "shp_" in text:
         text = _TOKEN.sub(lambda match: f"{match[1] or 'shp_'}{MASK}", text)
     # Search for keywords first. Most text has none, and can skip the much slower `_QUOTED_VALUE` and `_BARE_VALUE`.
     has_secret_names = "_KEY" in text or _HINTS.search(text.lower())
     if has_secret_names:
-        text = _QUOTED_VALUE.sub(rf"\g<name>{MASK}\g<end>", text)
+        text = re.sub(_QUOTED_VALUE, rf"\g<name>{MASK}\g<end>", text)
     if "/" in text:
         parts = _SCHEME_END.split(text)
         for index in range(2, len(parts), 2):
             parts[index] = _mask_userinfo(parts[index], truncated=truncated and index == len(parts) - 1)
         text = "".join(parts)
     if "?" in text or "&" in text or "#" in text:
-        text = parameters.sub(partial(_mask_parameter, is_public=is_public), text)
+        text = re.sub(parameters, partial(_mask_parameter, is_public=is_public), text)
     if has_secret_names:
-        text = _BARE_VALUE.sub(rf"\g<header>\g<field>\g<number>\g<setting>\g<scheme>{MASK}", text)
+        text = re.sub(_BARE_VALUE, rf"\g<header>\g<field>\g<number>\g<setting>\g<scheme>{MASK}", text)
     if "--" in text:
-        text = _SECRET_OPTION.sub(_mask_argument, text)
+        text = re.sub(_SECRET_OPTION, _mask_argument, text)
     if "curl" in text:
-        text = _CURL_COMMAND.sub(lambda command: _CURL_USER.sub(_mask_argument, command[0]), text)
+        text = _CURL_COMMAND.sub(lambda command: re.sub(_CURL_USER, _mask_argument, command[0]), text)
     if "@tcp" in text or "@unix" in text:
         text = _GO_DSN.sub(rf"\g<user>{MASK}", text)
     return text
@@ -301,7 +285,7 @@ def _mask(
 @lru_cache(maxsize=1024)
 def is_secret_name(name: str) -> bool:
     """Return whether `mask_credentials` hides the value of a header or field with this name."""
-    return bool(_SECRET_NAME.search(name))
+    return bool(re.search(_SECRET_NAME, name))
 
 
 def _mask_userinfo(text: str, *, truncated: bool) -> str:
