@@ -2,8 +2,8 @@
 -- Flags:     none
 -- Arguments: batch ID, project, name
 -- Reply:     effect (such as 'written'), the batch's row (see batch_views.lua)
--- Errors:    INVALID_ARGUMENT, DENIED, UPGRADE_PENDING, LIMIT_REACHED; for a retry, BATCH_NOT_FOUND
--- Cost:      O(log N), a bounded read of heartbeats, and one step of batch_upkeep.lua if that is due
+-- Errors:    INVALID_ARGUMENT, DENIED, LIMIT_REACHED; for a retry, BATCH_NOT_FOUND
+-- Cost:      O(log N), and one step of batch_upkeep.lua if that is due
 -- Retry:     returns the same batch. The client chooses the ID, so even after the stored result has expired, a resent
 --            call does not duplicate the batch.
 local Auth = require('lib.auth')
@@ -11,7 +11,6 @@ local BatchUpkeep = require('engine.lifecycle.batch_upkeep')
 local BatchViews = require('engine.views.batch_views')
 local Batches = require('engine.store.batches')
 local Events = require('lib.events')
-local Heartbeats = require('lib.heartbeats')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
@@ -29,9 +28,6 @@ local function find_problem(ctx, project, name)
   end
   if not Auth.granted(ctx, project) then
     return 'DENIED grant'
-  end
-  if not Batches.are_allowed(ctx) then
-    return Batches.DENIED
   end
 end
 
@@ -67,9 +63,6 @@ return Script.tool(
     if ctx.replay or Batches.get(ctx, batch_id) then
       local existing, missing = Batches.get_visible(ctx, ctx.replay or batch_id)
       return existing and { 'replayed', BatchViews.row(ctx, existing) }, missing
-    end
-    if Heartbeats.has_old_worker(ctx) then
-      return nil, 'UPGRADE_PENDING'
     end
     if redis.call('ZCARD', Batches.listing_key(ctx, 'open', project)) >= Limits.open_batches then
       return nil, 'LIMIT_REACHED batches'

@@ -2,7 +2,7 @@
 -- Flags:     no-writes
 -- Arguments: batch ID
 -- Reply:     the batch's row (see batch_views.lua)
--- Errors:    DENIED, BATCH_NOT_FOUND
+-- Errors:    BATCH_NOT_FOUND
 -- Cost:      O(1)
 local BatchViews = require('engine.views.batch_views')
 local Batches = require('engine.store.batches')

@@ -2,7 +2,7 @@
 -- Flags:     no-writes
 -- Arguments: cursor (a batch's position, or ''); count; a JSON object that may have `status`, `project` and `name`
 -- Reply:     time, next cursor ('' at the end); per batch: its cursor and its row (see batch_views.lua)
--- Errors:    DENIED
+-- Errors:    none
 -- Cost:      O(grants), and O(log N) per batch for at most MAX_READ batches
 local Auth = require('lib.auth')
 local BatchViews = require('engine.views.batch_views')
@@ -30,9 +30,6 @@ local function push_next(heap, key, cursor)
 end
 
 return Script.query(function(ctx, cursor, count, encoded_filters)
-  if not Batches.are_allowed(ctx) then
-    return nil, Batches.DENIED
-  end
   local filters = cjson.decode(encoded_filters)
   local heap = {}
   for _, project in ipairs(projects_to_read(ctx, filters.project)) do

@@ -4,7 +4,7 @@
 -- Arguments: batch ID, listener
 -- Reply:     'unchanged' (a registration need not be durable); how many ms the caller should wait for a notification
 --            before it reads the batch again
--- Errors:    INVALID_ARGUMENT, DENIED, BATCH_NOT_FOUND
+-- Errors:    INVALID_ARGUMENT, BATCH_NOT_FOUND
 -- Cost:      O(1), plus one step each of cascade.lua and batch_upkeep.lua if they are due
 -- Retry:     runs again, which is harmless
 local BatchUpkeep = require('engine.lifecycle.batch_upkeep')

@@ -41,9 +41,8 @@
 -- batches.lua
 --   batches               the batches that this call has used, as a list and by ID
 --   batches_due           when the next step of batch_upkeep.lua is due; infinite if the profile has no batch
---   batches_denied        whether the caller's ACL denies the keys of batches; nil until one is read
--- batch_counts.lua, batch_admission.lua
---   failures_verified, links_followed, leases_read   how much of their budgets for reading jobs this call has used
+-- batch_admission.lua
+--   links_followed, leases_read   how much of its budgets for reading jobs this call has used
 -- creation.lua
 --   admitted              the encoded `options`, `project` and `batch` of the first job whose only option is its batch
 -- slot_timers.lua

@@ -3,12 +3,8 @@
 -- Redis keys:
 --   heartbeats:<client ID>   maps a worker ID to a JSON array: time, holder, concurrency, running jobs, claim spec.
 --                            The claim spec is JSON text with `kinds` and optionally `projects`. It also has
---                            `more_kinds` if the list of kinds was truncated, and `generation` unless it was written
---                            by version 1.x
+--                            `more_kinds` if the list of kinds was truncated
 --   workers                  client IDs by the time of their latest heartbeat
-local MAX_WORKERS_CHECKED = 2000
--- The spec's field `generation`, as it appears in an entry. Finding it takes a fraction of the time of decoding.
-local GENERATION = '\\"generation\\":'
 -- A worker is live for TTL_MS after a heartbeat. Unless it stops in good order, the entry is kept for KEEP_MS, which
 -- tells a crashed worker from an executor that never sends heartbeats.
 local Heartbeats = { TTL_MS = 30000, KEEP_MS = 3600000 }
@@ -23,24 +19,6 @@ end
 
 function Heartbeats.is_live(ctx, entry)
   return Heartbeats.sent_at(entry) > ctx.now - Heartbeats.TTL_MS
-end
-
--- Whether a live worker uses the scripts of version 1.x, itself or through a server. Reads about MAX_WORKERS_CHECKED.
-function Heartbeats.has_old_worker(ctx)
-  local budget = MAX_WORKERS_CHECKED
-  for _, client_id in ipairs(redis.call('ZRANGE', ctx.prefix .. 'workers', 0, budget - 1, 'REV')) do
-    local fields = redis.call('HGETALL', Heartbeats.key(ctx, client_id))
-    for n = 2, #fields, 2 do
-      if Heartbeats.is_live(ctx, fields[n]) and not fields[n]:find(GENERATION, 1, true) then
-        return true
-      end
-    end
-    budget = budget - #fields / 2
-    if budget <= 0 then
-      break
-    end
-  end
-  return false
 end
 
 local function to_set(list)
@@ -59,7 +37,7 @@ local function decode(entry)
     holder = fields[2],
     concurrency = fields[3],
     running = fields[4],
-    spec = fields[5]:gsub(', "generation": %d+', ''), -- for people to read
+    spec = fields[5], -- for people to read
     kinds = to_set(spec.kinds),
     projects = spec.projects and to_set(spec.projects),
     may_have_any_kind = spec.more_kinds and fields[4] ~= '0',

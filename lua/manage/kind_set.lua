@@ -7,14 +7,13 @@
 -- Reply:     effect (such as 'written'); a cursor, or '' when done. If the kind is paused or has a concurrency limit,
 --            the script counts its running jobs, one page of queues per call. For a customer's rate, it ends the
 --            waits for the old one, a page per call. The client must call again with each cursor that it gets.
--- Errors:    DENIED, LIMIT_REACHED, UPGRADE_PENDING
+-- Errors:    DENIED, LIMIT_REACHED
 -- Cost:      one page of queues or timers
 -- Retry:     returns the first result if that call replied 'written'; otherwise runs again
 local Codec = require('lib.codec')
 local Context = require('lib.context')
 local Controls = require('engine.scheduling.controls')
 local Events = require('lib.events')
-local Heartbeats = require('lib.heartbeats')
 local Idempotency = require('lib.idempotency')
 local IdleWorkers = require('engine.scheduling.idle_workers')
 local Index = require('engine.lifecycle.index')
@@ -98,15 +97,11 @@ return Script.operator(
     local limit, rate, paused, prev = unpack(call('HMGET', key, 'limit', 'rate', 'paused', 'last_event'))
     local settings = { limit = limit or '', rate = rate or '', paused = paused or '' }
     local index = ctx.prefix .. storage.index
-    local needs_upgrade = value ~= '' and (per == 'group' or per == 'project')
     if field == 'rate' then
       value = replace_rate(settings.rate, per, value)
     end
     if cursor ~= '' or settings[field] == value then
       return { 'unchanged', follow_up(ctx, kind, per, cursor) }
-    end
-    if needs_upgrade and Heartbeats.has_old_worker(ctx) then
-      return nil, 'UPGRADE_PENDING'
     end
     if call('HEXISTS', index, kind) == 0 and call('HLEN', index) >= Limits.limited_kinds then
       return nil, 'LIMIT_REACHED kinds'

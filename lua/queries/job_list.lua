@@ -3,7 +3,7 @@
 -- Arguments: cursor (an event number, or ''); count; filters, as a JSON object of job fields and their required values
 --            (see views.lua); 'details' or ''
 -- Reply:     time, next cursor ('' at the end); per job: its cursor, its row and, if asked for, its details
--- Errors:    with the filter `batch_id`: DENIED, BATCH_NOT_FOUND
+-- Errors:    with the filter `batch_id`: BATCH_NOT_FOUND
 -- Cost:      O(log N) per grant or queue, and per job for at most 2 * MAX_READ jobs;
 --            stops after Limits.chunk_bytes of details
 local Auth = require('lib.auth')

@@ -7,7 +7,7 @@
 -- Arguments: direction (1 or -1), job cursor, count, filters (as in job_list, but a status is required), queue cursor,
 --            'details' or '', a queue cursor at which to end or ''
 -- Reply:     time, next job cursor ('' at the end), the jobs (as in job_list), next queue cursor
--- Errors:    with the filter `batch_id`: DENIED, BATCH_NOT_FOUND
+-- Errors:    with the filter `batch_id`: BATCH_NOT_FOUND
 -- Cost:      O(grants), O(log^2 N) per queue, and O(log N) per job for at most MAX_READ jobs
 local Batches = require('engine.store.batches')
 local Queues = require('engine.store.queues')

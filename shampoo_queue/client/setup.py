@@ -204,8 +204,6 @@ class DefaultPrincipal:
 
         Suggest `--worker-only` only for a principal that the user has named. Producers and workers share the default.
         """
-        if error.message.endswith(Denied.details["acl"]):  # Redis has refused, so no role or grant would help
-            return
         needs_conductor = creates or self.has_schedules or isinstance(error, Denied) or error._needs_conductor  # noqa: SLF001
         role = ["--worker-only"] if self.is_named and not needs_conductor else []
         if not isinstance(project, str):

@@ -91,7 +91,6 @@ def create_batch(
 
     Raises:
         Denied: The caller is not a conductor or has no explicit grant for the project.
-        UpgradePending: A worker of version 1.x is running.
         LimitReached: The project has 10,000 open batches.
 
     Examples:

@@ -40,7 +40,6 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
     replaced = create_replaced_job(queue)
     dependent = c.enqueue(kind="k", project=PROJECT, after=[ended]).job_id
     ended_batch = c.batch_close(c.batch_create("b", project=PROJECT).batch_id).batch_id
-    c.execute(c.caller.run_script("worker_heartbeat", "old", "1", "0", '{"kinds": []}'))
     return {
         "unauthenticated": lambda: queue.shampoo.client("nobody").job_claim(),
         "denied": lambda: w.job_create(kind="k", project=PROJECT),
@@ -75,7 +74,6 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
         "unique_key_in_use": lambda: ops.retry(replaced),
         "batch_not_found": lambda: c.batch(MISSING),
         "batch_closed": lambda: c.enqueue(kind="k", batch_id=ended_batch),
-        "upgrade_pending": lambda: c.batch_create("b", project=PROJECT),
         "limit_reached": lambda: ops.pause("kind", "one more"),
     }
 

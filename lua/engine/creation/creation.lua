@@ -33,7 +33,7 @@ local function check_parents(ctx, project, options, batch)
   for parent_id in Dependencies.parents(options) do
     local parent = Views.job(ctx, parent_id) or Batches.get_visible(ctx, parent_id)
     if not parent then
-      return ctx.batches_denied and ctx.batches_due < math.huge and Batches.DENIED or 'JOB_NOT_FOUND'
+      return 'JOB_NOT_FOUND'
     end
     local accepts_failure = Dependencies.accepts_failure(options, parent_id)
     if parent.project ~= project then

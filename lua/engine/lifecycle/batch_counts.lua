@@ -1,7 +1,4 @@
 -- Counts the jobs of a batch (see batches.lua) in the script that changes them, and derives the batch's status.
---
--- Two kinds of process change a job without counting it: one of version 1.x, and one whose ACL denies the keys of
--- batches. A job that they end stays in the set `pending`, so the batch cannot end early. `verify` then corrects it.
 local Batches = require('engine.store.batches')
 local Dependencies = require('engine.store.dependencies')
 local Records = require('engine.store.records')
@@ -10,8 +7,6 @@ local ResultWaiters = require('engine.scheduling.result_waiters')
 local call = redis.call
 local unpack = unpack
 local SAMPLE_MS = 30000
--- How many failed jobs one call reads again before it lets batches fail.
-local MAX_FAILURES_VERIFIED = 500
 local BatchCounts = {}
 
 local function write_joined(ctx, batch)
@@ -76,19 +71,6 @@ function BatchCounts.correct(ctx, batch, set, job_id, created)
   return actual ~= set and move(ctx, batch, job_id, set, actual)
 end
 
--- Calls `correct` for up to `count` jobs of a set, from the score `cursor` on. Returns the next cursor, which is 0 at
--- the end of the set; the number of jobs read; and whether any was counted wrongly.
-function BatchCounts.verify(ctx, batch, set, cursor, count)
-  local key = Batches.jobs_key(ctx, batch, set)
-  local entries = call('ZRANGE', key, cursor, '+inf', 'BYSCORE', 'LIMIT', 0, count, 'WITHSCORES')
-  local was_wrong = false
-  for n = 1, #entries, 2 do
-    was_wrong = BatchCounts.correct(ctx, batch, set, entries[n], tonumber(entries[n + 1])) or was_wrong
-  end
-  local next_cursor = #entries == 2 * count and entries[#entries] + 1 or 0
-  return next_cursor, #entries / 2, was_wrong
-end
-
 -- Returns the status that a batch's counts imply.
 function BatchCounts.derive_status(ctx, batch, pending)
   if not batch.closed_at then
@@ -98,18 +80,6 @@ function BatchCounts.derive_status(ctx, batch, pending)
     return 'running'
   end
   return (batch.incomplete or Batches.count_failed(ctx, batch) > 0) and 'failed' or 'completed'
-end
-
--- Checks that the failed jobs of a batch that is about to end have not been retried without being counted. Returns
--- whether any has.
-local function verify_failures(ctx, batch)
-  local verified = ctx.failures_verified or 0
-  if verified >= MAX_FAILURES_VERIFIED then
-    return false
-  end
-  local _, count, was_wrong = BatchCounts.verify(ctx, batch, 'failed', 0, MAX_FAILURES_VERIFIED - verified)
-  ctx.failures_verified = verified + count
-  return was_wrong
 end
 
 -- Makes the latest sample the baseline once it is SAMPLE_MS old, so that a busy batch's rate covers 30 to 60 seconds.
@@ -147,9 +117,6 @@ function BatchCounts.settle(ctx, batch)
     write_joined(ctx, batch)
   end
   local pending = Batches.count_pending(ctx, batch)
-  if pending == 0 and batch.closed_at and not Batches.has_ended(batch) and verify_failures(ctx, batch) then
-    pending = Batches.count_pending(ctx, batch)
-  end
   sample(ctx, batch, batch.total - pending)
   local status = BatchCounts.derive_status(ctx, batch, pending)
   if status ~= batch.status then
@@ -194,14 +161,11 @@ function BatchCounts.job_retried(ctx, job)
   BatchCounts.settle(ctx, batch)
 end
 
--- Keeps the count of a finished job that retention deletes. It may not have been counted yet.
-function BatchCounts.job_deleted(ctx, job, state)
-  if state == 'completed' then
-    return BatchCounts.job_ended(ctx, job, state)
-  end
+-- Keeps the count of a failed job that retention deletes.
+function BatchCounts.failure_deleted(ctx, job)
   local batch = Batches.get(ctx, job.batch_id)
-  if batch and not move(ctx, batch, job.id, 'failed', 'deleted') and move(ctx, batch, job.id, 'pending', 'deleted') then
-    BatchCounts.settle(ctx, batch)
+  if batch then
+    move(ctx, batch, job.id, 'failed', 'deleted')
   end
 end
 

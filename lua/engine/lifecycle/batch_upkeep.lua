@@ -1,4 +1,4 @@
--- The work on batches that no job's own script does: correcting counts, cancelling, and deleting batches that ended.
+-- The work on batches that no job's own script does: cancelling, and deleting batches that ended.
 --
 -- The profile's `batches_due` is the time of the next step. It exists while the profile has any batch. Steps run in
 -- calls that handle no job, such as heartbeats, empty claims and waits, so that jobs pay nothing for them.
@@ -16,7 +16,6 @@ local int = require('lib.codec').int
 
 local call = redis.call
 local BATCHES_PER_STEP = 50
-local JOBS_PER_STEP = 500
 local CANCELLED_PER_STEP = 100
 local INTERVAL_WITHOUT_WORK_MS = 60000
 -- If no call without a job arrives for this long, because the workers are never idle, any claim runs the step.
@@ -36,53 +35,23 @@ function BatchUpkeep.cancel_jobs(ctx, batch)
   return #entries / 2
 end
 
--- Corrects the counts of the next jobs in each of the batch's sets, and continues a cancellation whose caller has
--- stopped. Returns how many jobs it has read, and whether it has changed anything.
-local function check(ctx, batch)
-  if batch.cancelled then
-    local caller = ctx.caller
-    ctx.caller = Events.SYSTEM_CALLER
-    BatchUpkeep.cancel_jobs(ctx, batch)
-    ctx.caller = caller
-    return JOBS_PER_STEP, true
-  end
-  local read = 0
-  local has_changed = false
-  for _, set in ipairs(Batches.JOB_SETS) do
-    local field = set .. '_cursor'
-    local cursor, count, was_wrong = BatchCounts.verify(ctx, batch, set, batch[field], JOBS_PER_STEP)
-    if cursor ~= batch[field] then
-      Batches.set(batch, { [field] = cursor })
-    end
-    read = read + count
-    has_changed = has_changed or was_wrong
-  end
-  -- A closed batch without pending jobs is left by a repair that was interrupted.
-  if has_changed or batch.closed_at and Batches.count_pending(ctx, batch) == 0 then
-    BatchCounts.settle(ctx, batch)
-  end
-  return read, has_changed
-end
-
--- Checks the unfinished batches in turn, until about JOBS_PER_STEP jobs are read. Returns whether any has changed.
-local function check_unfinished(ctx)
+-- Looks at the unfinished batches in turn, and continues the first cancellation whose caller has stopped. Returns
+-- whether it has found one.
+local function continue_cancellation(ctx)
   local key = Batches.times_key(ctx, 'running')
   local back = tonumber(call('ZRANGE', key, -1, -1, 'WITHSCORES')[2])
-  local budget = JOBS_PER_STEP
-  local has_changed = false
   for n, batch_id in ipairs(back and call('ZRANGE', key, 0, BATCHES_PER_STEP - 1) or {}) do
     call('ZADD', key, int(math.max(ctx.now, back + n)), batch_id)
     local batch = Batches.get(ctx, batch_id)
-    if batch and not Batches.has_ended(batch) then
-      local read, changed = check(ctx, batch)
-      budget = budget - read
-      has_changed = has_changed or changed
-    end
-    if budget <= 0 then
-      break
+    if batch and batch.cancelled and not Batches.has_ended(batch) then
+      local caller = ctx.caller
+      ctx.caller = Events.SYSTEM_CALLER
+      BatchUpkeep.cancel_jobs(ctx, batch)
+      ctx.caller = caller
+      return true
     end
   end
-  return has_changed
+  return false
 end
 
 local function delete(ctx, batch)
@@ -137,11 +106,11 @@ end
 
 -- Runs a step, and returns whether another one is due at once. The same rules apply as for `Cascade.step`.
 function BatchUpkeep.step(ctx)
-  if ctx.batches_due == math.huge or not Batches.are_allowed(ctx) then
+  if ctx.batches_due == math.huge then
     return false
   end
   Index.flush(ctx)
-  local has_changed = check_unfinished(ctx)
+  local has_changed = continue_cancellation(ctx)
   local more = apply_retention(ctx) or has_changed
   Batches.set_due(ctx, more and ctx.now or next_step_at(ctx))
   Cascade.step(ctx)

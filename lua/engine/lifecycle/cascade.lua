@@ -5,7 +5,6 @@
 -- `next_due` stays 0, as if a timer were due. That makes claims and idle workers run further steps.
 -- A step first fails overdue jobs: waiting jobs whose `ttl_seconds` have ended (see deadlines.lua). These jobs may have
 -- dependents too.
-local Batches = require('engine.store.batches')
 local Deadlines = require('engine.lifecycle.deadlines')
 local Dependencies = require('engine.store.dependencies')
 local Index = require('engine.lifecycle.index')
@@ -80,14 +79,6 @@ end
 -- failed, skips the dependents that began to wait after that failure, for example because they were requeued.
 local function visit_dependents(ctx, entry, ended_at, count)
   local parent_id, status = entry:match('^(%S*) ?(.*)')
-  -- A process of version 1.x looks for a parent only among the jobs, so it reports a batch as missing.
-  local batch = status == 'missing' and Batches.get_parent(ctx, parent_id)
-  if batch then
-    if not Batches.has_ended(batch) then
-      return 0
-    end
-    status = batch.status
-  end
   local key = Dependencies.key(ctx, parent_id)
   local final = status == 'completed' or status == 'missing'
   -- Use pcall, so that a key of the wrong type reads as empty. Claims run this code, so an error would fail them all.

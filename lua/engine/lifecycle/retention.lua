@@ -237,9 +237,6 @@ local function unindex(ctx, job, state)
   local queue = Queues.get(ctx, job.project, job.kind)
   Counters.stored(queue, -1, job.bytes)
   Counters.finished(queue, -1, job.bytes, state)
-  if job.batch_id then
-    BatchCounts.job_deleted(ctx, job, state)
-  end
   if job.lane_id then
     try_call('ZREM', ctx.prefix .. 'jobs_of:' .. job.lane_id, job.id)
   end
@@ -247,6 +244,9 @@ local function unindex(ctx, job, state)
     return
   end
   try_call('ZREM', Queues.key(ctx, 'failed', queue), job.id)
+  if job.batch_id then
+    BatchCounts.failure_deleted(ctx, job)
+  end
   if job.blocked_by then
     Dependencies.unlink(ctx, job)
   end

@@ -25,9 +25,6 @@ local Revival = {}
 -- it cannot.
 function Revival.admit(ctx, job)
   local parent_id, status = Dependencies.failed_parent(ctx, job)
-  if status == 'unknown' or job.batch_id and not Batches.are_allowed(ctx) then
-    return Batches.DENIED
-  end
   if parent_id then
     return 'PARENT_FAILED ' .. parent_id .. ' ' .. status
   end

@@ -26,7 +26,6 @@
 --   incomplete            a flag: it was cancelled while open, so it lacks jobs and can never complete
 --   sample_at, sample_ended   a recent time, and how many of its jobs had ended by then
 --   baseline_at, baseline_ended   the sample before that one, from which its rate is measured
---   pending_cursor, failed_cursor   the score up to which batch_upkeep.lua has checked each set of jobs
 --   loaded, digest        how many lines of its input batch_load.lua has read, and the caller's digest of them
 --   watchers              the clients that wait for its end (see result_waiters.lua)
 --   reviving              present while a retry has dependents of the batch left to requeue (see dependencies.lua)
@@ -38,6 +37,7 @@
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')
 local Context = require('lib.context')
+local Records = require('engine.store.records')
 
 local call = redis.call
 local int = Codec.int
@@ -59,8 +59,6 @@ local NUMBER_FIELDS = {
   'sample_ended',
   'baseline_at',
   'baseline_ended',
-  'pending_cursor',
-  'failed_cursor',
   'loaded',
 }
 local FIELDS = {}
@@ -73,7 +71,6 @@ end
 -- differs from the name for a missing job (see views.lua), whose answer may be cached.
 local NO_PROJECT = '\t'
 local Batches = {
-  DENIED = 'DENIED acl',
   UPKEEP_MS = 500, -- the time between steps of batch_upkeep.lua while any batch is unfinished
   STATUSES = { 'open', 'running', 'completed', 'failed' },
   JOB_SETS = { 'pending', 'failed' },
@@ -97,12 +94,11 @@ function Batches.times_key(ctx, status)
   return ctx.prefix .. 'batch_times:' .. (has_ended and status or 'unfinished')
 end
 
--- Reads a batch's hash with pcall, so that an ACL without the keys of batches cannot stop a script halfway.
+-- Reads a batch's hash. A key of the wrong type reads as missing.
 local function read(ctx, batch_id)
   local key = ctx.prefix .. 'batch:' .. batch_id
-  local values = redis.pcall('HMGET', key, unpack(FIELDS))
+  local values = Records.checked(redis.pcall('HMGET', key, unpack(FIELDS)))
   if values.err then
-    ctx.batches_denied = not tostring(values.err):find('WRONGTYPE', 1, true)
     return false
   end
   local batch = { id = batch_id, key = key }
@@ -128,8 +124,7 @@ function Batches.remember(ctx, batch_id, batch)
   return batch
 end
 
--- Returns the table that represents a batch during this call. Returns false if the batch is missing or unreadable, or
--- if the caller's ACL denies its key, which sets `ctx.batches_denied`.
+-- Returns the table that represents a batch during this call. Returns false if the batch is missing or unreadable.
 function Batches.get(ctx, batch_id)
   local known = ctx.batches and ctx.batches[batch_id]
   if known ~= nil then
@@ -138,20 +133,9 @@ function Batches.get(ctx, batch_id)
   return Batches.remember(ctx, batch_id, read(ctx, batch_id))
 end
 
--- Whether the caller's ACL allows the keys of batches.
-function Batches.are_allowed(ctx)
-  if ctx.batches_denied == nil then
-    ctx.batches_denied = type(redis.pcall('EXISTS', Batches.times_key(ctx, 'open'))) == 'table'
-  end
-  return not ctx.batches_denied
-end
-
 -- Returns a batch within the caller's grants, or nil and an error.
 function Batches.get_visible(ctx, batch_id)
   local batch = Batches.get(ctx, batch_id)
-  if ctx.batches_denied then
-    return nil, Batches.DENIED
-  end
   if not (Auth.covers(ctx, batch and batch.project or NO_PROJECT) and batch) then
     return nil, 'BATCH_NOT_FOUND'
   end

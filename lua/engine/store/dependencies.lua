@@ -43,7 +43,7 @@ function Dependencies.accepts_failure(job, parent_id)
 end
 
 -- Returns how a parent has ended: 'completed', 'failed', 'exhausted', 'damaged' or 'missing'. Returns a false value if
--- it has not ended, and 'unknown' if it may be a batch that the caller's ACL hides.
+-- it has not ended.
 local function parent_outcome(ctx, parent_id)
   local state = redis.pcall('HGET', parent_key(ctx, parent_id), 'state')
   if state == 'completed' or state == 'failed' then
@@ -54,7 +54,7 @@ local function parent_outcome(ctx, parent_id)
     if batch then
       return Batches.has_ended(batch) and batch.status
     end
-    return ctx.batches_denied and 'unknown' or 'missing'
+    return 'missing'
   end
   local parent = (state == 'queued' or state == 'claimed') and Records.read(ctx, parent_id)
   if not parent or call('ZSCORE', ctx.prefix .. 'damaged', parent_id) then
@@ -77,12 +77,6 @@ function Dependencies.failed_parent(ctx, job)
   end
 end
 
--- Whether a job has to wait for the end of a parent. If the parent cannot be read, the job's `blocked_by` decides.
-local function is_awaited(ctx, job, parent_id)
-  local outcome = parent_outcome(ctx, parent_id)
-  return not outcome or outcome == 'unknown' and (job.blocked_by or ''):find(parent_id, 1, true)
-end
-
 -- Recomputes `blocked_by` for a job with `after_any`, because a parent that had ended may have been requeued since. The
 -- parent `ended_id`, if given, always counts as ended. If parents remain, the caller must then call `link`.
 function Dependencies.refresh(ctx, job, ended_id)
@@ -93,7 +87,8 @@ function Dependencies.refresh(ctx, job, ended_id)
     end
   end
   for parent_id in job.after_any:gmatch('%S+') do
-    if parent_id ~= ended_id and Dependencies.accepts_failure(job, parent_id) and is_awaited(ctx, job, parent_id) then
+    local may_fail = Dependencies.accepts_failure(job, parent_id)
+    if parent_id ~= ended_id and may_fail and not parent_outcome(ctx, parent_id) then
       pending[#pending + 1] = parent_id
     end
   end
@@ -174,7 +169,7 @@ function Dependencies.link(ctx, job)
   for parent_id in job.blocked_by:gmatch('%S+') do
     call('ZADD', Dependencies.key(ctx, parent_id), job.last_event, job.id)
     local is_job = redis.pcall('HEXISTS', parent_key(ctx, parent_id), 'state') == 1
-    if not (is_job or Batches.get_parent(ctx, parent_id) or ctx.batches_denied) then
+    if not (is_job or Batches.get_parent(ctx, parent_id)) then
       Dependencies.parent_ended(ctx, parent_id, 'missing')
     end
   end

@@ -258,7 +258,6 @@ class Controls(ProfileOperations):
 
         Raises:
             LimitReached: 50 kinds already have a rate limit.
-            UpgradePending: The rate is per group or project, and a worker of version 1.x is live.
         """
         if per not in get_args(RateScope):
             raise errors.InvalidArgument(f"per must be one of {', '.join(get_args(RateScope))}")

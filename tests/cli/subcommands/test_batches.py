@@ -14,7 +14,7 @@ from shampoo_queue.cli import lines
 from shampoo_queue.contract import limit
 from shampoo_queue.operations.batches import format_rate
 from tests.cli.helpers import UNKNOWN_ID, add_jobs
-from tests.engine.batches.helpers import counts, fill, finish, follow, statuses, uncounted
+from tests.engine.batches.helpers import counts, fill, finish, follow, statuses
 from tests.support.cli import TERMINAL_ESCAPES, Cli, CliResult, on_terminal, plain
 from tests.support.http_server import RunningServer
 from tests.support.queue import Clock
@@ -182,14 +182,6 @@ def test_wait_ends_with_the_batch(anywhere: Cli, client: Client, outcome: Any, s
         finishing.result()
     assert (result.status, result.json["status"]) == (status, outcome)
     assert (f"shampoo failures --batch {batch_id}" in result.err) == (outcome == "failed")
-
-
-def test_wait_counts_the_jobs_that_an_older_process_has_ended(cli: Cli, client: Client, clock: Clock) -> None:
-    batch_id, _ = fill(client, 1)
-    with uncounted(cli.queue, batch_id):
-        finish(client, "completed")
-    clock.advance(600)
-    assert cli.done("batch", "wait", batch_id, "--timeout", "20")["completed"] == 1
 
 
 def test_wait_for_an_open_batch_says_so_and_times_out(cli: Cli, client: Client) -> None:

@@ -44,7 +44,7 @@ def statuses(client: Client, *job_ids: str) -> list[str]:
 
 @contextmanager
 def uncounted(queue: Queue, batch_id: str) -> Iterator[None]:
-    """Hide the batch, so that the calls in the block change its jobs as version 1.x does: without counting them."""
+    """Hide the batch, so that the calls in the block change its jobs without counting them."""
     key, hidden = queue.key("batch", batch_id), queue.key("batch", "hidden")
     queue.command("RENAME", key, hidden)
     try:

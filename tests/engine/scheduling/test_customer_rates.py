@@ -1,6 +1,5 @@
 """Rate limits that each group or each project gets."""
 
-import json
 import random
 from collections import Counter
 from typing import Any
@@ -8,7 +7,7 @@ from typing import Any
 import pytest
 
 from shampoo_queue import Client, JobOutcome, admin
-from shampoo_queue.contract.errors import InvalidArgument, UpgradePending
+from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.operations.manage.controls import RateScope
 from shampoo_queue.storage.codec import format_timestamp
 from tests.operations.waiters import Waiters
@@ -243,20 +242,9 @@ def test_explain_names_the_wait(queue: Queue, client: Client, per: RateScope, op
     assert (claim_report.reason, claim_report.until) == ("rate_limited", until)
 
 
-def test_refused_while_an_old_worker_is_live(queue: Queue, client: Client, clock: Clock) -> None:
-    ops = queue.shampoo.ops
-    ops.rate_limit_kind("set", "1/h", per="group")
-    client.execute(client.caller.run_script("worker_heartbeat", "old", "1", "0", json.dumps({"kinds": ["k"]})))
-    before = queue.contents()
-    with pytest.raises(UpgradePending, match="Upgrade every worker"):
-        ops.rate_limit_kind("k", "1/h", per="group")
+def test_unknown_scope_is_refused(queue: Queue) -> None:
     with pytest.raises(InvalidArgument, match="per must be one of kind, group, project"):
-        ops.rate_limit_kind("k", "1/h", per="customer")  # type: ignore[arg-type]
-    assert queue.contents() == before
-    assert ops.rate_limit_kind("k", "1/h")
-    assert ops.rate_limit_kind("set", None, per="group")
-    clock.advance(31)
-    assert ops.rate_limit_kind("k", "1/h", per="group")
+        queue.shampoo.ops.rate_limit_kind("k", "1/h", per="customer")  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("per", ["group", "project"])

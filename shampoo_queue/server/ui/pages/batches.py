@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from starlette.responses import Response
 
-from shampoo_queue.contract.errors import BatchNotFound, Denied, NotFound
+from shampoo_queue.contract.errors import BatchNotFound, NotFound
 from shampoo_queue.contract.states import BATCH_STATUSES
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations import batches
@@ -76,6 +76,6 @@ async def update_batch(page: Page, form: Form, batch_id: str, action: str) -> Ou
 
 async def is_batch(user: RequestContext, text: str) -> bool:
     """Return whether the text is the ID of a batch that the user can see."""
-    with suppress(BatchNotFound, Denied):  # Redis denies it if the server's ACL lacks the keys of batches
+    with suppress(BatchNotFound):
         return bool(encode_id(text) == text and await user.run(batches.get_batch, text))
     return False
