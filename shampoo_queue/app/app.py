@@ -246,6 +246,7 @@ class App:
         if cron is not None:
             self.worker.schedule(job.kind, cron, timezone=timezone, payload="{}", **options)
         self.jobs[job.kind] = job
+        self.connection.result_decoders[job.kind] = job._codec.decode_result  # noqa: SLF001
         self._definitions[job.kind] = Definition(function)
         _warn_of_templates(function, options)
         return job

@@ -1,12 +1,16 @@
 """`Batch`: the handle of a set of jobs that end together."""
 
+import json
+from collections.abc import AsyncIterator, Iterator
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.contract import BatchInfo
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.option_types import Duration
+from shampoo_queue.operations.batches import ResultRow, read_results
+from shampoo_queue.operations.jobs.waiting import choose_result
 from shampoo_queue.worker.invoke import find_running_job
 
 
@@ -73,6 +77,39 @@ class Batch:
     async def ainfo(self) -> BatchInfo:
         """Like `info`, for asyncio."""
         return await self._connection.async_client.batch(await self._aensure_created())
+
+    def results(self) -> Iterator[Any]:
+        """Yield the results of the jobs that have completed, in the order of their creation, a page at a time.
+
+        Each has the type that its function is annotated with, or is plain JSON if this app lacks that function.
+        A job has no result if it returned None and its annotation, if any, is `None`.
+
+        Raises:
+            JobNotFound: Retention has deleted a result. A job with the batch in `after` or `after_any` prevents that.
+            ResultNotStored: JSON cannot hold what an unannotated function returned.
+        """
+        client = self._connection.client
+        cursor = 0
+        while True:
+            rows, cursor = client.execute(read_results(client.caller, self.batch_id, cursor))
+            yield from map(self._decode, rows)
+            if not cursor:
+                return
+
+    async def aresults(self) -> AsyncIterator[Any]:
+        """Like `results`, for `async for`."""
+        client = self._connection.async_client
+        cursor = 0
+        while True:
+            rows, cursor = await client.execute(read_results(client.caller, await self._aensure_created(), cursor))
+            for row in rows:
+                yield self._decode(row)
+            if not cursor:
+                return
+
+    def _decode(self, row: ResultRow) -> Any:
+        job_id, kind, *outcome = row
+        return self._connection.result_decoders.get(kind, json.loads)(choose_result(job_id, *outcome))
 
     def close(self) -> BatchInfo:
         """Close the batch, so that it ends once none of its jobs is pending."""

@@ -3,7 +3,7 @@
 import logging
 import os
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import Any, cast
 
@@ -31,6 +31,7 @@ class LazyConnection:
         self.settings = settings  # the fields of `Environment` that the app was given
         self.inline: InlineWorker | None = None  # runs the jobs during `App.testing`
         self.enqueue_hooks = EnqueueHooks()
+        self.result_decoders: dict[str, Callable[[str], Any]] = {}  # by kind
         self.may_start_server = False  # set when the app runs a worker, or has warned at a terminal; see `check_url`
         # The open (queue, default client) pairs. The key is the queue's class and the value of `job_profile`.
         self._opened: dict[tuple[type, str | None], tuple[Any, Any]] = {}

@@ -212,14 +212,14 @@ def _build_handler(
             arguments = codec.decode_arguments(job.payload)
         except UnknownArgument as error:
             raise decide(job, error) from None
-        return codec.encode_result(function(**arguments))
+        return codec.encode_result(function(**arguments), in_batch=bool(job.batch_id))
 
     async def run_async(job: Job) -> Any:
         try:
             arguments = codec.decode_arguments(job.payload)
         except UnknownArgument as error:
             raise await asyncio.to_thread(decide, job, error) from None
-        return codec.encode_result(await function(**arguments))
+        return codec.encode_result(await function(**arguments), in_batch=bool(job.batch_id))
 
     handler = run_async if inspect.iscoroutinefunction(function) else run
     # A child process imports the handler by this name.

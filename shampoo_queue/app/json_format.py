@@ -236,8 +236,11 @@ class Codec:
             if markers.has_dropped_field(value, sent.get(name)):
                 raise UnknownArgument(f"this worker's {self._name}() does not know a field in the argument {name!r}")
 
-    def encode_result(self, value: object) -> Result | Unstored | None:
-        """Return the result to store, if any. An invalid one raises `Fail`, as a retry would repeat side effects."""
+    def encode_result(self, value: object, *, in_batch: bool = False) -> Result | Unstored | None:
+        """Return the result to store, if any. An invalid one raises `Fail`, as a retry would repeat side effects.
+
+        In a batch, the None of an annotation such as `int | None` is stored, to keep its place among the results.
+        """
         formats = self._formats
         hint = formats.hints.get("return", Any)
         if value is None and hint in (type(None), Any):
@@ -258,7 +261,7 @@ class Codec:
                 text = formats.result.encode(value, lambda received: check_same(value, received, "return value", hint))
         except Exception as error:
             raise mark_implicit(Fail(f"invalid result of {self._name}: {_describe(error, 'return value')}")) from None
-        return None if text == "null" else Result(text)
+        return None if text == "null" and not in_batch else Result(text)
 
     def _encode_unannotated(self, value: object) -> Result | Unstored:
         """Encode the result of a function without a return annotation, in its usual JSON form.

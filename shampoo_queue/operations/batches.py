@@ -6,13 +6,15 @@ The scripts are in `lua/batches/`. A job joins a batch through the option `batch
 import json
 from collections.abc import Sequence
 from functools import partial
+from typing import cast
 
 from shampoo_queue.contract import BatchInfo, BatchListResult, safe_name
 from shampoo_queue.contract import limit as get_limit
+from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.contract.states import BATCH_STATUSES, BatchStatus
 from shampoo_queue.contract.text import encode_id
-from shampoo_queue.operations.calls.arguments import ScriptArgs, new_id
+from shampoo_queue.operations.calls.arguments import ScriptArgs, check_integer, new_id
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
@@ -143,6 +145,27 @@ def get_batch(scope: Scope, batch_id: str) -> Operation[BatchInfo]:
         BatchNotFound: The batch is missing or outside the caller's grants.
     """
     return decode_batch((yield from run_query(scope, "batch_get", encode_id(batch_id))))
+
+
+# A completed job's ID, kind, result, result_ref and reason.
+ResultRow = tuple[str, str, str, str, str]
+
+
+@remote("batches.results.v1", "job_get")
+def read_results(scope: Scope, batch_id: str, cursor: int = 0) -> Operation[tuple[list[ResultRow], int]]:
+    """Return a page of the batch's jobs that have a result, oldest first, and the next cursor, which is 0 at the end.
+
+    Raises:
+        JobNotFound: Retention has deleted one of those jobs.
+    """
+    check_integer("cursor", cursor, 0, 2**53)
+    gone, cursor, rows = yield from run_query(scope, "batch_results", encode_id(batch_id), str(cursor))
+    if gone:
+        raise JobNotFound(
+            f"retention has deleted {gone:,} of the results of batch {batch_id}: "
+            "read them in a job with after=[batch], which keeps them"
+        )
+    return [cast(ResultRow, tuple(map(decode_text, row))) for row in rows], cursor
 
 
 @remote("batches.list.v1", "batch_list")

@@ -31,6 +31,11 @@ def check_batches(families: Families, has_attempts_left: Callable[[Fields], bool
         yield from _check_batch(batch_id, batch, jobs)
         for name in ("pending", "failed"):
             expected["batch_jobs"][f"{batch_id}:{name}"] = jobs[name]
+        expected["batch_jobs"][f"{batch_id}:results"] = {
+            job_id: score
+            for job_id, score in jobs["completed"].items()
+            if job_id in families["result"] or families["job"][job_id].keys() & {"result_ref", "reason"}
+        }
         for status in ("all", batch["status"]):
             for project in ("*", batch["project"]):
                 expected["batches"][f"{status}:{project}"][batch_id] = float(batch["position"])

@@ -2,6 +2,7 @@
 local BatchCounts = require('engine.lifecycle.batch_counts')
 local Batches = require('engine.store.batches')
 local Findings = require('engine.doctor.findings')
+local Results = require('engine.store.results')
 local int = require('lib.codec').int
 
 local call = redis.call
@@ -76,7 +77,19 @@ function BatchChecks.listed_batch(ctx, name, batch_id)
   expect(ctx, ZSET, key, batch_id, false)
 end
 
--- Checks that a job in a batch's set `pending` or `failed` belongs to that batch, and is counted as its hash says.
+-- Checks that a job in a batch's set `results` has completed. If not, the batch has lost that result.
+local function check_result(ctx, batch, key, job_id, state)
+  if state == 'completed' then
+    return
+  end
+  if ctx.repair and not state then
+    BatchCounts.completed_deleted(ctx, { id = job_id, batch_id = batch.id })
+    BatchCounts.flush(ctx)
+  end
+  report(ctx, 'index_stale', key, "job '" .. job_id .. "' has not completed", 'ZREM', job_id)
+end
+
+-- Checks that a job in one of a batch's sets belongs to that batch, and is counted as its hash says.
 function BatchChecks.counted_job(ctx, batch_id, set, job_id)
   local key = Batches.jobs_key(ctx, { id = batch_id }, set)
   local created = tonumber(call('ZSCORE', key, job_id))
@@ -85,6 +98,9 @@ function BatchChecks.counted_job(ctx, batch_id, set, job_id)
     return expect(ctx, ZSET, key, job_id, false)
   end
   local batch = Batches.get(ctx, batch_id)
+  if set == 'results' then
+    return batch and created and check_result(ctx, batch, key, job_id, state)
+  end
   local actual = batch and created and BatchCounts.classify(ctx, job_id, created)
   if not actual or actual == set then
     return
@@ -95,7 +111,7 @@ function BatchChecks.counted_job(ctx, batch_id, set, job_id)
   report(ctx, 'index_stale', key, "job '" .. job_id .. "' is " .. actual, 'ZREM', job_id)
 end
 
--- Checks that a job which has not completed is in one of its batch's sets. `counted_job` checks in which.
+-- Checks that a job is in one of its batch's sets, unless it has completed without a result.
 function BatchChecks.member(ctx, batch_id, job_id)
   local batch = Batches.get(ctx, batch_id)
   if not batch then
@@ -109,9 +125,11 @@ function BatchChecks.member(ctx, batch_id, job_id)
   local created = tonumber(call('ZSCORE', ctx.prefix .. 'jobs', job_id)) or batch.last_event
   local set = BatchCounts.classify(ctx, job_id, created)
   if set == 'completed' then
-    return
+    set = Results.exists(ctx, job_id) and 'results'
   end
-  expect(ctx, ZSET, Batches.jobs_key(ctx, batch, set), job_id, created)
+  if set then
+    expect(ctx, ZSET, Batches.jobs_key(ctx, batch, set), job_id, created)
+  end
 end
 
 return BatchChecks

@@ -142,6 +142,10 @@ function BatchCounts.job_ended(ctx, job, status)
     local completed = batch.completed or {}
     batch.completed = completed
     completed[#completed + 1] = job.id
+    if job.has_result then
+      batch.with_result = batch.with_result or {}
+      table.insert(batch.with_result, job.id)
+    end
   elseif move(ctx, batch, job.id, 'pending', 'failed') then
     BatchCounts.settle(ctx, batch)
   end
@@ -169,6 +173,34 @@ function BatchCounts.failure_deleted(ctx, job)
   end
 end
 
+-- Takes a completed job that retention deletes out of its batch's results. The write is buffered until `flush`.
+function BatchCounts.completed_deleted(ctx, job)
+  local batch = Batches.get(ctx, job.batch_id)
+  if batch then
+    batch.deleted = batch.deleted or {}
+    table.insert(batch.deleted, job.id)
+  end
+end
+
+local function write_deleted(ctx, batch)
+  local removed = call('ZREM', Batches.jobs_key(ctx, batch, 'results'), unpack(batch.deleted))
+  batch.deleted = nil
+  if removed > 0 then
+    Batches.set(batch, { deleted_results = batch.deleted_results + removed })
+  end
+end
+
+local function write_results(ctx, batch)
+  local job_ids = batch.with_result
+  batch.with_result = nil
+  local entries = {}
+  for n, created in ipairs(call('ZMSCORE', ctx.prefix .. 'jobs', unpack(job_ids))) do
+    entries[2 * n - 1] = created or batch.last_event
+    entries[2 * n] = job_ids[n]
+  end
+  call('ZADD', Batches.jobs_key(ctx, batch, 'results'), unpack(entries))
+end
+
 local function write_completed(ctx, batch)
   local job_ids = batch.completed
   batch.completed = nil
@@ -192,8 +224,14 @@ function BatchCounts.flush(ctx)
         BatchCounts.settle(ctx, batch)
       end
     end
+    if batch.with_result then
+      write_results(ctx, batch)
+    end
     if batch.completed then
       write_completed(ctx, batch)
+    end
+    if batch.deleted then
+      write_deleted(ctx, batch)
     end
   end
 end

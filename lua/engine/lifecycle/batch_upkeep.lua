@@ -56,7 +56,7 @@ end
 
 local function delete(ctx, batch)
   Batches.unindex(ctx, batch)
-  call('UNLINK', batch.key, Batches.jobs_key(ctx, batch, 'failed'))
+  call('UNLINK', batch.key, Batches.jobs_key(ctx, batch, 'failed'), Batches.jobs_key(ctx, batch, 'results'))
   Batches.remember(ctx, batch.id, false)
   Dependencies.parent_ended(ctx, batch.id, 'missing')
 end

@@ -241,7 +241,7 @@ local function unindex(ctx, job, state)
     try_call('ZREM', ctx.prefix .. 'jobs_of:' .. job.lane_id, job.id)
   end
   if state ~= 'failed' then
-    return
+    return job.batch_id and BatchCounts.completed_deleted(ctx, job)
   end
   try_call('ZREM', Queues.key(ctx, 'failed', queue), job.id)
   if job.batch_id then

@@ -222,6 +222,7 @@ function Transitions.finish(ctx, job, state, result_ref, options)
     call('HSET', job.key, 'due_at', int(job.due_at))
   end
   if job.extended or job.batch_id then
+    job.has_result = options.result or options.reason or result_ref ~= '' -- as in `Results.exists`
     OnJobEnd.run(ctx, job, state)
   end
 end

@@ -3,11 +3,12 @@
 --   batch:<batch ID>                a hash with the fields below
 --   batch_jobs:<batch ID>:pending   its jobs that have not ended, by the number of their creation event
 --   batch_jobs:<batch ID>:failed    its failed, exhausted and damaged jobs that are still stored, scored likewise
+--   batch_jobs:<batch ID>:results   its completed jobs that have a result and are still stored, scored likewise
 --   batches:<status>:<project>      batch IDs by `position`. The status 'all' and the project '*' list every batch
 --   batch_times:unfinished          the open and running batches, in the order in which batch_upkeep.lua checks them
 --   batch_times:<status>            the completed or failed batches, by the time at which they ended
 --
--- The two sets of jobs are the batch's counts: every job that is in neither, and is not a deleted failure, has
+-- `pending` and `failed` are the batch's counts: every job that is in neither, and is not a deleted failure, has
 -- completed. Counting a job is therefore a move between sets, which is harmless to repeat (see batch_counts.lua).
 --
 -- The fields of `batch`, the table that `Batches.get` returns. Times are in milliseconds, and a flag is '1' or absent.
@@ -19,6 +20,7 @@
 --   total                 how many jobs have joined it
 --   skipped               how many jobs were not created, because another job held their unique key
 --   deleted_failures      how many of its failed jobs retention has deleted
+--   deleted_results       how many of its jobs with a result retention has deleted
 --   first_event, last_event   all its jobs were created after the first of these events, and no later than the second
 --   changed_at            when it last got a job or changed its status
 --   closed_at, ended_at   absent while it is open, and until it has ended
@@ -34,6 +36,7 @@
 --   takes_jobs            whether batch_admission.lua lets jobs join it during this call; nil until it has decided
 --   is_retried            whether this call has retried one of its jobs
 --   joined, completed     buffers of scores and IDs of new jobs, and of the IDs of completed jobs
+--   with_result, deleted  buffers of the IDs of the jobs that completed with a result, and of deleted completed jobs
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')
 local Context = require('lib.context')
@@ -53,6 +56,7 @@ local NUMBER_FIELDS = {
   'total',
   'skipped',
   'deleted_failures',
+  'deleted_results',
   'first_event',
   'last_event',
   'sample_at',

@@ -23,6 +23,12 @@ function Results.store(ctx, queue, job, result)
   return Counters.resize(queue, job, #result)
 end
 
+-- Whether a completed job has a result, a `result_ref`, or a reason why its result was not stored.
+function Results.exists(ctx, job_id)
+  local result_ref, reason = unpack(redis.call('HMGET', ctx.prefix .. 'job:' .. job_id, 'result_ref', 'reason'))
+  return result_ref or reason or redis.call('EXISTS', Results.key(ctx, job_id)) == 1
+end
+
 -- Returns '' if there is no result.
 function Results.read(ctx, job)
   local result = job.state == 'completed' and redis.pcall('GET', Results.key(ctx, job.id))

@@ -214,13 +214,18 @@ def result_json(caller: Caller, job_id: str, timeout: float | None) -> Operation
     """Return the value of `result` as JSON text, exactly as it was stored."""
     job = yield from wait(caller, job_id, timeout=timeout)
     if job.status == "completed":
-        if job.result:
-            return job.result
-        if job.reason:
-            raise ResultNotStored(f"job {job.job_id} has completed, but {job.reason}")
-        return json.dumps(job.result_ref or None)
+        return choose_result(job.job_id, job.result, job.result_ref, job.reason)
     reason = job.reason or job.result_ref or _DEFAULT_REASONS.get(job.status, "no reason was given")
     raise JobFailed(job.job_id, job.status, reason, job.errors[-1] if job.errors else None)
+
+
+def choose_result(job_id: str, stored: str | None, result_ref: str | None, reason: str | None) -> str:
+    """Return the JSON text that stands for a completed job's result, or raise `ResultNotStored`."""
+    if stored:
+        return stored
+    if reason:
+        raise ResultNotStored(f"job {job_id} has completed, but {reason}")
+    return json.dumps(result_ref or None)
 
 
 def add_poll_jitter(seconds: float) -> float:
