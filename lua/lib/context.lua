@@ -47,8 +47,6 @@
 --   admitted              the encoded `options`, `project` and `batch` of the first job whose only option is its batch
 -- slot_timers.lua
 --   next_due              no timer is due before this time; 0 while work that takes several calls is unfinished
--- rate_waits.lua
---   rates_due             no held queue is brought back before this time; nil if none is held
 -- groups.lua
 --   group_waits_until     until this time, job_claim registers its callers (see subscriptions.lua), so that a group
 --                         can reserve a slot for them. It is set when a job has to wait for its group
@@ -142,8 +140,7 @@ function Context.open(keys, args)
     'next_deadline',
     'group_waits_until',
     'eviction_checked_at',
-    'batches_due',
-    'rates_due'
+    'batches_due'
   )
   local schema = NUMBER[profile[5]] or 0 -- 0 until the profile's first event
   local mismatch
@@ -175,10 +172,6 @@ function Context.open(keys, args)
     granted_project = false,
     principal_key = false, -- see auth.lua
   }
-  if profile[10] then
-    ctx.rates_due = tonumber(profile[10]) or 0
-    ctx.next_due = math.min(ctx.next_due, ctx.rates_due)
-  end
   return ctx, mismatch
 end
 

@@ -3,8 +3,7 @@
 -- Flags:     allow-oom
 -- Arguments: none
 -- Reply:     'unchanged' (a step need not be durable, as it can be redone); the numbers of jobs and events deleted;
---            'more', 'done', 'suspended' (by `shampoo doctor`) or 'failed'; the error of a failed step;
---            1 if it has begun to build the listing index anew, which alone does not count as 'more', or else 0
+--            'more', 'done', 'suspended' (by `shampoo doctor`) or 'failed'; the error of a failed step
 -- Cost:      one step each of retention.lua and batch_upkeep.lua, and one of cascade.lua if jobs are overdue
 -- Retry:     runs again, and does the next chunk of work
 local BatchUpkeep = require('engine.lifecycle.batch_upkeep')
@@ -31,8 +30,7 @@ return Script.operator(
     local has_upkeep_left = BatchUpkeep.step(ctx)
     local result = Retention.step(ctx, 1)
     result.more = result.more or has_upkeep_left
-    local restarted = result.restarted and 1 or 0
-    return { 'unchanged', result.jobs, result.events, describe(ctx, result), result.error or '', restarted }
+    return { 'unchanged', result.jobs, result.events, describe(ctx, result), result.error or '' }
   end),
   { guard_key = 'maintenance' }
 )

@@ -66,7 +66,8 @@ end
 -- Returns the job IDs and group markers that a claim might try: those in the ready queue, the jobs whose delay or lease
 -- has ended, and a marker for each of the project's groups from `find_blocked_groups`.
 local function find_candidates(ctx, search, queue, grouped)
-  local entries = ctx.rates_due and RateWaits.is_held(ctx, queue) and RateWaits.markers(ctx, queue, search.budget) or {}
+  local markers = RateWaits.markers(ctx, queue, search.budget)
+  local entries = markers[1] and RateWaits.is_held(ctx, queue) and markers or {}
   for _, index in ipairs({ 'ready', 'leases', 'delayed', 'retrying' }) do
     local max_score = index == 'ready' and '+inf' or ctx.now_text
     for _, entry in first_members(Queues.key(ctx, index, queue), max_score, search.budget) do

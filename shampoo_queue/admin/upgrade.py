@@ -1,4 +1,4 @@
-"""Convert a profile of the previous schema. lua/manage/upgrade_step.lua says what changes."""
+"""Convert a profile of an older schema. lua/manage/upgrade_step.lua says what changes."""
 
 from collections.abc import Iterator
 
@@ -10,7 +10,17 @@ from shampoo_queue.storage.steps import Command, run_step
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.urls import NEEDS_REDIS
 
-_SCANS = {"keys": "keys checked", "failed": "failed jobs checked"}  # stage: its label in progress reports
+# The stages before the last, in order. Those that can take many steps have a label for progress reports.
+_STAGES = {
+    "begin_9": "",
+    "keys_of_8": "keys of schema 8 checked",
+    "never_ran": "failed jobs checked",
+    "finish_9": "",
+    "begin_10": "",
+    "keys_of_9": "keys checked",
+    "held_queues": "waiting queues moved",
+    "batches": "batches and their jobs checked",
+}
 
 
 class UpgradeConnection(Shampoo):
@@ -28,10 +38,10 @@ def upgrade_steps(queue: Shampoo) -> Iterator[tuple[str, int]]:
 
     No progress is stored: after an interruption, the next run starts over and finds less to change.
     """
-    _run_step(queue, "begin")
-    for stage, label in _SCANS.items():
+    for stage, label in _STAGES.items():
         for checked in _scan(queue, stage):
-            yield label, checked
+            if label and checked:
+                yield label, checked
     # Without Redis Functions, a profile keeps the redis-cli commands in its `cli` key. Update that key if it exists.
     if queue.execute(run_step(Command(("EXISTS", keys.build_key(queue.profile, "cli"))))):
         queue.execute(run_step(Command(scripts.cli_install_command(queue.profile, as_function=False))))

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from redis.exceptions import MovedError, ResponseError
+from redis.exceptions import MovedError, NoPermissionError, ResponseError
 
 from shampoo_queue.contract.errors import ACL_ADVICE, EngineError, MismatchError, advise_on_setting
 from shampoo_queue.contract.text import INVALID_ID
@@ -39,9 +39,8 @@ class Handshake:
             ("HELLO",),
             ("CONFIG", "GET", "maxmemory-policy", "save", "replica-read-only"),
             ("HMGET", keys.build_key(self.profile, "profile"), "schema"),
-            # Test the permission for ZUNION, on a key that never exists. A stored ACL from version 1.0.0 denies that
-            # command, which would abort a claim's script halfway.
-            ("ZUNION", "1", keys.build_key(self.profile, "job", INVALID_ID)),
+            # An ACL that lacks a family of keys would stop a script halfway, and Redis does not roll back.
+            ("EXISTS", *_list_sample_keys(self.profile)),
         ]
         if self.durability:
             commands += self.durability.probes
@@ -49,7 +48,7 @@ class Handshake:
 
     def check(self, route: Route, replies: Sequence[Any]) -> None:
         """Log the warnings about a server, or raise if it is unsuitable or a reply is a transient error."""
-        info, hello, config, schema, union, *probe_replies = replies
+        info, hello, config, schema, samples, *probe_replies = replies
         for reply in replies:
             # Tolerate error replies, because any of these commands may be denied. The exception is a transient error
             # from INFO: that command has no key, so the error concerns the whole server.
@@ -63,8 +62,8 @@ class Handshake:
             raise MismatchError(f"{route.name} is a sentinel: use redis+sentinel://HOST:PORT/SERVICE")
         warnings = check_server(route.name, info, decode_hash(config))
         self._check_schema(route.name, schema)
-        if isinstance(schema, list) and isinstance(union, ResponseError) and "zunion" in str(union).lower():
-            raise EngineError(f"{route.name}: the Redis user may not run ZUNION; {ACL_ADVICE}")
+        if isinstance(schema, list) and isinstance(samples, NoPermissionError):
+            raise EngineError(f"{route.name}: the Redis user may not use all of the profile's keys; {ACL_ADVICE}")
         if self.durability:
             warnings += self.durability.check_server(route.name, info, probe_replies)
         self.warnings[:] = warnings  # in place, because `Shampoo.warnings` is this list
@@ -78,6 +77,12 @@ class Handshake:
                 f"{name}: profile {self.profile} has schema {self.schema}, but this version of shampoo_queue "
                 f"supports only schema {keys.SCHEMA}: {advise_on_schema(self.schema, self.profile)}"
             )
+
+
+def _list_sample_keys(profile: str) -> list[str]:
+    """Return a key of each family that every role may read."""
+    families = [key for key in keys.KEYS if key.name in keys.CLIENT_KEYS or key.name in keys.POLICY_KEYS]
+    return [keys.prefix(profile) + key.name + f":{INVALID_ID}" * len(key.parts) for key in families]
 
 
 def check_server(name: str, info: Mapping[str, str], settings: Mapping[str, str]) -> list[str]:

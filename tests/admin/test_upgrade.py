@@ -1,4 +1,4 @@
-"""`shampoo upgrade`, on profiles that are rewritten to the previous layout. `make test-upgrade` uses real ones."""
+"""`shampoo upgrade`, on profiles that are rewritten to schema 8. `make test-upgrade` uses real ones."""
 
 from collections.abc import Iterator
 from itertools import islice
@@ -9,7 +9,7 @@ import pytest
 from shampoo_queue import App, EngineError
 from shampoo_queue.admin.upgrade import UpgradeConnection, upgrade_steps
 from shampoo_queue.contract.errors import Unavailable
-from shampoo_queue.storage.keys import PREVIOUS_SCHEMA, SCHEMA, UPGRADING_SCHEMA, prefix
+from shampoo_queue.storage.keys import SCHEMA, prefix
 from shampoo_queue.transport import scripts
 from tests.support.cli import Cli
 from tests.support.http_server import RunningServer
@@ -42,7 +42,7 @@ def downgrade(queue: Queue) -> dict[str, Any]:
     queue.command("DEL", never_ran)
 
     queue.command("HDEL", queue.key("profile"), "holder:host:1", "holders_due")
-    queue.command("HSET", queue.key("profile"), "schema", PREVIOUS_SCHEMA, "drained", 1)
+    queue.command("HSET", queue.key("profile"), "schema", 8, "drained", 1)
     queue.command("HSET", queue.key("drained"), "holder:host:1", 1)
     queue.command("HSET", queue.key("holder", "host:1"), "state", "drained")
 
@@ -55,7 +55,7 @@ def downgrade(queue: Queue) -> dict[str, Any]:
 
 @pytest.fixture
 def expected(queue: Queue, clock: object) -> dict[str, Any]:
-    """Make ``queue`` a profile of the previous schema, and return what it should contain after an upgrade."""
+    """Make ``queue`` a profile of schema 8, and return what it should contain after an upgrade."""
     fill(queue)
     return downgrade(queue)
 
@@ -97,7 +97,7 @@ def test_empty_profile_stays_empty(queue: Queue) -> None:
     assert queue.contents() == before
 
 
-@pytest.mark.parametrize("schema", [PREVIOUS_SCHEMA - 1, SCHEMA + 1])
+@pytest.mark.parametrize("schema", [7, SCHEMA + 1])
 def test_other_schemas_are_rejected(queue: Queue, schema: int) -> None:
     fill(queue)
     queue.command("HSET", queue.key("profile"), "schema", schema)
@@ -114,7 +114,7 @@ def test_interrupted_upgrade_admits_nobody_until_it_is_repeated(
 ) -> None:
     next(steps)
     assert any(":ring:" in key for key in queue.contents()), "one step must not do all the work"
-    assert queue.command("HGET", queue.key("profile"), "schema") == str(UPGRADING_SCHEMA).encode()
+    assert queue.command("HGET", queue.key("profile"), "schema") == b"809"
     with pytest.raises(EngineError, match=f"has not finished.*shampoo upgrade --profile {queue.profile}"):
         queue.connect()
     with pytest.raises(Unavailable, match=r"has not finished.*shampoo upgrade"):
@@ -134,7 +134,7 @@ def test_overtaken_upgrade_leaves_the_new_keys_alone(queue: Queue, steps: Iterat
 
 def test_upgrade_stops_if_a_failover_loses_its_start(queue: Queue, steps: Iterator[object]) -> None:
     next(steps)
-    queue.command("HSET", queue.key("profile"), "schema", PREVIOUS_SCHEMA)
+    queue.command("HSET", queue.key("profile"), "schema", 8)
     with pytest.raises(Unavailable, match="shampoo upgrade"):
         next(steps)
     assert Cli(queue).done("upgrade")["upgraded"]

@@ -19,6 +19,7 @@ TRANSIENT = {
     "damaged",
     "ended_parents",
     "group_delays",
+    "listing",  # only after a hundred events
     "metrics",  # counts of jobs that may be gone, so nothing can confirm them
     "metrics_recent",
     "notes",  # they record no event, so nothing can confirm them

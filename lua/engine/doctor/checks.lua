@@ -99,10 +99,6 @@ function Checks.profile(ctx)
   if deadline then
     Findings.expect_bound(ctx, HASH, key, 'next_deadline', deadline)
   end
-  local rates_due = Queues.first_score(ctx.prefix .. RateWaits.INDEX)
-  if rates_due then
-    Findings.expect_bound(ctx, HASH, key, 'rates_due', math.max(rates_due, ctx.now))
-  end
   if exists(ctx.prefix .. 'ended_parents') then
     return expect(ctx, HASH, key, 'next_due', '0')
   end

@@ -377,15 +377,15 @@ local function trim_journal(ctx)
   try_call('XTRIM', Events.journal_key(ctx), 'MAXLEN', '~', int(kept))
 end
 
--- Runs `steps` retention steps in one pass. Returns how many `jobs` and `events` it deleted, whether there may be
--- `more` to do, and whether it has `restarted` the listing index.
+-- Runs `steps` retention steps in one pass. Returns how many `jobs` and `events` it deleted, and whether there may
+-- be `more` to do.
 local function run(ctx, steps)
   local profile = Retention.read(ctx, 0)
   if (tonumber(profile.hold_until) or 0) > ctx.now then
     return { jobs = 0, events = 0, suspended = true }
   end
   -- Listings are complete without their index, so its errors, such as a lack of memory, must not stop the deletions.
-  local _, listing = pcall(ListingIndex.extend, ctx, min(MAX_LISTED_PER_CALL, JOBS_PER_STEP * steps))
+  local is_listed, more_to_list = pcall(ListingIndex.extend, ctx, min(MAX_LISTED_PER_CALL, JOBS_PER_STEP * steps))
   local jobs, more_jobs = delete_jobs(ctx, profile, JOBS_PER_STEP * steps)
   local events = trim_history(ctx, profile)
   trim_journal(ctx)
@@ -395,8 +395,8 @@ local function run(ctx, steps)
   end
   -- Report `more` only if this step reached a limit on its work. Having deleted something is not enough, because on a
   -- busy profile every step does.
-  local more = more_jobs or events >= EVENTS_BY_AGE or listing == 'more'
-  return { jobs = jobs, events = events, more = more, restarted = listing == 'restarted' }
+  local more = more_jobs or events >= EVENTS_BY_AGE or is_listed and more_to_list
+  return { jobs = jobs, events = events, more = more }
 end
 
 -- Calls `run` and returns its result. If `run` raises an error, stores the message in the profile's `retention_error`

@@ -112,13 +112,15 @@ local function reschedule(ctx, queue)
   call('ZADD', key, at, queue.name)
 end
 
--- Handles the due timers of groups and kinds that may now have a free slot (see slot_timers.lua). A kind's idle workers
--- are woken only at the end of the call (see index.lua), because the caller may take the slots itself.
+-- Handles the due timers of groups, kinds and queues that may now have a free slot (see slot_timers.lua). A kind's idle
+-- workers are woken only at the end of the call (see index.lua), because the caller may take the slots itself.
 local function run_slot_timers(ctx)
   ctx.kinds_to_wake = {}
   for _, slot_timer in ipairs(SlotTimers.pop_due(ctx)) do
     if slot_timer.target == 'kind' then
       table.insert(ctx.kinds_to_wake, slot_timer.name)
+    elseif slot_timer.target == 'queue' then
+      RateWaits.resume(ctx, Queues.get(ctx, Codec.split(slot_timer.name)))
     else
       Groups.unblock(ctx, Codec.split(slot_timer.name))
     end
@@ -151,7 +153,6 @@ function Timers.promote(ctx)
   Index.flush(ctx)
   local next_delay_end = Groups.end_delays(ctx)
   run_slot_timers(ctx)
-  local next_rate_timer = RateWaits.resume_due(ctx)
   local unfinished = Groups.continue_unblocking(ctx) or Dependencies.pending(ctx)
   for _, queue in ipairs(queues) do
     reschedule(ctx, queue)
@@ -159,7 +160,7 @@ function Timers.promote(ctx)
   end
   local next_timer = unfinished and 0 or Queues.first_score(ctx.prefix .. 'timers') or math.huge
   local next_slot_timer = Queues.first_score(ctx.prefix .. 'rechecks') or math.huge
-  SlotTimers.set_next_due(ctx, math.min(next_delay_end, next_timer, next_slot_timer, next_rate_timer))
+  SlotTimers.set_next_due(ctx, math.min(next_delay_end, next_timer, next_slot_timer))
   for kind in pairs(RateLimits.by_kind(ctx)) do
     Index.watch_rate(ctx, kind, math.huge)
   end

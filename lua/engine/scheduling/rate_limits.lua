@@ -9,12 +9,9 @@
 -- A log is a sorted set of recent claims, each `<job ID> <fence>`, scored by time. It does not grow beyond the number
 -- of claims that its rate allows per period. A customer's log expires one period after its last claim.
 --
---   rate_log:<kind>                             the log of a kind
---   rate_log::claims:<project>:<kind>           the log of a project
---   rate_log::claims:<project>:<kind>:<group>   the log of a group. `<group>` is empty for the jobs without one
---
--- The keys of customers are in the family `rate_log`, which every client's ACL has. One command of an operator brings
--- them into use, and with a new family it could stop all workers.
+--   rate_log:<kind>                            the log of a kind
+--   customer_claims:<project>:<kind>           the log of a project
+--   customer_claims:<project>:<kind>:<group>   the log of a group. `<group>` is empty for the jobs without one
 local Codec = require('lib.codec')
 local Limits = require('limits')
 
@@ -154,7 +151,7 @@ local function customer_log(ctx, queue, group)
   if not rate then
     return nil
   end
-  local key = ctx.prefix .. 'rate_log::claims:' .. Codec.escape(queue.project) .. ':' .. Codec.escape(queue.kind)
+  local key = ctx.prefix .. 'customer_claims:' .. Codec.escape(queue.project) .. ':' .. Codec.escape(queue.kind)
   if rate.per == 'group' then
     key = key .. ':' .. (group or '')
   end

@@ -2,18 +2,14 @@
 --
 -- A group at its rate has no marker, like a full group (see groups.lua). This module handles the ready queue itself,
 -- which is *held* while its project, or its jobs without a group, have used up their rate. A held queue leaves the
--- rotations, so 1,000 projects at their limit cost a claim nothing. A timer brings it back.
+-- rotations, so 1,000 projects at their limit cost a claim nothing. A timer of slot_timers.lua brings it back.
 --
 -- With a rate per group, a held queue may also have the markers of groups that can run, behind any number of jobs that
 -- cannot. It then stays in the rotations, and claims read a second list that has only its markers.
 --
---   rate_log::held                       the names of the held queues, by when to bring them back
---   rate_log::markers:<project>:<kind>   that list of markers, scored as in the ready queue. It is only a cache, and
---                                        `search` adds the markers that it lacks, such as those older than the rate
---   turn:markers <project>:<kind>        that search's `cursor`, or after its end, when it may start again (`next_at`)
---
--- The profile's field `rates_due` is no later than the first of the timers. It is separate from `next_due`, because a
--- process of version 1.x recomputes that field from the timers that it knows.
+--   rate_markers:<project>:<kind>   that list of markers, scored as in the ready queue. It is only a cache, and
+--                                   `search` adds the markers that it lacks, such as those older than the rate
+--   turn:markers <project>:<kind>   that search's `cursor`, or after its end, when it may start again (`next_at`)
 local Codec = require('lib.codec')
 local Queues = require('engine.store.queues')
 local RateLimits = require('engine.scheduling.rate_limits')
@@ -21,15 +17,14 @@ local SlotTimers = require('engine.scheduling.slot_timers')
 
 local call = redis.call
 local int = Codec.int
-local MAX_RESUMED = 100
 local SEARCH_PAGE = 1000
 local SEARCH_INTERVAL_MS = 1000
 local RECHECK_PAGE = 500
 local TTL_MS = '3600000'
-local RateWaits = { INDEX = 'rate_log::held' }
+local RateWaits = {}
 
 local function markers_key(ctx, queue)
-  return Queues.key(ctx, 'rate_log::markers', queue)
+  return Queues.key(ctx, 'rate_markers', queue)
 end
 
 local function search_key(ctx, queue)
@@ -39,14 +34,6 @@ end
 local function is_per_group(ctx, queue)
   local rate = RateLimits.per_customer(ctx, queue.kind)
   return rate and rate.per == 'group'
-end
-
-local function set_due(ctx, at)
-  ctx.rates_due = at
-  call('HSET', ctx.profile_key, 'rates_due', int(at))
-  if at < ctx.next_due then
-    SlotTimers.set_next_due(ctx, at)
-  end
 end
 
 -- If a group has used up a rate per group, sets a timer to check the group again, and returns true.
@@ -134,12 +121,7 @@ function RateWaits.hold(ctx, queue)
   if search_at and not is_searching then
     at = math.min(at, search_at)
   end
-  if call('ZADD', ctx.prefix .. RateWaits.INDEX, 'CH', int(at), queue.name) == 1 then
-    ctx.check_timer_wakeups = true
-  end
-  if at < (ctx.rates_due or math.huge) then
-    set_due(ctx, at)
-  end
+  SlotTimers.add(ctx, 'queue', queue.name, at)
   if is_searching then
     return false
   end
@@ -155,12 +137,12 @@ function RateWaits.hold(ctx, queue)
 end
 
 function RateWaits.is_held(ctx, queue)
-  return call('ZSCORE', ctx.prefix .. RateWaits.INDEX, queue.name) and true
+  return call('ZSCORE', ctx.prefix .. 'rechecks', 'queue ' .. queue.name) and true
 end
 
 -- Brings a queue back, and asks for a worker. That worker's claim wakes the next, if the rate allows more.
 function RateWaits.resume(ctx, queue)
-  call('ZREM', ctx.prefix .. RateWaits.INDEX, queue.name)
+  call('ZREM', ctx.prefix .. 'rechecks', 'queue ' .. queue.name)
   local score = Queues.first_score(Queues.key(ctx, 'ready', queue))
   if score then
     Queues.activate(ctx, queue, int(score))
@@ -168,42 +150,19 @@ function RateWaits.resume(ctx, queue)
   end
 end
 
--- Brings back some of the queues whose timers are due. Returns the time of the next timer, or infinity.
-function RateWaits.resume_due(ctx)
-  if not ctx.rates_due or ctx.rates_due > ctx.now then
-    return ctx.rates_due or math.huge
-  end
-  local key = ctx.prefix .. RateWaits.INDEX
-  for _, name in ipairs(call('ZRANGE', key, '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, MAX_RESUMED)) do
-    call('ZREM', key, name)
-    RateWaits.resume(ctx, Queues.get(ctx, Codec.split(name)))
-  end
-  local at = Queues.first_score(key)
-  if at then
-    set_due(ctx, at)
-  else
-    ctx.rates_due = nil
-    call('HDEL', ctx.profile_key, 'rates_due')
-  end
-  return at or math.huge
-end
-
 -- Makes a page of the timers of held queues and of groups due now, because a rate has changed. `cursor` is '' at first.
 -- Returns the next cursor, or '' when done. A timer that is early does no harm: the check that follows sets it again.
 function RateWaits.recheck_all(ctx, cursor)
   local from = cursor == '' and '(' .. ctx.now_text or cursor
-  local next_cursor = math.huge
-  for _, index in ipairs({ RateWaits.INDEX, 'rechecks' }) do
-    local timers = call('ZRANGE', ctx.prefix .. index, from, '+inf', 'BYSCORE', 'LIMIT', 0, RECHECK_PAGE, 'WITHSCORES')
-    for n = 1, #timers, 2 do
-      call('ZADD', ctx.prefix .. index, int(ctx.now - 1), timers[n])
-    end
-    if timers[1] then
-      set_due(ctx, ctx.now)
-    end
-    next_cursor = math.min(next_cursor, tonumber(timers[2 * RECHECK_PAGE]) or math.huge)
+  local key = ctx.prefix .. 'rechecks'
+  local timers = call('ZRANGE', key, from, '+inf', 'BYSCORE', 'LIMIT', 0, RECHECK_PAGE, 'WITHSCORES')
+  for n = 1, #timers, 2 do
+    call('ZADD', key, int(ctx.now - 1), timers[n])
   end
-  return next_cursor < math.huge and int(next_cursor) or ''
+  if timers[1] and ctx.now < ctx.next_due then
+    SlotTimers.set_next_due(ctx, ctx.now)
+  end
+  return timers[2 * RECHECK_PAGE] or ''
 end
 
 return RateWaits

@@ -4,8 +4,8 @@
 -- ends. So if a cancelled job holds its group's only slot until second 5, we set a timer for second 5. An idle worker
 -- polls at that time, and its claim checks the group again.
 --
--- The timers are stored in the Redis sorted set `rechecks`. A member is `group <project>:<group>` or `kind <kind>`. Its
--- score is the time at which to check that group or kind again.
+-- The timers are stored in the Redis sorted set `rechecks`. A member is `group <project>:<group>`, `kind <kind>`, or
+-- `queue <project>:<kind>` for a queue that rate_waits.lua holds. Its score is the time at which to check it again.
 local Context = require('lib.context')
 local int = require('lib.codec').int
 
@@ -19,8 +19,8 @@ function SlotTimers.set_next_due(ctx, at)
   Context.set_due_time(ctx, 'next_due', at)
 end
 
--- Sets a timer to check a group or kind again at the time `at`, unless it already has an earlier timer. `target` is
--- 'group' or 'kind'.
+-- Sets a timer to check something again at the time `at`, unless it already has an earlier timer. `target` is 'group',
+-- 'kind' or 'queue'.
 function SlotTimers.add(ctx, target, name, at)
   if call('ZADD', ctx.prefix .. 'rechecks', 'LT', 'CH', int(at), target .. ' ' .. name) == 0 then
     return

@@ -10,7 +10,6 @@ local Controls = require('engine.scheduling.controls')
 local Limits = require('limits')
 local Queues = require('engine.store.queues')
 local RateLimits = require('engine.scheduling.rate_limits')
-local RateWaits = require('engine.scheduling.rate_waits')
 local Reservations = require('engine.scheduling.reservations')
 local Subscriptions = require('engine.scheduling.subscriptions')
 
@@ -70,24 +69,22 @@ local function awaited_in_slot_timer(ctx, member)
   if target == 'kind' then
     return awaited_in_kind(ctx, name)
   end
+  if target == 'queue' then
+    return awaited_queue(ctx, name)
+  end
   return awaited_in_group(ctx, name)
 end
 
--- `needs` names a field of `ctx` without which the sorted set is empty.
 local INDEXES = {
   { name = 'timers', find = awaited_queue },
   { name = 'group_delays', find = awaited_in_group },
   { name = 'rechecks', find = awaited_in_slot_timer },
-  { name = RateWaits.INDEX, find = awaited_queue, needs = 'rates_due' },
 }
 
 -- Searches one sorted set for the first timer before `horizon` whose job an idle worker could take. Returns the timer's
 -- time and queue, or infinity if there is no such timer. Reads only one page: if a full page has no match, returns a
 -- time at which to check again.
 local function first_in_index(ctx, index, horizon)
-  if index.needs and not ctx[index.needs] then
-    return math.huge
-  end
   local key = ctx.prefix .. index.name
   local timers = call('ZRANGE', key, '-inf', '(' .. int(horizon), 'BYSCORE', 'LIMIT', 0, PAGE_SIZE, 'WITHSCORES')
   for n = 1, #timers, 2 do

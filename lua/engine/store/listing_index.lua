@@ -1,8 +1,8 @@
 -- Finds the jobs of a kind or a project without reading other jobs, for job_list.lua.
 --
 -- The index has a list of creation events for each queue, and one for each kind across all projects. An event leads to
--- its job through the sorted set `jobs`. All lists are in the sorted set `rate_log::listing`, whose family every
--- client's ACL has. Its members are in lexical order, and each is a segment of one list:
+-- its job through the sorted set `jobs`. All lists are in the sorted set `listing`. Its members are in lexical order,
+-- and each is a segment of one list:
 --
 --   <project or *>:<kind>:<a lower bound of its events, in 16 digits> <event> <event> ...
 --
@@ -35,7 +35,7 @@ local MAX_QUEUES = 250
 local ListingIndex = {}
 
 function ListingIndex.key(ctx)
-  return ctx.prefix .. 'rate_log::listing'
+  return ctx.prefix .. 'listing'
 end
 
 local function list_name(project, kind)
@@ -75,10 +75,13 @@ end
 
 -- Writing
 
--- Deletes the index if it is out of step. Returns the same as `reach`, and whether there was an index to delete.
+-- Deletes the index if it is out of step. Returns the same as `reach`.
 function ListingIndex.discard_if_stale(ctx)
   local listed_to, listed = ListingIndex.reach(ctx)
-  return listed_to, listed, listed == 0 and call('UNLINK', ListingIndex.key(ctx)) == 1
+  if listed == 0 then
+    call('UNLINK', ListingIndex.key(ctx))
+  end
+  return listed_to, listed
 end
 
 -- Returns a function that adds an event to the two lists of a project and a kind. A list is an array of events with a
@@ -138,9 +141,9 @@ local function read_unlisted(ctx, after, before, budget)
 end
 
 -- Adds up to `budget` jobs of earlier calls to the index. If those were all, also adds this call's own jobs, which it
--- need not read. If there may be more to add, returns 'more', or 'restarted' if the index was out of step.
+-- need not read. Returns whether there may be more to add.
 function ListingIndex.extend(ctx, budget)
-  local listed_to, listed, was_stale = ListingIndex.discard_if_stale(ctx)
+  local listed_to, listed = ListingIndex.discard_if_stale(ctx)
   local created = ctx.created or {}
   local jobs, more = read_unlisted(ctx, listed_to, created[2], budget)
   local lists = {}
@@ -164,7 +167,7 @@ function ListingIndex.extend(ctx, budget)
   if newest then
     call('HSET', ctx.profile_key, 'listed_to', newest, 'listed', int(listed))
   end
-  return more and (was_stale and 'restarted' or 'more')
+  return more
 end
 
 -- Rewrites a segment. Only its events from `lowest` to `highest` can be among those that `clean` removes from a text.

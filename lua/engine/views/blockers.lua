@@ -113,13 +113,10 @@ local function is_indexed(ctx, queue, job)
   if job.group then
     return call('ZSCORE', Groups.queue_key(ctx, queue, job.group), job.id)
   end
-  if ctx.rates_due and RateWaits.is_held(ctx, queue) then
-    return has(ctx, 'ready:' .. queue.name, job.id)
-  end
-  return has(ctx, 'ready:' .. queue.name, job.id)
-    and has(ctx, 'kinds:' .. job.project, job.kind)
+  local is_in_rotations = has(ctx, 'kinds:' .. job.project, job.kind)
     and has(ctx, 'rotation:' .. job.kind, job.project)
     and has(ctx, 'rotation:', job.project)
+  return has(ctx, 'ready:' .. queue.name, job.id) and (is_in_rotations or RateWaits.is_held(ctx, queue))
 end
 
 -- If the job's group is delayed now, returns the time at which that delay ends. Otherwise returns nil.

@@ -12,8 +12,8 @@ from shampoo_queue.admin.checks.scan import IndexCheck, Scanner, expected_type
 _TEMPORARY = (
     *("replay", "maintenance", "heartbeats", "workers", "turn", "group_stopping", "rates"),
     *("subscription", "kind_subscribers", "project_subscribers", "idle", "waiting", "waiter", "wake", "sleepers"),
+    *("customer_claims", "rate_markers"),
 )
-_TEMPORARY_RATE_KEYS = ("rate_log::claims:", "rate_log::markers:")
 _JOB_INDEXES = ("blocked", "ready", "delayed", "retrying", "leases", "last_leases", "expired", "exhausted", "failed")
 # Maps an index to the type of record that it lists. For example, the members of the `failed` index are job IDs.
 _MEMBER_FAMILIES = {
@@ -35,8 +35,7 @@ def scan_keys(scanner: Scanner) -> bool:
     for name in scanner.next_keys():
         family, _ = split_key(name)
         if family:
-            is_temporary = family in _TEMPORARY or name.startswith(_TEMPORARY_RATE_KEYS)
-            lifetime = "temporary" if is_temporary else "permanent"
+            lifetime = "temporary" if family in _TEMPORARY else "permanent"
             if family == "notes":
                 # Skip the TTL check here, because notes have a TTL only once their lane has ended.
                 lifetime = ""

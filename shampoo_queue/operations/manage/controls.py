@@ -26,8 +26,6 @@ RateScope = Literal["kind", "group", "project"]
 MAX_CONCURRENCY = 1_000_000
 
 _RATE = re.compile(r"([1-9][0-9]{0,5})/([1-9][0-9]{0,3})?(s|sec|second|m|min|minute|h|hour|d|day)")
-# A kind's log of claims is `rate_log:<kind>`. For these kinds, that is the name of another key (see keys.py).
-_RESERVED_KIND = re.compile(r":(listing|held|(claims|markers):.*)", re.DOTALL)
 _PAUSED = "0"  # A paused kind is stored as a concurrency limit of zero.
 
 
@@ -268,10 +266,6 @@ class Controls(ProfileOperations):
         if not match or int(match[1]) > most:
             message = f"rate must be 1 to {most:,} claims per s, m, h or d, such as '100/m' or '5/10s'"
             raise errors.InvalidArgument(message)
-        if _RESERVED_KIND.fullmatch(str(kind)):
-            raise errors.InvalidArgument(
-                f"the name {contract.safe_name(kind)} is reserved: rename the kind to limit it"
-            )
         count, units, unit = match.groups("")
         return self._set_kind(kind, "rate", f"{count}/{units}{unit[0]}", per)
 

@@ -85,8 +85,6 @@ def find_oversized_limits(settings: Mapping[str, SettingValue], max_bytes: int) 
 class Retention(Settings):
     """Applies the retention limits on demand. Unfinished jobs are never deleted."""
 
-    _has_restarted = False  # whether one of this object's steps has begun to build the listing index anew
-
     def acquire_lock(self, name: str, seconds: float = 60) -> Operation[bool]:
         """Acquire or extend the maintenance lock. Return False if another name holds it."""
         _, acquired = yield from self._operator.run_script("maintenance_lock", name, str(round(seconds * 1000)))
@@ -97,13 +95,6 @@ class Retention(Settings):
         yield from self._operator.run_script("maintenance_lock", name, "0")
 
     def prune_step(self) -> Operation[Step]:
-        """Delete up to 200 jobs and 10,000 events that exceed the limits, and extend the listing index.
-
-        Only the first restart of that index counts as more work. Every deletion by a process of version 1.x causes
-        one, so the steps might otherwise never end.
-        """
-        _effect, jobs, events, status, error, restarted = yield from self._operator.run_script("retention_step")
-        if restarted and not self._has_restarted:
-            self._has_restarted = True
-            status = b"more"
+        """Delete up to 200 jobs and 10,000 events that exceed the limits, and extend the listing index."""
+        _effect, jobs, events, status, error = yield from self._operator.run_script("retention_step")
         return Step(jobs, events, status.decode(), decode_text(error))

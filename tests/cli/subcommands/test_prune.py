@@ -1,7 +1,5 @@
 """`shampoo prune`: counts, and steps that cannot run."""
 
-from itertools import count
-
 import pytest
 
 from shampoo_queue.operations.manage.retention import Retention, Step
@@ -48,22 +46,11 @@ def test_prune_ends_on_a_busy_queue(cli: Cli, monkeypatch: pytest.MonkeyPatch) -
     assert cli.done("prune") == {"jobs": 3, "events": 0, "status": "done"}
 
 
-@pytest.mark.parametrize(("disturbed_steps", "listed"), [(1, "500"), (10, "200")])
-def test_prune_builds_the_listing_index_anew_only_once(
-    cli: Cli, monkeypatch: pytest.MonkeyPatch, disturbed_steps: int, listed: str
-) -> None:
+def test_prune_builds_a_listing_index_anew_that_is_out_of_step(cli: Cli) -> None:
     cli.queue.principal("boss", "a", conductor=True).create_many([{"kind": "k", "project": "a"}] * 500)
-    prune_step = Retention.prune_step
-    steps = count()
-
-    def disturb_first(retention: Retention) -> Operation[Step]:
-        if next(steps) < disturbed_steps:  # the count is too high after a process of version 1.x has deleted a job
-            cli.queue.command("HINCRBY", cli.queue.key("profile"), "listed", 1)
-        return prune_step(retention)
-
-    monkeypatch.setattr(Retention, "prune_step", disturb_first)
+    cli.queue.command("HINCRBY", cli.queue.key("profile"), "listed", 1)
     assert cli.done("prune")["status"] == "done"
-    assert profile_fields(cli.queue)["listed"] == listed
+    assert profile_fields(cli.queue)["listed"] == "500"
 
 
 def test_prune_fails_while_deletion_is_suspended(cli: Cli) -> None:

@@ -182,17 +182,6 @@ def test_moving_to_a_group_returns_the_allowance(queue: Queue, client: Client) -
     assert drain(client).total() == 2
 
 
-def test_held_queue_outlives_an_old_process_that_recomputes_the_timers(
-    queue: Queue, client: Client, clock: Clock
-) -> None:
-    queue.shampoo.ops.rate_limit_kind("k", "1/h", per="project")
-    add(client, 2)
-    drain(client)
-    queue.command("HDEL", queue.key("profile"), "next_due")
-    clock.advance(HOUR)
-    assert drain(client).total() == 1
-
-
 @pytest.mark.parametrize("lost", ["timer", "bound"])
 def test_doctor_brings_back_a_queue_that_has_lost_its_timer(
     queue: Queue, client: Client, clock: Clock, lost: str
@@ -201,9 +190,9 @@ def test_doctor_brings_back_a_queue_that_has_lost_its_timer(
     add(client, 2)
     drain(client)
     if lost == "timer":
-        queue.command("DEL", queue.key("rate_log", ":held"))
+        queue.command("DEL", queue.key("rechecks"))
     else:
-        queue.command("HDEL", queue.key("profile"), "rates_due")
+        queue.command("HDEL", queue.key("profile"), "next_due")
     assert any(finding.repaired for finding in admin.doctor(queue.shampoo, repair=True))
     clock.advance(HOUR)
     assert drain(client).total() == 1
@@ -219,7 +208,7 @@ def test_idle_customers_leave_only_keys_that_expire(
     for _ in range(2):
         drain(client)
         clock.advance(HOUR)
-    ttls = [ttl for key, (_, _, ttl) in queue.snapshot().items() if "rate_log" in key or "rechecks" in key]
+    ttls = [ttl for key, (_, _, ttl) in queue.snapshot().items() if "customer_claims" in key or "rechecks" in key]
     assert len(ttls) == 2
     assert all(0 < ttl <= HOUR * 1000 for ttl in ttls)
 

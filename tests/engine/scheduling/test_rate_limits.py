@@ -121,10 +121,3 @@ def test_burst_worker_waits_for_the_rate(queue: Queue) -> None:
 def test_invalid_rate_is_rejected(queue: Queue, rate: Any) -> None:
     with pytest.raises(InvalidArgument, match="such as '100/m'"):
         queue.shampoo.ops.rate_limit_kind("k", rate)
-
-
-@pytest.mark.parametrize("kind", [":listing", ":held", ":claims:p:k", ":markers:p:k"])
-def test_kind_whose_log_would_be_another_key_gets_no_rate(queue: Queue, kind: str) -> None:
-    with pytest.raises(InvalidArgument, match="rename the kind"):
-        queue.shampoo.ops.rate_limit_kind(kind, "1/s")
-    assert queue.shampoo.ops.rate_limit_kind(":listings", "1/s")

@@ -29,7 +29,7 @@ def measure(queue: Queue, caller: Caller, **filters: Any) -> tuple[list[str], in
 
 
 def index_key(queue: Queue) -> str:
-    return queue.key("rate_log", ":listing")
+    return queue.key("listing")
 
 
 @pytest.mark.parametrize(
@@ -156,9 +156,7 @@ def test_doctor_finds_a_job_that_the_index_lacks(queue: Queue) -> None:
     wanted = create(boss, 1, "a", "rare")
     create(boss, 100, "b", "k")
     queue.command("ZREMRANGEBYLEX", index_key(queue), "(*:rare:", "(*:rare;")
-    assert [(finding.code, finding.key) for finding in doctor(queue.shampoo)] == [
-        ("index_missing", "rate_log::listing")
-    ]
+    assert [(finding.code, finding.key) for finding in doctor(queue.shampoo)] == [("index_missing", "listing")]
     doctor(queue.shampoo, repair=True)
     assert list_ids(queue, kind="rare") == wanted
     prune_jobs(queue)

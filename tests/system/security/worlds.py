@@ -40,7 +40,7 @@ GRANTS = {"boss": PROJECTS, "w": ("p",), "v": ("", "q"), "member": ("p",), "many
 _NOT_COMPARABLE = re.compile(r'^\["(profile", \["(?!schema)|timers"|kinds:|tokens?[:"])|"token\.issued"|scheduled"')
 # Any call may move the recent metrics of all projects into the totals by kind.
 # It may also add the new jobs of all projects to the listing index.
-_IGNORED_KEYS = (*TEMPORARY_FAMILIES, "metrics", "metrics_recent", "rate_log::listing")
+_IGNORED_KEYS = (*TEMPORARY_FAMILIES, "metrics", "metrics_recent", "listing")
 # Scores in these indexes come from a profile-wide counter, so only their order is comparable.
 _ORDERED_FAMILIES = ("ready", "rotation", "grouped", "group_kinds")
 

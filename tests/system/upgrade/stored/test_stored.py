@@ -119,7 +119,6 @@ def test_typed_jobs_and_django_tasks_keep_their_values(folder: Folder) -> None:
 @pytest.mark.parametrize("subject", ["batches", "rates", "listing", "zones", "outbox"])
 def test_pipelines_continue(folder: Folder, subject: str) -> None:
     folder.run("pipelines", *CLI, "upgrade")
-    folder.run("pipelines", *CLI, "doctor", "--repair")  # counts the jobs that 1.8.1 has ended
     folder.call("pipelines", f"check_{subject}")
     folder.run("pipelines", *CLI, "doctor")
 
