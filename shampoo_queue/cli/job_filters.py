@@ -40,6 +40,7 @@ FILTERS = (
     KIND,
     PROJECT,
     BATCH,
+    FilterOption(["--group"], metavar="GROUP", help="Filter by concurrency group."),
     FilterOption(["--lane-id"], type=values.pasted_id, metavar="LANE_ID", help="Filter by lane."),
     FilterOption(["--owner"], metavar="PRINCIPAL", help="Filter by current or final owner."),
     FilterOption(["--holder"], metavar="HOLDER", help="Filter by current or final holder, as named by 'shampoo who'."),

@@ -118,6 +118,7 @@ def list_jobs(
     project: str | None = None,
     lane_id: str | None = None,
     batch_id: str | None = None,
+    group: str | None = None,
     owner: str | None = None,
     holder: str | None = None,
     search: str | None = None,
@@ -136,6 +137,7 @@ def list_jobs(
             `damaged`.
         project: Only jobs of this project; `""` selects untagged jobs.
         batch_id: Only jobs of this batch. A missing or hidden one raises `BatchNotFound`.
+        group: Only jobs of this concurrency group.
         owner: Only jobs that this principal owns or finished.
         holder: Only jobs that this process holds or finished, as `workers` names it.
         search: Only jobs whose payload contains this text, ignoring case, or whose ID starts with it. JSON's escapes
@@ -144,7 +146,7 @@ def list_jobs(
         cursor: The previous page's cursor. In those orders, a job that changes between pages can be skipped.
         brief: Do not read results, errors, attempt logs, progress or lanes, which makes a long scan faster.
     """
-    filters = {"kind": kind, "project": project, "lane_id": lane_id, "batch_id": batch_id}
+    filters = {"kind": kind, "project": project, "lane_id": lane_id, "batch_id": batch_id, "group": group}
     listing = JobListing(scope, status=status, search=search, brief=brief, owner=owner, holder=holder, **filters)
     return (yield from listing.read_page(limit, cursor))
 

@@ -174,6 +174,7 @@ class JobFilter:
     error: str | None = None
     batch_id: str | None = None
     holder: str | None = None
+    group: str | None = None
 
     def matches_error(self, job: JobInfo) -> bool:
         """Return whether a job passes the ``cause`` and ``error`` filters.
@@ -207,13 +208,15 @@ def select_jobs(
     if not where.status and (action in ("retry", "run-now") or where.cause):
         statuses = [status for status in FAILURE_STATUSES if status in eligible]
     # When filtering by status, owner, holder, cause or error, which can change, record each job's latest event. The
-    # action then rejects jobs that have changed since. The other filters test values that never change.
+    # action then rejects jobs that have changed since. The other filters test values that never change, except the
+    # group: cancelling a group must also reach the jobs that start meanwhile.
     guarded = any((*statuses, where.owner, where.holder, where.error))
     filters = {
         "kind": where.kind,
         "project": where.project,
         "lane_id": where.lane_id,
         "batch_id": where.batch_id,
+        "group": where.group,
         "owner": where.owner,
         "holder": where.holder,
         "search": where.search,

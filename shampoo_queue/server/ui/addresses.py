@@ -7,7 +7,7 @@ from shampoo_queue.operations.reports import rates
 from shampoo_queue.server.ui.rendering import Page
 
 PAGE_SIZE = 50
-JOB_FILTERS = ("status", "kind", "project", "lane", "batch", "owner", "holder", "untagged", "search")
+JOB_FILTERS = ("status", "kind", "project", "lane", "batch", "group", "owner", "holder", "untagged", "search")
 
 
 def read_window(page: Page) -> rates.Window:
