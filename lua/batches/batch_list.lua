@@ -1,4 +1,5 @@
--- Lists the batches that the caller may see, newest first. Those of other projects are never read.
+-- Lists the batches that the caller may see, newest first. Those of other projects are read only if the
+-- caller has too many grants to list (see `Auth.projects`).
 -- Flags:     no-writes
 -- Arguments: cursor (a batch's position, or ''); count; a JSON object that may have `status`, `project` and `name`
 -- Reply:     time, next cursor ('' at the end); per batch: its cursor and its row (see batch_views.lua)
@@ -17,7 +18,7 @@ local function projects_to_read(ctx, project)
   if project then
     return project ~= '*' and Auth.covers(ctx, project) and { project } or {}
   end
-  return ctx.has_wildcard and { '*' } or Auth.projects(ctx)
+  return ctx.has_wildcard and { '*' } or Auth.projects(ctx) or { '*' }
 end
 
 -- Adds a listing's first entry after the cursor to the heap, if there is one.

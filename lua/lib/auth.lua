@@ -1,4 +1,5 @@
 -- Authentication and grants. They are checked in the script that acts, so a revocation applies to the very next call.
+local Limits = require('limits')
 local Memo = require('lib.memo')
 local TEXT = require('lib.codec').TEXT
 
@@ -6,6 +7,8 @@ local byte = string.byte
 local call = redis.call
 local TOKEN_BYTE = 0
 local FEW_FIELDS = 15
+-- A principal's hash has up to five fields besides its grants (see registry.lua).
+local LISTED_FIELDS = Limits.listed_projects + 5
 local PROJECT_OF = Memo.new(function(field)
   return field:match('^grant:(.*)') or false
 end)
@@ -113,19 +116,31 @@ local function projects_in(fields)
   return projects
 end
 
--- Returns the projects that the principal has grants for. There are at most Limits.grants.
+local function list_up_to(ctx, max_fields)
+  local fields = call('HRANDFIELD', ctx.principal_key, TEXT[max_fields + 1])
+  return #fields <= max_fields and projects_in(fields)
+end
+
+-- Returns the projects that the principal has grants for, or false if there are more than about Limits.listed_projects.
+-- A script must then go through the entries of all projects, and check each with `Auth.granted`.
 function Auth.projects(ctx)
-  ctx.projects = ctx.projects or projects_in(call('HKEYS', ctx.principal_key))
+  if ctx.projects == nil then
+    ctx.projects = list_up_to(ctx, LISTED_FIELDS)
+  end
   return ctx.projects
 end
 
--- Like `projects`, but at a constant cost: returns false for a principal with more than about ten grants.
+-- Like `projects`, but cheap enough for every claim: returns false for a principal with more than about ten grants.
 function Auth.few_projects(ctx)
   if ctx.few_projects == nil then
-    local fields = call('HRANDFIELD', ctx.principal_key, TEXT[FEW_FIELDS + 1])
-    ctx.few_projects = #fields <= FEW_FIELDS and projects_in(fields)
+    ctx.few_projects = list_up_to(ctx, FEW_FIELDS)
   end
   return ctx.few_projects
+end
+
+-- Like `projects`, for any number of grants. Only for a caller that has asked for the whole list.
+function Auth.all_projects(ctx)
+  return projects_in(call('HKEYS', ctx.principal_key))
 end
 
 return Auth

@@ -31,7 +31,8 @@ local function impersonate(ctx, client_id, holder)
   if not live then
     return call('HEXISTS', ctx.principal_key, 'state') == 1 and 'disabled' or 'unknown_principal'
   end
-  return control or not Auth.projects(ctx)[1] and 'no_grants'
+  local projects = Auth.few_projects(ctx)
+  return control or projects and not projects[1] and 'no_grants'
 end
 
 local function first_members(key, max_score, count)

@@ -6,6 +6,7 @@
 -- Cost:      sorts at most MAX_PRINCIPALS client IDs; a page ends once MAX_READ grants and heartbeats have been read
 local Auth = require('lib.auth')
 local Heartbeats = require('lib.heartbeats')
+local Limits = require('limits')
 local Script = require('entry.script')
 
 local MAX_PRINCIPALS = 1000
@@ -18,6 +19,9 @@ local function is_visible(ctx, client_id)
     return true, 0
   end
   local projects = Auth.projects({ principal_key = ctx.prefix .. 'principal:' .. client_id })
+  if not projects then -- too many to compare
+    return false, Limits.listed_projects
+  end
   for _, project in ipairs(projects) do
     if not Auth.granted(ctx, project) then
       return false, #projects

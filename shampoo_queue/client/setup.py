@@ -25,7 +25,7 @@ from shampoo_queue.contract.errors import (
 from shampoo_queue.operations.calls.arguments import check_name
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.manage.registry import RegistryOperations
-from shampoo_queue.operations.queries.scope import list_grants
+from shampoo_queue.operations.queries.scope import find_grants
 from shampoo_queue.storage.steps import Operation, ScriptCall, Step, Stream
 from shampoo_queue.transport.durability import defer_not_durable
 from shampoo_queue.transport.executor import RedisTransport
@@ -33,8 +33,8 @@ from shampoo_queue.util.safe_logger import SafeLogger
 
 log = SafeLogger("shampoo_queue")
 
-# Three of the principal's grants are reserved: the connection's own project, "" (no project) and "*" (all projects).
-MAX_EXPECTED_PROJECTS = limit("grants") - 3
+# Three of the set-up's grants are reserved: the connection's own project, "" (no project) and "*" (all projects).
+MAX_EXPECTED_PROJECTS = limit("listed_projects") - 3
 
 
 @dataclass
@@ -146,7 +146,7 @@ class DefaultPrincipal:
             # Read the grants first, and write only if some are missing. Unlike a write, the read also works while the
             # profile is paused or full.
             with suppress(Unauthenticated):
-                missing = grants - set((yield from list_grants(Caller(self.name))))
+                missing = grants - set((yield from find_grants(Caller(self.name), sorted(grants))).projects)
             if missing:
                 ensure = self.registry.ensure_principal(self.name, conductor=True, grants=sorted(missing))
                 yield from defer_not_durable(ensure)
@@ -171,7 +171,7 @@ class DefaultPrincipal:
             # register the principal halfway through the pipeline. The first jobs would then be rejected and resent, and
             # end up behind the later jobs.
             with suppress(ShampooError):  # on failure, go on: each call of the pipeline then reports its own error
-                yield from _drive(list_grants(Caller(self.name)), self._send)
+                yield from _drive(find_grants(Caller(self.name)), self._send)
         requests: list[Any] = []
         if isinstance(step, Stream):
             replies = yield Stream(_copy_to(requests, step.calls))

@@ -29,7 +29,7 @@ _MAX_ITEMS = {
     "max_attempts": limit("claim_kinds"),
     "declared": limit("schedules"),
     "kinds": 2_000,
-    "projects": limit("grants"),
+    "projects": limit("listed_projects"),
 }
 
 

@@ -35,8 +35,8 @@ def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
     for event in filter(has_record, events):
         entity = (family_of(event), event["entity_id"])
         before = entities.get(entity)
-        entities[entity] = fold(before, event)
-        assert contradictions(before, event) == []  # also shows that fold left its argument unchanged
+        entities[entity] = fold(before and dict(before), event)
+        assert contradictions(before, event) == []
         for name in {"prev", *CONSTRAINED.intersection(FIELDS_BY_EVENT[event["event"]])}:
             assert contradictions(before, event | {name: "other"}), (event, name)
 

@@ -160,13 +160,9 @@ def test_advice_grants_the_least_role(queue: Queue, method: str, arguments: dict
     assert describe_principals(queue) == [("box", role == "conductor", ("default",))]
 
 
-@pytest.mark.parametrize("cause", ["disabled", "too many grants"])
-def test_init_that_fails_changes_nothing(queue: Queue, cause: str) -> None:
-    if cause == "disabled":
-        queue.principal("box", "shop")
-        queue.shampoo.registry.disable_principal("box")
-    else:
-        queue.principal("box", *map(str, range(1_000)))
+def test_init_that_fails_changes_nothing(queue: Queue) -> None:
+    queue.principal("box", "shop")
+    queue.shampoo.registry.disable_principal("box")
     before = describe_principals(queue)
     assert Cli(queue).run("init", "--as", "box").status != 0
     assert describe_principals(queue) == before

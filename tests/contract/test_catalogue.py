@@ -201,7 +201,7 @@ def test_limits_match_the_contract() -> None:
         "list_default": 50,
         "list_max": 100,
         "attempts": 5,
-        "grants": 1_000,
+        "grants": 100_000,
         "participants": 1_000,
         "history_page": 1_000,
         "replay_library": 60_000,

@@ -127,7 +127,7 @@ def test_workers_with_many_grants(unaudited: Queue) -> None:
         unaudited.command("HSET", unaudited.key("principal", f"w{n}"), *grants)
         client.execute(send_heartbeat(client.caller, "1", ["k"], 4, 0))
 
-    assert max(commands_per_call(unaudited, list_workers(client.caller), "hkeys")) <= 5
+    assert max(commands_per_call(unaudited, list_workers(client.caller), "hrandfield")) <= 5
     listing = client.execute(list_workers(client.caller))
     assert [row["concurrency"] for row in listing.workers] == [4] * 12
 

@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from shampoo_queue import Client, admin
-from shampoo_queue.contract.errors import LimitReached, Unavailable
+from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.operations import plans
 from shampoo_queue.storage.steps import ScriptCall, run_step
 from shampoo_queue.transport.sync_io import SyncTransport
@@ -102,19 +102,9 @@ def test_missing_grants_are_added_a_hundred_at_a_time(queue: Queue, client: Clie
     def ensure() -> bool:
         return queue.shampoo.registry.ensure_principal("c", conductor=False, grants=grants)
 
-    assert count_round_trips(ensure) == (4, True)
-    assert count_round_trips(ensure) == (4, False)
+    assert count_round_trips(ensure) == (2, True)
+    assert count_round_trips(ensure) == (2, False)
     assert client.grants() == grants
-
-
-def test_rejected_grant_is_raised_and_makes_no_conductor(queue: Queue) -> None:
-    registry = queue.shampoo.registry
-    registry.add_principal("w", grants=[f"shop{number}" for number in range(1_000)])
-
-    with pytest.raises(LimitReached):
-        registry.ensure_principal("w", conductor=True, grants=["shop1", "new", "shop2"])
-
-    assert not registry.principals()[0].conductor
 
 
 def test_pause_releases_its_claims_a_hundred_at_a_time(queue: Queue, client: Client) -> None:

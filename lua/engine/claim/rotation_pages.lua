@@ -20,6 +20,8 @@ local BEFORE_PARKED = '(' .. int(Queues.PARKED)
 -- How many more entries than it needs each read of `scan` asks for. Reading on beyond these would cost more than
 -- looking up the whole scope.
 local SCAN_MARGINS = { 0, 16, 128 }
+-- The margin of all further reads, for a scope that is too large to look up.
+local LONG_MARGIN = 1000
 local RotationPages = {}
 
 local function is_earlier(a, b)
@@ -85,8 +87,10 @@ end
 local function scan(ctx, spec, key, entries, mark, after, missing)
   local offset = 0
   local has_skipped = false
-  for _, margin in ipairs(SCAN_MARGINS) do
-    local count = missing + margin
+  local reads = 0
+  while reads < #SCAN_MARGINS or not Scope.projects(ctx, spec) do
+    reads = reads + 1
+    local count = missing + (SCAN_MARGINS[reads] or LONG_MARGIN)
     local found = read_range(key, mark, offset, count)
     for n = 1, #found, 2 do
       if Scope.has(ctx, spec, found[n]) then

@@ -80,7 +80,7 @@ local function is_valid(spec)
   if spec.pooled and not is_integer(spec.pool_free, 0, math.huge) then
     return false
   end
-  if spec.projects and not is_text_list(spec.projects, Limits.grants) then
+  if spec.projects and not is_text_list(spec.projects, Limits.listed_projects) then
     return false
   end
   if spec.suspect_delay and not is_integer(spec.suspect_delay, 0, Limits.lease_max) then

@@ -1,5 +1,5 @@
 -- The scope of a claim: the projects that it may take jobs from. These are the projects that the claim names, or else
--- those that its caller has grants for. A scope can have 1,000 projects, so an ordinary claim must not list them.
+-- those that its caller has grants for. A scope can have 100,000 projects, so an ordinary claim must not list them.
 --
 -- The Redis key `subscription:grants <client ID> <event>` caches the digest of a principal's grants. `<event>` is the
 -- principal's last event, which every change of a grant replaces.
@@ -22,6 +22,7 @@ function Scope.few_projects(ctx, spec)
   return Auth.few_projects(ctx)
 end
 
+-- Returns the scope's projects, or false if there are too many for any script to list (see `Auth.projects`).
 function Scope.projects(ctx, spec)
   return spec.projects or Auth.few_projects(ctx) or Auth.projects(ctx)
 end
@@ -47,7 +48,7 @@ local function digest_of_many_grants(ctx)
   local key = ctx.prefix .. 'subscription:grants ' .. ctx.actor .. ' ' .. call('HGET', ctx.principal_key, 'last_event')
   local digest = call('GET', key)
   if not digest then
-    digest = digest_of(Auth.projects(ctx))
+    digest = digest_of(Auth.projects(ctx) or { key })
     call('SET', key, digest, 'PX', DIGEST_TTL_MS)
   end
   return digest

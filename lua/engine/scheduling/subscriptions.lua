@@ -62,7 +62,9 @@ function Subscriptions.renew(ctx, spec)
   for _, kind in ipairs(spec.kinds) do
     Expiring.add(ctx, ctx.prefix .. 'kind_subscribers:' .. kind, id, ctx.now + TTL_MS, TTL_MS)
   end
-  for _, project in ipairs(is_all and ANY_PROJECT or Scope.projects(ctx, spec)) do
+  -- A scope that is too large to list subscribes to any project. A worker is woken only for those that it has a grant
+  -- for, because idle_workers.lua checks that.
+  for _, project in ipairs(not is_all and Scope.projects(ctx, spec) or ANY_PROJECT) do
     Expiring.add(ctx, ctx.prefix .. 'project_subscribers:' .. project, id, ctx.now + TTL_MS, TTL_MS)
   end
   return id

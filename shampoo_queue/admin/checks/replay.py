@@ -94,21 +94,29 @@ def compare(family: str, fields: Fields, stored: Fields) -> list[tuple[str, str,
 
 
 def fold(fields: Fields | None, event: StoredEvent) -> Fields:
-    """Return an entity's fields after an event, without validating it. Pass None before the first event."""
+    """Apply an event to an entity's fields, without validating it, and return them. Pass None before the first event.
+
+    The fields change in place, because a principal can have 100,000 of them, and as many events.
+    """
     family, _, action = event["event"].partition(".")
-    after = (fields or {"first": event["number"]}) | {"last_event": event["number"]}
+    changes = {"last_event": event["number"]}
     changed = _changed_field(event)
     if changed:
-        after[changed] = event["to"]
+        changes[changed] = event["to"]
         if family in ("job", "lane"):
-            after["changed_at"] = event["at"]
+            changes["changed_at"] = event["at"]
     if action in _CREATIONS:
-        after |= {"project": event["project"], "created_at": event["at"]}
+        changes |= {"project": event["project"], "created_at": event["at"]}
     if family == "job":
-        after |= _job_changes(action, event)
+        changes |= _job_changes(action, event)
     else:
-        after |= _other_changes(family, action, event)
-    return {name: value for name, value in after.items() if value}
+        changes |= _other_changes(family, action, event)
+    fields = fields or {"first": event["number"]}
+    fields |= changes
+    for name, value in changes.items():
+        if not value:
+            del fields[name]
+    return fields
 
 
 def _changed_field(event: StoredEvent) -> str:

@@ -181,7 +181,7 @@ class Scanner:
         chunk: list[IndexCheck] = []
         for check in dict.fromkeys(checks):
             chunk.append(check)
-            # Use smaller chunks for slow checks. A quorum or principal can have 1,000 participants or grants.
+            # Use smaller chunks for slow checks. A quorum can have 1,000 participants, and a principal more grants.
             large = check.record.startswith(("quorum:", "principal:"))
             large |= check.request[0] in ("log", "log_total")
             if len(chunk) >= CHECKS_PER_CALL or (large and len(chunk) >= _LARGE_CHECKS_PER_CALL):

@@ -15,6 +15,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 
 from shampoo_queue.client import Client
 from shampoo_queue.contract.errors import CallError, ConfigurationError, EngineError
+from shampoo_queue.operations.queries.scope import find_grants
 from shampoo_queue.util.clock import now
 from shampoo_queue.worker.runtime.helper_threads import PeriodicThread
 from shampoo_queue.worker.telemetry import Stats
@@ -62,7 +63,8 @@ class HealthServer(ThreadingTCPServer):
     def _probe(self, profile: str) -> None:
         """Keep calling the queue, because a worker with long jobs may not notice an outage for minutes."""
         with suppress(CallError, EngineError):
-            self._clients[profile].grants()
+            client = self._clients[profile]
+            client.execute(find_grants(client.caller))
             self._reached_at[profile] = now()
 
     def find_reachable(self) -> dict[str, bool]:

@@ -80,6 +80,12 @@ def init(project: str | None, worker_only: bool, issue_token: bool) -> None:
     changed = queue.registry.ensure_principal(queue.principal, conductor=not worker_only, grants=[queue.project])
     is_conductor = not worker_only or (existing and existing.conductor)
     role = "conductor" if is_conductor else "worker"
+    if queue.project == "*" and is_conductor:
+        grant = queue.default_principal.format_command(["principal", "grant"], [queue.principal, "PROJECT"])
+        streams.log(
+            "warning: '*' lets the principal run and read the jobs of every project, but not create, cancel or retry "
+            f"them. That needs a grant for each project: {grant}"
+        )
     if issue_token:
         _print_token(queue, queue.registry.issue_token(queue.principal), role=role)
         return

@@ -102,7 +102,7 @@ def check_kinds(kinds: tuple[str, ...]) -> None:
 @lru_cache(maxsize=32)
 def check_projects(projects: tuple[str, ...]) -> None:
     """Raise `InvalidArgument` unless one claim can ask for these projects."""
-    _check_count("projects", projects, limit("grants"))
+    _check_count("projects", projects, limit("listed_projects"))
     for project in projects:
         check_name("project", project, empty=True)
     if "*" in projects:

@@ -6,6 +6,7 @@ Each change is atomic and recorded in the history. A call that changes nothing s
 import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from itertools import batched
 from typing import Any
 
 from shampoo_queue.contract import limit, tokens
@@ -17,7 +18,6 @@ from shampoo_queue.operations.calls.arguments import check_integer, check_name, 
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.calls.global_keys import write_global_key
 from shampoo_queue.operations.calls.request_ids import is_final
-from shampoo_queue.operations.calls.tool_script import gather_all
 from shampoo_queue.operations.manage.controls import ProfileOperations
 from shampoo_queue.operations.manage.registry_records import IssuedToken, Principal, Quorum, Task, Token, decode_record
 from shampoo_queue.operations.queries.paging import encode_cursor
@@ -29,6 +29,7 @@ from shampoo_queue.storage.steps import Command, Operation
 log = logging.getLogger("shampoo_queue")
 
 _PAGE_SIZE = 100
+_CHUNK_SIZE = limit("listed_projects")
 _REVOKE_ON_COPY = "The profile is paused. If you are moving it, revoke this access on the copy too."
 
 
@@ -45,18 +46,31 @@ class RegistryOperations(ProfileOperations):
         Args:
             principal: The principal's name, up to 128 characters.
             conductor: Whether it may create jobs and manage lanes.
-            grants: Up to 1,000 projects. `""` covers untagged work and `"*"` covers every project.
+            grants: Up to 100,000 projects. `""` covers untagged work and `"*"` covers every project. They are added
+                1,000 at a time. If that is interrupted, repeat the call.
 
         Raises:
             PrincipalExists: The principal exists with a different role or different grants.
         """
         role = _encode_conductor(conductor)
         projects = _check_names("grant", grants, limit("grants"), empty=True)
-        return self._change("principal_add", check_name("principal", principal), role, *projects)
+        first, rest = projects[:_CHUNK_SIZE], projects[_CHUNK_SIZE:]
+        try:
+            is_new = yield from self._change("principal_add", check_name("principal", principal), role, *first)
+        except PrincipalExists:
+            if not rest:
+                raise
+            existing = decode_record(Principal, principal, (yield from self._read_hash("principal", principal)))
+            is_begun = existing.grants == tuple(projects[: max(len(existing.grants), _CHUNK_SIZE)])
+            if not (is_begun and existing.live and existing.conductor == conductor):
+                raise
+            is_new = False
+        yield from self._grant_all(principal, rest)
+        return is_new
 
     def add_first_principal(self, principal: str, grants: list[str]) -> Operation[bool]:
         """Register a conductor if the profile has no principal at all, and return whether it had none."""
-        projects = _check_names("grant", grants, limit("grants"), empty=True)
+        projects = _check_names("grant", grants, _CHUNK_SIZE, empty=True)
         return self._change("principal_add_first", check_name("principal", principal), *projects)
 
     def ensure_principal(self, principal: str, *, conductor: bool, grants: list[str]) -> Operation[bool]:
@@ -67,7 +81,7 @@ class RegistryOperations(ProfileOperations):
         with suppress(PrincipalExists):
             return (yield from self.add_principal(principal, conductor=conductor, grants=grants))
         # Add the grants first, so that the principal does not become a conductor if a grant is rejected.
-        changed = any((yield from gather_all(self.grant(principal, project) for project in grants)))
+        changed = yield from self._grant_all(principal, sorted(set(grants)))
         if conductor:
             changed |= yield from self.set_conductor(principal)
         return changed
@@ -77,10 +91,16 @@ class RegistryOperations(ProfileOperations):
 
         Raises:
             UnknownPrincipal: The principal does not exist.
-            LimitReached: The principal already has 1,000 grants.
+            LimitReached: The principal already has 100,000 grants.
         """
         check_name("project", project, empty=True)
         return self._change("grant_add", check_name("principal", principal), project)
+
+    def _grant_all(self, principal: str, projects: list[str]) -> Operation[bool]:
+        changed = False
+        for chunk in batched(projects, _CHUNK_SIZE, strict=False):
+            changed |= yield from self._change("grant_add", principal, *chunk)
+        return changed
 
     def revoke(self, principal: str, project: str) -> Operation[bool]:
         """Remove a grant and return whether the principal had it."""

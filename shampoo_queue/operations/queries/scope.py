@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.text import encode_id
-from shampoo_queue.operations.calls.arguments import is_unicode
+from shampoo_queue.operations.calls.arguments import check_name, is_unicode
 from shampoo_queue.operations.calls.caller import Caller, CallHeader, Operator
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.storage.codec import decode_int, decode_text, decode_timestamp
@@ -31,8 +31,23 @@ def run_query(scope: Scope, script: str, *arguments: str) -> Operation[Any]:
 @remote("grant.list.v1", "lane_list")
 def list_grants(caller: Caller) -> Operation[list[str]]:
     """Return the caller's own grants, sorted."""
-    projects = yield from run_query(caller, "grant_list")
-    return sorted(project.decode(errors="replace") for project in projects)
+    _is_complete, projects = yield from run_query(caller, "grant_list")
+    return sorted(map(decode_text, projects))
+
+
+class KnownGrants(NamedTuple):
+    """Some of a principal's grants, and whether those are all."""
+
+    projects: list[str]
+    is_complete: bool
+
+
+@remote("grant.list.known.v1", "lane_list")
+def find_grants(caller: Caller, projects: Sequence[str] = ()) -> Operation[KnownGrants]:
+    """Like `list_grants`, at a bounded cost: of over 1,000 grants, return only `*` and those among ``projects``."""
+    names = {"*", *(check_name("project", project, empty=True) for project in projects)}
+    is_complete, found = yield from run_query(caller, "grant_list", *sorted(names))
+    return KnownGrants(sorted(map(decode_text, found)), bool(is_complete))
 
 
 class Rights(NamedTuple):
@@ -52,8 +67,8 @@ def read_rights(caller: Caller) -> Operation[tuple[Rights, str]]:
 def check_filters(**filters: Any) -> dict[str, str]:
     """Validate text filters, and return those that are not None as the scripts expect them."""
     given = {name: value for name, value in filters.items() if value is not None}
-    max_length = contract.limit("project")
     for name, value in given.items():
+        max_length = contract.limit("group" if name == "group" else "project")
         # Reject an empty filter, so that an unset shell variable cannot widen a query. An empty project is valid:
         # it selects untagged work.
         if value == "" and name != "project":

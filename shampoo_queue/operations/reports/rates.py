@@ -61,12 +61,12 @@ def read_rates(scope: Scope, window: Window = "hour") -> Operation[list[Bucket]]
     """
     period, period_ms, length = _WINDOWS[window]
     sums: dict[int, Counter[str]] = defaultdict(Counter)
-    skip = 0
+    cursor = b""
     while True:
-        now, skip, rows = yield from run_query(scope, "queue_rates", period, str(skip))
+        now, cursor, rows = yield from run_query(scope, "queue_rates", period, cursor.decode())
         for row in rows:
             _add_row(sums, row)
-        if not skip:
+        if not cursor:
             break
     return _build_buckets(sums, int(now), period_ms, length)
 

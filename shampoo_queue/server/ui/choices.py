@@ -7,7 +7,7 @@ from shampoo_queue.contract import LANE_TRANSITIONS, JobInfo
 from shampoo_queue.operations import plans
 from shampoo_queue.operations.manage.registry_records import Token
 from shampoo_queue.operations.queries.history import Event
-from shampoo_queue.operations.queries.scope import list_grants
+from shampoo_queue.operations.queries.scope import find_grants
 from shampoo_queue.operations.queries.triage import ACTION_STATUSES
 from shampoo_queue.server.auth import RequestContext, Role
 
@@ -65,12 +65,12 @@ def list_lane_choices(
 
 async def can_read_notes(user: RequestContext, lane: Mapping[str, Any]) -> bool:
     """Return whether the user's grants cover the lane's notes. A conductor sees the lane itself without them."""
-    return not {"*", lane["project"]}.isdisjoint(await user.run(list_grants))
+    return not {"*", lane["project"]}.isdisjoint((await user.run(find_grants, [lane["project"]])).projects)
 
 
 async def can_add_note(user: RequestContext, lane: Mapping[str, Any]) -> bool:
     """Return whether the user has the scope and the explicit grant that a note on this lane needs."""
-    return user.has_scope("ops:write") and lane["project"] in await user.run(list_grants)
+    return user.has_scope("ops:write") and lane["project"] in (await user.run(find_grants, [lane["project"]])).projects
 
 
 async def can_operate(user: RequestContext) -> bool:

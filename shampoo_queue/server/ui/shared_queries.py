@@ -93,7 +93,8 @@ class SharedQueries:
     async def _identify_audience(self, rights: Rights) -> bytes:
         """Return a digest that is the same for the requests that may share results."""
         identity = self._user.identity
-        # A principal without grants sees only its own workers, so it shares with no other.
+        # A principal without grants sees only its own workers, so it shares with no other. Nor does one whose
+        # grants are too many to list.
         visible = rights.grants or identity.client_id
         last_form = await self._outcomes.read_last_form()
         return hashlib.sha256(orjson.dumps([identity.profile, rights.conductor, visible, last_form])).digest()

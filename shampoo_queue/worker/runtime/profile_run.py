@@ -128,6 +128,8 @@ class ProfileRun:
             return
         principal = self._client.principal
         projects = self.machine.slots.projects
+        if projects is None and not self._scope.knows_all_grants:
+            self._grants = grants  # a grant that is missing from a partial list may not be lost
         if self._grants is None and not (grants or projects):
             remedy = self._suggest(["principal", "grant"], [principal, self._shampoo.project])
             lifecycle_log.warning("principal %s has no grants and may not claim jobs; %s", quote(principal), remedy)

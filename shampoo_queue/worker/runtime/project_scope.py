@@ -6,6 +6,7 @@ from contextlib import suppress
 from shampoo_queue.client import Client
 from shampoo_queue.client.environment import DEFAULT_NAME
 from shampoo_queue.contract.errors import ShampooError, ToolError
+from shampoo_queue.operations.queries.scope import find_grants
 from shampoo_queue.operations.reports.unserved import list_unserved
 from shampoo_queue.worker.telemetry import lifecycle_log, quote
 
@@ -26,10 +27,12 @@ class ProjectScope:
 
     Attributes:
         grants: The principal's grants when they were last read, or None before that.
+        knows_all_grants: False if there are over 1,000. ``grants`` then has only `*` and the worker's own projects.
     """
 
     def __init__(self, client: Client, projects: tuple[str, ...] | None, is_unnamed: bool, own_project: str) -> None:
         self.grants: set[str] | None = None
+        self.knows_all_grants = True
         self._client = client
         self._given = projects
         self._is_unnamed = is_unnamed
@@ -45,7 +48,9 @@ class ProjectScope:
 
     def read_grants(self) -> set[str]:
         """Read the principal's grants again, and return them."""
-        self.grants = set(self._client.grants())
+        wanted = self._own if self._is_unnamed else self._given or ()
+        found, self.knows_all_grants = self._client.execute(find_grants(self._client.caller, wanted))
+        self.grants = set(found)
         return self.grants
 
     def resolve(self) -> tuple[str, ...] | None:
@@ -61,7 +66,8 @@ class ProjectScope:
     def warn_of_skipped_jobs(self, kinds: Collection[str]) -> None:
         """Warn when jobs of these kinds begin to wait in a project that the worker skips and nobody serves."""
         grants = self.grants or set()
-        if not (self._is_unnamed and DEFAULT_NAME in grants and grants.difference(self._own)):
+        has_others = grants.difference(self._own) or not self.knows_all_grants
+        if not (self._is_unnamed and DEFAULT_NAME in grants and has_others):
             return
         with suppress(ShampooError):  # the next check tries again
             unserved = self._client.execute(list_unserved(self._client.caller))

@@ -88,7 +88,7 @@ def test_scripts_enforce_their_own_limits(queue: Queue) -> None:
         spec(pooled=3, pool_free=1),
         spec(pooled=1),
         spec(projects=[]),
-        spec(projects=["p"] * (limit("grants") + 1)),
+        spec(projects=["p"] * (limit("listed_projects") + 1)),
         spec(suspect_delay=-1),
         spec(ahead=[1, 1], slots=0),
         spec(free=[0, 0], ahead=[1, 1]),

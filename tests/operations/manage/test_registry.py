@@ -93,18 +93,6 @@ def test_names_are_stored_verbatim(queue: Queue) -> None:
     assert [set(p.grants) for p in queue.shampoo.registry.principals()] == [{n, n.upper()} for n in names]
 
 
-def test_grants_are_limited(queue: Queue) -> None:
-    registry, maximum = queue.shampoo.registry, limit("grants")
-    grants = [f"g{n}" for n in range(maximum)]
-    rejected(queue, "invalid_argument", registry.add_principal, "w", grants=[*grants, "more"])
-    assert registry.add_principal("w", grants=grants)
-    rejected(queue, "limit_reached", registry.grant, "w", "more")
-    assert_no_op(queue, registry.grant, "w", "g7")
-    registry.revoke("w", "g7")
-    assert registry.grant("w", "more") is True
-    assert len(registry.principals()[0].grants) == maximum == 1_000
-
-
 def test_quorums_are_listed_in_creation_order(queue: Queue, clock: Clock) -> None:
     registry = queue.shampoo.registry
     for name in ("w", "v"):
