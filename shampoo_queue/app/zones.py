@@ -24,7 +24,7 @@ _TO_BLANKS = str.maketrans("01", _BLANKS)
 _TO_BITS = str.maketrans(_BLANKS, "01")
 
 _Table = dict[str, tuple[str, bool]]  # maps a value's place to its zone's name and its `fold`
-_TABLE = TypeAdapter(_Table)
+_TABLE = TypeAdapter(_Table, config={"defer_build": True})
 
 
 class UnknownZone(ValueError):

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal, NamedTuple, TypedDict, get_args
 from pydantic import BaseModel, ConfigDict, Field, InstanceOf, PlainSerializer, StrictInt, field_validator, with_config
 from pydantic.json_schema import SkipJsonSchema
 
+from shampoo_queue.contract.deferred import build_before_fork
 from shampoo_queue.contract.limits import limit
 from shampoo_queue.contract.states import (
     JOB_REASONS,
@@ -85,9 +86,10 @@ class ToolResult(dict[str, Any]):
         return int(self["attempts"]) + self.meta.refunded
 
 
+@build_before_fork
 class _Model(BaseModel):
     # Ignore unknown fields, because a newer server may send fields that this version lacks.
-    model_config = ConfigDict(frozen=True, extra="ignore", populate_by_name=True)
+    model_config = ConfigDict(frozen=True, extra="ignore", populate_by_name=True, defer_build=True)
 
 
 class ToolReply(_Model):

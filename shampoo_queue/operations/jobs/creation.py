@@ -31,7 +31,7 @@ from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.storage.steps import Operation
 
 # Validates a whole chunk of results in one call, which takes half as long as validating them one by one.
-_RESULTS = TypeAdapter(list[JobCreateResult])
+_RESULTS = TypeAdapter(list[JobCreateResult], config={"defer_build": True})
 
 
 def simplify_options(options: Fields) -> Fields:

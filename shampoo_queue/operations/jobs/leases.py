@@ -28,7 +28,7 @@ from shampoo_queue.util.safe_logger import SafeLogger
 log = SafeLogger("shampoo_queue")
 _DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "0", "", "", "0")  # in the order of `_decode_terms`
 
-_CLAIMS = TypeAdapter(list[JobClaimResult])
+_CLAIMS = TypeAdapter(list[JobClaimResult], config={"defer_build": True})
 
 
 class ClaimReply(NamedTuple):

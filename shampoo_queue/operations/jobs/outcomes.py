@@ -34,7 +34,7 @@ NO_CLAIM = ("0",)  # Takes the place of a `ClaimSpec` in a call that only record
 RESULT_NOT_STORED = "the result was not stored"
 
 FinishResult = JobCompleteResult | JobReleaseResult
-_RESULTS = TypeAdapter(list[Annotated[FinishResult, Field(discriminator="state")]])
+_RESULTS = TypeAdapter(list[Annotated[FinishResult, Field(discriminator="state")]], config={"defer_build": True})
 
 _STATE_AFTER = {
     "completed": "completed",
