@@ -8,6 +8,7 @@ import os
 import signal
 import sys
 
+from shampoo_queue.util.imports import import_and_freeze
 from shampoo_queue.util.signals import fork_init
 
 
@@ -21,6 +22,7 @@ def main(arguments: list[str] | None = None) -> int:
         fork_init()
     try:
         # Imported here so that Ctrl-C during the import does not print a traceback.
+        import_and_freeze("shampoo_queue.cli.root")
         from shampoo_queue.cli.root import run
         from shampoo_queue.cli.streams import as_utf8, reserve_descriptors
 

@@ -38,6 +38,8 @@ DEFAULT_OPTIONS = {
     "socket_timeout": 5.0,
     "socket_connect_timeout": 5.0,
     "protocol": 2,
+    # Without this, redis-py reads its version from the package's metadata for each new connection.
+    "driver_info": redis.DriverInfo(lib_version=redis.__version__),
     # Set the pool's limit so high that only the server's limit matters. Every thread and every blocking call needs its
     # own connection.
     "max_connections": 65_536,
