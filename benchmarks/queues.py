@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from benchmarks.harness import BenchmarkError, Process, Server, on_core, run_command
+from benchmarks.harness import Process, Server, on_core, run_command
 from shampoo_queue import __version__
 
 HERE = Path(__file__).parent
@@ -33,7 +33,6 @@ class Queue:
     charted: bool = True
     threaded_worker: str | None = None  # with 8 threads, for jobs that wait, if `worker` has fewer
     tries_threads: bool = False  # whether no-op jobs also run on `threaded_worker`, and the better result counts
-    min_python: tuple[int, int] = (3, 11)
 
     @property
     def label(self) -> str:
@@ -77,7 +76,6 @@ QUEUES = {
         has_bulk=True,
         title="BlitzQ",
         setup="reliable mode, 200 tasks",
-        min_python=(3, 12),
     ),
     "bullmq": Queue(
         "node with_bullmq.js",
@@ -141,9 +139,6 @@ def install(queue: Queue) -> Path:
 
     Every queue runs on this process's Python, so that none gains from a faster interpreter.
     """
-    if sys.version_info < queue.min_python:
-        needed = ".".join(map(str, queue.min_python))
-        raise BenchmarkError(f"{queue.title} needs Python {needed}. Run on that, or choose others with --queues")
     if queue.requirements is None:
         return Path(sys.prefix)
     pins = HERE / "requirements" / queue.requirements

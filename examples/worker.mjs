@@ -1,4 +1,4 @@
-// A worker for Node 18 or later, without dependencies. docs/how-to/other-languages.md explains each numbered rule.
+// A worker for Node 26 or later, without dependencies. docs/how-to/other-languages.md explains each numbered rule.
 //
 //   SHAMPOO_URL=http://127.0.0.1:8080 SHAMPOO_TOKEN=shp_... node worker.mjs
 import { randomUUID } from "node:crypto";

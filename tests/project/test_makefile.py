@@ -80,13 +80,45 @@ def test_demo_applies_the_ceilings_only_to_a_new_installation(tmp_path: Path) ->
 
 @pytest.mark.parametrize("target", ["demo", "test", "wheel"])
 def test_environment_with_an_old_python_is_explained_and_kept(tmp_path: Path, target: str) -> None:
-    venv = create_venv(tmp_path, 9)
+    venv = create_venv(tmp_path, 13)
     (venv / "bin" / "pip3").touch()
     (venv / "pip.py").write_text("raise SystemExit('pip has run')")
     command = [shutil.which("make") or "make", target, f"VENV={venv}"]
     env = {"PATH": str(venv), "PYTHONPATH": str(venv)}
     result = subprocess.run(command, cwd=ROOT, env=env, capture_output=True, text=True, check=False)
     assert (result.returncode, result.stdout) == (2, "")
-    assert result.stderr.startswith(f"The Python in {venv} is too old: 3.11 or later is required")
+    assert result.stderr.startswith(f"The Python in {venv} is too old: 3.14 or later is required")
     assert f"delete {venv}" in result.stderr
     assert (venv / "bin" / "python").exists()
+
+
+@pytest.mark.parametrize(
+    "installed, chosen",
+    [
+        ({"python3": 15, "python3.14": 14, "python3.15": 15}, "python3.14"),
+        ({"python3": 16}, "python3"),
+        ({"python3": 13, "python3.15": 15}, "python3.15"),
+    ],
+)
+def test_named_python_is_preferred_and_a_later_one_accepted(
+    tmp_path: Path, installed: dict[str, int], chosen: str
+) -> None:
+    for name, minor_version in installed.items():
+        pretend = f"import sys; sys.version_info = (3, {minor_version}); exec(sys.argv[2])"
+        (tmp_path / name).write_text(f'#!/bin/sh\nexec {sys.executable} -c "{pretend}" "$@"\n')
+        (tmp_path / name).chmod(0o755)
+    assert f"\n{chosen} -m venv" in list_commands(tmp_path, "demo")
+
+
+@pytest.mark.parametrize("target", ["demo", "test"])
+def test_failure_to_install_orjson_is_explained(tmp_path: Path, target: str) -> None:
+    venv = create_venv(tmp_path, 15)
+    (venv / "bin" / "pip3").touch()
+    (venv / "pip.py").write_text("import sys; sys.exit(sys.argv[-1] == 'orjson')")
+    command = [shutil.which("make") or "make", target, f"VENV={venv}"]
+    env = {"PATH": str(venv), "PYTHONPATH": str(venv)}
+    result = subprocess.run(command, cwd=ROOT, env=env, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stdout) == (2, "")
+    assert result.stderr.startswith("orjson could not be installed")
+    assert "Install Python 3.14" in result.stderr
+    assert "install Rust" in result.stderr

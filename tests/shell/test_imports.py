@@ -1,6 +1,7 @@
 """A check imports its checkout's code, however the user's working tree got onto the import path."""
 
 import os
+import subprocess
 import venv
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import pytest
 
 from shampoo_queue.contract.errors import ConfigurationError
 from tests.shell.checkouts import Project
+from tests.support.programs import require
 
 pytestmark = pytest.mark.integration
 
@@ -72,6 +74,17 @@ def check(project: Project, script: str, **variables: str) -> str:
 def test_changed_added_and_deleted_modules_are_those_of_the_checkout(project: Project, install: str) -> None:
     project.run(install)
     assert check(project, f'{CHANGE}; cd /; python -c "$REPORT"') == "lane"
+
+
+@pytest.mark.parametrize("install", [".pth file", "finder", "link to the package"])
+def test_project_may_have_an_older_python(project: Project, monkeypatch: pytest.MonkeyPatch, install: str) -> None:
+    """``OLD_PYTHON=path`` selects another than Debian's."""
+    folder = project.tree.parent / "old"
+    python = os.environ.get("OLD_PYTHON") or require("python3.11")
+    subprocess.run([python, "-m", "venv", "--without-pip", folder], check=True)
+    monkeypatch.setenv("SITE", str(next(folder.glob("lib/*/site-packages"))))
+    project.run(INSTALLS[install])
+    assert check(project, f'{CHANGE}; cd /; {folder}/bin/python -c "$REPORT" 2>&1') == "lane"
 
 
 def test_pythonpath_is_redirected_also_for_a_new_package(project: Project) -> None:

@@ -18,6 +18,7 @@ INTEGRATION = {
     "promtool": "prometheus",
     "pg_config": "postgresql",
     "pgbouncer": "pgbouncer",
+    "python3.11": "python3.11",  # as the older Python of a user's project
     "bash": "bash",
     "setsid": "util-linux",
     "timeout": "coreutils",

@@ -87,7 +87,7 @@ def test_pages_that_the_readme_links_to_need_no_site_build() -> None:
     linked = re.findall(r"\]\(([\w./-]+\.md)[#)]", PAGES["README.md"])
     assert "docs/reference/tools.md" in linked
     filled_section = re.compile(r"<!-- \w+: \S+ -->\s*([^<\s].*?)<!-- end -->", re.DOTALL)
-    # Any other comment is a placeholder. The rest are MkDocs's directives, admonitions, tabs, snippets and attributes.
+    # Other comments are placeholders. The rest are the site's directives, admonitions, tabs, snippets and attributes.
     site_only = re.compile(r"<!--.*|^ *(?::::|!!!|\?\?\?\+?|===|--8<--) .*|\{(?::| ?[.#])[^{}\n]+\}", re.MULTILINE)
     for page in ("README.md", *linked):
         text = filled_section.sub(r"\1", (ROOT / page).read_text("utf-8"))
