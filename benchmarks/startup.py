@@ -1,13 +1,14 @@
 """How long short commands take from start to exit, against Dramatiq's and against another checkout's."""
 
 import os
+import re
 import resource
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,6 +16,21 @@ from benchmarks.harness import BenchmarkError, Options, Row, Table, median_row, 
 from benchmarks.queues import HERE, QUEUES, install
 
 PAIRS_PER_ROUND = 5
+# What runs in both checkouts. Each finds an empty queue.
+AGAINST_BASELINE = {
+    "call job_claim": ["call", "job_claim"],
+    "work --exec": ["work", "--exec=true", "--kind=idle", "--burst"],
+    "work APP": ["work", "idle_app:app", "--burst"],
+}
+IDLE_APP = """
+from shampoo_queue import App
+
+app = App()
+
+@app.job
+def add(first: int, second: int) -> int:
+    return first + second
+"""
 
 
 class Timing(NamedTuple):
@@ -43,13 +59,21 @@ class Program:
             raise BenchmarkError(f"`{' '.join(command)}` exited with status {result.returncode}:\n{result.stderr}")
         return Timing(1000 * (_read_child_cpu_seconds() - cpu_before), 1000 * wall_seconds)
 
+    def count_instructions(self, *arguments: str) -> int:
+        """Run the command under Valgrind, and return the instructions of its own process."""
+        with tempfile.NamedTemporaryFile("r") as counts:
+            valgrind = ["valgrind", "-q", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={counts.name}"]
+            replace(self, command=[*valgrind, *self.command]).run(*arguments)
+            return int(re.findall(r"^summary: (\d+)", counts.read(), re.MULTILINE)[0])
+
 
 def measure_startup(options: Options) -> Table:
-    """Time `--version` and `--help` against `dramatiq --version`, and `call job_claim` against the baseline."""
+    """Time `--version` and `--help` against `dramatiq --version`, and calls and workers against the baseline."""
     pairs = PAIRS_PER_ROUND * options.rounds
-    with tempfile.TemporaryDirectory(prefix="benchmark-") as bytecode, run_server(options.server) as server:
+    with tempfile.TemporaryDirectory(prefix="benchmark-") as scratch, run_server(options.server) as server:
         # Every program gets compiled modules, as after an installation, whatever the state of its checkout.
-        env = {**os.environ, "PYTHONPYCACHEPREFIX": bytecode, "PYTHONDONTWRITEBYTECODE": ""}
+        env = {**os.environ, "PYTHONPYCACHEPREFIX": scratch, "PYTHONDONTWRITEBYTECODE": "", "PYTHONPATH": scratch}
+        Path(scratch, "idle_app.py").write_text(IDLE_APP)
         shampoo = _set_up_shampoo(HERE.parent, server.url, env)
         table: Table = {}
         if "dramatiq" in options.queues:
@@ -58,10 +82,14 @@ def measure_startup(options: Options) -> Table:
                 table[f"{option}, against dramatiq --version"] = _compare(
                     shampoo, [option], dramatiq, ["--version"], pairs
                 )
-        claim = ["call", "job_claim"]
         with run_server(options.server) as other_server:  # the baseline may have another storage schema
             baseline = _set_up_shampoo(options.baseline or HERE.parent, other_server.url, env)
-            table["call job_claim, against the baseline"] = _compare(shampoo, claim, baseline, claim, pairs)
+            for name, arguments in AGAINST_BASELINE.items():
+                row = _compare(shampoo, arguments, baseline, arguments, pairs)
+                instructions = shampoo.count_instructions(*arguments)
+                row["million instructions"] = instructions / 1e6
+                row["instruction ratio"] = instructions / baseline.count_instructions(*arguments)
+                table[f"{name}, against the baseline"] = row
     return table
 
 
