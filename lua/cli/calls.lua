@@ -1,6 +1,7 @@
 -- What every redis-cli command needs: running the ordinary scripts, printing a line, and ending with an error.
 local Text = require('cli.text')
 
+-- By a script's whole error, or else by its code.
 local HINTS = {
   JOB_NOT_FOUND = 'this profile has no job with that ID; give the full ID, not a prefix',
   BATCH_NOT_FOUND = 'this profile has no batch with that ID; find it with shampoo_batches',
@@ -14,6 +15,11 @@ local HINTS = {
   LIMIT_REACHED = 'too many kinds are limited or paused',
   JOB_NOT_DELAYED = 'the job is neither delayed nor retrying, and its group is not delayed',
   QUOTA_EXCEEDED = 'the project has no room for the job; wait, or raise max_jobs or max_bytes',
+  MESSAGE_REFUSED = "the job's wait for this message has timed out",
+  ['JOB_ALREADY_TERMINAL exhausted'] = 'the job has no attempts left; retry it first',
+  ['LIMIT_REACHED values'] = 'the job has too many values',
+  ['LIMIT_REACHED values_bytes'] = "the job's values are too large",
+  ['QUOTA_EXCEEDED values'] = 'Redis has no memory left for the message',
 }
 local Calls = {}
 
@@ -36,7 +42,8 @@ end
 -- Takes the results of `try`, and returns the fields of the reply. A rejection ends the command.
 function Calls.check(reply, code)
   if code then
-    Calls.fail(HINTS[code] and code .. ' ' .. HINTS[code] or reply.err)
+    local hint = HINTS[reply.err] or HINTS[code]
+    Calls.fail(hint and code .. ' ' .. hint or reply.err)
   end
   return unpack(reply)
 end

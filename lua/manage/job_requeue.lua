@@ -2,7 +2,7 @@
 -- the same rights as job_cancel.
 -- Flags:     allow-oom
 -- Arguments: job ID; the job's expected fence ('0' if it was never claimed, '' for any); optionally the expected number
---            of the job's last event ('0' for any)
+--            of the job's last event ('0' for any), and 'from_start' to drop its values
 -- Reply:     effect (such as 'written'); the report of revival.lua
 -- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_RETRYABLE, JOB_CHANGED, PARENT_FAILED, UNIQUE_KEY_IN_USE,
 --            QUOTA_EXCEEDED
@@ -16,8 +16,9 @@ local Records = require('engine.store.records')
 local Revival = require('engine.lifecycle.revival')
 local Script = require('entry.script')
 local Transitions = require('engine.lifecycle.transitions')
+local Values = require('engine.store.values')
 
-local function requeue(ctx, job, fence, event)
+local function requeue(ctx, job, fence, event, from_start)
   local is_retryable = job.state == 'failed' or Records.is_exhausted(ctx, job)
   -- A parent's retry has brought the job back already. Its own retry succeeds once, even if it has run since, so that a
   -- script can retry a parent and then the dependents that it saw fail.
@@ -42,6 +43,9 @@ local function requeue(ctx, job, fence, event)
 
   Transitions.remove_deadline(ctx, job)
   Transitions.requeue(ctx, job)
+  if from_start == 'from_start' then
+    Values.drop(ctx, job)
+  end
   local report = Revival.step(ctx)
   Idempotency.store(ctx, report)
   Cascade.step(ctx)

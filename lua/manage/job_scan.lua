@@ -3,15 +3,16 @@
 -- Arguments: the order: 'jobs' (all jobs, by the number of their creation event) or 'finished' (finished jobs, by the
 --            number of their last event); the event number to start after; the number of jobs to look at
 -- Reply:     the last event number looked at; 1 if there may be more, or 0; per job: its event number, size, row and
---            details (see views.lua) and payload. If retention has deleted completed jobs that a 'finished' scan has
---            yet to reach, the list has `{ event number, 'completed' }` in the place of the newest of them. Deleted
---            failed jobs are reported likewise, with 'failed'.
+--            details (see views.lua), payload and values (see values.lua). If retention has deleted completed jobs that
+--            a 'finished' scan has yet to reach, the list has `{ event number, 'completed' }` in the place of the
+--            newest of them. Deleted failed jobs are reported likewise, with 'failed'.
 -- Errors:    DENIED
--- Cost:      O(log N) per job; stops after Limits.chunk_bytes of payloads, errors and results
+-- Cost:      O(log N) per job; stops after Limits.chunk_bytes of payloads, errors, values and results
 local Limits = require('limits')
 local Records = require('engine.store.records')
 local Retention = require('engine.lifecycle.retention')
 local Script = require('entry.script')
+local Values = require('engine.store.values')
 local Views = require('engine.views.views')
 
 local call = redis.call
@@ -59,7 +60,11 @@ local function read_entry(ctx, order, entry)
   end
   local details, detail_bytes = Views.details(ctx, job)
   local bytes = #payload + detail_bytes
-  return { entry.event, bytes, Views.row(ctx, job), details, payload }, bytes
+  local values = Values.read(ctx, job.id)
+  for _, text in ipairs(values) do
+    bytes = bytes + #text
+  end
+  return { entry.event, bytes, Views.row(ctx, job), details, payload, values }, bytes
 end
 
 return Script.query(function(ctx, order, after, count)

@@ -13,6 +13,7 @@ local Groups = require('engine.scheduling.groups')
 local History = require('lib.history')
 local Queues = require('engine.store.queues')
 local RateLimits = require('engine.scheduling.rate_limits')
+local Records = require('engine.store.records')
 local Script = require('entry.script')
 local Unserved = require('engine.views.unserved')
 local Views = require('engine.views.views')
@@ -91,7 +92,7 @@ return Script.query(function(ctx, job_id, role)
   if group_delay_end and reason ~= 'group_delayed' and reason ~= 'terminal' then
     table.insert(others, 'group_delayed')
   end
-  local event = History.get(ctx, tonumber(job.last_event))
+  local event = History.get(ctx, tonumber(Records.state_event(job)))
   return {
     ctx.now_text,
     Views.row(ctx, job),

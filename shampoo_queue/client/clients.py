@@ -8,7 +8,7 @@ from shampoo_queue.client.claim_tracking import track_claims, track_tool_claims
 from shampoo_queue.contract.states import JobStatus
 from shampoo_queue.operations import batch_loading, batches, lanes, schedules, tools
 from shampoo_queue.operations.calls.caller import Caller, Operator
-from shampoo_queue.operations.jobs import bulk, claims, creation, logs, waiting
+from shampoo_queue.operations.jobs import bulk, claims, creation, logs, values, waiting
 from shampoo_queue.operations.jobs.workers import list_workers
 from shampoo_queue.operations.manage.controls import Controls, ProfileOperations
 from shampoo_queue.operations.manage.registry import RegistryOperations
@@ -66,6 +66,7 @@ class _ClientMethods[Execute]:
     wait = Method(waiting.wait)
     result = Method(waiting.result)
     cancel = Method(tools.cancel)
+    send = Method(values.send)
     retry = Method(tools.retry)
 
     # Batches
@@ -224,6 +225,7 @@ class _OpsMethods[Execute](Namespace[Execute]):
 
     retry = Method(Controls.retry, Controls)
     cancel = Method(Controls.cancel, Controls)
+    send = Method(values.send)
     prioritize = Method(Controls.prioritize, Controls)
     prioritize_many = Method(Controls.prioritize_many, Controls)
     run_now = Method(Controls.run_now, Controls)

@@ -249,6 +249,30 @@ class JobRetryResult(ToolReply):
     warnings: list[str] = []
 
 
+class JobSaveResult(ToolReply):
+    """A value that is stored."""
+
+    job_id: str
+    name: str
+
+
+class JobLoadResult(ToolReply):
+    """What a job has saved, the results of its finished steps, and its messages. Each is by name, oldest first."""
+
+    job_id: str
+    values: dict[str, Any]
+    steps: dict[str, Any]
+    messages: dict[str, Any]
+
+
+class JobSendResult(ToolReply):
+    """A message that is stored. `duplicate` is set if the job had an equal one already."""
+
+    job_id: str
+    name: str
+    duplicate: bool
+
+
 class QuorumResult(ToolReply):
     """A quorum, and whether the call changed it."""
 
@@ -396,6 +420,7 @@ class JobInfo(ToolReply):
         after: The jobs and batches that must complete before it runs.
         after_any: The jobs and batches that must end, in any way, before it runs.
         blocked_by: Those of both lists that it still waits for.
+        waiting_for: The name of the message that it waits for. Its status is then `delayed`.
         attempts: How many of its `max_attempts` it has used.
         owner: The principal that holds the job, or held it when it finished.
         holder: That principal's process.
@@ -433,6 +458,7 @@ class JobInfo(ToolReply):
     after: list[str]
     after_any: list[str]
     blocked_by: list[str]
+    waiting_for: str | None = None
 
     attempts: int
     owner: str | None

@@ -28,7 +28,7 @@ from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import CALL_TOOL, AnyOperation, remote
 from shampoo_queue.operations.calls.request_ids import check_request_id
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, convert_result
-from shampoo_queue.operations.jobs import creation, leases, logs, outcomes, retries, waiting
+from shampoo_queue.operations.jobs import creation, leases, logs, outcomes, retries, values, waiting
 from shampoo_queue.operations.queries import history, records
 from shampoo_queue.operations.reports import explain
 from shampoo_queue.operations.reports.counts import count_jobs
@@ -88,7 +88,13 @@ class _Retry(ToolScript[JobRetryResult]):
     follows_up = True
 
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return (_AS_PRINCIPAL, encode_id(arguments["job_id"]), "")
+        return (
+            _AS_PRINCIPAL,
+            encode_id(arguments["job_id"]),
+            "",
+            "0",
+            "from_start" if arguments.get("from_start") else "",
+        )
 
     def follow_up(self, caller: Caller, reply: Reply) -> Operation[None]:
         reply[1] = yield from retries.revive_rest(partial(caller.run_script, "job_revive", _AS_PRINCIPAL), reply[1])
@@ -133,7 +139,9 @@ CLOSE_QUORUM = _CloseQuorum("quorum_close", QuorumResult, "quorum_change")
 SET_PARTICIPANT = _SetParticipant("quorum_set_participant", QuorumResult, "quorum_change")
 SCRIPTS: list[ToolScript[Any]] = [ENQUEUE, FINISH, DEFER, CANCEL, RETRY, OPEN_QUORUM, CLOSE_QUORUM, SET_PARTICIPANT]
 _JOB_SCRIPTS: list[ToolScript[Any]] = [creation.CREATE, leases.CLAIM, leases.RENEW, outcomes.COMPLETE, outcomes.RELEASE]
-_SCRIPTS_BY_TOOL = {script.tool.name: script for script in (*_JOB_SCRIPTS, *batches.SCRIPTS, *lanes.SCRIPTS, *SCRIPTS)}
+_SCRIPTS_BY_TOOL = {
+    script.tool.name: script for script in (*_JOB_SCRIPTS, *values.SCRIPTS, *batches.SCRIPTS, *lanes.SCRIPTS, *SCRIPTS)
+}
 
 
 def cancel(caller: Caller, job_id: str, *, reason: str = "cancelled") -> Operation[None]:
@@ -147,10 +155,11 @@ def cancel(caller: Caller, job_id: str, *, reason: str = "cancelled") -> Operati
     yield from CANCEL.run(caller, {"job_id": job_id, "reason": reason})
 
 
-def retry(caller: Caller, job_id: str) -> Operation[JobRetryResult]:
+def retry(caller: Caller, job_id: str, *, from_start: bool = False) -> Operation[JobRetryResult]:
     """Queue a failed, cancelled or exhausted job again, with all its attempts. Rights are as for `cancel`.
 
-    The dependents that failed only because of it come back too.
+    The dependents that failed only because of it come back too. With `from_start`, the job loses its saved
+    values, steps and messages.
 
     Raises:
         JobNotRetryable: The job is neither failed nor exhausted.
@@ -158,7 +167,7 @@ def retry(caller: Caller, job_id: str) -> Operation[JobRetryResult]:
         QuotaExceeded: The job has failed, and its project has no room for another unfinished job.
         UniqueKeyInUse: Another unfinished job now has its unique key.
     """
-    return RETRY.run(caller, {"job_id": job_id})
+    return RETRY.run(caller, {"job_id": job_id, "from_start": from_start or None})
 
 
 def quorum_open(
@@ -217,6 +226,7 @@ QUERIES: dict[str, Callable[..., Operation[ToolReply | Fields]]] = {
     "batch_list": batches.list_batches,
     "lane_get": lanes.get_lane,
     "job_log": logs.job_log,
+    "job_load": values.load,
     "job_list": _list_jobs,
     "job_history": partial(_read_page, "events", history.job_history),
     "queue_status": count_jobs,
@@ -264,7 +274,10 @@ def call_tool(
     if holder is not None:
         caller = Caller(caller.client_id, holder, caller.request_ids)
     tool = BY_NAME[name]
-    found = yield from QUERIES[name](caller, **validate_arguments(tool, arguments).provided())
+    fields = validate_arguments(tool, arguments).provided()
+    if fence is not None and "fence" in tool.argument_names:
+        fields.setdefault("fence", fence)
+    found = yield from QUERIES[name](caller, **fields)
     if isinstance(found, ToolReply):
         found = found.model_dump(mode="json", include=set(tool.result.model_fields))
     result = ToolResult(found)

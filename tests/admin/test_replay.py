@@ -29,6 +29,8 @@ def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
     grouped_id = sample.boss.enqueue(kind="throttled", project="p", group="throttled").job_id
     sample.boss.finish_many([JobOutcome(sample.boss.job_claim(kind="throttled"), "released", group_delay_seconds=60)])
     sample.shampoo.ops.run_now(grouped_id)
+    sample.shampoo.ops.cancel(sample.ids["waiting"], "to start again")
+    sample.shampoo.ops.retry(sample.ids["waiting"], from_start=True)
     events = read_events(sample)
     assert {event["event"] for event in events} == FIELDS_BY_EVENT.keys() - {"profile.repaired", "holder.expired"}
     entities: dict[tuple[str, str], Fields] = {}

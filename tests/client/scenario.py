@@ -83,6 +83,7 @@ def run_scenario(shampoo: Any, clock: Clock) -> list[Any]:
     _manage_lanes(recorder.record, shampoo, clock)
     _requeue_and_cancel(recorder.record, shampoo, clock)
     _run_batches(recorder.record, shampoo, clock)
+    _keep_values(recorder.record, shampoo)
     _pause_and_resume(recorder.record, shampoo, clock)
     _use_helpers(recorder.record, shampoo, clock)
     recorder.record(shampoo.history, limit=1000)
@@ -166,6 +167,22 @@ def _repeat_calls(record: Callable[..., Any], shampoo: Any, clock: Clock) -> Non
     record(c.call, "job_claim", {"kind": "r", "lease_seconds": 5}, request_id="r-2")
     clock.advance(600)
     record(c.call, "job_create", {"kind": "r", "project": "p"}, request_id="r-1")
+
+
+def _keep_values(record: Callable[..., Any], shampoo: Any) -> None:
+    c, w = (shampoo.client(name, holder="h") for name in ("c", "w"))
+    job_id = record(c.job_create, kind="long", project="p").job_id
+    claim = record(w.job_claim, kind="long")
+    for step in (False, True):
+        record(w.call, "job_save", {"job_id": job_id, "name": "é", "value": {"a": [1.5, None]}, "step": step})
+    record(w.defer, claim, delay_seconds=60)
+    for value in ({"a": 1, "b": 2}, {"b": 2, "a": 1}, "other"):
+        record(c.send, job_id, "go", value)
+    record(w.call, "job_load", {"job_id": job_id})
+    record(c.cancel, job_id)
+    record(shampoo.ops.retry, job_id, from_start=True)
+    record(c.send, job_id, "go")
+    record(w.complete, record(w.job_claim, kind="long"))
 
 
 def _manage_lanes(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None:

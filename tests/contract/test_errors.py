@@ -6,6 +6,7 @@ import pytest
 
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, TOOL_ERRORS, ParentFailed
 from shampoo_queue.contract.states import MergeOutcome
+from shampoo_queue.operations.jobs.values import receive_text
 from tests.contract.helpers import MISSING, PROJECT, create_lane, quorum_with, rejected
 from tests.support.bulk import collect_results
 from tests.support.queue import Clock, Queue
@@ -40,6 +41,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
     replaced = create_replaced_job(queue)
     dependent = c.enqueue(kind="k", project=PROJECT, after=[ended]).job_id
     ended_batch = c.batch_close(c.batch_create("b", project=PROJECT).batch_id).batch_id
+    timed_out = create_timed_out_job(queue)
     return {
         "unauthenticated": lambda: queue.shampoo.client("nobody").job_claim(),
         "denied": lambda: w.job_create(kind="k", project=PROJECT),
@@ -72,6 +74,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
         "job_not_waiting": lambda: ops.prioritize(replaced, 1),
         "job_changed": lambda: ops.retry(replaced, event=1),
         "unique_key_in_use": lambda: ops.retry(replaced),
+        "message_refused": lambda: ops.send(timed_out, "go"),
         "batch_not_found": lambda: c.batch(MISSING),
         "batch_closed": lambda: c.enqueue(kind="k", batch_id=ended_batch),
         "limit_reached": lambda: ops.pause("kind", "one more"),
@@ -95,6 +98,14 @@ def test_server_counts_each_error_under_its_code(queue: Queue, clock: Clock) -> 
             call()
         after = error_counts(queue)
         assert after == before | {code.upper(): before.get(code.upper(), 0) + 1}
+
+
+def create_timed_out_job(queue: Queue) -> str:
+    client = queue.principal("receiver", "messages", conductor=True)
+    client.enqueue(kind="k", project="messages")
+    claim = client.job_claim()
+    client.execute(receive_text(client.caller, claim, "go", 0))
+    return claim.job_id
 
 
 def create_replaced_job(queue: Queue) -> str:

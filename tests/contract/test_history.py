@@ -148,6 +148,7 @@ def test_every_operation_records_its_event(queue: Queue, clock: Clock) -> None:
     # Covered by the doctor, schedule, triage and pause tests.
     elsewhere = {"profile.repaired", "profile.scheduled", "profile.unscheduled"}
     elsewhere |= {"job.expedited", "profile.group_resumed", "holder.expired"}
+    elsewhere |= {"job.saved", "job.message_sent", "job.values_dropped"}  # see test_values.py of the engine
     assert (
         {event.event for event in events}
         == set(FIELDS_BY_EVENT) - elsewhere

@@ -220,7 +220,8 @@ def test_every_write_is_applied_once_per_request_id(queue: Queue, clock: Clock) 
     call_twice("lane_note", lane_id=boss.lane_create(quorum_id=quorum_id).lane_id, text="x")
     call_twice("quorum_close", quorum_id=quorum_id)
     job_id = call_twice("job_enqueue", kind="k", project="a")["job_id"]
-    boss.job_claim()
+    call_twice("job_save", job_id=job_id, fence=boss.job_claim().fence, name="n", value=1)
+    call_twice("job_send", job_id=job_id, name="n", value=1)
     call_twice("job_renew", job_id=job_id)
     call_twice("job_defer", job_id=job_id)
     assert boss.job_claim().attempts == 1

@@ -124,6 +124,11 @@ class SampleProfile:
         boss.enqueue(kind="build", project="p", delay_seconds=3600, unique_key="nightly")
         ids["retrying"] = boss.job_create(kind="retrying", project="p").job_id
         worker.release(worker.job_claim(kind="retrying"), delay_seconds=3600)
+        ids["waiting"] = boss.job_create(kind="waiting", project="p").job_id
+        boss.send(ids["waiting"], "first", "über")
+        claim = worker.job_claim(kind="waiting")
+        worker.call("job_save", {"job_id": claim.job_id, "name": "cursor", "value": 1})
+        worker.defer(claim, delay_seconds=3600)
         boss.job_create(kind="odd:kind", project="q:r", payload="x")
         boss.job_create(kind="build", project="")
 

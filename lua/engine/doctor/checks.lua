@@ -294,9 +294,9 @@ function Checks.unique(ctx, project, kind, unique_key)
   end
 end
 
--- Reports the key `<family>:<job ID>` if its job no longer exists. `family` is 'payload', 'errors', 'result' or 'log'.
+-- Reports the key `<family>:<job ID>` if its job no longer exists. `family` is such as 'payload' or 'log'.
 --
--- A payload without a job is the last trace of lost work, so it has no fix. The job's errors and result stay with it,
+-- A payload without a job is the last trace of lost work, so it has no fix. Its errors, values and result stay too,
 -- because the job's record is valid only with them, if it is restored.
 function Checks.job_data(ctx, family, job_id)
   local key = ctx.prefix .. family .. ':' .. job_id

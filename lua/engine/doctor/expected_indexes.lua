@@ -17,6 +17,7 @@ local Queues = require('engine.store.queues')
 local Records = require('engine.store.records')
 local Results = require('engine.store.results')
 local Unique = require('engine.store.unique')
+local Values = require('engine.store.values')
 
 local call = redis.call
 local HASH = Findings.HASH
@@ -35,6 +36,7 @@ local NUMBER_FIELDS = {
   'due_at',
   'ready_at',
   'expiries',
+  'value_bytes',
 }
 local SIGNED = {}
 for _, name in ipairs(JobOptions.STORED) do
@@ -77,6 +79,17 @@ local function add_to_listing(ctx, record, add, name)
   return score
 end
 
+-- Returns the size that a job's values count as, or nil if their key has the wrong type.
+local function measure_values(ctx, job)
+  local key = Values.key(ctx, job.id)
+  local fields = Records.checked(redis.pcall('HKEYS', key))
+  local bytes = 0
+  for _, field in ipairs(fields) do
+    bytes = bytes + Values.charge(field, call('HSTRLEN', key, field))
+  end
+  return not fields.err and bytes or nil
+end
+
 local function validate_job(ctx, job)
   for _, field in ipairs(REQUIRED_FIELDS) do
     if not job[field] then
@@ -106,7 +119,11 @@ local function validate_job(ctx, job)
   end
   local _, error_bytes = Failures.read(ctx, job.id)
   local result_bytes = job.state == 'completed' and tonumber(redis.pcall('STRLEN', Results.key(ctx, job.id))) or 0
-  local bytes = call('STRLEN', payload) + error_bytes + result_bytes
+  local value_bytes = measure_values(ctx, job)
+  if value_bytes ~= tonumber(job.value_bytes or '0') then
+    return 'its values do not have the recorded size'
+  end
+  local bytes = call('STRLEN', payload) + error_bytes + value_bytes + result_bytes
   if bytes ~= tonumber(job.bytes) then
     return 'its payload, errors and result do not have the recorded size'
   end
@@ -144,7 +161,7 @@ local function parent_outcome(ctx, job, parent)
   if parent.state == 'completed' then
     return parent.state
   end
-  local was_requeued_since = (tonumber(parent.last_event) or 0) < tonumber(job.last_event)
+  local was_requeued_since = (tonumber(parent.last_event) or 0) < tonumber(Records.state_event(job))
   if was_requeued_since and not Dependencies.accepts_failure(job, parent.id) then
     return nil
   end
@@ -157,11 +174,12 @@ end
 
 local function add_blocked(ctx, job, add, queue)
   local ended = ctx.prefix .. 'ended_parents'
-  add(ZSET, Queues.key(ctx, 'blocked', queue), job.id, tonumber(job.last_event))
+  local since = tonumber(Records.state_event(job))
+  add(ZSET, Queues.key(ctx, 'blocked', queue), job.id, since)
   for parent_id in job.blocked_by:gmatch('%S+') do
     local parent = Records.read(ctx, parent_id)
     local batch = not parent and Batches.get(ctx, parent_id)
-    add(ZSET, Dependencies.key(ctx, parent_id), job.id, tonumber(job.last_event))
+    add(ZSET, Dependencies.key(ctx, parent_id), job.id, since)
     local outcome
     if batch then
       outcome = Batches.has_ended(batch) and batch.status

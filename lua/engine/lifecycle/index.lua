@@ -1,7 +1,7 @@
 -- Moves jobs between indexes. An index is a Redis sorted set, and each pair of project and kind has its own indexes.
 -- Each job that is not completed is in exactly one of these:
 --
---   blocked       waiting for other jobs (see dependencies.lua), by the number of its last event
+--   blocked       waiting for other jobs (see dependencies.lua), by the event since which it waits
 --   delayed       waiting for its delay to end, by `due_at`
 --   retrying      like `delayed`, but after an attempt that ended in a release; the job's hash has the field `retrying`
 --   ready         claimable (see queues.lua), or `grouped` if it has a group (see groups.lua)
@@ -109,7 +109,7 @@ function Index.add(ctx, queue, job, due_at, score, is_retry)
     if due_at then
       call('HSET', job.key, 'due_at', int(due_at))
     end
-    call('ZADD', Queues.key(ctx, 'blocked', queue), job.last_event, job.id)
+    call('ZADD', Queues.key(ctx, 'blocked', queue), Records.state_event(job), job.id)
     Queues.register(ctx, queue)
     Dependencies.link(ctx, job)
   elseif due_at and due_at > ctx.now then

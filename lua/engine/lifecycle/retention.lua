@@ -33,6 +33,7 @@ local Memory = require('lib.memory')
 local Metrics = require('engine.store.metrics')
 local Queues = require('engine.store.queues')
 local Records = require('engine.store.records')
+local Values = require('engine.store.values')
 
 local int = Codec.int
 local NUMBER = Codec.NUMBER
@@ -77,7 +78,8 @@ local FIELDS = {
   'never_ran_pruned',
   unpack(SETTINGS),
 }
-local JOB_FIELDS = { 'state', 'project', 'kind', 'bytes', 'lane_id', 'has_dependents', 'log', 'batch_id', 'changed_at' }
+local JOB_FIELDS =
+  { 'state', 'project', 'kind', 'bytes', 'lane_id', 'has_dependents', 'log', 'batch_id', 'value_bytes', 'changed_at' }
 local SETTING_OF = { completed = 'keep_jobs', failed = 'keep_failed' }
 -- For each setting, the fraction of `maxmemory` above which its default normally drops to the minimum (see `has_room`).
 -- The fraction is lower for completed jobs (`keep_jobs`), so that they are deleted before failed jobs.
@@ -151,7 +153,8 @@ local function select_job(ctx, selection, excess, job_id)
   local is_excess = selection.count < selection.unreserved and (excess.jobs > 0 or excess.bytes > 0)
   -- The last field is the job's age, which matters only if the other limits let the job stay.
   local reply = try_call('HMGET', key, unpack(JOB_FIELDS, 1, is_excess and #JOB_FIELDS - 1 or #JOB_FIELDS))
-  local state, project, kind, bytes, lane_id, has_dependents, log, batch_id, changed_at = unpack(checked(reply))
+  local state, project, kind, bytes, lane_id, has_dependents, log, batch_id, value_bytes, changed_at =
+    unpack(checked(reply))
   -- If the job's hash is missing, incomplete or in another state, have only its index entry removed. A wrong index
   -- entry must never cause an unfinished job to be deleted.
   if state ~= selection.state or not (project and kind) then
@@ -168,6 +171,7 @@ local function select_job(ctx, selection, excess, job_id)
   end
   if state == 'failed' then
     job.blocked_by = call('HGET', key, 'blocked_by')
+    job.has_values = value_bytes
   end
   local is_read = has_dependents and Finished.has_readers(ctx, job_id, state)
   local list = is_read and selection.to_hold or selection.to_delete
@@ -226,6 +230,9 @@ local function unlink(ctx, jobs)
     keys[4 * n - 2] = prefix .. 'payload:' .. job_id
     keys[4 * n - 1] = prefix .. 'errors:' .. job_id
     keys[4 * n] = prefix .. 'result:' .. job_id
+    if job.has_values then
+      call('UNLINK', Values.key(ctx, job_id))
+    end
     if job.has_log then
       Logs.delete(ctx, job.project, job.id)
     end

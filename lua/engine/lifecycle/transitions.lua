@@ -20,6 +20,7 @@ local Records = require('engine.store.records')
 local Results = require('engine.store.results')
 local Timers = require('engine.lifecycle.timers')
 local Unique = require('engine.store.unique')
+local Values = require('engine.store.values')
 
 local call = redis.call
 local int = Codec.int
@@ -47,11 +48,12 @@ local function add_delays(ctx, fields, name, job, options)
 end
 
 -- Records the event of a state change, and stores the attempt's error or result. Returns the event's number. The event
--- has the previous state, `from`, only if that is not the usual 'claimed'.
+-- has the previous state, `from`, only if that is not the usual 'claimed'. A job that completes loses its values.
 local function record(ctx, name, queue, job, attempts, options)
   local claim = (attempts or '0') .. ' ' .. (job.fence or '')
   local from = job.state ~= 'claimed' and job.state
-  if options == NONE and not from then
+  local deletes_values = job.value_bytes and name == 'job.completed' and Values.has_any(job)
+  if options == NONE and not from and not deletes_values then
     return Events.append(ctx, name, job.id, job.project, job.last_event, claim)
   end
   local fields = { project = job.project, prev = job.last_event, claim = claim, from = from, reason = options.reason }
@@ -62,6 +64,9 @@ local function record(ctx, name, queue, job, attempts, options)
     fields.growth = Failures.add(ctx, queue, job, options.error)
   elseif options.result then
     fields.growth = Results.store(ctx, queue, job, options.result)
+  end
+  if deletes_values then
+    fields.growth = int((fields.growth or 0) + Values.delete(ctx, job))
   end
   return Events.record(ctx, name, job.id, fields)
 end
@@ -322,6 +327,10 @@ end
 -- Returns a claimed job to the queue, and subtracts 1 from `attempts`, so that this run does not count. The job keeps
 -- its `start_by` deadline, unless `options.started` says that its work has begun.
 function Transitions.defer(ctx, job, options)
+  -- A message that came during this run ends the delay, as it would if it came just after the deferral.
+  if options.due_at and job.messaged == job.fence then
+    options.due_at = nil
+  end
   if options.started then
     Transitions.remove_deadline(ctx, job)
   end

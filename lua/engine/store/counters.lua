@@ -1,6 +1,6 @@
 -- Keeps the counts that no index provides. They are in the hash `counts:<project>`:
 --
---   jobs, bytes                 stored jobs in any state, and the size of their payloads, errors and results
+--   jobs, bytes                 stored jobs in any state, and the size of their payloads, errors, values and results
 --   finished, finished_bytes    the completed and failed ones among them
 --   completed:<kind>            completed jobs
 --   grouped:<kind>              jobs that wait in a group's queue

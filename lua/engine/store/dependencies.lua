@@ -167,7 +167,7 @@ end
 -- ended. The parents' `has_dependents` is set separately, by `Finished.hold_parents`.
 function Dependencies.link(ctx, job)
   for parent_id in job.blocked_by:gmatch('%S+') do
-    call('ZADD', Dependencies.key(ctx, parent_id), job.last_event, job.id)
+    call('ZADD', Dependencies.key(ctx, parent_id), Records.state_event(job), job.id)
     local is_job = redis.pcall('HEXISTS', parent_key(ctx, parent_id), 'state') == 1
     if not (is_job or Batches.get_parent(ctx, parent_id)) then
       Dependencies.parent_ended(ctx, parent_id, 'missing')

@@ -9,7 +9,7 @@
 --   project, kind         the queue that the job belongs to
 --   created_at            the time of its creation
 --   last_event            the number of its latest event in the history
---   bytes                 the total size in bytes of its payload, stored errors and result
+--   bytes                 the total size in bytes of its payload, stored errors, values and result
 -- Written at creation, but not by version 1.x
 --   enqueued              a flag: an extension or a schedule made the job, and not the tool job_create
 -- Written at creation, if given. All but the last three are in JobOptions.STORED, from contract/options.py
@@ -55,6 +55,11 @@
 --   refunded              how many of `attempts` do not count toward the limit of 5 (see `attempt_limit`). A release
 --                         adds 1 if it reports an error under a live lease, and `max_attempts` is over 5. A deferral
 --                         does not set it, but lowers `attempts` itself. Absent means 0; a requeue deletes it
+-- Written once it has values or messages (see values.lua), and never deleted
+--   value_bytes           their size, which is part of `bytes`
+--   state_event           `<a> <b>`: while `last_event` is still b, the job's last change of state was event a
+--   messaged              the fence of the latest claim during which a message arrived
+--   waiting_for           `<fence> <name>`: the message that this claim asked for in vain
 -- Written when it finishes, and deleted by a requeue
 --   result_ref            the caller's reference to the outcome. Absent if none was given
 --   reason                text that says why the job ended, from the caller or the engine. Absent if none was given
@@ -84,8 +89,17 @@ local Auth = require('lib.auth')
 local Limits = require('limits')
 local NUMBER = require('lib.codec').NUMBER
 
-local OPTIONAL_FIELDS =
-  { 'blocked_by', 'has_dependents', 'watchers', 'start_by', 'refunded', unpack(require('job_options').STORED) }
+local OPTIONAL_FIELDS = {
+  'blocked_by',
+  'has_dependents',
+  'watchers',
+  'start_by',
+  'refunded',
+  'value_bytes',
+  'state_event',
+  'messaged',
+  unpack(require('job_options').STORED),
+}
 local tonumber = tonumber
 local try_call = redis.pcall
 local unpack = unpack
@@ -177,6 +191,12 @@ end
 
 function Records.is_finished(job)
   return job.state == 'completed' or job.state == 'failed'
+end
+
+-- Returns the number of the job's last event, not counting those of its values and messages.
+function Records.state_event(job)
+  local event, last_event = (job.state_event or ''):match('^(%d+) (%d+)$')
+  return last_event == job.last_event and event or job.last_event
 end
 
 local function to_count(text)

@@ -30,6 +30,7 @@ local FIELDS = {
   'blocked_by',
   'cancelled',
   'start_by',
+  'waiting_for',
   unpack(JobOptions.STORED),
 }
 -- For a missing job, `Views.job` checks the caller's grant for this made-up project. No real project has this name, so
@@ -89,12 +90,13 @@ end
 
 -- Returns a job, or nil if it is missing or outside the caller's grants. The result has all of FIELDS, `status`, and
 -- `ready_at`, which is when the job became or will become claimable. A field without a value is false. `changed_at` and
--- `max_attempts` get defaults, and `lease_until` and `due_at` are adjusted to the job's state.
+-- `max_attempts` get defaults, and `lease_until`, `due_at` and `waiting_for` are adjusted to the job's state.
 function Views.job(ctx, job_id)
-  local values = redis.pcall('HMGET', ctx.prefix .. 'job:' .. job_id, 'ready_at', 'retrying', unpack(FIELDS))
-  local job = { id = job_id, ready_at = values[1], retrying = values[2] }
+  local values =
+    redis.pcall('HMGET', ctx.prefix .. 'job:' .. job_id, 'ready_at', 'retrying', 'state_event', unpack(FIELDS))
+  local job = { id = job_id, ready_at = values[1], retrying = values[2], state_event = values[3] }
   for n, field in ipairs(FIELDS) do
-    job[field] = values[n + 2]
+    job[field] = values[n + 3]
   end
   if not (Auth.covers(ctx, job.project or NO_PROJECT) and job.state) then
     return nil
@@ -105,6 +107,10 @@ function Views.job(ctx, job_id)
   job.ready_at = derive_ready_at(job)
   job.lease_until = job.state == 'claimed' and job.ready_at
   job.due_at = (job.status == 'delayed' or job.status == 'retrying' or job.status == 'blocked') and job.due_at
+  if job.waiting_for then
+    local fence, name = job.waiting_for:match('^(%d+) (.*)')
+    job.waiting_for = job.status == 'delayed' and fence == job.fence and name
+  end
   return job
 end
 
@@ -127,7 +133,7 @@ function Views.last_error(ctx, job)
     return nil
   end
   local summary = Failures.summary(ctx, job, job.changed_at)
-  return summary or History.field(History.get(ctx, tonumber(job.last_event)), 'reason')
+  return summary or History.field(History.get(ctx, tonumber(Records.state_event(job))), 'reason')
 end
 
 -- Returns the names and values of a job's fields, starting with its ID, for JobInfo in contract/results.py.

@@ -70,7 +70,7 @@ def _key_checks(family: str, *parts: str) -> Iterator[IndexCheck]:
         yield IndexCheck(("record", family, *parts), Entity(family, *parts).key)
         if family == "job":
             yield IndexCheck(("listed_job", *parts), Entity(family, *parts).key)
-    elif family in ("payload", "errors", "result"):
+    elif family in ("payload", "errors", "result", "values"):
         yield IndexCheck(("job_data", family, *parts), Entity("job", *parts).key)
     elif family == "batch":
         yield IndexCheck(("batch", *parts))

@@ -32,7 +32,7 @@ ENTITIES_PER_PAGE = 1_000
 _LOST = "the record is missing and was not pruned"
 # The stored job options, except those that are only valid with another option, as `group_limit` is with `group`.
 _STANDALONE_OPTIONS = [option.script_name for option in JOB_OPTIONS.values() if option.stored and not option.requires]
-_EXTENDED_FIELDS = (*_STANDALONE_OPTIONS, "has_dependents", "start_by", "watchers")
+_EXTENDED_FIELDS = (*_STANDALONE_OPTIONS, "has_dependents", "start_by", "value_bytes", "watchers")
 _UNCLAIMED_FAILURES = ("cancelled", "after", "start_by")  # the fields that explain a failure without a claim
 
 

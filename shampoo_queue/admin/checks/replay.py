@@ -48,12 +48,16 @@ _CHANGED_FIELD = {
     "kind.limited": "limit",
     "kind.rate_limited": "rate",
 }
+_VALUE_ACTIONS = ("saved", "message_sent", "values_dropped")  # these job events change no replayed field
 # For each job event, the states that the job may be in before it. "failed" and "requeued" allow "queued" too, because
 # an operator can cancel or requeue a queued job.
 _JOB_SOURCE_STATES = {
     **dict.fromkeys(("reclaimed", "completed", "released", "deferred"), ("claimed",)),
     **dict.fromkeys(("claimed", "failed"), ("queued", "claimed")),
     "expedited": ("queued",),
+    "saved": ("claimed",),
+    "message_sent": ("queued", "claimed"),
+    "values_dropped": ("queued",),
     "requeued": ("queued", "claimed", "failed"),
 }
 
@@ -132,6 +136,8 @@ def _changed_field(event: StoredEvent) -> str:
 def _job_changes(action: str, event: StoredEvent) -> Fields:
     if action == "reclaimed":  # informational; the claim event that follows changes the job
         return {}
+    if action in _VALUE_ACTIONS:
+        return {}
     changes = {"attempts": event["attempts"] or "0", "project": event["project"], "fence": event["fence"]}
     if action == "claimed":
         return changes | {"owner": event["actor"], "holder": event["holder"]}
@@ -193,6 +199,8 @@ def _job_contradictions(job: Fields, action: str, event: StoredEvent) -> Iterato
         return
     if job.get("state") not in _JOB_SOURCE_STATES[action]:
         yield f"is not allowed for a job that is {job.get('state')}"
+    if action in _VALUE_ACTIONS:
+        return
     if action == "reclaimed":
         yield from _differences(event, {"reason": job.get("owner", "")})
         return

@@ -26,6 +26,7 @@ CODES = {
     "orphan_notes": "A list of notes has no lane.",
     "orphan_payload": "A payload has no job.",
     "orphan_result": "A result has no job.",
+    "orphan_values": "A hash of saved values has no job.",
     "orphan_errors": "A list of failed attempts has no job.",
     "orphan_log": "A log has no job.",
     "index_missing": "An index lacks an entry.",

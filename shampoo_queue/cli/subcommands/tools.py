@@ -21,11 +21,11 @@ from shampoo_queue.util.durations import parse_duration
 from shampoo_queue.util.reading import BYTE_ORDER_MARK
 
 # The potentially large arguments, for which "-" means stdin, and the names of their limits.
-STDIN_LIMITS = {"payload": "payload", "result": "result", "result_ref": "result_ref", "text": "note"}
+STDIN_LIMITS = {"payload": "payload", "result": "result", "result_ref": "result_ref", "text": "note", "value": "value"}
 # The tools whose project defaults to the connection's.
 CREATORS = ("job_create", "job_enqueue", "batch_create")
 # The tools that act on a claim. The others accept --fence and ignore it.
-FENCED_TOOLS = ("job_complete", "job_release", "job_renew", "job_finish", "job_defer")
+FENCED_TOOLS = ("job_complete", "job_release", "job_renew", "job_finish", "job_defer", "job_save", "job_load")
 METAVARS = {"string": "TEXT", "integer": "NUMBER", "number": "NUMBER", "boolean": "true|false"}
 
 # For each tool that searches, the field that is empty or false if it finds nothing.

@@ -25,6 +25,7 @@ TOKEN_SCRIPTS = (
     "job_requeue",
     "job_revive",
     "job_run_now",
+    "job_send",
     "kind_set",
     "token_revoke",
 )

@@ -90,11 +90,14 @@ class Controls(ProfileOperations):
 
     # Jobs
 
-    def retry(self, job_id: str, *, fence: int | None = None, event: int = 0) -> Operation[JobRetryResult]:
+    def retry(
+        self, job_id: str, *, fence: int | None = None, event: int = 0, from_start: bool = False
+    ) -> Operation[JobRetryResult]:
         """Queue an exhausted or failed job with its attempts reset. With ``fence``, only if not claimed since.
 
         The dependents that failed only because of it come back too.
         To retry it only if it has not changed since you read it, pass its `JobInfo.last_event` as ``event``.
+        With ``from_start``, it loses its saved values, steps and messages.
 
         Raises:
             JobNotFound: The job does not exist.
@@ -105,24 +108,33 @@ class Controls(ProfileOperations):
             LeaseExpired: The job was claimed again after ``fence``.
             JobChanged: ``event`` is given and is no longer the job's latest.
         """
-        report = yield from self._requeue(job_id, fence, event)
+        report = yield from self._requeue(job_id, fence, event, from_start)
         return JobRetryResult(**retries.decode_retry(job_id, report))
 
-    def _requeue(self, job_id: str, fence: int | None, event: int) -> Operation[bytes]:
+    def _requeue(self, job_id: str, fence: int | None, event: int, from_start: bool) -> Operation[bytes]:
         run = self._operator.run_script
-        _effect, report = yield from run("job_requeue", "operator", encode_id(job_id), check_fence(fence), str(event))
+        _effect, report = yield from run(
+            "job_requeue",
+            "operator",
+            encode_id(job_id),
+            check_fence(fence),
+            str(event),
+            "from_start" if from_start else "",
+        )
         return (yield from retries.revive_rest(partial(run, "job_revive", "operator"), report))
 
-    def _retry_in_bulk(self, job_id: str, *, event: int) -> Operation[dict[str, str]]:
-        return retries.decode_dependents((yield from self._requeue(job_id, None, event)))
+    def _retry_in_bulk(self, job_id: str, *, event: int, from_start: bool) -> Operation[dict[str, str]]:
+        return retries.decode_dependents((yield from self._requeue(job_id, None, event, from_start)))
 
-    def begin_bulk(self, action: str, reason: str = CANCEL_REASON, priority: int | None = None) -> BulkAction:
+    def begin_bulk(
+        self, action: str, reason: str = CANCEL_REASON, priority: int | None = None, from_start: bool = False
+    ) -> BulkAction:
         """Return a bulk action that can ``retry``, ``run-now``, ``prioritize`` or ``cancel`` any number of jobs."""
         if action == "prioritize":
             return BulkAction(partial(self.prioritize, priority=_check_priority(priority)))
         if action == "cancel":
             return BulkAction(partial(self.cancel, reason=check_reason(reason, min_length=1)))
-        return BulkAction(self._retry_in_bulk if action == "retry" else self.run_now)
+        return BulkAction(partial(self._retry_in_bulk, from_start=from_start) if action == "retry" else self.run_now)
 
     def cancel(self, job_id: str, reason: str, *, event: int = 0) -> Operation[None]:
         """Mark an unfinished job as failed, with a reason of 1 to 512 characters.

@@ -41,7 +41,7 @@ _DECODERS_BY_TYPE: dict[object, Callable[[str], object]] = {
 _DECODERS = {
     name: _DECODERS_BY_TYPE[field.annotation]
     for name, field in JobInfo.model_fields.items()
-    if field.is_required() or name in (*STORED_OPTIONS, "batch_id")
+    if field.is_required() or name in (*STORED_OPTIONS, "batch_id", "waiting_for")
 }
 
 

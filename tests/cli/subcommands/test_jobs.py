@@ -15,7 +15,7 @@ from shampoo_queue.operations.queries.triage import Selection
 from shampoo_queue.operations.reports.explain import CLAIM_REASONS
 from tests.cli.helpers import add_exhausted_job, add_jobs, json_lines
 from tests.support.cli import Cli, on_terminal, plain
-from tests.support.queue import Clock
+from tests.support.queue import Clock, Queue
 
 
 def test_job_list_filters_and_pages(populated: Cli) -> None:
@@ -539,3 +539,17 @@ def test_csv_cells_stay_text(cli: Cli, text: str) -> None:
 
 def read_csv(cli: Cli, *options: str) -> list[dict[str, str]]:
     return list(csv.DictReader(io.StringIO(cli.run("job", "list", "--csv", *options).out.decode(), newline="")))
+
+
+def test_send_and_retry_from_start(queue: Queue, cli: Cli) -> None:
+    client = queue.principal("sender", "", conductor=True)
+    job_id = client.enqueue(kind="k").job_id
+    assert "must be JSON" in cli.run("job", "send", job_id, "approval", "yes").err
+    assert not cli.done("job", "send", job_id, "approval", "-", input=b'\xef\xbb\xbf{"by": "ada"}\r\n')["duplicate"]
+    cli.done("job", "send", job_id, "go")
+    for selection in ([job_id], [job_id, "--from-start"], ["--kind", "k", "--from-start", "--yes"]):
+        client.send(job_id, "go")
+        client.fail(client.job_claim())
+        cli.done("job", "retry", *selection)
+        kept = {} if "--from-start" in selection else {"approval": {"by": "ada"}, "go": None}
+        assert client.call("job_load", {"job_id": job_id})["messages"] == kept

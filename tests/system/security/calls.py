@@ -38,6 +38,8 @@ _JOB, _BATCH, _QUORUM = {"job_id": MISSING}, {"batch_id": MISSING}, {"quorum_id"
 PROBES: dict[str, dict[str, Any]] = {
     **REQUIRED,
     **dict.fromkeys(("job_get", "job_history", "job_explain", "job_defer", "job_cancel", "job_retry"), _JOB),
+    "job_load": _JOB,
+    **dict.fromkeys(("job_save", "job_send"), _JOB | {"name": "n", "value": 1}),
     "job_log": _JOB | {"cursor": "0"},
     "job_renew": _JOB | {"progress": 0.5},
     "job_finish": _JOB | {"outcome": "completed", "result": [1]},
@@ -107,7 +109,7 @@ def generate_call(world: World, rng: random.Random) -> Call:
     if "job_id" not in arguments:
         return Call(client_id, tool, arguments, request_id)
     # Act as the owner of a recent claim, so that some calls succeed.
-    if world.claims and tool not in ("cancel", "job_cancel", "job_retry") and rng.random() < 0.5:
+    if world.claims and tool not in ("cancel", "job_cancel", "job_retry", "job_send") and rng.random() < 0.5:
         label = rng.choice(list(world.claims)[-3:])
         client_id, arguments["job_id"] = world.claims[label][0], f"${label}"
     fence_offsets = (0, 0, 0, -1) if tool in CLAIM_METHODS else (None, None, None, 0, -1)
@@ -150,6 +152,8 @@ def _generate_arguments(world: World, rng: random.Random, conductor: bool) -> di
         "job_create": {"kind": pick(*KINDS), **sometimes(0.5, project=project), **sometimes(0.2, lane_id=lane)},
         **{tool: {"job_id": job} for tool in ("job_history", "job_explain", "job_cancel", "job_retry")},
         "job_get": {"job_id": job, **sometimes(0.5, payload=True)},
+        "job_load": {"job_id": job, **sometimes(0.5, name="n")},
+        **{tool: {"job_id": job, "name": pick("n", "m"), "value": pick(1, 2)} for tool in ("job_save", "job_send")},
         "job_release": {"job_id": job},
         "job_defer": {"job_id": job, **sometimes(0.5, delay_seconds=2, group="g")},
         "job_enqueue": {"kind": pick(*KINDS), "project": project, **random_options(rng), **sometimes(0.5, after=[job])},

@@ -25,6 +25,7 @@ from tests.support.queue import Queue
 from tests.support.retention import prune_jobs
 
 READS = {
+    "value.load.v1",
     "log.watch.v1",
     "batches.get.v1",
     "batches.list.v1",
@@ -102,6 +103,10 @@ def build_requests(
             "cursor": "1",
             "max_attempts": {"k": 2},
         },
+        "value.save.v1": {"claim": claim, "name": "n", "text": "1", "step": True},
+        "value.load.v1": {"claim": claim},
+        "message.receive.v1": {"claim": claim, "name": "n", "timeout_seconds": 60},
+        "message.send.v1": {"job_id": job_id, "name": "n", "text": "1"},
         "job.finish.v1": {"item": completed},
         "batch.finish_and_claim.v1": {"outcomes": [deferred], "count": 1, "kind": "k", "lease_seconds": 60},
         "batch.finish.v1": {"outcomes": [released]},

@@ -1,0 +1,123 @@
+-- The named values of a job, which outlive its runs, in the hash `values:<job ID>`. Each sort has its own names:
+--
+--   value:<name>     JSON that a run has saved
+--   step:<name>      the JSON result of a finished step
+--   message:<name>   JSON that was sent to the job
+--   wait:<name>      the time at which the job first waited for that message, or TIMED_OUT
+--
+-- An entry is `<number> <text>`. The number is the job's last event before the write, which orders new entries.
+-- Scripts never look inside the JSON.
+--
+-- An entry counts toward the job's `bytes` in whole blocks, and `value_bytes` is the sum. Each change of `bytes` needs
+-- an event (see counters.lua). With blocks, a cursor that is saved a million times records only one.
+local Counters = require('engine.store.counters')
+local Events = require('lib.events')
+local Finished = require('engine.store.finished')
+local Limits = require('limits')
+local Queues = require('engine.store.queues')
+local Records = require('engine.store.records')
+local Results = require('engine.store.results')
+local int = require('lib.codec').int
+
+local call = redis.call
+local BLOCK_BYTES = Limits.value_block
+local BYTES_PER_CHARACTER = 4
+local Values = { TIMED_OUT = 'timed_out' }
+
+function Values.key(ctx, job_id)
+  return ctx.prefix .. 'values:' .. job_id
+end
+
+-- Returns how many bytes an entry of `length` bytes counts as.
+function Values.charge(field, length)
+  return math.ceil((#field + length) / BLOCK_BYTES) * BLOCK_BYTES
+end
+
+-- Returns the error for a name or a text that is too long.
+function Values.validate(name, text)
+  if name == '' or #name > Limits.value_name * BYTES_PER_CHARACTER or #text > Limits.value then
+    return 'INVALID_ARGUMENT value'
+  end
+end
+
+-- Returns the text of one entry, or a false value.
+function Values.get(ctx, job, field)
+  local entry = call('HGET', Values.key(ctx, job.id), field)
+  return entry and entry:sub((entry:find(' ', 1, true) or 0) + 1)
+end
+
+-- Returns the fields and entries of a job as a flat list. A corrupt key has none.
+function Values.read(ctx, job_id)
+  local entries = redis.pcall('HGETALL', Values.key(ctx, job_id))
+  return entries.err and {} or entries
+end
+
+-- Records an event that leaves the job's state as it is. See `state_event` in records.lua.
+local function record(ctx, job, name, reason, growth)
+  local state_event = Records.state_event(job)
+  local fields = { project = job.project, prev = job.last_event, reason = reason, growth = growth }
+  job.last_event = Events.record(ctx, name, job.id, fields)
+  job.state_event = state_event .. ' ' .. job.last_event
+  call('HSET', job.key, 'extended', '1', 'last_event', job.last_event, 'state_event', job.state_event)
+end
+
+local function resize(ctx, job, size)
+  local growth = size - (tonumber(job.value_bytes) or 0)
+  job.value_bytes = int(size)
+  call('HSET', job.key, 'value_bytes', job.value_bytes)
+  return Counters.resize(Queues.get(ctx, job.project, job.kind), job, growth)
+end
+
+local function check_room(ctx, job, is_new, size, new_size)
+  if new_size > Limits.values_bytes then
+    return 'LIMIT_REACHED values_bytes'
+  end
+  local may_be_full = is_new and size >= Limits.values * BLOCK_BYTES
+  if may_be_full and call('HLEN', Values.key(ctx, job.id)) >= Limits.values then
+    return 'LIMIT_REACHED values'
+  end
+  -- Jobs must be able to finish when Redis is full, so values follow the rule for results. Reading the server's memory
+  -- is slow, so do it only each time the values have grown by the size of a result that always fits.
+  local has_grown = math.floor(new_size / Limits.error) > math.floor(size / Limits.error)
+  if has_grown and not Results.has_room(ctx) then
+    return 'QUOTA_EXCEEDED values'
+  end
+end
+
+-- Stores an entry of an unfinished job, or returns the error if it does not fit. If the job's size changes, as it does
+-- for every new entry, records the event `event_name`.
+function Values.store(ctx, job, field, text, event_name, reason)
+  local key = Values.key(ctx, job.id)
+  local entry = job.last_event .. ' ' .. text
+  local old = call('HGET', key, field)
+  local growth = Values.charge(field, #entry) - (old and Values.charge(field, #old) or 0)
+  local size = tonumber(job.value_bytes) or 0
+  local problem = growth > 0 and check_room(ctx, job, not old, size, size + growth)
+  if problem then
+    return problem
+  end
+  call('HSET', key, field, entry)
+  if growth ~= 0 then
+    record(ctx, job, event_name, reason, resize(ctx, job, size + growth))
+    Finished.make_room(ctx, growth, job.last_event)
+  end
+end
+
+function Values.has_any(job)
+  return job.value_bytes and job.value_bytes ~= '0'
+end
+
+-- Deletes a job's values. Returns the change in its size as text, which the caller records in the job's event.
+function Values.delete(ctx, job)
+  call('UNLINK', Values.key(ctx, job.id))
+  return resize(ctx, job, 0)
+end
+
+-- Deletes the values of a job that has just been requeued, so that it starts from nothing.
+function Values.drop(ctx, job)
+  if Values.has_any(job) then
+    record(ctx, job, 'job.values_dropped', nil, Values.delete(ctx, job))
+  end
+end
+
+return Values

@@ -1,0 +1,38 @@
+-- Stores a value or a step's result of a job under a live lease (see values.lua).
+-- Flags:     allow-oom
+-- Arguments: job ID; fence (see fences.lua); 'value' or 'step'; name; JSON
+-- Reply:     effect (such as 'written')
+-- Errors:    INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, JOB_NOT_CLAIMED, LEASE_EXPIRED, LIMIT_REACHED,
+--            QUOTA_EXCEEDED
+-- Cost:      O(size of the value), however many values the job has
+-- Retry:     returns the first result
+local Guards = require('entry.guards')
+local Idempotency = require('lib.idempotency')
+local Index = require('engine.lifecycle.index')
+local Script = require('entry.script')
+local Values = require('engine.store.values')
+
+return Script.tool(Index.buffered(function(ctx, job_id, fence, sort, name, text)
+  if ctx.replay then
+    return { 'replayed' }
+  end
+  if sort ~= 'value' and sort ~= 'step' or Values.validate(name, text) then
+    return nil, 'INVALID_ARGUMENT value'
+  end
+  local job, problem = Guards.read_leased_job(ctx, job_id, fence)
+  if not job then
+    return nil, problem
+  end
+  -- The workers of a fleet share a principal, so only the fence tells a late one from the current one.
+  if fence == '' then
+    return nil, 'INVALID_ARGUMENT unfenced'
+  end
+
+  local field = sort .. ':' .. name
+  problem = Values.store(ctx, job, field, text, 'job.saved', field)
+  if problem then
+    return nil, problem
+  end
+  Idempotency.store(ctx, '')
+  return { 'written' }
+end))

@@ -1,0 +1,63 @@
+-- Stores a message for a job that has not ended (see values.lua), and makes the job due if it is deferred. If it is
+-- running, its deferral will have no delay. Needs the same rights as job_cancel.
+-- Flags:     allow-oom
+-- Arguments: job ID, name, JSON
+-- Reply:     effect (such as 'written'); 'sent', or 'duplicate' if the job has this message already. If it has another
+--            text under the name: 'unchanged', 'different' and that text, which may be another spelling of the value
+-- Errors:    DENIED, INVALID_ARGUMENT, JOB_NOT_FOUND, JOB_ALREADY_TERMINAL, MESSAGE_REFUSED, LIMIT_REACHED,
+--            QUOTA_EXCEEDED
+-- Cost:      O(log N), plus the size of the message
+-- Retry:     returns the first result
+local Guards = require('entry.guards')
+local Idempotency = require('lib.idempotency')
+local Index = require('engine.lifecycle.index')
+local Records = require('engine.store.records')
+local Script = require('entry.script')
+local Transitions = require('engine.lifecycle.transitions')
+local Values = require('engine.store.values')
+local Views = require('engine.views.views')
+
+local function wake(ctx, job)
+  if job.state == 'claimed' then
+    redis.call('HSET', job.key, 'messaged', job.fence)
+  -- A delay before the first claim is its creator's, and stays. So does the backoff of a retry.
+  elseif job.fence and job.due_at and Views.job(ctx, job.id).status == 'delayed' then
+    Transitions.expedite(ctx, job)
+  end
+end
+
+local function send(ctx, job, name, text)
+  local problem = Values.validate(name, text)
+  if problem then
+    return nil, problem
+  end
+  if Records.is_finished(job) then
+    return nil, Records.finished_error(job)
+  end
+  if Records.is_exhausted(ctx, job) then
+    return nil, 'JOB_ALREADY_TERMINAL exhausted'
+  end
+  local field = 'message:' .. name
+  local first = Values.get(ctx, job, field)
+  if first == text then
+    Idempotency.store(ctx, 'duplicate')
+    return { 'written', 'duplicate' }
+  end
+  if first then
+    return { 'unchanged', 'different', first }
+  end
+  -- The job would never receive this message, and its sender must know that.
+  if Values.get(ctx, job, 'wait:' .. name) == Values.TIMED_OUT then
+    return nil, 'MESSAGE_REFUSED timed_out'
+  end
+
+  problem = Values.store(ctx, job, field, text, 'job.message_sent', name)
+  if problem then
+    return nil, problem
+  end
+  wake(ctx, job)
+  Idempotency.store(ctx, 'sent')
+  return { 'written', 'sent' }
+end
+
+return Script.scoped(Index.buffered(Guards.job_action(send)))
