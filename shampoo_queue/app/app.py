@@ -28,6 +28,9 @@ from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.worker import Stats, Worker
 from shampoo_queue.worker.handlers import PROCESS_OPTIONS, ExecutionOptions, check_handler_options
 from shampoo_queue.worker.inline import InlineWorker
+from shampoo_queue.worker.invoke import find_running_job
+from shampoo_queue.worker.runtime.project_scope import is_several
+from shampoo_queue.worker.worker import parse_projects
 
 LIMIT_ADVICE = "@app.job(concurrency=N), or App(defaults={'concurrency': N})"
 _HINTS = {
@@ -104,7 +107,8 @@ class App:
         project: The project of new jobs, and the only one that the app's workers run. Without it, they run `default`
             and untagged jobs, or all that the grants cover if the principal has no grant for `default`.
         projects: The projects whose jobs the workers run instead. With a project for each tenant, pass `["*"]`, for
-            all that the grants cover.
+            all that the grants cover. Without `project`, the jobs and batches that a job creates then stay in its
+            project.
         durability: When a write is acknowledged.
         retry_seconds: How long a call is retried while the server is unreachable, from 0 to 45. That includes the
             app's first call, but not the start of a worker. Defaults to SHAMPOO_RETRY_SECONDS, or else 10.
@@ -172,7 +176,18 @@ class App:
         self.worker.check_kinds = self._check_decorators
         if follows_project:
             self.worker.bind_projects = partial(self.connection.bind_projects, own_project)
+        if own_project is None:
+            self._names_several = projects is not None and is_several(parse_projects(projects))
+            self.connection.enqueue_hooks.inherit_project = self._inherit_project
         atexit.register(self.connection.close)
+
+    def _inherit_project(self) -> str | None:
+        """Return the running job's project, if this app runs that job and serves several projects."""
+        job = find_running_job()
+        if job is None or not (self._names_several or job._is_worker_shared):  # noqa: SLF001
+            return None
+        handler = self.worker._handlers.get(job.kind)  # noqa: SLF001
+        return job.project if handler and handler.function is job._handler else None  # noqa: SLF001
 
     @overload
     def job[**P, R](
@@ -307,7 +322,7 @@ class App:
 
         Args:
             name: A label of up to 128 characters. It need not be unique.
-            project: The project of its jobs. Defaults to the app's.
+            project: The project of its jobs. Defaults to that of a job which is enqueued here.
 
         Examples:
             >>> with app.batch("sums") as batch:

@@ -38,7 +38,8 @@ class EnqueueOptions(JobOptions, total=False):
     """The options of `JobFunction.options`: all [`JobOptions`][], and the following.
 
     Attributes:
-        project: The job's project. Defaults to the project of its lane or batch, or else the app's.
+        project: The job's project. Defaults to the project of its lane or batch, or else the app's. In an app of
+            several projects, that is the project of the running job.
         lane_id: The lane that the job belongs to. By default it has none.
         batch: The batch that the job joins: one from `App.batch`, or an ID such as `current_job().batch_id`.
     """

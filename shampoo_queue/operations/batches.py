@@ -102,7 +102,7 @@ def create_batch(
         1
     """
     if project is None:
-        project = caller.project
+        project = caller.find_default_project()
     return caller.with_setup(CREATE.run(caller, {"name": name, "project": project}, request_id=request_id), [project])
 
 

@@ -31,6 +31,7 @@ from shampoo_queue.worker.inline_loops import Loops
 from shampoo_queue.worker.invoke import invoke, invoke_async
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.lease_handle import find_running_loop
+from shampoo_queue.worker.runtime.project_scope import is_several
 from shampoo_queue.worker.runtime.reporter import call_hook
 from shampoo_queue.worker.telemetry import log, log_failure, warn_of_past_delay
 
@@ -211,7 +212,7 @@ class InlineWorker:
         _running_job_id.set(claim.job_id)
         handler = self._handlers[claim.kind]
         lease_handle = InlineLeaseHandle(self._client, claim, handler)
-        job = Job.from_claim(claim, self._queue.profile, lease_handle)
+        job = Job.from_claim(claim, self._queue.profile, lease_handle, is_several(self._projects))
         try:
             for hook in self._hooks.on_claim:
                 call_hook(hook, job)

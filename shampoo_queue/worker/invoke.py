@@ -43,6 +43,7 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
     Without ``clean_up``, Django's connections stay open. In a test, for example, they hold its transaction.
     """
     _current_job.set(job)
+    job._handler = function  # noqa: SLF001
     uses_django = clean_up and django_connections.uses_django()
     if not middleware and not uses_django:
         # This does the same as `with DecisionScope()`, without its cost for every ordinary job.
@@ -71,6 +72,7 @@ async def invoke_async(
 ) -> Any:
     """Like `invoke`, for async handlers."""
     _current_job.set(job)
+    job._handler = function  # noqa: SLF001
     uses_django = clean_up and django_connections.uses_django()
     if not middleware and not uses_django:
         scope = DecisionScope()

@@ -105,6 +105,11 @@ class Caller:
             raise Unauthenticated
         return client_id
 
+    def find_default_project(self) -> str | None:
+        """Return the project for a new job or batch that names none, here and now."""
+        inherit = self.enqueue_hooks.inherit_project
+        return (inherit and inherit()) or self.project
+
     def seed_id(self, request_id: str, digest: str) -> str:
         """Return the seed of a new job's ID, which is the same whenever this call is sent.
 

@@ -13,10 +13,15 @@ EnqueueHook = Callable[[], Mapping[str, str | None] | None]
 
 
 class EnqueueHooks:
-    """The hooks that the clients of a connection or an app share."""
+    """The hooks that the clients of a connection or an app share.
+
+    Attributes:
+        inherit_project: An app sets this. It returns the project that new jobs and batches take from the running job.
+    """
 
     def __init__(self) -> None:
         self.functions: list[EnqueueHook] = []
+        self.inherit_project: Callable[[], str | None] | None = None
 
     def add[Hook: EnqueueHook](self, hook: Hook) -> Hook:
         """Register a hook. Raises `ConfigurationError` unless it is a plain function without parameters."""

@@ -59,12 +59,13 @@ def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[
     """
     copies: list[Any] = []
     projects = []
+    default = caller.find_default_project()
     for job in jobs:  # Copy first, so that nothing is sent if iterating the jobs raises.
         project = None
         if isinstance(job, (dict, Mapping)):  # Anything else gets its error later, like other invalid jobs.
             job = dict(job)
-            if caller.project and job.get("project") is None and job.get("lane_id") is job.get("batch_id") is None:
-                job["project"] = caller.project
+            if default and job.get("project") is None and job.get("lane_id") is job.get("batch_id") is None:
+                job["project"] = default
             project = job.get("project")
         copies.append(job)
         projects.append(project)

@@ -193,7 +193,7 @@ def enqueue(
         'delayed'
     """
     if project is None and lane_id is None and options.get("batch_id") is None:
-        project = caller.project
+        project = caller.find_default_project()
     arguments = {"kind": kind, "lane_id": lane_id, "payload": encode_payload(payload), "project": project}
     return caller.with_setup(create(caller, arguments, options, request_id, is_extension=True), [project])
 

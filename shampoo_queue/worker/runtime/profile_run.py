@@ -21,7 +21,7 @@ from shampoo_queue.util.clock import now
 from shampoo_queue.worker.job import Job
 from shampoo_queue.worker.lease_handle import WorkerLeaseHandle
 from shampoo_queue.worker.runtime.helper_threads import PeriodicThread
-from shampoo_queue.worker.runtime.project_scope import ProjectScope
+from shampoo_queue.worker.runtime.project_scope import ProjectScope, is_several
 from shampoo_queue.worker.runtime.queue_calls import Post, QueueCalls
 from shampoo_queue.worker.runtime.stacks import format_stack
 from shampoo_queue.worker.state.leases import Lease
@@ -86,6 +86,7 @@ class ProfileRun:
             if declared:
                 shampoo.default_principal.has_schedules = True
         self._scope = ProjectScope(self._client, options.projects, options.is_unnamed_app, shampoo.project)
+        self._is_shared = is_several(options.projects)
         self.calls = QueueCalls(self._client, self.machine, self._scope, label, post, self._store_schedules)
         self.heartbeat = PeriodicThread("heartbeat", HEARTBEAT_SECONDS, self._tick, self._end_heartbeats)
         self._on_lost = partial(post, self.machine.jobs.lost)
@@ -99,7 +100,8 @@ class ProfileRun:
 
     def create_job(self, lease: Lease) -> Job:
         """Return the job that a handler receives."""
-        return Job.from_claim(lease.claim, self._shampoo.profile, WorkerLeaseHandle(lease, self._client, self._on_lost))
+        lease_handle = WorkerLeaseHandle(lease, self._client, self._on_lost)
+        return Job.from_claim(lease.claim, self._shampoo.profile, lease_handle, self._is_shared)
 
     def is_responsive(self) -> bool:
         """Return `Stats.responsive` for this profile."""

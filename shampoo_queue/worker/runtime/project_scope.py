@@ -82,6 +82,11 @@ class ProjectScope:
             self._waiting = waiting
 
 
+def is_several(projects: Collection[str] | None) -> bool:
+    """Return whether a worker's projects, where None means all, are more than one."""
+    return projects is None or len(projects) > 1
+
+
 def _warn(kind: str, projects: list[str]) -> None:
     names = ", ".join(map(quote, projects[:MAX_NAMED_PROJECTS]))
     if len(projects) > MAX_NAMED_PROJECTS:
