@@ -1,20 +1,24 @@
 -- Creates an open batch. The caller must be a conductor with an explicit grant for the project.
 -- Flags:     none
--- Arguments: batch ID, project, name
+-- Arguments: batch ID, project, name; if a job is to fill the batch, its ID and the fence of its run (see filling.lua)
 -- Reply:     effect (such as 'written'), the batch's row (see batch_views.lua)
--- Errors:    INVALID_ARGUMENT, DENIED, LIMIT_REACHED; for a retry, BATCH_NOT_FOUND
+-- Errors:    INVALID_ARGUMENT, DENIED, LIMIT_REACHED; for a retry, BATCH_NOT_FOUND;
+--            with a filler, JOB_NOT_FOUND and LEASE_EXPIRED
 -- Cost:      O(log N), and one step of batch_upkeep.lua if that is due
 -- Retry:     returns the same batch. The client chooses the ID, so even after the stored result has expired, a resent
 --            call does not duplicate the batch.
 local Auth = require('lib.auth')
+local BatchParents = require('engine.lifecycle.batch_parents')
 local BatchUpkeep = require('engine.lifecycle.batch_upkeep')
 local BatchViews = require('engine.views.batch_views')
 local Batches = require('engine.store.batches')
 local Events = require('lib.events')
+local Filling = require('engine.creation.filling')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
 local Queues = require('engine.store.queues')
+local Records = require('engine.store.records')
 local Script = require('entry.script')
 
 local BYTES_PER_CHARACTER = 4
@@ -29,6 +33,14 @@ local function find_problem(ctx, project, name)
   if not Auth.granted(ctx, project) then
     return 'DENIED grant'
   end
+end
+
+local function check_filler(ctx, job_id, fence)
+  local job = Records.read_visible(ctx, job_id)
+  if not job then
+    return 'JOB_NOT_FOUND'
+  end
+  return not Filling.is_current_run(ctx, job, fence) and 'LEASE_EXPIRED'
 end
 
 local function create(ctx, batch_id, project, name)
@@ -55,10 +67,15 @@ local function create(ctx, batch_id, project, name)
 end
 
 return Script.tool(
-  Index.buffered(function(ctx, batch_id, project, name)
-    local problem = find_problem(ctx, project, name)
+  Index.buffered(function(ctx, batch_id, project, name, filler, fence)
+    local problem = find_problem(ctx, project, name) or filler and check_filler(ctx, filler, fence)
     if problem then
       return nil, problem
+    end
+    local earlier = filler and Batches.get(ctx, batch_id)
+    if earlier then
+      BatchParents.set_filler(ctx, earlier, filler)
+      return { 'written', BatchViews.row(ctx, earlier) }
     end
     if ctx.replay or Batches.get(ctx, batch_id) then
       local existing, missing = Batches.get_visible(ctx, ctx.replay or batch_id)
@@ -71,6 +88,9 @@ return Script.tool(
     -- Delete old batches here too, so that they do not pile up while no worker is running.
     BatchUpkeep.step_if_due(ctx)
     local batch = create(ctx, batch_id, project, name)
+    if filler then
+      BatchParents.set_filler(ctx, batch, filler)
+    end
     Idempotency.store(ctx, batch_id)
     return { 'written', BatchViews.row(ctx, batch) }
   end),

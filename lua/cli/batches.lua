@@ -22,7 +22,14 @@ function BatchCommands.show(ctx, input)
   for _, field in ipairs({ 'name', 'project', 'status', unpack(COUNTS) }) do
     show(ctx, field, fields[field])
   end
-  for _, field in ipairs({ 'skipped', 'deleted_failures', 'cancelled', 'created_by' }) do
+  for _, field in ipairs({
+    'skipped',
+    'skipped_pending',
+    'skipped_failed',
+    'deleted_failures',
+    'cancelled',
+    'created_by',
+  }) do
     show(ctx, field, fields[field] ~= '0' and fields[field])
   end
   for _, field in ipairs({ 'created_at', 'ended_at' }) do

@@ -8,7 +8,7 @@
 --              =<ID>      the ID of another job that already holds the unique key
 --              !<error>   why the job was rejected. If the chunk has only one job, the call fails with this error
 -- Errors:    INVALID_ARGUMENT, DENIED, LANE_NOT_FOUND, PROJECT_MISMATCH, JOB_NOT_FOUND, BATCH_NOT_FOUND, BATCH_CLOSED,
---            QUOTA_EXCEEDED
+--            QUOTA_EXCEEDED, LEASE_EXPIRED
 -- Cost:      O(log N) per job and parent, for at most Limits.chunk_jobs jobs and Limits.chunk_bytes of payloads;
 --            one step of cascade.lua if the `ttl_seconds` of some jobs have ended
 -- Retry:     returns the first result if that call replied 'written'; otherwise runs again. The client chooses the IDs,

@@ -320,6 +320,9 @@ class App:
 
         Add jobs with `.options(batch=batch)`. To run a job at the end, put the batch in its `after` or `after_any`.
 
+        Inside a job, the block is safe to repeat: each run gets the same batch, and each job that the block enqueues
+        is created once.
+
         Args:
             name: A label of up to 128 characters. It need not be unique.
             project: The project of its jobs. Defaults to that of a job which is enqueued here.

@@ -6,11 +6,15 @@ from types import TracebackType
 from typing import Any, Self
 
 from shampoo_queue.app.connection import LazyConnection
+from shampoo_queue.app.opening import Opening
 from shampoo_queue.contract import BatchInfo
 from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.option_types import Duration
-from shampoo_queue.operations.batches import ResultRow, read_results
+from shampoo_queue.operations.batches import ResultRow, create_batch, read_results
+from shampoo_queue.operations.calls.caller import Caller
+from shampoo_queue.operations.jobs.filling import Fill, current_fill
 from shampoo_queue.operations.jobs.waiting import choose_result
+from shampoo_queue.storage.steps import Operation
 from shampoo_queue.worker.invoke import find_running_job
 
 
@@ -18,7 +22,7 @@ class Batch:
     """A set of jobs that are counted together, and that other jobs can wait for. Get one from `App.batch`.
 
     As a context manager, plain or async, it is closed when the block ends without an error. After an error it stays
-    open, so that nothing that waits for it runs on half of the jobs.
+    open, so that nothing that waits for it runs on half of the jobs. Inside a job, the next run continues it.
 
     Its methods raise `BatchNotFound` if retention has deleted it, or if it is outside the caller's grants.
     """
@@ -30,6 +34,14 @@ class Batch:
         self._name = name
         self._project = project
         self._batch_id = batch_id
+        self._opening: Opening | None = None
+        self._outer_fill: Fill | None = None
+        if batch_id is None and (job := find_running_job()):
+            # Inherit the project now, because the thread that first uses the batch may not know the job.
+            inherit = connection.enqueue_hooks.inherit_project
+            if project is None and inherit:
+                project = inherit() or None
+            self._opening = Opening(job, name, project)
 
     def __repr__(self) -> str:
         return f"Batch(name={self._name!r}, batch_id={self._batch_id!r})"
@@ -39,34 +51,54 @@ class Batch:
         """The batch's ID. A batch that is used without `with` is created when its ID is first needed."""
         return self._ensure_created()
 
+    @property
+    def _fill(self) -> Fill | None:
+        """What makes the jobs that name this batch safe to enqueue again, if a job has created it."""
+        self._ensure_created()
+        return self._opening.find_fill() if self._opening else None
+
     def _ensure_created(self) -> str:
         if self._batch_id is None:
-            self._batch_id = self._connection.client.batch_create(self._name, project=self._project).batch_id
+            client = self._connection.client
+            self._batch_id = client.execute(self._create(client.caller))
         return self._batch_id
 
     async def _aensure_created(self) -> str:
         if self._batch_id is None:
-            batch = await self._connection.async_client.batch_create(self._name, project=self._project)
-            self._batch_id = batch.batch_id
+            client = self._connection.async_client
+            self._batch_id = await client.execute(self._create(client.caller))
         return self._batch_id
+
+    def _create(self, caller: Caller) -> Operation[str]:
+        if self._opening:
+            return (yield from self._opening.open(caller))
+        return (yield from create_batch(caller, self._name, project=self._project)).batch_id
 
     def __enter__(self) -> Self:
         self._ensure_created()
-        return self
+        return self._begin_block()
 
     async def __aenter__(self) -> Self:
         await self._aensure_created()
+        return self._begin_block()
+
+    def _begin_block(self) -> Self:
+        self._outer_fill = current_fill.get()
+        if self._opening:
+            current_fill.set(self._fill)
         return self
 
     def __exit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        current_fill.set(self._outer_fill)
         if error is None:
             self.close()
 
     async def __aexit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        current_fill.set(self._outer_fill)
         if error is None:
             await self.aclose()
 
@@ -159,10 +191,10 @@ def _refuse_own_job(batch_id: str) -> None:
         raise InvalidArgument("a job cannot wait for its own batch: enqueue a job with after=[batch] instead")
 
 
-def resolve_batch(batch: Batch | str | None) -> str | None:
-    """Return the `batch_id` option for the `batch` of `JobFunction.options`."""
+def resolve_batch(batch: Batch | str | None) -> Batch | str | None:
+    """Return the `batch_id` option for the `batch` of `JobFunction.options`. A job's own batch stays a handle."""
     if batch is None or isinstance(batch, str):
         return batch
     if not isinstance(batch, Batch):
         raise InvalidArgument(f"batch must come from app.batch(), or be a batch's ID, not {type(batch).__name__}")
-    return batch.batch_id
+    return batch if batch._fill else batch.batch_id  # noqa: SLF001

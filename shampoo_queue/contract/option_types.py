@@ -161,11 +161,11 @@ class Time(OptionType):
 
 
 class Id(OptionType):
-    """The ID of an entry. Any other text names nothing."""
+    """The ID of a batch, or its handle. Any other text names nothing."""
 
     @property
     def annotation(self) -> Any:
-        return Text
+        return Annotated[Text, BeforeValidator(lambda batch: getattr(batch, "batch_id", batch))]
 
     @property
     def script_rule(self) -> ScriptRule:

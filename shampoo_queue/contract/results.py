@@ -536,6 +536,8 @@ class BatchInfo(ToolReply):
         pending: Those that have not ended.
         failed: Those that have failed, were cancelled, or are exhausted or damaged.
         skipped: How many jobs did not join, because another job held their `unique_key`.
+        skipped_pending: How many of those other jobs it still waits for, besides its own.
+        skipped_failed: How many of them have failed. If any, the batch fails, until they are retried.
         deleted_failures: How many of its failed jobs retention has deleted. If any, no retry can make it complete.
         cancelled: It was cancelled, and none of its jobs has been retried since.
         rate: How many of its jobs ended per second, in about the last minute, or in its whole life if it has ended.
@@ -553,6 +555,8 @@ class BatchInfo(ToolReply):
     completed: int
     failed: int
     skipped: int
+    skipped_pending: int
+    skipped_failed: int
     deleted_failures: int
     cancelled: bool
     rate: float

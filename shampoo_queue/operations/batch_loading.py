@@ -127,6 +127,12 @@ def find_or_create(caller: Caller, name: str, *, project: str | None = None) -> 
     return (yield from create_batch(caller, name, project=project))
 
 
+def refuse_unique_key(job: Fields) -> None:
+    """Raise `InvalidArgument` if the options that all lines share have a unique key."""
+    if job.get("unique_key") is not None:
+        raise InvalidArgument("all lines would share the unique key, so only the first would be loaded: leave it out")
+
+
 def load_lines(
     caller: Caller, batch_id: str, job: Fields, lines: Iterable[Line], report: Callable[[int], None] | None = None
 ) -> Operation[int]:
@@ -146,6 +152,7 @@ def load_lines(
         InvalidArgument: The lines that the batch has loaded, or `job`, have changed. Later lines may change.
         ToolError: A line was rejected. The message names it, and all lines before it are loaded.
     """
+    refuse_unique_key(job)
     arguments = {name: value for name, value in job.items() if value is not None} | {"batch_id": batch_id}
     arguments |= simplify_options(pop_options(arguments))
     *_, options = encode_job(dict(arguments), caller.enqueue_hooks.export_context())

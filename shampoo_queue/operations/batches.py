@@ -14,11 +14,12 @@ from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.contract.option_types import Duration, to_seconds
 from shampoo_queue.contract.states import BATCH_STATUSES, BatchStatus
 from shampoo_queue.contract.text import encode_id
-from shampoo_queue.operations.calls.arguments import ScriptArgs, check_integer, new_id
+from shampoo_queue.operations.calls.arguments import ScriptArgs, check_fence, check_integer, new_id
 from shampoo_queue.operations.calls.caller import Caller, Operator
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.operations.jobs import waiting
+from shampoo_queue.operations.jobs.creation import derive_id
 from shampoo_queue.operations.queries import paging
 from shampoo_queue.operations.queries.paging import ListingStep, clamp, encode_cursor, fill_page
 from shampoo_queue.operations.queries.scope import Scope, check_choice, check_filters, run_query
@@ -26,6 +27,7 @@ from shampoo_queue.storage.codec import decode_datetime, decode_hash, decode_int
 from shampoo_queue.storage.steps import Operation
 
 _AS_PRINCIPAL = ""
+_COUNTS = ("total", "pending", "failed", "skipped", "skipped_pending", "skipped_failed", "deleted_failures")
 
 
 def _get_role(scope: Scope) -> str:
@@ -36,7 +38,7 @@ def _get_role(scope: Scope) -> str:
 def _decode_fields(row: Sequence[bytes]) -> Fields:
     """Decode a row of `batch_views.lua` into the fields of `BatchInfo`."""
     stored = decode_hash(row)
-    counts = {name: decode_int(stored[name]) for name in ("total", "pending", "failed", "skipped", "deleted_failures")}
+    counts = {name: decode_int(stored[name]) for name in _COUNTS}
     rate = 1000 * decode_int(stored["recent"]) / max(1, decode_int(stored["recent_ms"]))
     seconds_left = None
     if "ended_at" in stored:
@@ -104,6 +106,26 @@ def create_batch(
     if project is None:
         project = caller.find_default_project()
     return caller.with_setup(CREATE.run(caller, {"name": name, "project": project}, request_id=request_id), [project])
+
+
+@remote("batches.fill.v1", "batch_create")
+def open_for_job(
+    caller: Caller, name: str, project: str, job_id: str, fence: int, occurrence: int
+) -> Operation[BatchInfo]:
+    """Return the batch that a running job fills, which is the same in each run. Errors are those of `batch_create`.
+
+    Args:
+        occurrence: How many batches with this name and project the run has opened before.
+
+    Raises:
+        JobNotFound: The job is missing or outside the caller's grants.
+        LeaseExpired: The fence is not that of the job's current run.
+    """
+    CREATE.validate({"name": name, "project": project})
+    batch_id = derive_id(json.dumps([job_id, project, name, check_integer("occurrence", occurrence, 0, 2**53)]))
+    arguments = (batch_id, project, name, encode_id(job_id), check_fence(fence))
+    _effect, row = yield from caller.run_script("batch_create", *arguments)
+    return decode_batch(row)
 
 
 def close_batch(scope: Scope, batch_id: str) -> Operation[BatchInfo]:
@@ -220,6 +242,8 @@ def wait_for_batch(caller: Caller, batch_id: str, *, timeout: Duration | None = 
     reason = f"{batch.pending:,} of its {batch.total:,} jobs are pending"
     if batch.status == "open":
         reason += ", and it is still open: close it first"
+    elif batch.skipped_pending:
+        reason += f", and so are {batch.skipped_pending:,} that it skipped as duplicates"
     raise TimeoutError(f"batch {safe_name(batch.name)} ({batch_id}) has not ended after {seconds} s; {reason}")
 
 

@@ -11,7 +11,7 @@ Fields = dict[str, str]
 Families = Mapping[str, Mapping[str, Any]]
 ENDED = ("completed", "failed")
 LISTED_FIELDS = read_fields((scripts.folder() / "engine/store/batches.lua").read_text("utf-8"), "`batch`")
-TEXT_FIELDS = {"name", "project", "created_by", "status", "digest", "watchers", "reviving"}
+TEXT_FIELDS = {"name", "project", "created_by", "status", "digest", "watchers", "reviving", "filler"}
 
 
 def check_batches(families: Families, has_attempts_left: Callable[[Fields], bool]) -> Iterator[str]:
@@ -28,7 +28,10 @@ def check_batches(families: Families, has_attempts_left: Callable[[Fields], bool
             yield f"batch {batch_id} has an unknown or malformed field: {batch}"
             continue
         jobs = members[batch_id]
-        yield from _check_batch(batch_id, batch, jobs)
+        awaited = expected["batch_jobs"][f"{batch_id}:awaited"]
+        awaited |= families["batch_jobs"].get(f"{batch_id}:awaited", [])
+        yield from _check_batch(batch_id, batch, jobs, awaited)
+        yield from _check_parents(batch_id, batch, awaited, families)
         for name in ("pending", "failed"):
             expected["batch_jobs"][f"{batch_id}:{name}"] = jobs[name]
         expected["batch_jobs"][f"{batch_id}:results"] = {
@@ -46,6 +49,9 @@ def check_batches(families: Families, has_attempts_left: Callable[[Fields], bool
         required = {rest: entries for rest, entries in expected[family].items() if entries}
         if stored != required:
             yield f"{family} holds {stored!r:.500}, expected {required!r:.500}"
+    for batch_id in families["batch_fill"]:
+        if "filler" not in batches.get(batch_id, {}):
+            yield f"batch_fill:{batch_id} will never be deleted"
     if batches and "batches_due" not in families["profile"].get("", {}):
         yield "the profile has batches, but no batches_due"
 
@@ -60,7 +66,18 @@ def _classify(job: Fields, has_attempts_left: Callable[[Fields], bool]) -> str:
     return "pending" if has_attempts_left(job) or "lease_until" in job else "failed"
 
 
-def _check_batch(batch_id: str, batch: Fields, jobs: Mapping[str, Mapping[str, float]]) -> Iterator[str]:
+def _check_parents(batch_id: str, batch: Fields, awaited: Mapping[str, float], families: Families) -> Iterator[str]:
+    """The end of a batch's filler, and of each job whose duplicate it has skipped, must reach the batch."""
+    waits_for = [job_id for job_id, has_failed in awaited.items() if not has_failed]
+    for job_id in filter(None, [*waits_for, batch.get("filler")]):
+        score = dict(families["dependents"].get(job_id, [])).get(batch_id)
+        if score is None or (score == 0 and job_id in waits_for):
+            yield f"batch {batch_id} is not among the dependents of {job_id}"
+
+
+def _check_batch(
+    batch_id: str, batch: Fields, jobs: Mapping[str, Mapping[str, float]], awaited: Mapping[str, float]
+) -> Iterator[str]:
     deleted_failures = int(batch.get("deleted_failures", 0))
     scores = [score for entries in jobs.values() for score in entries.values()]
     if int(batch["total"]) < len(scores) + deleted_failures:
@@ -69,9 +86,15 @@ def _check_batch(batch_id: str, batch: Fields, jobs: Mapping[str, Mapping[str, f
         yield f"batch {batch_id} has a job outside its range of events"
     if "closed_at" not in batch:
         status = "open"
-    elif jobs["pending"]:
+    elif jobs["pending"] or (0 in awaited.values() and "cancelled" not in batch):
         status = "running"
-    elif jobs["failed"] or deleted_failures or "incomplete" in batch:
+    elif (
+        jobs["failed"]
+        or awaited
+        or deleted_failures
+        or "incomplete" in batch
+        or {"cancelled", "skipped"} <= batch.keys()
+    ):
         status = "failed"
     else:
         status = "completed"

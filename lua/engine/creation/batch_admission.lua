@@ -61,7 +61,8 @@ local function may_have_running_job(ctx, batch)
 end
 
 -- Returns the batch if it takes jobs, or nil and an error. It does while it is open, or while one of its jobs runs.
-function BatchAdmission.find(ctx, batch_id)
+-- Until it is cancelled, it also takes them from its filler. `filler` is the ID of the job that calls, if known.
+function BatchAdmission.find(ctx, batch_id, filler)
   local known = ctx.batches and ctx.batches[batch_id]
   if known and known.takes_jobs then
     return known
@@ -73,6 +74,9 @@ function BatchAdmission.find(ctx, batch_id)
   local batch, problem = Batches.get_visible(ctx, batch_id)
   if not batch then
     return nil, problem
+  end
+  if filler and filler == batch.filler and not batch.cancelled then
+    return batch
   end
   if batch.takes_jobs == nil then
     batch.takes_jobs = batch.status == 'open'

@@ -1,10 +1,12 @@
 -- Checks a new job against the caller's rights, its lane, batch, parents, unique key and quota, and then creates it.
 local Auth = require('lib.auth')
 local BatchAdmission = require('engine.creation.batch_admission')
+local BatchParents = require('engine.lifecycle.batch_parents')
 local Batches = require('engine.store.batches')
 local Cascade = require('engine.lifecycle.cascade')
 local Controls = require('engine.scheduling.controls')
 local Dependencies = require('engine.store.dependencies')
+local Filling = require('engine.creation.filling')
 local Memo = require('lib.memo')
 local Options = require('engine.store.options')
 local Records = require('engine.store.records')
@@ -53,7 +55,7 @@ local function check_parents(ctx, project, options, batch)
 end
 
 -- Checks that the caller may create the job. Returns the job's project, nil and its batch; or nil and an error.
-local function authorize(ctx, project, lane_id, batch_id)
+local function authorize(ctx, project, lane_id, batch_id, filler)
   if not ctx.conductor then
     return nil, 'DENIED role'
   end
@@ -69,7 +71,7 @@ local function authorize(ctx, project, lane_id, batch_id)
   end
   local batch, problem
   if batch_id then
-    batch, problem = BatchAdmission.find(ctx, batch_id)
+    batch, problem = BatchAdmission.find(ctx, batch_id, filler)
     if not batch then
       return nil, problem
     end
@@ -88,10 +90,22 @@ local function exists(ctx, job_id)
   return call('EXISTS', ctx.prefix .. 'job:' .. job_id) == 1
 end
 
+-- Counts a duplicate of the job `holder`, and has the batch wait for that job instead. Returns an error if it cannot.
+local function skip(ctx, batch, holder)
+  local is_own = call('HGET', ctx.prefix .. 'job:' .. holder, 'batch_id') == batch.id
+  if not is_own and BatchAdmission.would_deadlock(ctx, batch, holder) then
+    return 'INVALID_ARGUMENT duplicate_waits'
+  end
+  Batches.set(batch, { skipped = batch.skipped + 1 })
+  if not is_own then
+    BatchParents.await(ctx, batch, holder)
+  end
+end
+
 -- Creates one job. Returns the effect ('written' or 'replayed') and the job's ID, or nil and an error. If another job
 -- holds the unique key, the second value is `=<that job's ID>`.
 function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
-  local options, problem, batch_id, batch
+  local options, problem, batch_id, batch, filled
   if encoded_options ~= '' then
     -- Skip the checks if an earlier job of this call has passed them with the same batch and project.
     local admitted = ctx.admitted
@@ -105,6 +119,13 @@ function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
       options, problem = Options.decode(ctx, encoded_options)
       batch_id = options and options.batch_id
     end
+    if options and options.fill then
+      filled, problem = Filling.find(ctx, options.fill)
+      local result = filled and Filling.recall(ctx, filled, job_id)
+      if result then
+        return 'replayed', result
+      end
+    end
   end
   if problem then
     return nil, problem
@@ -113,7 +134,7 @@ function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
     return nil, 'INVALID_ARGUMENT job'
   end
   local given_project = project
-  project, problem, batch = authorize(ctx, project, options and options.lane_id, batch_id)
+  project, problem, batch = authorize(ctx, project, options and options.lane_id, batch_id, filled and filled.filler)
   if project and ctx.is_too_late then
     problem = 'INVALID_ARGUMENT late'
   elseif project and options and (options.after or options.after_any) then
@@ -126,8 +147,12 @@ function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
   -- If another job holds the unique key, return that job's ID. Report 'written' although nothing was created, so that
   -- the result is stored for a retry. A durability check of that write then also covers the other job's creation.
   if holder and not exists(ctx, job_id) then
-    if batch then
-      Batches.set(batch, { skipped = batch.skipped + 1 })
+    problem = batch and skip(ctx, batch, holder)
+    if problem then
+      return nil, problem
+    end
+    if filled then
+      Filling.remember(ctx, filled, job_id, '=' .. holder)
     end
     return 'written', '=' .. holder
   end
@@ -136,6 +161,9 @@ function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
     local parent = options and options.failed_parent
     if parent then
       Cascade.fail(ctx, Records.read(ctx, job_id), parent.id, parent.status)
+    end
+    if filled then
+      Filling.remember(ctx, filled, job_id, job_id)
     end
     -- Other options, and quotas, must be checked for each job.
     if batch and not (options or ctx.controls or ctx.admitted) then

@@ -1,6 +1,8 @@
 -- The checks of `shampoo doctor` for batches. checks.lua offers them beside its own.
 local BatchCounts = require('engine.lifecycle.batch_counts')
 local Batches = require('engine.store.batches')
+local Dependencies = require('engine.store.dependencies')
+local Events = require('lib.events')
 local Findings = require('engine.doctor.findings')
 local Results = require('engine.store.results')
 local int = require('lib.codec').int
@@ -89,9 +91,31 @@ local function check_result(ctx, batch, key, job_id, state)
   report(ctx, 'index_stale', key, "job '" .. job_id .. "' has not completed", 'ZREM', job_id)
 end
 
+-- Checks that the end of a job which a batch waits for, because it has skipped a duplicate, will reach that batch.
+local function check_awaited(ctx, batch_id, key, job_id)
+  if call('EXISTS', ctx.prefix .. 'batch:' .. batch_id) == 0 then
+    return expect(ctx, ZSET, key, job_id, false)
+  end
+  if tonumber(call('ZSCORE', key, job_id)) ~= Batches.AWAITED.pending then
+    return
+  end
+  local newest = tonumber(Events.newest(ctx))
+  local dependents = Dependencies.key(ctx, job_id)
+  expect(ctx, ZSET, dependents, batch_id, tonumber(call('ZSCORE', dependents, batch_id)) or newest)
+  local outcome = Dependencies.outcome(ctx, job_id)
+  -- Leave out an exhausted job, because timers.lua may be yet to handle the end of its last lease.
+  if outcome and outcome ~= 'exhausted' then
+    local ended, entry = ctx.prefix .. 'ended_parents', job_id .. ' ' .. outcome
+    expect(ctx, ZSET, ended, entry, tonumber(call('ZSCORE', ended, entry)) or newest)
+  end
+end
+
 -- Checks that a job in one of a batch's sets belongs to that batch, and is counted as its hash says.
 function BatchChecks.counted_job(ctx, batch_id, set, job_id)
   local key = Batches.jobs_key(ctx, { id = batch_id }, set)
+  if set == 'awaited' then
+    return check_awaited(ctx, batch_id, key, job_id)
+  end
   local created = tonumber(call('ZSCORE', key, job_id))
   local state, own_batch_id = unpack(call('HMGET', ctx.prefix .. 'job:' .. job_id, 'state', 'batch_id'))
   if call('EXISTS', ctx.prefix .. 'batch:' .. batch_id) == 0 or state and own_batch_id ~= batch_id then

@@ -79,7 +79,12 @@ function BatchCounts.derive_status(ctx, batch, pending)
   if pending > 0 then
     return 'running'
   end
-  return (batch.incomplete or Batches.count_failed(ctx, batch) > 0) and 'failed' or 'completed'
+  -- Cancelling a batch does not stop the jobs whose duplicates it has skipped. So it fails, whatever becomes of them.
+  if batch.skipped > 0 and not batch.cancelled and Batches.count_awaited(ctx, batch, 'pending') > 0 then
+    return 'running'
+  end
+  local lacks_skipped = batch.skipped > 0 and (batch.cancelled or Batches.count_awaited(ctx, batch, 'failed') > 0)
+  return (lacks_skipped or batch.incomplete or Batches.count_failed(ctx, batch) > 0) and 'failed' or 'completed'
 end
 
 -- Makes the latest sample the baseline once it is SAMPLE_MS old, so that a busy batch's rate covers 30 to 60 seconds.
@@ -95,6 +100,9 @@ end
 
 local function change_status(ctx, batch, status)
   local has_failed = batch.status == 'failed'
+  if batch.status == 'completed' then -- its filler has added a job
+    call('ZREM', ctx.prefix .. 'ended_parents', batch.id .. ' completed')
+  end
   Batches.unindex(ctx, batch)
   batch.status = status
   Batches.set(batch, { status = status, changed_at = ctx.now, ended_at = Batches.has_ended(batch) and ctx.now })
@@ -219,7 +227,7 @@ function BatchCounts.flush(ctx)
   for _, batch in ipairs(ctx.batches) do
     if batch.joined then
       write_joined(ctx, batch)
-      -- The batch's last pending job may have ended between the check that admitted these jobs and their creation.
+      -- A filler may add jobs to a batch that has ended. Also, the last pending job may have ended in this call.
       if Batches.has_ended(batch) then
         BatchCounts.settle(ctx, batch)
       end

@@ -57,6 +57,7 @@ end
 local function delete(ctx, batch)
   Batches.unindex(ctx, batch)
   call('UNLINK', batch.key, Batches.jobs_key(ctx, batch, 'failed'), Batches.jobs_key(ctx, batch, 'results'))
+  call('UNLINK', Batches.jobs_key(ctx, batch, 'awaited'))
   Batches.remember(ctx, batch.id, false)
   Dependencies.parent_ended(ctx, batch.id, 'missing')
 end
@@ -74,8 +75,8 @@ local function delete_ended(ctx, profile, status)
     local batch = Batches.get(ctx, batch_id)
     if not batch or batch.status ~= status then
       call('ZREM', key, batch_id)
-    elseif call('EXISTS', Finished.readers_key(ctx, batch_id)) == 1 then
-      -- An unfinished dependent may still read the batch's counts, so treat it as if it had just ended.
+    elseif batch.filler or call('EXISTS', Finished.readers_key(ctx, batch_id)) == 1 then
+      -- Its filler may run again, or a dependent may still read its counts, so treat it as if it had just ended.
       call('ZADD', key, ctx.now_text, batch_id)
     else
       delete(ctx, batch)

@@ -5,6 +5,7 @@
 -- `next_due` stays 0, as if a timer were due. That makes claims and idle workers run further steps.
 -- A step first fails overdue jobs: waiting jobs whose `ttl_seconds` have ended (see deadlines.lua). These jobs may have
 -- dependents too.
+local BatchParents = require('engine.lifecycle.batch_parents')
 local Deadlines = require('engine.lifecycle.deadlines')
 local Dependencies = require('engine.store.dependencies')
 local Index = require('engine.lifecycle.index')
@@ -54,7 +55,10 @@ end
 -- parents. Returns true if the dependent requires this parent to complete, but the parent did not.
 local function visit(ctx, job_id, parent_id, status)
   local job = Records.read(ctx, job_id)
-  local parents = ' ' .. (job and job.blocked_by or '')
+  if not job then
+    return BatchParents.parent_ended(ctx, job_id, parent_id, status)
+  end
+  local parents = ' ' .. (job.blocked_by or '')
   local first, last = parents:find(' ' .. parent_id, 1, true)
   if not first then
     return

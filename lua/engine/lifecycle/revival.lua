@@ -9,6 +9,7 @@
 --   more      the job is a parent whose dependents need another step
 --   <code>    the job stays failed: 'parent_failed', 'ttl_expired', 'unique_key_in_use' or 'quota_exceeded'
 --   doomed    the ID is that of a retried job's batch, which cannot complete
+local BatchParents = require('engine.lifecycle.batch_parents')
 local Batches = require('engine.store.batches')
 local Controls = require('engine.scheduling.controls')
 local Dependencies = require('engine.store.dependencies')
@@ -75,7 +76,8 @@ local function count_parents(job)
 end
 
 -- Reads the first jobs of a list until `step.budget` is used up. A job counts once for each of its parents, because
--- requeueing it reads them all. Returns the readable jobs in the order in which they failed, and how many IDs it took.
+-- requeueing it reads them all. Returns the readable jobs, by ID and in the order in which they failed, and how many
+-- IDs it took.
 local function read_jobs(ctx, step, job_ids)
   local jobs = {}
   local taken = 0
@@ -83,6 +85,7 @@ local function read_jobs(ctx, step, job_ids)
     taken = taken + 1
     local job = Records.read(ctx, job_ids[taken])
     jobs[#jobs + 1] = job
+    jobs[job_ids[taken]] = job
     step.budget = step.budget - math.max(1, count_parents(job or {}))
   end
   table.sort(jobs, function(a, b)
@@ -101,6 +104,11 @@ local function visit_dependents(ctx, step, parent_id)
     statuses[job.id] = Revival.visit(ctx, job, parent_id)
     if statuses[job.id] then
       table.insert(step.report, job.id .. ' ' .. statuses[job.id])
+    end
+  end
+  for n = 1, taken do
+    if not jobs[job_ids[n]] and BatchParents.parent_retried(ctx, job_ids[n], parent_id) then
+      statuses[job_ids[n]] = 'revived'
     end
   end
   if taken == #job_ids and taken < count then

@@ -4,6 +4,8 @@
 --   batch_jobs:<batch ID>:pending   its jobs that have not ended, by the number of their creation event
 --   batch_jobs:<batch ID>:failed    its failed, exhausted and damaged jobs that are still stored, scored likewise
 --   batch_jobs:<batch ID>:results   its completed jobs that have a result and are still stored, scored likewise
+--   batch_jobs:<batch ID>:awaited   other jobs whose duplicates it has skipped, until they complete; see AWAITED
+--   batch_fill:<batch ID>           the jobs that its filler has created (see filling.lua)
 --   batches:<status>:<project>      batch IDs by `position`. The status 'all' and the project '*' list every batch
 --   batch_times:unfinished          the open and running batches, in the order in which batch_upkeep.lua checks them
 --   batch_times:<status>            the completed or failed batches, by the time at which they ended
@@ -15,6 +17,7 @@
 --
 -- Stored in the hash
 --   name, project, created_by, created_at   set at its creation
+--   filler                the ID of the job that created it, until that job has completed or is deleted
 --   position              its place in the listings
 --   status                'open', 'running', 'completed' or 'failed'
 --   total                 how many jobs have joined it
@@ -46,7 +49,7 @@ local call = redis.call
 local int = Codec.int
 local unpack = unpack
 local TEXT_FIELDS =
-  { 'name', 'project', 'created_by', 'status', 'cancelled', 'incomplete', 'digest', 'watchers', 'reviving' }
+  { 'name', 'project', 'created_by', 'status', 'cancelled', 'incomplete', 'digest', 'watchers', 'reviving', 'filler' }
 local TIME_FIELDS = { 'closed_at', 'ended_at' }
 -- These count as 0 if they are absent.
 local NUMBER_FIELDS = {
@@ -77,11 +80,16 @@ local NO_PROJECT = '\t'
 local Batches = {
   UPKEEP_MS = 500, -- the time between steps of batch_upkeep.lua while any batch is unfinished
   STATUSES = { 'open', 'running', 'completed', 'failed' },
+  AWAITED = { pending = 0, failed = 1 }, -- the scores in the set `awaited`
   JOB_SETS = { 'pending', 'failed' },
 }
 
 function Batches.jobs_key(ctx, batch, set)
   return ctx.prefix .. 'batch_jobs:' .. batch.id .. ':' .. set
+end
+
+function Batches.fill_key(ctx, batch)
+  return ctx.prefix .. 'batch_fill:' .. batch.id
 end
 
 function Batches.listing_key(ctx, status, project)
@@ -174,6 +182,12 @@ end
 
 function Batches.count_failed(ctx, batch)
   return call('ZCARD', Batches.jobs_key(ctx, batch, 'failed')) + batch.deleted_failures
+end
+
+-- Returns how many of the jobs whose duplicates the batch has skipped are 'pending' or 'failed'.
+function Batches.count_awaited(ctx, batch, status)
+  local score = Batches.AWAITED[status]
+  return batch.skipped == 0 and 0 or call('ZCOUNT', Batches.jobs_key(ctx, batch, 'awaited'), score, score)
 end
 
 -- Whether the batch fails even if all its stored jobs complete.

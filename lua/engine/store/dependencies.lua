@@ -6,7 +6,8 @@
 --   ended_parents         `<parent> <status>` for each ended parent whose dependents are still to be processed. The
 --                         score is the newest event number at the time the parent ended.
 --
--- A parent is a job or a batch. Its ID is looked up as a batch's only if no job has it.
+-- A parent is a job or a batch. Its ID is looked up as a batch's only if no job has it. So is a dependent's
+-- (see batch_parents.lua).
 --
 -- A job's `blocked_by` lists the parents that it still waits for. An entry in `dependents:<parent>` is ignored unless
 -- the job's `blocked_by` names that parent. A failed job stays in `dependents:<parent>`, so that its `blocked_by` is
@@ -44,7 +45,7 @@ end
 
 -- Returns how a parent has ended: 'completed', 'failed', 'exhausted', 'damaged' or 'missing'. Returns a false value if
 -- it has not ended.
-local function parent_outcome(ctx, parent_id)
+function Dependencies.outcome(ctx, parent_id)
   local state = redis.pcall('HGET', parent_key(ctx, parent_id), 'state')
   if state == 'completed' or state == 'failed' then
     return state
@@ -66,7 +67,7 @@ end
 -- Returns the ID and the outcome of a parent that the job needs to complete, but that has ended otherwise.
 function Dependencies.failed_parent(ctx, job)
   for parent_id in (job.blocked_by or ''):gmatch('%S+') do
-    local outcome = not Dependencies.accepts_failure(job, parent_id) and parent_outcome(ctx, parent_id)
+    local outcome = not Dependencies.accepts_failure(job, parent_id) and Dependencies.outcome(ctx, parent_id)
     -- Retention can delete a completed parent before cascade.lua has visited all its failed dependents.
     if outcome == 'missing' and call('ZSCORE', ctx.prefix .. 'ended_parents', parent_id .. ' completed') then
       outcome = 'completed'
@@ -88,7 +89,7 @@ function Dependencies.refresh(ctx, job, ended_id)
   end
   for parent_id in job.after_any:gmatch('%S+') do
     local may_fail = Dependencies.accepts_failure(job, parent_id)
-    if parent_id ~= ended_id and may_fail and not parent_outcome(ctx, parent_id) then
+    if parent_id ~= ended_id and may_fail and not Dependencies.outcome(ctx, parent_id) then
       pending[#pending + 1] = parent_id
     end
   end

@@ -26,6 +26,8 @@ function BatchViews.row(ctx, batch)
     batch_id = batch.id,
     pending = pending,
     failed = Batches.count_failed(ctx, batch),
+    skipped_pending = Batches.count_awaited(ctx, batch, 'pending'),
+    skipped_failed = Batches.count_awaited(ctx, batch, 'failed'),
     recent = batch.ended_at and ended or ended - batch.baseline_ended,
     recent_ms = batch.ended_at and batch.ended_at - batch.created_at or ctx.now - batch.baseline_at,
   }

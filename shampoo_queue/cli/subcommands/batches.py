@@ -57,7 +57,7 @@ def batch_create(file: IO[bytes], name: str, kind: str, **options: str | None) -
     """Create a job for each line of FILE, as one batch, and close it.
 
     FILE is UTF-8 text with one payload on each line, or - for stdin. Blank lines are ignored. The options of
-    job_enqueue apply to every job.
+    job_enqueue apply to every job, so --unique-key is refused.
 
     A bad line, a full quota or an interruption leaves the batch open. The same command then adds only the missing
     lines, provided that the lines already loaded and the options are unchanged. Once the batch is closed, the command
@@ -70,6 +70,7 @@ def batch_create(file: IO[bytes], name: str, kind: str, **options: str | None) -
     job = {option: parse_value(_ENQUEUE, option, text) for option, text in options.items() if text is not None}
     job["kind"] = kind
     _clean_ids(job)
+    batch_loading.refuse_unique_key(job)
     validate_job(job.copy())
     # A plain `Shampoo` raises `NotDurable` at once, so that a batch is never closed on a load that has stopped.
     client = connect_client(job.get("project"), Shampoo)
@@ -208,7 +209,8 @@ def _describe_batch(record: Mapping[str, Any]) -> Iterator[RenderableType]:
     shown["project"] = render.format_project(record["project"])
     shown["progress"] = _draw_progress(record, 30)
     shown |= {name: f"{record[name]:,}" for name in ("total", "pending", "completed", "failed")}
-    shown |= {name: f"{record[name]:,}" for name in ("skipped", "deleted_failures") if record[name]}
+    rare = ("skipped", "skipped_pending", "skipped_failed", "deleted_failures")
+    shown |= {name: f"{record[name]:,}" for name in rare if record[name]}
     shown["rate"] = batches.format_rate(record["rate"])
     if not record["ended_at"]:
         shown["time left"] = _format_time_left(record) or "unknown"

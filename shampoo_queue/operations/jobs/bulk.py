@@ -5,6 +5,7 @@ fails, its error's `resend` sends it again, and leaves alone the calls that alre
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from copy import copy
 from functools import partial
 from typing import Any
@@ -20,7 +21,7 @@ from shampoo_queue.contract.errors import (
     QuotaExceeded,
     ToolError,
 )
-from shampoo_queue.operations.calls.arguments import check_integer
+from shampoo_queue.operations.calls.arguments import check_integer, encode_payload
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields
@@ -29,6 +30,7 @@ from shampoo_queue.operations.jobs.bulk_base import BulkCall, Request
 from shampoo_queue.operations.jobs.bulk_http import HttpBulkCall
 from shampoo_queue.operations.jobs.bulk_script import ScriptBulkCall, WorkerRequest
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
+from shampoo_queue.operations.jobs.filling import find_fill
 from shampoo_queue.operations.jobs.outcomes import (
     FinishResult,
     JobOutcome,
@@ -69,7 +71,23 @@ def create_many(caller: Caller, jobs: Iterable[Mapping[str, Any]]) -> Operation[
             project = job.get("project")
         copies.append(job)
         projects.append(project)
-    return _require_created(lambda: caller.with_setup(create_prepared(caller, copies), projects))
+    return _require_created(lambda: caller.with_setup(_create_once(caller, copies), projects))
+
+
+def _create_once(caller: Caller, jobs: Sequence[Any]) -> Operation[list[JobCreateResult | ToolError]]:
+    """Like `create_prepared`, but first give a key to each job that belongs to a `Fill`."""
+    keys = []
+    for position, job in enumerate(jobs):
+        if isinstance(job, dict) and (fill := find_fill(job)):
+            with suppress(InvalidArgument):  # the job gets this error again when it is validated
+                job["payload"] = encode_payload(job.get("payload"))
+                job["fill"] = fill.take_key(job)
+                keys.append((position, fill, job["fill"]))
+    results = yield from create_prepared(caller, jobs)
+    for position, fill, key in keys:
+        if isinstance(error := results[position], ToolError):
+            fill.note_error(key, error)
+    return results
 
 
 def _require_created(create: Callable[[], Operation[list[Any]]]) -> Operation[list[JobCreateResult]]:

@@ -12,7 +12,7 @@ from shampoo_queue.contract import (
     JobOptions,
     Meta,
 )
-from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.errors import InvalidArgument, ToolError
 from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.contract.validation import validate_job_options
@@ -28,6 +28,7 @@ from shampoo_queue.operations.calls.arguments import (
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
+from shampoo_queue.operations.jobs.filling import Fill, decode_key, find_fill
 from shampoo_queue.storage.steps import Operation
 
 # Validates a whole chunk of results in one call, which takes half as long as validating them one by one.
@@ -85,8 +86,11 @@ def encode_job(job: Any, trace: str = "", seed_id: Callable[[Fields], str] | Non
     """
     if not isinstance(job, dict):
         raise InvalidArgument("a job must be a mapping of enqueue arguments")
+    fill_key = job.pop("fill", None)
     arguments = validate_job(job)
-    if seed_id:
+    if fill_key is not None:
+        arguments["id_seed"], arguments["fill"] = decode_key(fill_key)
+    elif seed_id:
         arguments["id_seed"] = seed_id(arguments)
     return _encode_fields(arguments, trace)
 
@@ -95,6 +99,8 @@ def _encode_fields(job: Fields, trace: str) -> ScriptArgs:
     options = job.get("options", {})
     if "lane_id" in job:
         options = options | {"lane_id": encode_id(job["lane_id"])}
+    if "fill" in job:
+        options = options | {"fill": job["fill"]}
     if trace:
         options = options | {"trace": trace}
     job_id = derive_id(job["id_seed"]) if "id_seed" in job else new_id()
@@ -195,7 +201,19 @@ def enqueue(
     if project is None and lane_id is None and options.get("batch_id") is None:
         project = caller.find_default_project()
     arguments = {"kind": kind, "lane_id": lane_id, "payload": encode_payload(payload), "project": project}
+    # A request ID of the caller's own already says which calls are the same.
+    if request_id is None and (fill := find_fill(options)):
+        return caller.with_setup(_create_once(caller, arguments, options, fill), [project])
     return caller.with_setup(create(caller, arguments, options, request_id, is_extension=True), [project])
+
+
+def _create_once(caller: Caller, arguments: Fields, options: Fields, fill: Fill) -> Operation[JobCreateResult]:
+    key = fill.take_key(arguments)
+    try:
+        return (yield from create(caller, arguments, options, None, is_extension=True, fill=key))
+    except ToolError as error:
+        fill.note_error(key, error)
+        raise
 
 
 @remote("job.create.v1", "job_create", hints=("is_extension",), options=simplify_options)
@@ -206,8 +224,9 @@ def create(
     request_id: str | None,
     id_seed: str = "",
     is_extension: bool = False,
+    fill: str = "",
 ) -> Operation[JobCreateResult]:
-    """Create a job.
+    """Create a job. `fill` is a key from `Fill.take_key`.
 
     Empty options are left out. The call then has the same digest as a direct call of `job_create`, so it can be retried
     through that tool with the same request ID.
@@ -215,6 +234,8 @@ def create(
     extra: dict[str, Any] = {}
     if id_seed:
         extra["id_seed"] = check_name("id_seed", id_seed)
+    if fill:
+        extra["id_seed"], extra["fill"] = decode_key(fill)
     if options:
         encoded = encode_job_options(options)
         if encoded:

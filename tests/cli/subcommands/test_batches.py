@@ -145,8 +145,9 @@ def test_create_takes_the_options_of_job_enqueue(cli: Cli, client: Client) -> No
     batch_id = load(cli, b"a\n", *options).json["batch_id"]
     (job,) = cli.done("job", "list", "--batch", batch_id)["jobs"]
     assert (job["priority"], job["max_attempts"], job["group"], job["after"]) == (7, 2, "g", [parent])
-    batch = load(cli, b"a\nb\n", "--unique-key", "u").json
-    assert (batch["total"], batch["skipped"]) == (1, 1)
+    refused = load(cli, b"a\nb\n", "--unique-key", "u")
+    assert "share the unique key" in refused.err + refused.out.decode()
+    assert len(client.batches().batches) == 1
 
 
 def test_batch_is_in_the_project_of_its_lane(cli: Cli, client: Client) -> None:

@@ -123,7 +123,7 @@ def test_duplicate_is_skipped_and_does_not_join(client: Client) -> None:
     holder = client.enqueue(kind="k", project="p", unique_key="u").job_id
     batch_id, job_ids = fill(client, 2, unique_key="u")
     batch = client.batch(batch_id)
-    assert (job_ids, batch.status, batch.total, batch.skipped) == ([holder] * 2, "completed", 0, 2)
+    assert (job_ids, batch.status, batch.total, batch.skipped) == ([holder] * 2, "running", 0, 2)
     assert client.job(holder).batch_id is None
 
 

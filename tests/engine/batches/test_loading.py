@@ -94,9 +94,9 @@ def test_bad_line_is_named_and_can_be_corrected(client: Client, bad: str) -> Non
     assert load(client, "abcd") == 2
 
 
-def test_duplicates_of_a_unique_key_count_as_loaded(client: Client) -> None:
-    assert [load(client, "abc", unique_key="u") for _ in range(2)] == [3, 0]
-    assert client.batches().batches[0].skipped == 2
+def test_unique_key_is_refused(client: Client) -> None:
+    with pytest.raises(InvalidArgument, match="share the unique key"):
+        load(client, "abc", unique_key="u")
 
 
 def test_chunk_is_loaded_once_and_only_in_its_turn(client: Client) -> None:

@@ -94,6 +94,7 @@ def build_requests(
             "request_id": None,
             "id_seed": "",
             "is_extension": True,
+            "fill": "",
         },
         "batch.create.v1": {"new_jobs": [job | options]},
         "worker.exchange.v1": {
@@ -136,6 +137,7 @@ def build_requests(
         "log.watch.v1": {"job_id": job_id, "cursor": "0", "timeout": 0.01},
         "batches.get.v1": {"batch_id": batch_id},
         "batches.results.v1": {"batch_id": batch_id, "cursor": 0},
+        "batches.fill.v1": {"name": "b", "project": project, "job_id": job_id, "fence": fence, "occurrence": 0},
         "batches.watch.v1": {"batch_id": batch_id, "timeout": 0.01},
         "batches.list.v1": {"status": "open", "name": "b", "project": project, "limit": 5, "cursor": "9"},
         "batches.load.v1": {"job": job | {"batch_id": batch_id}, "position": 0, "digest": "", "lines": [["x", "d"]]},

@@ -1,0 +1,241 @@
+"""A job that fills a batch is safe to repeat."""
+
+import asyncio
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from shampoo_queue import App, Batch, current_job
+from shampoo_queue.contract.errors import BatchClosed, LeaseExpired, QuotaExceeded
+from shampoo_queue.worker.inline import InlineWorker
+from tests.support.cli import Cli
+from tests.support.queue import Queue
+from tests.support.retention import prune_jobs, set_retention
+
+
+def fail_first_run(is_due: bool = True) -> None:
+    if is_due and current_job().attempts == 1:
+        raise ConnectionError("the storage did not answer")
+
+
+class Pipeline:
+    """Jobs that record their runs."""
+
+    def __init__(self, app: App) -> None:
+        self.pages: list[int] = []
+        self.combined: list[list[object]] = []
+
+        @app.job
+        def page(number: int) -> int:
+            self.pages.append(number)
+            return number
+
+        @app.job
+        def combine(batch_id: str) -> None:
+            self.combined.append(list(app.batch_handle(batch_id).results()))
+
+        self.page, self.combine = page, combine
+
+
+def list_statuses(app: App) -> list[str]:
+    return [batch.status for batch in app.client.batches().batches]
+
+
+@pytest.mark.parametrize("stop", range(5))
+def test_next_run_continues_wherever_the_first_stopped(connected: App, queue: Queue, stop: int) -> None:
+    jobs = Pipeline(connected)
+
+    @connected.job(backoff=[0])
+    def split() -> None:
+        with connected.batch("document") as batch:
+            fail_first_run(stop == 0)
+            jobs.page.options(batch=batch).enqueue_many([(1,), (2,), (1,)])
+            fail_first_run(stop == 1)
+            jobs.page.options(batch=batch).enqueue(1)
+            fail_first_run(stop == 2)
+            jobs.combine.options(after=[batch]).enqueue(batch.batch_id)
+            fail_first_run(stop == 3)
+        fail_first_run(stop == 4)
+
+    handle = split.enqueue()
+    connected.run(burst=True)
+    assert (handle.info().status, handle.info().attempts) == ("completed", 2)
+    assert (sorted(jobs.pages), jobs.combined, list_statuses(connected)) == (
+        [1, 1, 1, 2],
+        [[1, 2, 1, 1]],
+        ["completed"],
+    )
+    assert not [key for key in queue.snapshot() if ":batch_fill:" in key]
+
+
+def test_async_job_and_its_tasks(app: App, inline: InlineWorker) -> None:
+    jobs = Pipeline(app)
+
+    @app.job
+    async def split() -> None:
+        async with app.batch("document") as batch:
+            await asyncio.gather(*(jobs.page.options(batch=batch).aenqueue(number) for number in range(3)))
+            await jobs.page.aenqueue_many([(7,)])
+        fail_first_run()
+
+    split.enqueue()
+    inline.drain()
+    assert (Counter(jobs.pages), list_statuses(app)) == (Counter([0, 1, 2, 7]), ["completed"])
+
+
+def test_job_that_names_the_batch_is_created_once_outside_the_block_too(app: App, inline: InlineWorker) -> None:
+    jobs = Pipeline(app)
+
+    @app.job
+    def split() -> None:
+        with app.batch("document") as batch, ThreadPoolExecutor(2) as threads:
+            list(threads.map(jobs.page.options(batch=batch).enqueue, [1, 1, 1]))
+            current_job().client.enqueue(kind="page", payload={"number": 2}, batch_id=batch.batch_id)
+        jobs.combine.options(after=[batch]).enqueue(batch.batch_id)
+        jobs.page.enqueue(9)
+        fail_first_run()
+
+    split.enqueue()
+    inline.drain()
+    assert (Counter(jobs.pages), jobs.combined) == ({1: 3, 2: 1, 9: 2}, [[1, 1, 1, 2]])
+
+
+def test_batch_is_identified_by_its_job_name_project_and_occurrence(app: App, inline: InlineWorker) -> None:
+    runs: list[dict[object, str]] = []
+
+    @app.job
+    def split() -> None:
+        calls = [("a", None), ("b", None), ("a", "acme")][:: 1 if current_job().attempts == 1 else -1]
+        ids: dict[object, str] = {call: app.batch(call[0], project=call[1]).batch_id for call in calls}
+        runs.append(ids | {"again": app.batch("a", project="default").batch_id})
+        fail_first_run()
+
+    for _ in range(2):
+        split.enqueue().result()
+    assert (runs[0], runs[2]) == (runs[1], runs[3])
+    assert len({*runs[0].values(), *runs[2].values(), app.batch("a").batch_id, app.batch("a").batch_id}) == 10
+
+
+def test_changed_argument_makes_a_new_job_even_in_a_batch_that_has_ended(app: App, inline: InlineWorker) -> None:
+    jobs = Pipeline(app)
+
+    @app.job
+    def split() -> str:
+        attempt = current_job().attempts
+        with app.batch("document") as batch:
+            jobs.page.options(batch=batch, priority=attempt).enqueue_many([(0,), (attempt,)])
+        fail_first_run()
+        assert batch.info().status == "running"
+        return batch.batch_id
+
+    batch = app.batch_handle(split.enqueue().result())
+    assert (batch.wait().status, list(batch.results())) == ("completed", [0, 1, 2])
+    with pytest.raises(BatchClosed):
+        jobs.page.options(batch=batch).enqueue(3)
+
+
+def test_jobs_that_retention_deleted_between_the_runs_are_not_created_again(connected: App, queue: Queue) -> None:
+    ran: list[int] = []
+
+    @connected.job
+    def send(number: int) -> None:
+        ran.append(number)
+
+    @connected.job(backoff=[3600])
+    def split() -> None:
+        with connected.batch("mail") as batch:
+            send.options(batch=batch).enqueue_many([(1,), (2,)])
+            send.enqueue(3)
+        fail_first_run()
+
+    handle = split.enqueue()
+    connected.run(burst=True)
+    set_retention(queue, keep_jobs=0, keep_batches=0)
+    prune_jobs(queue)
+    assert [job.kind for job in queue.shampoo.ops.jobs().entries] == ["split"]
+    queue.command("HSET", queue.key("profile"), "batches_due", "0")
+    connected.run(burst=True)  # runs the batches' retention
+    set_retention(queue, keep_jobs=10)
+    queue.shampoo.ops.run_now(handle.job_id)
+    connected.run(burst=True)
+    assert (handle.info().status, sorted(ran)) == ("completed", [1, 2, 3])
+
+
+def test_enqueue_that_a_quota_rejected_is_no_occurrence(app: App, inline: InlineWorker) -> None:
+    jobs = Pipeline(app)
+    app.client.grants()
+    app.queue.ops.change_setting("max_jobs", 1, project="default")
+
+    @app.job
+    def split() -> None:
+        with app.batch("document") as batch:
+            if current_job().attempts == 1:
+                with pytest.raises(QuotaExceeded):
+                    jobs.page.options(batch=batch).enqueue(1)
+                with pytest.raises(QuotaExceeded):
+                    jobs.page.options(batch=batch).enqueue_many([(1,)])
+                app.queue.ops.change_setting("max_jobs", 10, project="default")
+            jobs.page.options(batch=batch).enqueue(1)
+        fail_first_run()
+
+    split.enqueue().result()
+    assert jobs.pages == [1]
+
+
+def test_run_that_has_lost_its_job_adds_nothing(app: App, inline: InlineWorker) -> None:
+    jobs = Pipeline(app)
+    rejected: list[bool] = []
+
+    @app.job
+    def split() -> None:
+        with app.batch("document"):
+            app.client.cancel(current_job().job_id)
+            with pytest.raises(LeaseExpired):
+                jobs.page.enqueue(1)
+            with pytest.raises(LeaseExpired):
+                app.batch("b").close()
+            rejected.append(True)
+
+    split.enqueue()
+    inline.drain()
+    assert (rejected, jobs.pages, len(list_statuses(app))) == ([True], [], 1)
+
+
+def test_batch_on_another_queue_is_new_in_each_run(app: App, inline: InlineWorker) -> None:
+    other = App()
+
+    @app.job
+    def split() -> None:
+        with app.batch("here"), other.batch("there") as batch:
+            other.client.enqueue(kind="k", batch_id=batch.batch_id)
+        fail_first_run()
+
+    with other.testing():
+        split.enqueue().result()
+        assert [batch.total for batch in other.client.batches().batches] == [1, 1]
+
+
+def test_handle_that_another_job_uses_is_an_ordinary_one(app: App, inline: InlineWorker) -> None:
+    jobs = Pipeline(app)
+    batches: list[Batch] = []
+
+    @app.job
+    def share() -> None:
+        if not batches:
+            batches.append(app.batch("shared"))
+        jobs.page.options(batch=batches[0]).enqueue(1)
+
+    share.enqueue_many([(), ()])
+    inline.drain()
+    assert jobs.pages == [1, 1]
+
+
+@pytest.mark.integration
+def test_process_that_dies_in_the_block_is_continued_in_its_project(queue: Queue) -> None:
+    client = queue.principal("c", "acme", conductor=True)
+    job_id = client.enqueue(kind="split", project="acme", payload={"crash": True}).job_id
+    result = Cli(queue).process("work", "tests.app.pipeline:app", "--burst", env={"SHAMPOO_PRINCIPAL": "c"})
+    assert result.status == 0, result.err
+    assert client.result(client.result(job_id, timeout=0), timeout=0) == [1, 2, 3]
+    assert [job.project for job in queue.shampoo.ops.jobs().entries] == ["acme"] * 5
