@@ -8,7 +8,7 @@
 -- lines, each `<request ID> <expiry> <digest> <result>`.
 --
 -- A create also stores its line in the bucket `new-<hash>`, for a day. Other calls cannot push it out of there. The
--- line in `ids-<hash>` stays, because that is where a call of another tool, or a process of version 1.x, looks for it.
+-- line in `ids-<hash>` stays, because that is where a call of another tool looks for it.
 local Limits = require('limits')
 local int = require('lib.codec').int
 

@@ -1,6 +1,6 @@
 """Results and errors as JSON, with the types and metadata that the HTTP client needs to restore them.
 
-The server may be another version, so everything is sent by name, and decoding ignores the fields that it does not know.
+Everything is sent by name, and decoding ignores the fields that it does not know.
 """
 
 from typing import Any

@@ -447,7 +447,7 @@ class JobInfo(ToolReply):
     cancelled: bool
 
     lane_id: str | None
-    batch_id: str | None = None
+    batch_id: str | None
     priority: int
     max_attempts: int
     group: str | None
@@ -458,7 +458,7 @@ class JobInfo(ToolReply):
     after: list[str]
     after_any: list[str]
     blocked_by: list[str]
-    waiting_for: str | None = None
+    waiting_for: str | None
 
     attempts: int
     owner: str | None

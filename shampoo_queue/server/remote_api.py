@@ -26,14 +26,13 @@ from shampoo_queue.version import __version__
 
 # The maximum length of an operation's list arguments, by name. Any other list gets the limit of a batch of jobs.
 _MAX_ITEMS = {
-    "max_attempts": limit("claim_kinds"),
     "declared": limit("schedules"),
     "kinds": 2_000,
     "projects": limit("listed_projects"),
 }
 
 
-class _Envelope(BaseModel):
+class _Envelope(BaseModel, extra="forbid"):
     principal: str = ""
     holder: str = ""
     trace: str = Field("", max_length=1024)
@@ -42,7 +41,6 @@ class _Envelope(BaseModel):
     # The fence of the client's own claim of the job that a tool call names; see `OwnClaims`.
     own_claims: dict[str, Annotated[int, Field(gt=0, lt=10**18)]] = Field({}, max_length=1)
     arguments: dict[str, Any]
-    hints: dict[str, Any] = {}  # further arguments, which are ignored if they are unknown
 
 
 async def run_operation(service: ToolService, request: Request) -> Response:
@@ -106,7 +104,6 @@ def _parse_operation(name: str, body: bytes, client_version: str) -> tuple[_Enve
         raise NotFound(f"unknown operation {safe_name(name)}; {_compare_versions(client_version)}")
     try:
         envelope = _Envelope.model_validate(parse_object(body))
-        envelope.arguments |= {key: envelope.hints[key] for key in OPERATIONS[name].hints if key in envelope.hints}
         for key, value in envelope.arguments.items():
             maximum = _MAX_ITEMS.get(key, limit("chunk_jobs"))
             if isinstance(value, list | dict) and len(value) > maximum:

@@ -37,8 +37,8 @@ def declare(app: App, max_attempts: int) -> list[None]:
 
 def claim_as_worker(client: Client, max_attempts: int, **options: Any) -> list[Any]:
     """Claim like a worker whose function has this `max_attempts`, and that then dies."""
-    spec = ClaimSpec(1, ("charge",), (1,), **options)
-    reply = client.execute(worker_finish_and_claim(client.caller, [], spec, max_attempts={"charge": max_attempts}))
+    spec = ClaimSpec(1, ("charge",), (1,), max_attempts={"charge": max_attempts}, **options)
+    reply = client.execute(worker_finish_and_claim(client.caller, [], spec))
     return reply[1]
 
 

@@ -131,6 +131,7 @@ def test_unknown_reply_fields_are_ignored(remote: Shampoo, client: Client, queue
 @pytest.mark.parametrize(
     "operation, arguments, error_type, problem",
     [
+        ("token.identify.v1", {}, errors.Unavailable, "unknown operation 'token.identify.v1'"),
         ("job.get.v99", {}, errors.Unavailable, "unknown operation 'job.get.v99'"),
         ("job.get.v1", {"job_id": "j", "added": 1}, errors.InvalidArgument, "unknown argument 'added'"),
         (
@@ -141,7 +142,7 @@ def test_unknown_reply_fields_are_ignored(remote: Shampoo, client: Client, queue
         ),
     ],
 )
-def test_older_server_names_both_versions(
+def test_unknown_request_names_both_versions(
     client: Client,
     monkeypatch: pytest.MonkeyPatch,
     operation: str,
@@ -159,3 +160,10 @@ def test_older_server_names_both_versions(
 def test_builds_of_one_version_are_told_apart(client: Client) -> None:
     with pytest.raises(errors.InvalidArgument, match=f"different builds of version {__version__}: upgrade"):
         client.execute(RemoteRequest(client.caller, "job.get.v1", job_id="j", removed=1).send())
+
+
+def test_unknown_part_of_a_request_is_not_dropped(server: RunningServer, conductor: str) -> None:
+    request = {"request_id": "~abcdefghijkl.0.1", "arguments": {"job_id": "j"}, "added": 1}
+    response = server.request("POST", "/v1/client/job.get.v1", json.dumps(request).encode(), token=conductor)
+    assert response.status == 400
+    assert b"unknown argument 'added'" in response.body

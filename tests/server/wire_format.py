@@ -73,8 +73,7 @@ def describe_operation(operation: RemoteOperation) -> Lines:
     _caller, *parameters = inspect.signature(operation.function).parameters.values()
     for parameter in sorted(parameters, key=lambda parameter: parameter.name):
         optional = "" if parameter.default is parameter.empty else "?"
-        place = "hints" if parameter.name in operation.hints else "arguments"
-        yield from describe_type(f"{place}.{parameter.name}{optional}", hints[parameter.name])
+        yield from describe_type(f"arguments.{parameter.name}{optional}", hints[parameter.name])
     (returned,) = get_args(hints["return"])
     yield from describe_type("reply", returned)
 

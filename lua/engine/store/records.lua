@@ -10,7 +10,7 @@
 --   created_at            the time of its creation
 --   last_event            the number of its latest event in the history
 --   bytes                 the total size in bytes of its payload, stored errors, values and result
--- Written at creation, but not by version 1.x
+-- Written at creation. Stored jobs of version 1.x lack it
 --   enqueued              a flag: an extension or a schedule made the job, and not the tool job_create
 -- Written at creation, if given. All but the last three are in JobOptions.STORED, from contract/options.py
 --   priority              from -100 to 100; higher goes first. Absent means 0. job_prioritize can change it

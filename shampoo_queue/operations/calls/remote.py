@@ -3,8 +3,7 @@
 `@remote` adds an operation to the allowlist. For a remote caller the operation becomes one `RemoteCall`. The server
 checks the arguments against the annotations and runs the same function as the token's principal.
 
-Client and server may be different versions. Each operation therefore has an explicit wire name that ends in a version,
-and a snapshot test pins its parameters and its reply. CONTRIBUTING.md says which changes need a new name.
+Each operation has an explicit wire name, and a snapshot test pins its parameters and its reply.
 """
 
 import inspect
@@ -26,7 +25,9 @@ AnyOperation = Callable[..., Operation[Any]]
 # Caps the `timeout` of an operation that blocks, to keep its HTTP request below the idle timeout of common proxies.
 MAX_WAIT_SECONDS = 25.0
 
-IDENTIFY = "token.identify.v1"  # returns the token's principal and profile; the HTTP route handles it directly
+# Returns the token's principal and profile; the HTTP route handles it directly. Every client starts with it, so a new
+# number here keeps the clients and servers of different releases apart.
+IDENTIFY = "token.identify.v2"
 CALL_TOOL = "tool.call.v1"
 APPEND_LOG = "log.append.v1"
 FIRE_SCHEDULES = "schedule.fire.v1"
@@ -42,14 +43,13 @@ class RemoteOperation:
     name: str
     tool: str
     function: AnyOperation
-    hints: tuple[str, ...] = ()
 
 
 OPERATIONS: dict[str, RemoteOperation] = {}  # the allowlist, by wire name
 
 
 def remote[F: AnyOperation](
-    name: str, /, tool: str, forward: bool = True, hints: tuple[str, ...] = (), **converters: Callable[[Any], Any]
+    name: str, /, tool: str, forward: bool = True, **converters: Callable[[Any], Any]
 ) -> Callable[[F], F]:
     """Offer an operation over HTTP. Its first parameter is the caller, and it must not trust the others.
 
@@ -57,14 +57,12 @@ def remote[F: AnyOperation](
         name: Its name on the wire, such as ``job.get.v1``.
         tool: The tool whose token scope and rate limit apply.
         forward: False if the function handles a remote caller itself, as it may need several requests.
-        hints: The parameters that a server may ignore. They are sent beside the arguments, where an older server
-            that does not know them ignores them instead of rejecting the call.
         **converters: By parameter name, functions that prepare an argument for JSON.
     """
 
     def register(function: F) -> F:
         assert name not in OPERATIONS
-        OPERATIONS[name] = RemoteOperation(name, tool, function, hints)
+        OPERATIONS[name] = RemoteOperation(name, tool, function)
         signature = inspect.signature(function)
 
         @wraps(function)
@@ -142,14 +140,12 @@ class RemoteRequest:
 
     def _build_call(self, operation: str, arguments: Mapping[str, Any], reservation: Reservation) -> RemoteCall:
         caller = {"principal": self._caller.client_id, "holder": self._caller.holder, "trace": self._trace}
-        if self._own_claims:  # outside the arguments, so that a server that does not know it ignores it
+        if self._own_claims:
             caller["own_claims"] = self._own_claims
         age = {"age_ms": reservation.age_ms} if self.outcome_unknown else {}
         named = {name: _name_fields(value) for name, value in arguments.items()}
-        hint_names = OPERATIONS[operation].hints if operation in OPERATIONS else ()
-        hints = {name: named.pop(name) for name in hint_names if name in named}
         envelope = {**caller, **age, "request_id": reservation.request_id, "arguments": named}
-        body = dump_json(envelope | {"hints": hints} if hints else envelope)
+        body = dump_json(envelope)
         # These are the only tools that can wait.
         if operation == CALL_TOOL and arguments["name"] in ("job_get", "job_log", "batch_get"):
             return RemoteCall(operation, body, wait_seconds=30.0)
@@ -229,7 +225,7 @@ def _name_tuple(value: Any) -> Any:
 
 
 def _omit_defaults(values: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
-    """Leave out what was not set, so that an older server rejects a new field only when it is used."""
+    """Leave out what was not set, to keep the request short."""
     return {name: value for name, value in values.items() if name not in defaults or value != defaults[name]}
 
 

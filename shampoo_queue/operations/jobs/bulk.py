@@ -177,30 +177,23 @@ FinishAndClaimReply = tuple[
 ]
 
 
-@remote(
-    "worker.exchange.v1",
-    "job_claim",
-    hints=("max_attempts",),
-    outcomes=lambda outcomes: list(map(simplify_outcome, outcomes)),
-)
+@remote("worker.exchange.v1", "job_claim", outcomes=lambda outcomes: list(map(simplify_outcome, outcomes)))
 def worker_finish_and_claim(
     caller: Caller,
     outcomes: Sequence[JobOutcome],
     demand: ClaimSpec | None,  # the parameter's name is part of the wire format
     waiter: str | None = None,
     cursor: str = "",
-    max_attempts: Mapping[str, int] | None = None,
 ) -> Operation[FinishAndClaimReply]:
     """Record up to 100 outcomes of a worker and claim the jobs in `demand`, in one script call.
 
-    If there are fewer jobs than wanted, `waiter` is registered for a wake-up. `max_attempts` is that of `ClaimSpec`.
+    If there are fewer jobs than wanted, `waiter` is registered for a wake-up.
 
     Raises:
         ToolError: The call failed as a whole, and can be resumed if its outcome is unknown. `NotDurable` has the
             reply in its `result`.
     """
     if demand:
-        demand.max_attempts = max_attempts or None
         demand.check()
     elif not outcomes:
         raise InvalidArgument("there is nothing to send: give outcomes or a claim spec")

@@ -216,7 +216,7 @@ def _create_once(caller: Caller, arguments: Fields, options: Fields, fill: Fill)
         raise
 
 
-@remote("job.create.v1", "job_create", hints=("is_extension",), options=simplify_options)
+@remote("job.create.v1", "job_create", options=simplify_options)
 def create(
     caller: Caller,
     arguments: Fields,

@@ -9,7 +9,6 @@ from typing import Any
 import orjson
 
 from shampoo_queue.contract.errors import InvalidArgument
-from shampoo_queue.contract.options import STORED_OPTIONS
 from shampoo_queue.contract.results import Attempt, FailedAttempt, JobInfo, Progress, Timestamp
 from shampoo_queue.contract.states import JOB_STATES, JobState, JobStatus
 from shampoo_queue.operations.calls.arguments import check_progress
@@ -36,12 +35,9 @@ _DECODERS_BY_TYPE: dict[object, Callable[[str], object]] = {
     JobStatus: str,
     JobState | None: lambda text: text if text in JOB_STATES else None,
 }
-# The `JobInfo` fields that are decoded from a job's row. A field is optional in the model if a server of version 1.x,
-# which may share the queue, does not send it.
+# The `JobInfo` fields that are decoded from a job's row.
 _DECODERS = {
-    name: _DECODERS_BY_TYPE[field.annotation]
-    for name, field in JobInfo.model_fields.items()
-    if field.is_required() or name in (*STORED_OPTIONS, "batch_id", "waiting_for")
+    name: _DECODERS_BY_TYPE[field.annotation] for name, field in JobInfo.model_fields.items() if field.is_required()
 }
 
 

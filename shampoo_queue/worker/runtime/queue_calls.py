@@ -164,8 +164,9 @@ class QueueCalls:
             if command.spec:
                 self._before_claim()
                 command.spec.projects = self._scope.resolve()
+                command.spec.max_attempts = self._max_attempts or None
             operation = worker_finish_and_claim(
-                self._client.caller, command.outcomes, command.spec, command.waiter, command.cursor, self._max_attempts
+                self._client.caller, command.outcomes, command.spec, command.waiter, command.cursor
             )
             return self._client.execute(operation)
         except NotDurable as error:

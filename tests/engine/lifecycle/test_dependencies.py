@@ -180,7 +180,7 @@ def test_pruning_a_failed_parent_fails_requeued_dependents(queue: Queue, client:
     parent, ops = enqueue(client), queue.shampoo.ops
     child = enqueue(client, parent)
     ops.cancel(parent, "unwanted")
-    # Version 1.x, which may share the queue, retries a dependent without looking at its parent.
+    # A stored queue may have such a job: version 1.x retried a dependent without looking at its parent.
     queue.command("HSET", queue.key("job", parent), "state", "queued")
     ops.retry(child)
     queue.command("HSET", queue.key("job", parent), "state", "failed")

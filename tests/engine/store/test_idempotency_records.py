@@ -53,14 +53,6 @@ def test_other_calls_do_not_evict_the_record_of_a_create(queue: Queue, clock: Cl
     assert create_with_id(conductor, first) == (job_id, True)
 
 
-def test_create_finds_a_record_that_is_only_in_the_common_bucket(queue: Queue) -> None:
-    """That is where a process of version 1.x on the same queue stores it."""
-    conductor = queue.principal("c", PROJECT, conductor=True)
-    job_id, _ = create_with_id(conductor, "r")
-    assert queue.command("DEL", queue.key("replay", slot_of("r").replace("ids", "new"), "c")) == 1
-    assert create_with_id(conductor, "r") == (job_id, True)
-
-
 def test_bucket_drops_expired_records(queue: Queue, clock: Clock) -> None:
     conductor = queue.principal("c", PROJECT, conductor=True)
     old, new, newer = ids_in_one_bucket(3)

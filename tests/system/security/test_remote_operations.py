@@ -80,7 +80,7 @@ def build_requests(
     stopped = {"claim": grouped_claim, "outcome": "stopped"}
     kinds = {"count": 1, "kinds": ["k", "l"], "lease_seconds": [60, 60]}
     slots = {"free": [1, 1], "pooled": 1, "pool_free": 1, "ahead": [1, 1]}
-    spec = kinds | slots | {"projects": [project], "suspect_delay": 1}
+    spec = kinds | slots | {"projects": [project], "suspect_delay": 1, "max_attempts": {"k": 2}}
     call_options = {"request_id": None, "fence": fence, "holder": "h"}
     return {
         "schedule.set.v1": {"name": "s", "arguments": schedule},
@@ -102,7 +102,6 @@ def build_requests(
             "demand": spec,
             "waiter": "w",
             "cursor": "1",
-            "max_attempts": {"k": 2},
         },
         "value.save.v1": {"claim": claim, "name": "n", "text": "1", "step": True},
         "value.load.v1": {"claim": claim},

@@ -7,8 +7,8 @@ from pathlib import Path
 import click
 
 from tests.support.programs import require
-from tests.system.upgrade.fleet import UpgradeFailed, run_together
-from tests.system.upgrade.migration import migrate, read_schema
+from tests.system.upgrade.fleet import UpgradeFailed
+from tests.system.upgrade.migration import migrate
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -27,20 +27,13 @@ def check_out(ref: str, target: Path) -> None:
 
 @click.command()
 @click.argument("ref")
-@click.option("--jobs", type=click.IntRange(1, 200), default=40, help="Jobs per producer and kind, roughly.")
-def main(ref: str, jobs: int) -> None:
-    """Check an upgrade from the commit REF to the working tree.
-
-    With the same schema, producers, workers and servers of both share a queue. Otherwise a profile is converted.
-    """
+def main(ref: str) -> None:
+    """Check an upgrade from the commit REF to the working tree."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name).resolve()
         check_out(ref, folder / "old")
         try:
-            if read_schema(folder / "old") == read_schema(ROOT):
-                click.echo(run_together(folder / "old", ROOT, folder, jobs))
-            else:
-                click.echo(migrate(folder / "old", ROOT, folder))
+            click.echo(migrate(folder / "old", ROOT, folder))
         except UpgradeFailed as error:
             raise click.ClickException(str(error)) from None
 

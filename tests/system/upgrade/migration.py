@@ -23,6 +23,7 @@ ROLES = ("client", "server", "operator")
 OLD_SERVICES = ("old-worker", "old-pump", "old-server")
 CREATE_JOB = (*CLI, "call", "job_create", "--kind=late", "--project=a")
 IDLE_WORKER = (*CLI, "work", "--exec=true", "--kind=idle", "--burst")
+REDIS_CLI_STATUS = ("FCALL", "shampoo_status", 1, "default")
 OPTIONAL_PERMISSIONS = {"acl|dryrun", "config|get", "function|load", f"{PREFIX}cli"}
 
 
@@ -38,13 +39,17 @@ def migrate(old: Path, new: Path, folder: Path) -> str:
     with Server(valkey(), folder, "--appendonly", "yes") as redis, closing(Fleet(trees, folder)) as fleet:
         migration = Migration(redis, fleet, trees, folder / "release")
         migration.start_old_version()
-        migration.check_before_upgrade()
-        records = migration.upgrade()
-        migration.check_old_processes(f"schema {read_schema(new)}, but this process needs schema {read_schema(old)}")
-        migration.check_old_rules()
-        migration.check_redis_cli()
+        old_schema, new_schema = read_schema(old), read_schema(new)
+        if old_schema != new_schema:
+            migration.check_before_upgrade()
+        records = migration.upgrade(old_schema)
+        if old_schema != new_schema:
+            migration.check_old_processes(f"schema {new_schema}, but this process needs schema {old_schema}")
+            migration.check_old_rules_and_commands()
+        migration.replace_old_version()
         finished = migration.finish_jobs()
-    return f"{len(records['jobs'])} jobs read the same after the upgrade, and the {finished} unfinished ones completed"
+    stored = f"{len(records['jobs'])} jobs and {len(records['batches'])} batches"
+    return f"{stored} read the same after the upgrade, and each of the {finished} unfinished jobs completed once"
 
 
 class Migration:
@@ -78,14 +83,14 @@ class Migration:
         """The new version must refuse the profile, and name the remedy."""
         self._expect_error("new-status", "operator", "shampoo upgrade --profile default", *CLI, "status")
         self._expect_error("new-call", "new-server", "shampoo upgrade", *CREATE_JOB)
-        self._expect_work_or_error("new-http-worker", "old-server", "upgrade the older")
+        self._expect_error("new-http-worker", "old-server", "upgrade the older", *IDLE_WORKER)
 
-    def upgrade(self) -> Any:
+    def upgrade(self, old_schema: int) -> Any:
         """Upgrade twice, and return the records. The services are suspended, so that nothing else changes them."""
         self._fleet.send_signal([*OLD_SERVICES, "new-server"], signal.SIGSTOP)
         before = json.loads(self._run("old-read", "operator", SAMPLE, "read"))
         for job in before["jobs"].values():
-            if job["attempts"]:
+            if job["attempts"] and old_schema == 8:
                 job["start_by"] = None  # it had ended with the first attempt
         self._run("new-upgrade", "operator", *CLI, "upgrade")
         keys = self._dump()
@@ -107,31 +112,31 @@ class Migration:
             self._wait_for_log(name, mismatch)
         self._expect_error("old-call", "old-server", mismatch, *CREATE_JOB)
         self._expect_error("old-status", "operator", "supports only schema", *CLI, "status")
-        self._fleet.send_signal(OLD_SERVICES, signal.SIGKILL)
-        for name in OLD_SERVICES:
-            self._fleet.wait(name)
         self._expect_unchanged(keys, "the old processes")
 
         self._fleet.send_signal(["new-server"], signal.SIGCONT)
-        self._run("old-http-call", "new-server", *CREATE_JOB)
-        self._expect_work_or_error("old-http-worker", "new-server", "upgrade the older")
+        self._expect_error("old-http-worker", "new-server", "upgrade the older", *IDLE_WORKER)
 
-    def check_old_rules(self) -> None:
-        """A new worker under the old ACL must work, or say that the rules are outdated."""
-        self._expect_work_or_error("new-worker", "old-client-rule", "ACL may be outdated", "--as=fleet")
-        self._redis.call("ACL", "LOG", "RESET")
-
-    def check_redis_cli(self) -> None:
-        """The old version's commands must say how to replace them, and the new ones must work."""
-        command = ("FCALL", "shampoo_status", 1, "default")
+    def check_old_rules_and_commands(self) -> None:
+        """The old ACL and the old redis-cli commands must be refused, with the remedy."""
+        self._expect_error("new-worker", "old-client-rule", "ACL may be outdated", *IDLE_WORKER, "--as=fleet")
         try:
-            reply = self._redis.call(*command)
+            reply = self._redis.call(*REDIS_CLI_STATUS)
         except ResponseError as error:
             reply = str(error)
         if "shampoo scripts load" not in reply:
             raise UpgradeFailed(f"the old redis-cli commands replied: {reply}")
+
+    def replace_old_version(self) -> None:
+        """Kill the old processes. The new server and the new redis-cli commands must work."""
+        self._fleet.send_signal(OLD_SERVICES, signal.SIGKILL)
+        for name in OLD_SERVICES:
+            self._fleet.wait(name)
+        self._redis.call("ACL", "LOG", "RESET")
         self._run("new-scripts", "admin", *CLI, "scripts", "load")
-        self._redis.call(*command)
+        self._redis.call(*REDIS_CLI_STATUS)
+        self._fleet.send_signal(["new-server"], signal.SIGCONT)
+        self._run("new-call", "new-server", *CREATE_JOB)
 
     def finish_jobs(self) -> int:
         """Run the unfinished jobs and the schedules, and return the number of those jobs."""
@@ -169,12 +174,6 @@ class Migration:
         self._start(name, route, *arguments)
         if not self._fleet.wait(name) or text not in self._fleet.read_log(name):
             raise UpgradeFailed(f"{name} did not fail with {text!r}\n{self._fleet.read_log(name)}")
-
-    def _expect_work_or_error(self, name: str, route: str, remedy: str, *arguments: str) -> None:
-        """A worker that meets a server or an ACL of the other version must work, or exit and name the remedy."""
-        self._start(name, route, *IDLE_WORKER, *arguments)
-        if self._fleet.wait(name) and remedy not in self._fleet.read_log(name):
-            raise UpgradeFailed(f"{name} failed without naming the remedy\n{self._fleet.read_log(name)}")
 
     def _dump(self) -> dict[str, tuple[bytes, bool]]:
         """Return each key's value, and whether it is permanent."""

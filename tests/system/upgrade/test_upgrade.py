@@ -6,28 +6,7 @@ import pytest
 
 from tests.support.queue import Queue
 from tests.system.upgrade import sample
-from tests.system.upgrade.fleet import find_problems
 from tests.system.upgrade.migration import find_differences
-
-JOURNAL = ["expect a job.completed", "ran a old"]
-EVENTS = [("fleet", "principal.added"), ("a", "job.created"), ("a", "job.claimed"), ("a", "job.completed")]
-
-
-@pytest.mark.parametrize(
-    "journal, events, expected",
-    [
-        (JOURNAL, EVENTS, ""),
-        (JOURNAL[:1], EVENTS, "ran 0 times"),
-        ([*JOURNAL, "ran a new"], EVENTS, "ran 2 times"),
-        (JOURNAL, EVENTS[:-1], "has the history"),
-        (JOURNAL, [*EVENTS, ("a", "job.completed")], "has the history"),
-        (JOURNAL, [*EVENTS, ("b", "job.created")], "created by no producer"),
-    ],
-)
-def test_checker_finds_planted_faults(journal: list[str], events: list[tuple[str, str]], expected: str) -> None:
-    problems = find_problems(journal, events)
-    assert len(problems) == bool(expected)
-    assert expected in "".join(problems)
 
 
 @pytest.mark.parametrize(
