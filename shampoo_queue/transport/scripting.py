@@ -17,7 +17,7 @@ from shampoo_queue.storage.steps import ScriptCall
 from shampoo_queue.transport import scripts
 from shampoo_queue.transport.pipeline import pack_command
 from shampoo_queue.transport.retry import Call, error_code
-from shampoo_queue.transport.route import Route
+from shampoo_queue.transport.route import Route, warn_once
 from shampoo_queue.util.clock import now
 from shampoo_queue.util.safe_logger import SafeLogger
 
@@ -91,15 +91,16 @@ class Scripting:
 
     def _fall_back(self, code: str) -> None:
         if code == "NOFCALL":
-            reason = "FCALL is unknown or denied"
-            until = math.inf
+            if self.uses_functions:
+                log.info("using EVALSHA, because FCALL is unknown or denied")
+            self._evalsha_until = math.inf
         else:
+            warn_once(
+                f"{self._route.name} lacks the Lua library, and this client cannot load it, so its calls cost Redis "
+                "several times as much: as a Redis administrator, run `shampoo scripts load`"
+            )
             # A failed load is worth another try: memory may be freed, or a user with more rights may load the library.
-            reason = "the library could not be loaded"
-            until = now() + FALLBACK_SECONDS
-        if self.uses_functions:
-            log.info("using EVALSHA, because %s", reason)
-        self._evalsha_until = until
+            self._evalsha_until = now() + FALLBACK_SECONDS
 
     def _encode(self, request: ScriptCall, command: tuple[str, str]) -> bytes:
         # Install the profile's redis-cli commands when a principal is added, because every new profile goes through

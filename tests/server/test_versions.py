@@ -165,5 +165,5 @@ def test_builds_of_one_version_are_told_apart(client: Client) -> None:
 def test_unknown_part_of_a_request_is_not_dropped(server: RunningServer, conductor: str) -> None:
     request = {"request_id": "~abcdefghijkl.0.1", "arguments": {"job_id": "j"}, "added": 1}
     response = server.request("POST", "/v1/client/job.get.v1", json.dumps(request).encode(), token=conductor)
-    assert response.status == 400
+    assert response.status == 422
     assert b"unknown argument 'added'" in response.body

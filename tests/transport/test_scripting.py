@@ -10,6 +10,7 @@ from shampoo_queue import Shampoo
 from shampoo_queue.admin import libraries
 from shampoo_queue.contract.errors import ConfigurationError, Unavailable
 from shampoo_queue.transport import scripting, scripts
+from shampoo_queue.transport.route import warn_once
 from shampoo_queue.util.clock import now
 from tests.conftest import program
 from tests.support.cli import Cli
@@ -67,6 +68,26 @@ def test_fallback_if_a_command_is_denied(server: Server, mode: ClientMode, rule:
     server.call("ACL", "SETUSER", "default", rule)
     run_one_job(mode.connect(server.url, retry_seconds=0))
     assert server.call("INFO", "errorstats")["errorstat_NOPERM"] == {"count": 1}
+
+
+def test_library_that_cannot_be_loaded_is_reported_once_with_the_remedy(
+    server: Server, caplog: pytest.LogCaptureFixture
+) -> None:
+    warn_once.cache_clear()  # an earlier server may have had this port
+    server.call("ACL", "SETUSER", "default", "-function")
+    for _ in range(2):
+        with Shampoo.connect(server.url, retry_seconds=0) as shampoo:
+            run_one_job(shampoo)
+    assert [record.levelname for record in caplog.records if "shampoo scripts load" in record.message] == ["WARNING"]
+
+
+def test_every_engine_module_is_a_table_that_a_stand_in_can_replace(server: Server) -> None:
+    library = scripts.library()
+    modules = [name for name in library.modules if name.startswith("engine.")]
+    types = ", ".join(f"type(require('{name}'))" for name in modules)
+    assert set(server.call("EVAL", library.link("", library.resolve(modules), [f"return {{ {types} }}"]), 0)) == {
+        "table"
+    }
 
 
 def test_eval_caches_a_script_that_cannot_be_loaded(server: Server, mode: ClientMode) -> None:
