@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     )
     from shampoo_queue.operations.jobs.outcomes import JobOutcome
     from shampoo_queue.operations.queries.history import Event
-    from shampoo_queue.worker import Defer, Fail, Job, Lost, Release, Worker, current_job
+    from shampoo_queue.worker import Defer, Fail, Job, Lost, Release, Suspended, Worker, current_job
 else:
     # Each name is imported on first use, so that a program loads only the parts that it needs.
     _SUBMODULES = {"contract": "contract", "errors": "contract.errors"}
@@ -60,6 +60,7 @@ else:
         "ToolError": "contract.errors",
         "ToolResult": "contract",
         "Unavailable": "contract.errors",
+        "Suspended": "worker",
         "Worker": "worker",
         "current_job": "worker",
     }
@@ -107,6 +108,7 @@ __all__ = [
     "Release",
     "Shampoo",
     "ShampooError",
+    "Suspended",
     "ToolError",
     "ToolResult",
     "Unavailable",

@@ -1,11 +1,11 @@
-"""`JobHandle`: the handle of an enqueued job, with which its producer waits for it or cancels it."""
+"""`JobHandle`: the handle of an enqueued job, with which its producer waits for it, cancels it or sends to it."""
 
 import asyncio
 import json
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from shampoo_queue.app.connection import LazyConnection
 from shampoo_queue.contract import JobInfo
@@ -112,6 +112,22 @@ class JobHandle[R]:
     async def acancel(self, reason: str = "cancelled") -> bool:
         """Like `cancel`, for asyncio."""
         return await asyncio.to_thread(self.cancel, reason)
+
+    def send(self, name: str, value: Any = None) -> None:
+        """Send the job a message of plain JSON, which its `Job.receive` returns. It need not have started yet.
+
+        Only the first message of a name counts. Sending an equal one again does nothing.
+
+        Raises:
+            MessageRefused: The job has another message of this name, or its wait for it has timed out.
+            JobAlreadyTerminal: The job has ended.
+            Denied: The caller may not cancel the job.
+        """
+        self._connection.client.send(self.job_id, name, value)
+
+    async def asend(self, name: str, value: Any = None) -> None:
+        """Like `send`, for asyncio."""
+        await self._connection.async_client.send(self.job_id, name, value)
 
     if not TYPE_CHECKING:  # a type checker that saw `__getattr__` would accept any misspelled attribute
         __getattr__ = explain_missing(_HANDLE_HINTS)

@@ -2,7 +2,6 @@
 
 import inspect
 import json
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -11,16 +10,16 @@ from typing import Any, NamedTuple, NotRequired, TypedDict, cast, get_type_hints
 
 from pydantic import PydanticUserError, ValidationError
 from pydantic.fields import FieldInfo
-from pydantic_core import PydanticSerializationError
 
-from shampoo_queue.app import markers, zones
-from shampoo_queue.app.comparison import ChangedValue, Predicate, build_exact_test, check_same
-from shampoo_queue.app.lossy_values import check_lossless
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import ConfigurationError, InvalidArgument
 from shampoo_queue.contract.habits import OPTION_HINTS
 from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.operations.jobs.outcomes import check_result
+from shampoo_queue.serialization import markers, zones
+from shampoo_queue.serialization.comparison import ChangedValue, Predicate, build_exact_test, check_same
+from shampoo_queue.serialization.formats import Format, describe_error, name_cause
+from shampoo_queue.serialization.lossy_values import check_lossless
 from shampoo_queue.util.reading import BYTE_ORDER_MARK
 from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.util.type_names import advise_on_type
@@ -36,62 +35,10 @@ class UnknownArgument(Exception):
     """A payload has an argument, or a field in one, that a newer version of the function may accept."""
 
 
-class _Format:
-    """The JSON format of one annotation."""
-
-    def __init__(self, hint: Any) -> None:
-        self._adapter = markers.build_adapter(hint)
-        self.has_records = markers.has_type(self._adapter.core_schema, "model", "dataclass")
-        self._has_times = markers.has_type(self._adapter.core_schema, "datetime", "time")
-
-    def dump(self, value: object, *, exclude_unset: bool = False) -> str:
-        """Return a value's JSON, unchecked."""
-        data = self._adapter.dump_json(
-            value, by_alias=True, round_trip=True, exclude_unset=exclude_unset, warnings=False
-        )
-        return data.decode()
-
-    def decode(self, text: str) -> Any:
-        """Return the value in some JSON. Raises `ValidationError` or `zones.UnknownZone`."""
-        if self.has_records:
-            value = markers.read_with_markers(self._adapter, text)
-        else:
-            value = self._adapter.validate_json(text)
-        return zones.restore_zones(value, text) if self._has_times else value
-
-    def encode(self, value: object, check: Callable[[Any], None]) -> str:
-        """Return JSON for a value, after passing what the receiver will read to `check`."""
-        if not self.has_records:
-            return self._verify(value, self.dump(value), check)
-        try:
-            text = self.dump(value)
-        except ValueError:
-            # Try again without the unset fields. A field's default may be a sentinel that cannot be converted to JSON.
-            text = self.dump(value, exclude_unset=True)
-        *preferred_rules, last_rule = markers.OMIT_RULES
-        for omit in preferred_rules:
-            with suppress(Exception):
-                return self._verify(value, markers.add_markers(value, text, omit), check)
-        return self._verify(value, markers.add_markers(value, text, last_rule), check)
-
-    def encode_exact(self, value: object, check: Callable[[Any], None]) -> str:
-        """Like `encode`, for a value that JSON cannot change. Only a key that looks like a marker needs the check."""
-        text = self.dump(value)
-        if self.has_records and markers.has_markers(text):
-            return self._verify(value, text, check)
-        return text
-
-    def _verify(self, value: object, text: str, check: Callable[[Any], None]) -> str:
-        if self._has_times:
-            text = zones.append_zones(value, text)
-        check(self.decode(text))
-        return text
-
-
 class _Formats(NamedTuple):
-    arguments: _Format
+    arguments: Format
     is_exact_argument: dict[str, Predicate]
-    result: _Format
+    result: Format
     is_exact_result: Predicate
     hints: dict[str, Any]  # the annotations by parameter name; the key "return" has the return annotation
 
@@ -140,9 +87,9 @@ class Codec:
                 hint = hints.get(name, Any)
                 fields[name] = hint if parameter.default is parameter.empty else NotRequired[hint]
             # Describe the arguments with a TypedDict, because a pydantic model would reserve some parameter names.
-            arguments = _Format(cast(Any, TypedDict)(self._name, fields))
+            arguments = Format(cast(Any, TypedDict)(self._name, fields))
             returns = hints.get("return", Any)
-            result = _Format(returns)
+            result = Format(returns)
         except (NameError, PydanticUserError) as error:
             problem = str(error).partition("\n")[0].partition(". ")[0].removesuffix(".")
             advice = "annotate it with types that pydantic can convert to JSON, available at module level at run time"
@@ -169,7 +116,7 @@ class Codec:
             return formats.arguments.encode(arguments, check)
         except Exception as error:
             # Catch any exception, because encoding runs the application's own validators and serializers.
-            problem = _describe(error, self._find_culprits(arguments), redact=False)
+            problem = describe_error(error, self._find_culprits(arguments), redact=False)
             raise InvalidArgument(f"{self._name}(): {problem}{self._advise_on_decorator(len(arguments))}") from None
 
     def _advise_on_keywords(self, names: Iterable[str]) -> str:
@@ -226,7 +173,7 @@ class Codec:
                     name = safe_name(str(item["loc"][0]))
                     unknown = f"the argument {name}" if len(item["loc"]) == 1 else f"a field in the argument {name}"
                     raise UnknownArgument(f"this worker's {self._name}() does not know {unknown}") from None
-            raise Fail(f"invalid payload for {self._name}: {_describe(error, '')}") from None
+            raise Fail(f"invalid payload for {self._name}: {describe_error(error, '')}") from None
         if self._formats.arguments.has_records:
             self._check_no_field_dropped(arguments, json.loads(text))
         return arguments
@@ -260,7 +207,9 @@ class Codec:
             else:
                 text = formats.result.encode(value, lambda received: check_same(value, received, "return value", hint))
         except Exception as error:
-            raise mark_implicit(Fail(f"invalid result of {self._name}: {_describe(error, 'return value')}")) from None
+            raise mark_implicit(
+                Fail(f"invalid result of {self._name}: {describe_error(error, 'return value')}")
+            ) from None
         return None if text == "null" and not in_batch else Result(text)
 
     def _encode_unannotated(self, value: object) -> Result | Unstored:
@@ -273,7 +222,7 @@ class Codec:
         try:
             text = self._formats.result.dump(value)
         except Exception as error:
-            cause = _name_cause(error)
+            cause = name_cause(error)
             remedy = advise_on_type(cause, "return plain data, or nothing")
             return Unstored(f"{type(value).__name__} cannot be converted to JSON ({cause}): {remedy}")
         try:
@@ -297,32 +246,3 @@ def _is_unbound_class_method(function: Callable[..., Any]) -> bool:
     is_in_class = bool(scope) and not scope.endswith("<locals>")
     first = next(iter(read_signature(function).parameters.values()), None)
     return is_in_class and first is not None and first.name == "cls" and first.annotation is first.empty
-
-
-def _name_cause(error: Exception) -> str:
-    """Return the name of the type that pydantic could not serialize, or else the name of the error's class.
-
-    The error's message is not returned, because it may quote a value.
-    """
-    message = str(error) if isinstance(error, PydanticSerializationError) else ""
-    match = re.search(r"Unable to serialize unknown type: <class '([\w.<>]+)'>$", message)
-    return match[1] if match else type(error).__name__
-
-
-def _describe(error: Exception, subject: str, *, redact: bool = True) -> str:
-    """Name the invalid fields. With `redact`, omit the messages that can quote a value, such as a validator's own."""
-    if isinstance(error, ChangedValue):
-        return str(error)
-    if not isinstance(error, ValidationError):
-        cause = _name_cause(error)
-        problem = cause if redact else str(error)
-        remedy = advise_on_type(cause, "annotate it with a type that pydantic can convert")
-        return f"{subject}: cannot be sent as JSON ({problem}): {remedy}"
-    problems = []
-    for item in error.errors()[:5]:
-        message = item["msg"]
-        if redact and item.get("ctx", {}).keys() & {"error", "tag"}:
-            message = item["type"]
-        location = ".".join(map(str, item["loc"])) or subject
-        problems.append(f"{location}: {message}" if location else message)
-    return f"{'; '.join(problems)}: make the value and the annotation agree"

@@ -36,7 +36,7 @@ from shampoo_queue.django.payloads import (
 )
 from shampoo_queue.django.policies import list_cron_tasks, pick
 from shampoo_queue.util.shortening import format_traceback, summarize_error
-from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result, django_connections
+from shampoo_queue.worker import Defer, Fail, Job, JobResult, Lost, Release, Result, Suspended, django_connections
 from shampoo_queue.worker.handler_results import trim_traceback
 from shampoo_queue.worker.handlers import DEFAULT_BACKOFF, Handler, RetryFilter, backoff_seconds
 from shampoo_queue.worker.invoke import call_unwrapping
@@ -191,7 +191,7 @@ def run_task(job: Job) -> Result:
     api.signals.task_started.send_robust(type(backend), task_result=result)
     try:
         value = call_unwrapping(_call, result)
-    except Defer, Fail, Release, Lost:
+    except Defer, Fail, Release, Lost, Suspended:
         raise
     except BaseException as error:
         options = backend.config.for_task(result.task.module_path)

@@ -15,6 +15,7 @@ from shampoo_queue.worker.hooks import JobResult, WorkerFailed
 from shampoo_queue.worker.invoke import current_job
 from shampoo_queue.worker.job import Defer, Fail, Job, Lost, Release, Result
 from shampoo_queue.worker.telemetry import RunningJob, Stats
+from shampoo_queue.worker.values import Suspended
 from shampoo_queue.worker.worker import Worker
 
 __all__ = [
@@ -28,6 +29,7 @@ __all__ = [
     "Result",
     "RunningJob",
     "Stats",
+    "Suspended",
     "Worker",
     "WorkerFailed",
     "current_job",

@@ -15,7 +15,7 @@ from typing import Any
 
 from shampoo_queue.client import Shampoo
 from shampoo_queue.contract import JobClaimResult, JobCompleteResult, JobInfo, limit
-from shampoo_queue.contract.errors import BatchNotFound, ToolError
+from shampoo_queue.contract.errors import BatchNotFound, JobNotFound, ToolError
 from shampoo_queue.operations.jobs.claim_spec import ClaimSpec
 from shampoo_queue.operations.jobs.outcomes import JobOutcome
 from shampoo_queue.operations.jobs.waiting import claim_or_register
@@ -29,14 +29,17 @@ from shampoo_queue.worker.hooks import Hooks, JobResult
 from shampoo_queue.worker.inline_lease import InlineLeaseHandle
 from shampoo_queue.worker.inline_loops import Loops
 from shampoo_queue.worker.invoke import invoke, invoke_async
-from shampoo_queue.worker.job import Job
+from shampoo_queue.worker.job import Job, flatten_group
 from shampoo_queue.worker.lease_handle import find_running_loop
 from shampoo_queue.worker.runtime.project_scope import is_several
 from shampoo_queue.worker.runtime.reporter import call_hook
 from shampoo_queue.worker.telemetry import log, log_failure, warn_of_past_delay
+from shampoo_queue.worker.values import Suspended
 
 MAX_SKIPS = 1000
 MAX_SKIP_WHILE_RUNNING_MS = limit("lease_max") * 1000 // 2
+# What a job may raise. Other exceptions, such as Ctrl-C, end the test.
+JOB_ERRORS = (Exception, SystemExit, asyncio.CancelledError, Suspended)
 
 RunCoroutine = Callable[[Coroutine[Any, Any, HandlerResult]], HandlerResult]
 
@@ -70,6 +73,8 @@ class InlineWorker:
         self._changed = threading.Condition()
         self._running: dict[str, JobClaimResult] = {}
         self._waiting: set[str] = set()  # the running jobs that wait for the result of another
+        self._receivers: dict[str, bool] = {}  # the jobs that wait for a message, and whether each has a timeout
+        self._kinds_due_ms: dict[str, float] = {}  # when each `Defer.kind_delay_seconds` ends, by the queue's clock
 
     def drain(self, seconds: float = inf, *, until: str | None = None) -> list[JobInfo]:
         """Run jobs, including those that they enqueue.
@@ -78,7 +83,8 @@ class InlineWorker:
 
         Args:
             seconds: How far the queue's clock advances. By default, as far as delays and retries require.
-                Schedules fire only if it is given, because they never end.
+                Schedules fire only if it is given, because they never end. A job's wait for a message times out only
+                with this or ``until``.
             until: Stop once the job or batch with this ID has ended.
 
         Returns:
@@ -169,7 +175,7 @@ class InlineWorker:
                     self._running[claim.job_id] = claim
                 elif self._running.keys() - self._waiting:
                     self._changed.wait()
-                elif self._skip_ahead(max_skipped_ms):
+                elif self._skip_ahead(max_skipped_ms, lets_time_out=until is not None):
                     skips += 1
                 else:
                     return
@@ -183,15 +189,20 @@ class InlineWorker:
         raise RuntimeError(f"jobs are still pending after {MAX_SKIPS} delays: limit the time with drain(seconds)")
 
     def _claim(self) -> JobClaimResult:
+        now_ms = time.time() * 1000 + self._skipped_ms
+        self._kinds_due_ms = {kind: due_ms for kind, due_ms in self._kinds_due_ms.items() if due_ms > now_ms}
         kinds = tuple(self._handlers)
         spec = ClaimSpec(1, kinds, (limit("lease_max"),) * len(kinds), projects=self._projects)
+        spec.free = tuple(int(kind not in self._kinds_due_ms) for kind in kinds)
         spec.max_attempts = list_max_attempts(self._handlers.values())
         return self._client.execute(claim_or_register(self._client.caller, spec))
 
-    def _skip_ahead(self, max_skipped_ms: float) -> bool:
+    def _skip_ahead(self, max_skipped_ms: float, lets_time_out: bool) -> bool:
         """Advance the queue's clock to its next timer, and return whether another claim is worth trying."""
         timers = self._command("HMGET", build_key(self._queue.profile, "profile"), "next_due", "next_deadline")
-        next_due = min(float(timer or inf) for timer in timers)
+        next_due = min(float(timer or inf) for timer in (*timers, *self._kinds_due_ms.values()))
+        if max_skipped_ms == inf and next_due >= self._find_end_of_wait(lets_time_out):
+            return False
         needed_ms = next_due - time.time() * 1000
         # Keep the skip from expiring the leases of running jobs: renew them, and skip half a lease at most.
         if self._running:
@@ -204,6 +215,19 @@ class InlineWorker:
             self._skipped_ms = int(target_ms) + 1
             self._command("FUNCTION", "LOAD", "REPLACE", scripts.library().with_clock_ahead(self._skipped_ms))
         return needed_ms <= self._skipped_ms
+
+    def _find_end_of_wait(self, lets_time_out: bool) -> float:
+        """Return the earliest end of a wait for a message that the clock must not reach, so the test can send it."""
+        kept = [job_id for job_id, has_timeout in self._receivers.items() if not (has_timeout and lets_time_out)]
+        due_ms = inf
+        for job_id in kept:
+            with suppress(JobNotFound):
+                job = self._client.job(job_id)
+                if job.waiting_for and job.due_at:
+                    due_ms = min(due_ms, round(job.due_at.timestamp() * 1000))
+                    continue
+            del self._receivers[job_id]
+        return due_ms
 
     def _command(self, *arguments: str) -> Any:
         return self._queue.execute(run_step(Command(arguments)))
@@ -222,17 +246,28 @@ class InlineWorker:
                 result = self._call(handler, job)
             if lease_handle.is_overdue():
                 result = HandlerResult.timed_out(handler)
-            self._finish(claim, job, result, lease_handle)
+            self._finish(claim, job, self._note_waits(claim, result, lease_handle), lease_handle)
         finally:
             with self._changed:
                 if self._running.get(claim.job_id) is claim:  # another drain may have started the next attempt
                     del self._running[claim.job_id]
                 self._changed.notify_all()
 
+    def _note_waits(self, claim: JobClaimResult, result: HandlerResult, handle: InlineLeaseHandle) -> HandlerResult:
+        """Remember what the job or its kind now waits for, and return the result that counts."""
+        with self._changed:
+            if result.kind_delay_seconds:
+                self._kinds_due_ms[claim.kind] = (time.time() + result.kind_delay_seconds) * 1000 + self._skipped_ms
+            if handle.suspension and not handle.is_overdue():
+                self._receivers[claim.job_id] = handle.has_timeout
+                return handle.suspension
+        return result
+
     def _call(self, handler: Handler, job: Job) -> HandlerResult:
         try:
             return HandlerResult.from_value(invoke(handler.function, self._hooks.middleware, job, clean_up=False))
-        except (Exception, SystemExit, asyncio.CancelledError) as error:  # others, such as Ctrl-C, end the test
+        except BaseException as error:
+            _raise_unless_job_error(error)
             return HandlerResult.from_error(error, handler.retry_filter)
 
     async def _call_async(self, handler: Handler, job: Job) -> HandlerResult:
@@ -240,7 +275,8 @@ class InlineWorker:
             async with asyncio.timeout(handler.time_limit):
                 value = await invoke_async(handler.function, self._hooks.middleware, job, clean_up=False)
             return HandlerResult.from_value(value)
-        except (Exception, SystemExit, asyncio.CancelledError) as error:
+        except BaseException as error:
+            _raise_unless_job_error(error)
             return HandlerResult.from_error(error, handler.retry_filter)
 
     def _finish(self, claim: JobClaimResult, job: Job, result: HandlerResult, lease_handle: InlineLeaseHandle) -> None:
@@ -265,3 +301,8 @@ class InlineWorker:
         )
         for on_done in self._hooks.on_done:
             call_hook(on_done, job, report)
+
+
+def _raise_unless_job_error(error: BaseException) -> None:
+    if not all(isinstance(each, JOB_ERRORS) for each in flatten_group(error)):
+        raise error

@@ -1,24 +1,30 @@
 """The lease of a job that an inline worker runs, which calls the queue directly."""
 
 import time
+from collections.abc import Callable
+from typing import Any
 
 from shampoo_queue.client import Client
 from shampoo_queue.contract import JobClaimResult
 from shampoo_queue.contract.errors import ToolError
 from shampoo_queue.contract.results import Progress
+from shampoo_queue.storage.steps import Operation
+from shampoo_queue.worker.claim_handle import CLAIM_ERRORS, ClaimHandle
 from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.job import LeaseHandle, Lost
+from shampoo_queue.worker.job import Lost
 from shampoo_queue.worker.lease_handle import require_no_loop
 from shampoo_queue.worker.log_buffer import LogBuffer
+from shampoo_queue.worker.values import Suspended
 
 
-class InlineLeaseHandle(LeaseHandle):
+class InlineLeaseHandle(ClaimHandle):
     def __init__(self, client: Client, claim: JobClaimResult, handler: Handler) -> None:
         self._claim = claim
         self._client = client
         self._handler = handler
         self._started_at = time.monotonic()
         self._log = LogBuffer(claim)
+        self.has_timeout = False  # whether the job's latest `receive` has one
 
     @property
     def client(self) -> Client:
@@ -54,8 +60,26 @@ class InlineLeaseHandle(LeaseHandle):
             if self._log.send(self._client):
                 return
 
+    def require_no_loop(self, method: str) -> None:
+        require_no_loop(self._handler, method)
+
+    def call[T](self, operation: Callable[..., Operation[T]], *arguments: Any) -> T:
+        try:
+            return self._client.execute(operation(self._client.caller, self._claim, *arguments))
+        except CLAIM_ERRORS as error:
+            raise Lost(error.message) from None
+
+    def check_run(self, is_safe_point: bool) -> None:
+        if self.suspension:
+            raise Suspended(self.suspension.reason)
+        self._raise_if_lost()
+
+    def receive_message(self, name: str, timeout_seconds: float | None) -> str | None:
+        self.has_timeout = timeout_seconds is not None
+        return super().receive_message(name, timeout_seconds)
+
     def check(self) -> None:
-        require_no_loop(self._handler)
+        self.require_no_loop("check")
         self._raise_if_lost()
 
     async def acheck(self) -> None:

@@ -2,17 +2,27 @@
 
 import asyncio
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
+from typing import Any, NoReturn, cast
 
 from shampoo_queue.client import Client
 from shampoo_queue.contract import Progress
 from shampoo_queue.contract.errors import Internal, NotDurable, RequestRejected, ToolError, Unavailable
+from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util.clock import now
+from shampoo_queue.worker.claim_handle import CLAIM_ERRORS, ClaimHandle
 from shampoo_queue.worker.handlers import Handler
-from shampoo_queue.worker.job import Job, LeaseHandle, Lost
+from shampoo_queue.worker.job import Job, Lost
 from shampoo_queue.worker.log_buffer import LogBuffer
 from shampoo_queue.worker.state.leases import EXPIRED, Lease
+from shampoo_queue.worker.state.outbox import SHUTDOWN_REASON
+from shampoo_queue.worker.state.shutdown import Phase, Shutdown
+from shampoo_queue.worker.values import Suspended
+
+RETRY_SECONDS = 0.5  # the pause before a call for a job's values is repeated in an outage
 
 # Guards the creation of a job's `LogBuffer`. All jobs share this lock, which saves creating one for each job.
 _first_log_lock = threading.Lock()
@@ -46,22 +56,23 @@ def find_running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-def require_no_loop(handler: Handler) -> None:
-    """Raise if an async handler calls `Job.check` on an event loop, which the call would block.
+def require_no_loop(handler: Handler, method: str) -> None:
+    """Raise if an async handler calls a method of `Job` on an event loop, which the call would block.
 
     A synchronous handler may call it even with a running loop, because that loop is its own, as with Playwright.
     """
     if handler.runs_in == "async" and find_running_loop():
-        raise RuntimeError("job.check() would block the event loop: await job.acheck() instead")
+        raise RuntimeError(f"job.{method}() would block the event loop: await job.a{method}() instead")
 
 
-class WorkerLeaseHandle(LeaseHandle):
+class WorkerLeaseHandle(ClaimHandle):
     """Calls ``on_lost`` if the handler is the first to find that its job is gone."""
 
-    def __init__(self, lease: Lease, client: Client, on_lost: Callable[[Lease, str], None]) -> None:
+    def __init__(self, lease: Lease, client: Client, on_lost: Callable[[Lease, str], None], shutdown: Shutdown) -> None:
         self._lease = lease
         self._client = client
         self._on_lost = on_lost
+        self._shutdown = shutdown
 
     @property
     def client(self) -> Client:
@@ -86,8 +97,49 @@ class WorkerLeaseHandle(LeaseHandle):
     def write_log(self, data: bytes) -> None:
         write_log(self._lease, data)
 
+    def require_no_loop(self, method: str) -> None:
+        require_no_loop(self._lease.handler, method)
+
+    def call[T](self, operation: Callable[..., Operation[T]], *arguments: Any) -> T:
+        """Outlast an outage for as long as the lease does, so that it does not make a finished step run again."""
+        lease, client = self._lease, self._client
+        resend = None
+        while True:
+            try:
+                return cast(
+                    T, resend() if resend else client.execute(operation(client.caller, lease.claim, *arguments))
+                )
+            except NotDurable as error:  # the primary has applied the call, as for an outcome
+                return cast(T, error.result)
+            except Unavailable as error:
+                resend = partial(client.resend, error) if error.resend else None
+            except CLAIM_ERRORS as error:
+                self._lose(lease.explain_rejection(error, now()))
+            if self.is_lost() or lease.settled:
+                self._raise_lost()
+            time.sleep(RETRY_SECONDS)
+
+    def check_run(self, is_safe_point: bool) -> None:
+        lease = self._lease
+        if self.suspension:
+            raise Suspended(self.suspension.reason)
+        if lease.settled or (self.is_lost() and not lease.interrupted_by_shutdown):
+            self._raise_lost()
+        if lease.interrupted_by_shutdown or (is_safe_point and self._shutdown.phase is not Phase.WORKING):
+            self.suspend(SHUTDOWN_REASON)
+
+    def suspend(self, reason: str, delay_seconds: float = 0.0) -> NoReturn:
+        try:
+            super().suspend(reason, delay_seconds)
+        finally:
+            self._lease.suspension = self.suspension
+
+    def _raise_lost(self) -> NoReturn:
+        self._lease.note_cut_short()
+        raise Lost(self._lease.stop_reason or "the job has ended")
+
     def check(self) -> None:
-        require_no_loop(self._lease.handler)
+        self.require_no_loop("check")
         self._renew_now()
 
     async def acheck(self) -> None:
@@ -96,8 +148,7 @@ class WorkerLeaseHandle(LeaseHandle):
     def _renew_now(self) -> None:
         lease = self._lease
         if lease.stop_reason or lease.settled:
-            lease.note_cut_short()
-            raise Lost(lease.stop_reason or "the job has ended")
+            self._raise_lost()
         sent_at = now()
         try:
             # Treat `NotDurable` as success, because the Redis primary has applied the renewal.
@@ -112,8 +163,7 @@ class WorkerLeaseHandle(LeaseHandle):
         else:
             lease.extend(sent_at)
         if lease.stop_reason:
-            lease.note_cut_short()
-            raise Lost(lease.stop_reason)
+            self._raise_lost()
 
     def _lose(self, reason: str) -> None:
         if not self._lease.stop_reason:

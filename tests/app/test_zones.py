@@ -12,7 +12,7 @@ import pytest
 from pydantic import AfterValidator, AwareDatetime, BaseModel, ConfigDict, Field, RootModel
 
 from shampoo_queue import App
-from shampoo_queue.app import zones
+from shampoo_queue.serialization import zones
 from tests.app.helpers import describe, echo_of
 
 pytestmark = pytest.mark.usefixtures("inline")

@@ -8,7 +8,7 @@ from typing import Any, Literal, NamedTuple
 import orjson
 
 from shampoo_queue.contract import JobClaimResult, limit
-from shampoo_queue.contract.errors import InvalidArgument, MessageRefused
+from shampoo_queue.contract.errors import InvalidArgument, MessageRefused, NotDurable
 from shampoo_queue.contract.results import JobLoadResult, JobSaveResult, JobSendResult
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import (
@@ -170,7 +170,10 @@ def receive_text(caller: Caller, claim: JobClaimResult, name: str, timeout_secon
     """Return a claimed job's message, or how long the job must wait for it. The first wait starts the timeout."""
     timeout_ms = "" if timeout_seconds is None else str(encode_delay("timeout", timeout_seconds))
     arguments = encode_id(claim.job_id), check_fence(require_fence(claim)), check_value_name(name), timeout_ms
-    _effect, status, detail = yield from caller.run_script("job_receive", *arguments)
+    try:
+        _effect, status, detail = yield from caller.run_script("job_receive", *arguments)
+    except NotDurable as error:  # a wait that a failover undoes starts again
+        _effect, status, detail = error.result
     if status == b"waiting":
         return Receipt("waiting", seconds_left=int(detail) / 1000)
     return Receipt(status.decode(), decode_text(detail))

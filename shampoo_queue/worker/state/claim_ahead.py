@@ -103,6 +103,10 @@ class WaitingLine:
             del self._queues[lease.handler]
         return lease
 
+    def take_kind(self, handler: Handler) -> list[Lease]:
+        """Remove and return the jobs of one kind."""
+        return [lease for _, _, lease in self._queues.pop(handler, ())]
+
     def take_all(self) -> list[Lease]:
         """Remove and return every job."""
         leases = [lease for queue in self._queues.values() for _, _, lease in queue]

@@ -15,7 +15,7 @@ from zoneinfo import ZoneInfo
 from pydantic import TypeAdapter
 from pydantic_core import TzInfo
 
-from shampoo_queue.app.nesting import Path, map_leaves
+from shampoo_queue.serialization.nesting import Path, map_leaves
 
 MAX_TABLE_BYTES = 8 * 2**20  # after decompression
 

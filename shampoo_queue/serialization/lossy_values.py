@@ -6,8 +6,8 @@ from typing import Any
 
 from pydantic import SecretBytes
 
-from shampoo_queue.app.comparison import ChangedValue
-from shampoo_queue.app.nesting import Path, map_leaves
+from shampoo_queue.serialization.comparison import ChangedValue
+from shampoo_queue.serialization.nesting import Path, map_leaves
 
 _SUBJECT = "return value"
 

@@ -13,7 +13,7 @@ from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 from pydantic import BaseModel
 
-from shampoo_queue.app.markers import COMPUTED, UNSET
+from shampoo_queue.serialization.markers import COMPUTED, UNSET
 from shampoo_queue.util.type_names import advise_on_type, name_type
 
 # Integers of up to this many bits skip the JSON round-trip check. The JSON parser rejects only far larger ones.

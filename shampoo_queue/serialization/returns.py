@@ -1,0 +1,75 @@
+"""The JSON format of whatever a callable returns, as for the result of a job's step."""
+
+import inspect
+from annotationlib import Format as AnnotationFormat
+from annotationlib import get_annotations
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import lru_cache, partial
+from types import SimpleNamespace
+from typing import Any, get_args, get_origin, get_type_hints
+
+from shampoo_queue.serialization.comparison import build_exact_test, check_same
+from shampoo_queue.serialization.formats import Format, describe_error
+
+
+class Unconvertible(ValueError):
+    """An annotation has no JSON format, or a value does not fit it. The message quotes no value."""
+
+
+class ReturnFormat:
+    """Encodes and decodes the values of one annotation. Both raise `Unconvertible`."""
+
+    def __init__(self, hint: Any) -> None:
+        self._hint = hint
+        self._format = Format(hint)
+        self._is_exact = build_exact_test(hint)
+
+    def encode(self, value: object) -> str:
+        """Return JSON that `decode` turns into the same value."""
+        try:
+            if self._is_exact(value):
+                return self._format.dump(value)
+            return self._format.encode(value, partial(check_same, value, path="return value", hint=self._hint))
+        except Exception as error:  # encoding runs the application's own validators and serializers
+            raise Unconvertible(describe_error(error, "return value")) from None
+
+    def decode(self, text: str) -> Any:
+        """Return the value in some JSON."""
+        try:
+            return self._format.decode(text)
+        except ValueError as error:
+            raise Unconvertible(describe_error(error, "return value")) from None
+
+
+_build_cached = lru_cache(maxsize=256)(ReturnFormat)
+
+
+def find_format(function: Callable[..., Any]) -> ReturnFormat:
+    """Return the format of a callable's return annotation, or of plain JSON if it has none. Raises `Unconvertible`."""
+    try:
+        hint = _read_return_type(function)
+        try:
+            return _build_cached(hint)
+        except TypeError:  # the metadata in an `Annotated` need not be hashable
+            return ReturnFormat(hint)
+    except Exception as error:  # evaluating an annotation runs application code
+        problem = str(error).partition("\n")[0].partition(". ")[0].removesuffix(".")
+        advice = "annotate it with a type that pydantic can convert to JSON, available at module level at run time"
+        raise Unconvertible(f"{problem}: {advice}") from None
+
+
+def _read_return_type(function: Any) -> Any:
+    while isinstance(function, partial):
+        function = function.func
+    function = inspect.unwrap(function)
+    if isinstance(function, type):
+        return function
+    if not inspect.isroutine(function):
+        function = inspect.unwrap(type(function).__call__)
+    # Resolve only this annotation. Those of the parameters may use names that are imported only for type checking.
+    annotation = get_annotations(function, format=AnnotationFormat.FORWARDREF).get("return", Any)
+    holder = SimpleNamespace(__annotations__={"return": annotation})
+    hint = get_type_hints(holder, getattr(function, "__globals__", {}), include_extras=True)["return"]
+    if get_origin(hint) in (Awaitable, Coroutine):
+        return get_args(hint)[-1]
+    return hint

@@ -1,0 +1,52 @@
+"""What the lease handles of a worker and of `App.testing` share: the calls for a job's values and messages."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NoReturn
+
+from shampoo_queue.contract.errors import JobAlreadyTerminal, JobNotClaimed, JobNotFound, LeaseExpired, Unauthenticated
+from shampoo_queue.operations.jobs.values import load_texts, receive_text, save_text
+from shampoo_queue.storage.steps import Operation
+from shampoo_queue.worker.handler_results import HandlerResult
+from shampoo_queue.worker.job import LeaseHandle, Lost
+from shampoo_queue.worker.values import Suspended
+
+CLAIM_ERRORS = (JobNotFound, JobNotClaimed, JobAlreadyTerminal, LeaseExpired, Unauthenticated)  # these lose the job
+
+
+class ClaimHandle(LeaseHandle):
+    """The handle of a job that was claimed from a queue.
+
+    Attributes:
+        suspension: The run's result once `Suspended` has been raised, whatever the handler does afterwards.
+    """
+
+    suspension: HandlerResult | None = None
+
+    def call[T](self, operation: Callable[..., Operation[T]], *arguments: Any) -> T:
+        """Run an operation that takes the caller and the claim. Raises `Lost` for any of `CLAIM_ERRORS`."""
+        raise NotImplementedError
+
+    def load_values(self) -> dict[str, str]:
+        return self.call(load_texts)
+
+    def store_value(self, name: str, text: str, is_step: bool) -> None:
+        self.call(save_text, name, text, is_step)
+
+    def receive_message(self, name: str, timeout_seconds: float | None) -> str | None:
+        # Do not let `Lost` out. `except Exception` would catch it, and the handler would go on without its message.
+        with suppress(Lost):
+            status, text, seconds_left = self.call(receive_text, name, timeout_seconds)
+            if status == "waiting":
+                self.suspend(f"waiting for the message {name!r}", seconds_left)
+            self.check_run(is_safe_point=False)
+            return text if status == "message" else None
+        raise Suspended("this attempt has ended")
+
+    def suspend(self, reason: str, delay_seconds: float = 0.0) -> NoReturn:
+        """Decide that the job is deferred, and leave the handler. Of several delays, the shortest counts."""
+        if self.suspension is None or delay_seconds < self.suspension.delay_seconds:
+            self.suspension = HandlerResult(
+                "defer", reason=reason, delay_seconds=delay_seconds, keep_place=True, started=True, is_explicit=True
+            )
+        raise Suspended(reason)

@@ -1,0 +1,109 @@
+"""One run's view of its job's values, steps and messages, behind `Job.save`, `load`, `step` and `receive`."""
+
+import json
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from shampoo_queue.contract import safe_name
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.option_types import Duration, to_seconds
+from shampoo_queue.operations.calls.arguments import encode_delay
+from shampoo_queue.operations.jobs.values import check_text, check_value_name, encode_plain
+
+
+class Suspended(BaseException):
+    """Leaves a handler whose job goes back to the queue, to wait for a message or because its worker is stopping.
+
+    Raised by `Job.receive`, `Job.save` and `Job.step`. It is no `Exception`, so that ``except Exception`` lets it pass.
+    Catching it changes nothing: the job still goes back, without using an attempt.
+    """
+
+
+class ValueChannel:
+    """The calls that reach a job's stored values. This base class serves jobs without a queue, and stores nothing."""
+
+    def load_values(self) -> dict[str, str]:
+        """Return the JSON of all that is stored, by names such as ``step:quote``."""
+        return {}
+
+    def store_value(self, name: str, text: str, is_step: bool) -> None:
+        """Store some JSON."""
+
+    def receive_message(self, name: str, timeout_seconds: float | None) -> str | None:
+        """Return a message's JSON, or None after its timeout. Otherwise raise `Suspended`."""
+        raise RuntimeError("job.receive() needs a queue: enqueue the job, in a test within app.testing()")
+
+    def check_run(self, is_safe_point: bool) -> None:
+        """Raise `Suspended` or `Lost` if the run must end here. A stopping worker ends it only at a safe point."""
+
+
+class RunValues:
+    """Reads all values at their first use, so that a run skips any number of finished steps with one call.
+
+    That copy stays right, because only the job's current claim can write, and a message never changes.
+    """
+
+    def __init__(self, channel: ValueChannel) -> None:
+        self._channel = channel
+        self._texts: dict[str, str] = {}
+        self._lock = threading.Lock()
+        self._is_loaded = False
+        self._step_names: set[str] = set()
+
+    def _find(self, sort: str, name: str) -> str | None:
+        check_value_name(name)
+        with self._lock:
+            if not self._is_loaded:
+                self._texts = self._channel.load_values() | self._texts
+                self._is_loaded = True
+            return self._texts.get(f"{sort}:{name}")
+
+    def _store(self, sort: str, name: str, text: str) -> None:
+        self._channel.store_value(check_value_name(name), text, sort == "step")
+        with self._lock:
+            self._texts[f"{sort}:{name}"] = text
+        self._channel.check_run(is_safe_point=True)
+
+    def save(self, name: str, value: Any) -> None:
+        """Store plain JSON."""
+        self._store("value", name, encode_plain(value))
+
+    def load(self, name: str, default: Any) -> Any:
+        """Return a new copy of a saved value."""
+        text = self._find("value", name)
+        return default if text is None else json.loads(text)
+
+    @contextmanager
+    def using_step_name(self, name: str) -> Iterator[None]:
+        """Reserve a step's name for this run. If the block raises, free the name, so that the step may be repeated."""
+        check_value_name(name)
+        with self._lock:
+            if name in self._step_names:
+                advice = 'give each step its own name, such as f"row {number}"'
+                raise InvalidArgument(f"this run already has a step {safe_name(name)}: {advice}")
+            self._step_names.add(name)
+        try:
+            yield
+        except BaseException:
+            self._step_names.discard(name)
+            raise
+
+    def begin_step(self, name: str) -> str | None:
+        """Return a finished step's result as JSON, or None if its function must run."""
+        text = self._find("step", name)
+        self._channel.check_run(is_safe_point=text is not None)
+        return text
+
+    def end_step(self, name: str, text: str) -> None:
+        """Store a step's result."""
+        self._store("step", name, check_text(text))
+
+    def receive(self, name: str, timeout: Duration | None) -> Any:
+        """Return a message, or raise `TimeoutError` or `Suspended`."""
+        seconds = None if timeout is None else encode_delay("timeout", to_seconds(timeout)) / 1000
+        text = self._channel.receive_message(check_value_name(name), seconds)
+        if text is None:
+            raise TimeoutError(f"the message {safe_name(name)} did not arrive in time")
+        return json.loads(text)

@@ -1,0 +1,158 @@
+"""Steps, saved values and messages of typed jobs, as a user's own tests see them."""
+
+import asyncio
+from collections.abc import Callable
+from datetime import timedelta
+from decimal import Decimal
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from shampoo_queue import App, Defer, current_job, errors
+
+if TYPE_CHECKING:
+    from fractions import Fraction
+
+
+def price(_ratio: Fraction | None = None) -> tuple[Decimal, set[int]]:
+    return Decimal("1.50"), {1}
+
+
+class Shop:
+    def __call__(self) -> Decimal:
+        return Decimal("1.50")
+
+    def price(self) -> "Decimal":  # noqa: UP037
+        return Decimal("1.50")
+
+
+def misannotated() -> int:
+    return "secret"  # type: ignore[return-value]
+
+
+def connect() -> Shop:
+    raise AssertionError("a step whose result could never be stored must not run")
+
+
+@pytest.fixture
+def app() -> App:
+    return App()
+
+
+@pytest.mark.parametrize("function", [price, partial(price, None), Shop(), Shop().price, lambda: {"a": [None]}, list])
+def test_step_comes_back_unchanged_after_an_error_and_a_deferral(app: App, function: Callable[[], Any]) -> None:
+    seen = []
+
+    @app.job
+    def work() -> None:
+        seen.append(current_job().step("price", function))
+        if len(seen) < 3:
+            raise (OSError, Defer)[len(seen) - 1]
+
+    with app.testing():
+        work.enqueue().result()
+    assert repr(seen) == repr([function()] * 3)
+
+
+@pytest.mark.parametrize(
+    "function", [misannotated, connect, lambda: (1,), lambda: "x" * 2**20, partial(asyncio.sleep, 0)]
+)
+def test_step_that_cannot_be_stored_fails_without_a_retry(app: App, function: Callable[[], Any]) -> None:
+    @app.job
+    def work() -> None:
+        current_job().step("bad", function)
+
+    with app.testing():
+        handle = work.enqueue()
+        with pytest.raises(errors.JobFailed, match="the step 'bad'") as failure:
+            handle.result()
+        assert handle.info().attempts == 1 and "secret" not in failure.value.reason
+
+
+def test_step_name_is_used_once_unless_its_function_raised(app: App) -> None:
+    @app.job
+    def work() -> int:
+        job = current_job()
+        with pytest.raises(ValueError, match="invalid literal"):
+            job.step("parse", int, "x")
+        number = job.step("parse", int, "7")
+        with pytest.raises(errors.InvalidArgument, match="already has a step 'parse'"):
+            job.step("parse", int, "8")
+        with pytest.raises(errors.InvalidArgument, match="plain JSON"):
+            job.save("parse", (1,))
+        job.save("parse", [number])
+        job.load("parse").clear()
+        return int(job.load("parse")[0])
+
+    assert work() == 7  # without a queue
+    with app.testing():
+        assert work.enqueue().result() == 7
+
+
+def test_drain_leaves_a_job_waiting_until_its_message_or_the_given_time(app: App) -> None:
+    @app.job(max_attempts=1)
+    def refund() -> Any:
+        job = current_job()
+        try:
+            return job.receive("approval", timeout=timedelta(days=3))
+        except TimeoutError:
+            return job.receive("escalation")
+
+    with app.testing() as worker:
+        approved, late = refund.enqueue(), refund.enqueue()
+        assert [job.waiting_for for job in worker.drain()] == ["approval"] * 2
+        worker.drain(timedelta(days=2).total_seconds())
+        approved.send("approval", {"by": "ada"})
+        assert approved.result() == {"by": "ada"}
+        assert late.info().waiting_for == "approval"
+        with pytest.raises(TimeoutError):
+            late.result()
+        assert late.info().waiting_for == "escalation"
+        with pytest.raises(errors.MessageRefused):
+            late.send("approval", "too late")
+        late.send("escalation")
+        assert late.result() is None
+
+
+def test_async_job_waits_for_two_messages_at_once(app: App) -> None:
+    @app.job
+    async def release() -> list[Any]:
+        job = current_job()
+        with pytest.raises(RuntimeError, match=r"await job\.asave"):
+            job.save("n", 1)
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(job.areceive(name)) for name in ("legal", "security")]
+        return [task.result() for task in tasks]
+
+    async def main() -> list[Any]:
+        handle = await release.aenqueue()
+        for name in ("security", "legal"):
+            assert [job.status for job in await worker.adrain()] == ["delayed"]
+            await handle.asend(name, name)
+        return await handle.aresult()
+
+    with app.testing() as worker:
+        assert asyncio.run(main()) == ["legal", "security"]
+
+
+def test_kind_delay_holds_back_only_its_kind(app: App) -> None:
+    calls: list[str] = []
+
+    @app.job
+    def ask(name: str) -> None:
+        calls.append(name)
+        if len(calls) == 1:
+            raise Defer(kind_delay_seconds=30)
+
+    @app.job
+    def other() -> None:
+        calls.append("other")
+
+    with app.testing() as worker:
+        ask.enqueue_many([("first",), ("second",)])
+        other.enqueue()
+        worker.drain(20)
+        assert calls == ["first", "other"]
+        worker.drain()
+    assert calls == ["first", "other", "second", "first"]

@@ -1,0 +1,163 @@
+"""Jobs that resume from their values and steps, and wait for messages."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from shampoo_queue import errors
+from shampoo_queue.operations.jobs.values import save_text
+from shampoo_queue.storage.steps import Operation
+from shampoo_queue.worker import Defer, Job, Lost, Suspended, Worker, claim_handle, lease_handle
+from tests.support.servers import wait_until
+from tests.worker import resuming
+from tests.worker.helpers import Harness, each_pool
+
+
+def make_refunder(pool: Any) -> Worker:
+    worker = Worker()
+    worker.handles("k", runs_in=pool, concurrency=1, attempts=1)(
+        resuming.arefund if pool == "async" else resuming.refund
+    )
+    return worker
+
+
+def make_worker(handler: Callable[[Job], Any]) -> Worker:
+    worker = Worker()
+    worker.handles("k")(handler)
+    return worker
+
+
+@each_pool
+def test_waiting_job_holds_no_slot_and_resumes_with_its_message(harness: Harness, pool: str, tmp_path: Path) -> None:
+    waiting, early = harness.create(str(tmp_path)), harness.create(str(tmp_path))
+    harness.conductor.send(early, "approval", "early")
+    with harness.run(make_refunder(pool)):
+        assert harness.wait(early).result == '["early",1]'
+        job = harness.job(waiting)
+        assert (job.status, job.waiting_for, job.attempts) == ("delayed", "approval", 0)
+        assert 3_500 < harness.delay_seconds(waiting) <= 3_600
+        harness.conductor.send(waiting, "approval", {"by": "ada"})
+        assert harness.wait(waiting).result == '[{"by":"ada"},2]'
+    assert (tmp_path / "calls").read_text() == "xx"
+
+
+@each_pool
+def test_stopping_worker_stores_the_step_and_gives_back_an_only_attempt(
+    harness: Harness, pool: str, tmp_path: Path
+) -> None:
+    (tmp_path / "hold").touch()
+    options: dict[str, Any] = {"kind": "k", "project": "p", "max_attempts": 1, "ttl_seconds": 600}
+    job_id = harness.conductor.enqueue(payload=[str(tmp_path)], **options).job_id
+    harness.conductor.send(job_id, "approval", True)
+    with harness.run(make_refunder(pool)) as run:
+        wait_until((tmp_path / "calls").exists, "the step runs")
+        run.worker.stop()
+        (tmp_path / "hold").unlink()
+        assert run.join().deferred == 1
+    job = harness.job(job_id)
+    assert (job.status, job.attempts, job.start_by) == ("queued", 0, None)
+    harness.burst(make_refunder(pool))
+    assert (harness.job(job_id).result, (tmp_path / "calls").read_text()) == ("[true,1]", "x")
+
+
+def test_swallowed_suspension_still_defers_and_starts_no_step(harness: Harness) -> None:
+    steps: list[int] = []
+
+    def handle(job: Job) -> str:
+        with suppress(BaseException):
+            job.receive("approval")
+        with suppress(BaseException):
+            job.step("pay", steps.append, 1)
+        return "paid"
+
+    job_id = harness.create()
+    assert harness.burst(make_worker(handle)).deferred == 1
+    assert (harness.job(job_id).waiting_for, steps) == ("approval", [])
+
+
+def test_message_between_the_wait_and_the_deferral_is_not_lost(harness: Harness) -> None:
+    def handle(job: Job) -> Any:
+        try:
+            return [job.receive("approval")]
+        finally:
+            harness.conductor.send(job.job_id, "approval", 7)
+
+    job_id = harness.create()
+    harness.burst(make_worker(handle))
+    assert harness.job(job_id).result == "[7]"
+
+
+def test_late_worker_stores_nothing_and_gets_no_message(harness: Harness) -> None:
+    raised: list[type] = []
+    steps: list[int] = []
+
+    def handle(job: Job) -> None:
+        job.load("n")
+        harness.conductor.send(job.job_id, "go")
+        harness.conductor.cancel(job.job_id)
+        for call in (lambda: job.save("n", 1), lambda: job.step("s", steps.append, 1), lambda: job.receive("go")):
+            try:
+                call()
+            except BaseException as error:
+                raised.append(type(error))
+
+    job_id = harness.create()
+    assert harness.burst(make_worker(handle)).lost == 1
+    assert (raised, steps) == ([Lost, Lost, Suspended], [])
+    assert harness.conductor.call("job_load", {"job_id": job_id})["values"] == {}
+
+
+def test_save_outlasts_an_outage(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    outages = [errors.Unavailable("down")] * 2
+
+    def save_after_outages(*arguments: Any) -> Operation[None]:
+        if outages:
+            raise outages.pop()
+        return save_text(*arguments)
+
+    monkeypatch.setattr(claim_handle, "save_text", save_after_outages)
+    monkeypatch.setattr(lease_handle, "RETRY_SECONDS", 0.001)
+    job_id = harness.create()
+    harness.burst(make_worker(lambda job: job.save("n", list(range(30_000)))))
+    assert harness.events(job_id) == ["created", "claimed", "saved", "completed"]
+
+
+@pytest.mark.direct_only
+def test_every_step_costs_one_script_and_skipping_them_costs_one_in_all(harness: Harness) -> None:
+    costs: list[int] = []
+
+    def handle(job: Job) -> None:
+        before = harness.script_calls()
+        for number in range(200):
+            job.step(f"step {number}", abs, number)
+        costs.append(harness.script_calls() - before)
+        if len(costs) == 1:
+            harness.conductor.send(job.job_id, "other")
+            job.receive("never")
+
+    harness.create()
+    harness.burst(make_worker(handle))
+    first, second = costs
+    assert 200 < first < 220 and second < 20  # the rest are the worker's own calls
+
+
+def test_worker_that_backs_off_a_kind_leaves_its_jobs_to_others(harness: Harness) -> None:
+    calls: list[str] = []
+
+    def call_provider(job: Job) -> None:
+        calls.append(job.job_id)
+        raise Defer(kind_delay_seconds=600)
+
+    worker = Worker()
+    worker.handles("k", concurrency=1)(call_provider)
+    worker.handles("other")(lambda _job: None)
+    first, second = harness.create_many(2)
+    with harness.run(worker):
+        wait_until(lambda: harness.job(first).status == "delayed", "the first job is deferred")
+        assert harness.wait(harness.create(kind="other")).status == "completed"
+        with harness.run(make_worker(lambda _job: None)):
+            assert harness.wait(second).status == "completed"
+    assert calls == [first]
