@@ -136,7 +136,7 @@ class _Snapshot:
     def _describe_function(self, name: str, function: Callable[..., Any]) -> Iterator[str]:
         keyword = "async def" if inspect.iscoroutinefunction(function) else "def"
         for variant in get_overloads(function) or [function]:
-            signature = inspect.signature(variant, annotation_format=Format.STRING)
+            signature = _read_signature(variant)
             parameters = [
                 each.replace(annotation=_Source.of(each.annotation)) for each in signature.parameters.values()
             ]
@@ -162,6 +162,16 @@ class _Source(str):
     @classmethod
     def of(cls, annotation: object) -> object:
         return annotation if annotation is inspect.Signature.empty else cls(annotation)
+
+
+def _read_signature(function: Any) -> inspect.Signature:
+    """Return a signature whose annotations are source text. Those of a `Method` are in its operation."""
+    if not hasattr(function, "__signature__"):
+        return inspect.signature(function, annotation_format=Format.STRING)
+    operation = _read_signature(function.__wrapped__)
+    _, *parameters = operation.parameters.values()
+    result = operation.return_annotation.removeprefix("Operation[").removesuffix("]")
+    return inspect.Signature([function.__signature__.parameters["self"], *parameters], return_annotation=result)
 
 
 def _describe_field(node: ast.AnnAssign) -> str:

@@ -6,9 +6,8 @@ ordinary function for each, which passes the operation to its `execute`.
 
 import functools
 import inspect
-from annotationlib import Format
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, Protocol, overload
+from typing import Any, Concatenate, Protocol, get_args, overload
 
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.calls.remote import AnyOperation
@@ -89,14 +88,19 @@ class Method[**P, T]:
         async def run_async(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Any:
             return await run(self, *args, **kwargs)
 
-        signature = inspect.signature(operation, annotation_format=Format.STRING)
-        first, *parameters = signature.parameters.values()
-        result = signature.return_annotation.removeprefix("Operation[").removesuffix("]")
         function: Any = functools.wraps(operation)(run_async if is_async else run)
-        function.__annotations__ = {each.name: each.annotation for each in parameters} | {"return": result}
-        parameters.insert(0, inspect.Parameter("self", first.kind))
-        function.__signature__ = inspect.Signature(parameters, return_annotation=result)
+        function.__signature__ = signature = self._signature
+        _, *parameters = signature.parameters.values()
+        annotations = {each.name: each.annotation for each in parameters}
+        function.__annotations__ = annotations | {"return": signature.return_annotation}
         return function
+
+    @functools.cached_property
+    def _signature(self) -> inspect.Signature:
+        signature = inspect.signature(self._operation)
+        first, *parameters = signature.parameters.values()
+        (result,) = get_args(signature.return_annotation)
+        return inspect.Signature([inspect.Parameter("self", first.kind), *parameters], return_annotation=result)
 
 
 def _define_methods(cls: type, is_async: bool) -> None:

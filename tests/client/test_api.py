@@ -41,7 +41,7 @@ def test_sync_and_async_classes_have_the_same_documented_methods(sync_class: typ
 
 def test_bound_method_shows_the_signature_of_its_operation(queue: Queue) -> None:
     signature = inspect.signature(queue.shampoo.registry.grant)
-    assert (list(signature.parameters), signature.return_annotation) == (["principal", "project"], "bool")
+    assert (list(signature.parameters), signature.return_annotation) == (["principal", "project"], bool)
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,9 @@ from shampoo_queue.contract import JobClaimResult, JobInfo
 @pytest.mark.parametrize("cls", [Client, AsyncClient])
 def test_method_has_its_own_name_signature_and_docstring(cls: type[Client | AsyncClient]) -> None:
     assert cls.job.__qualname__ == f"{cls.__name__}.job"
-    assert str(inspect.signature(cls.job)) == "(self, job_id: 'str', *, payload: 'bool' = False) -> 'JobInfo'"
+    assert str(inspect.signature(cls.job)) == (
+        "(self, job_id: str, *, payload: bool = False) -> shampoo_queue.contract.results.JobInfo"
+    )
     assert get_type_hints(cls.job) == {"job_id": str, "payload": bool, "return": JobInfo}
     assert "JobNotFound" in str(cls.job.__doc__)
     assert inspect.iscoroutinefunction(cls.job) == (cls is AsyncClient)
