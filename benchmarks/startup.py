@@ -12,7 +12,18 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.harness import BenchmarkError, Options, Row, Table, median_row, run_server
+from benchmarks.harness import (
+    HOST,
+    BenchmarkError,
+    Options,
+    Process,
+    Row,
+    Table,
+    find_free_port,
+    is_listening,
+    median_row,
+    run_server,
+)
 from benchmarks.queues import HERE, QUEUES, install
 
 PAIRS_PER_ROUND = 5
@@ -82,6 +93,7 @@ def measure_startup(options: Options) -> Table:
                 table[f"{option}, against dramatiq --version"] = _compare(
                     shampoo, [option], dramatiq, ["--version"], pairs
                 )
+        table["curl to serve, against call job_claim"] = _compare_curl(shampoo, pairs)
         with run_server(options.server) as other_server:  # the baseline may have another storage schema
             baseline = _set_up_shampoo(options.baseline or HERE.parent, other_server.url, env)
             for name, arguments in AGAINST_BASELINE.items():
@@ -101,6 +113,16 @@ def _set_up_shampoo(checkout: Path, url: str, env: Mapping[str, str]) -> Program
     return program
 
 
+def _compare_curl(shampoo: Program, pairs: int) -> Row:
+    token = subprocess.check_output([*shampoo.command, "token", "issue", "default"], env=shampoo.env, text=True).strip()
+    port = find_free_port()
+    curl = Program(["curl", "--silent", "--fail", "--noproxy", HOST, "--oauth2-bearer", token], HERE, shampoo.env)
+    request = ["--json", "{}", f"http://{HOST}:{port}/v1/tools/job_claim"]
+    with Process([*shampoo.command, "serve", f"--port={port}"], shampoo.env) as serve:
+        serve.wait_for(lambda: is_listening(port))
+        return _compare(curl, request, shampoo, AGAINST_BASELINE["call job_claim"], pairs)
+
+
 def _compare(ours: Program, our_arguments: list[str], theirs: Program, their_arguments: list[str], pairs: int) -> Row:
     """Run two commands in turn, so that both meet the same load, and return the medians."""
     ours.run(*our_arguments)  # compiles the modules
@@ -114,6 +136,7 @@ def _compare(ours: Program, our_arguments: list[str], theirs: Program, their_arg
                 "CPU ms": timing.cpu_ms,
                 "reference CPU ms": reference.cpu_ms,
                 "CPU ratio": timing.cpu_ms / reference.cpu_ms,
+                "wall ms": timing.wall_ms,
                 "wall time ratio": timing.wall_ms / reference.wall_ms,
             }
         )

@@ -153,6 +153,8 @@ def call() -> None:
 
     The result goes to stdout. A claim's fence, and a note if the result was replayed, go to stderr.
 
+    Each call starts Python. A script that makes many is far faster with curl to `shampoo serve`.
+
     \b
     Examples, in which JOB_ID and FENCE come from the claim:
       shampoo call job_enqueue --kind resize --payload '{"width": 640}'
