@@ -148,6 +148,9 @@ async function run(job, graceOver) {
     console.error(`job ${job.id.job_id} ${await report(job, tool, outcome)}`);
   } catch (error) {
     console.error(`job ${job.id.job_id} lost: ${error.message}`); // it was cancelled, or another worker has it
+    if (error.message.includes("job_already_terminal")) {
+      await report(job, "job_finish", { outcome: "failed" }).catch(console.error); // it has stopped (rule 6)
+    }
   }
   attempt.abort();
   graceOver.removeEventListener("abort", interrupt);

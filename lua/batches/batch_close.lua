@@ -1,11 +1,15 @@
--- Closes a batch, so that it ends once none of its jobs is pending. To cancel it, also cancels some of those jobs; the
--- caller repeats the call while any is left. Needs the same rights as job_cancel.
+-- Closes or cancels a batch, or lifts its cancellation. Needs the same rights as job_cancel. The actions are:
+--   close     the batch ends once none of its jobs is pending
+--   cancel    also cancels some of those jobs (see batch_cancellation.lua)
+--   clear     cancels some more, if the batch is still being cleared
+--   restore   lifts the cancellation; the caller then retries the jobs
 -- Flags:     allow-oom
--- Arguments: batch ID, 'close' or 'cancel'
+-- Arguments: batch ID, action
 -- Reply:     effect (such as 'written'), the batch's row (see batch_views.lua)
 -- Errors:    DENIED, BATCH_NOT_FOUND
 -- Cost:      O(log N) per job, for a bounded number of jobs, and one step of cascade.lua
 -- Retry:     returns the batch as it is now
+local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local BatchCounts = require('engine.lifecycle.batch_counts')
 local BatchUpkeep = require('engine.lifecycle.batch_upkeep')
 local BatchViews = require('engine.views.batch_views')
@@ -16,17 +20,33 @@ local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Script = require('entry.script')
 
-local function close(ctx, batch)
+-- Each action returns whether it has changed anything.
+local Actions = {}
+
+function Actions.close(ctx, batch)
+  if batch.closed_at then
+    return false
+  end
   Batches.set(batch, { closed_at = ctx.now })
   BatchCounts.settle(ctx, batch)
+  return true
 end
 
-local function cancel(ctx, batch)
-  if not batch.closed_at then
-    Batches.set(batch, { closed_at = ctx.now, incomplete = '1' })
+function Actions.clear(ctx, batch)
+  return BatchUpkeep.cancel_jobs(ctx, batch)
+end
+
+function Actions.cancel(ctx, batch)
+  BatchCancellation.accept(ctx, batch)
+  return BatchUpkeep.cancel_jobs(ctx, batch)
+end
+
+function Actions.restore(ctx, batch)
+  if not batch.cancelled then
+    return false
   end
-  Batches.set(batch, { cancelled = '1' })
-  BatchUpkeep.cancel_jobs(ctx, batch)
+  BatchCancellation.lift(ctx, batch)
+  return true
 end
 
 return Script.scoped(Index.buffered(function(ctx, batch_id, action)
@@ -35,12 +55,9 @@ return Script.scoped(Index.buffered(function(ctx, batch_id, action)
     return nil, problem
   end
   -- Report a batch that needs no change as 'replayed', so that the client still checks that the change is durable.
-  if ctx.replay or Batches.has_ended(batch) or action == 'close' and batch.closed_at then
+  if ctx.replay or not Actions[action](ctx, batch) then
     return { 'replayed', BatchViews.row(ctx, batch) }
   end
-
-  local change = action == 'close' and close or cancel
-  change(ctx, batch)
   Idempotency.store(ctx, '')
   Cascade.step(ctx)
   return { 'written', BatchViews.row(ctx, batch) }

@@ -23,6 +23,7 @@ function BatchCommands.show(ctx, input)
     show(ctx, field, fields[field])
   end
   for _, field in ipairs({
+    'stopping',
     'skipped',
     'skipped_pending',
     'skipped_failed',

@@ -3,6 +3,7 @@
 -- `retry_kind` and `retry_batch` do a bounded step, and print a cursor for the next. They go from the oldest job to the
 -- newest, so parents come before their dependents. A cursor starts with the number of the newest event at the first
 -- step. A job that has changed since then is left alone, so a job that fails again is not retried forever.
+local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local Batches = require('engine.store.batches')
 local Calls = require('cli.calls')
 local Events = require('lib.events')
@@ -16,7 +17,7 @@ local DEPENDENT_STATUSES = {
   more = 'more dependents follow when it completes',
   doomed = 'its batch cannot complete',
 }
-local JOB_ERRORS = { PARENT_FAILED = true, UNIQUE_KEY_IN_USE = true, QUOTA_EXCEEDED = true }
+local JOB_ERRORS = { BATCH_CANCELLED = true, PARENT_FAILED = true, UNIQUE_KEY_IN_USE = true, QUOTA_EXCEEDED = true }
 local IS_RETRYABLE = { failed = true, exhausted = true }
 local Retries = {}
 
@@ -66,11 +67,12 @@ local function retry(ctx, step, job)
   if not (job and IS_RETRYABLE[job.status]) or is_new(step, job) then
     return
   end
-  if job.cancelled then
+  if job.cancelled and not (step.names_batch and BatchCancellation.has_cancelled(ctx, job.id)) then
     step.cancelled = step.cancelled + 1
     return
   end
-  local reply, code = Calls.try(ctx, require('manage.job_requeue'), 'operator', job.id, '')
+  local selection = step.names_batch and '' or 'filtered'
+  local reply, code = Calls.try(ctx, require('manage.job_requeue'), 'operator', job.id, '', '0', '', selection)
   if JOB_ERRORS[code] then
     return note(step, job.id, code:lower())
   end
@@ -134,6 +136,10 @@ end
 function Retries.batch(ctx, input)
   Calls.run(ctx, require('batches.batch_get'), 'operator', input.id)
   local step, from = begin(ctx, input.cursor, '%d+')
+  step.names_batch = true
+  if not from then
+    Calls.run(ctx, require('batches.batch_close'), 'operator', input.id, 'restore')
+  end
   -- A job whose last lease has expired joins the batch's failures only when that timer is handled.
   Calls.run(ctx, require('manage.job_expire'))
   local key = Batches.jobs_key(ctx, { id = input.id }, 'failed')

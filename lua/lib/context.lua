@@ -64,7 +64,7 @@
 --                         sure that an idle worker polls for the next timer
 -- index.lua
 --   created               the queue and the event of each new job of a bulk call, for listing_index.lua
---   next_deadline         no waiting job's `ttl_seconds` end before this time
+--   next_deadline         no waiting job's `ttl_seconds`, and no stopping job's lease, end before this time
 -- timers.lua
 --   promoted              whether this call has promoted due jobs, which it does only once
 --   kinds_to_wake         the kinds whose slot timers were due

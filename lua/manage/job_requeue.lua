@@ -2,12 +2,14 @@
 -- the same rights as job_cancel.
 -- Flags:     allow-oom
 -- Arguments: job ID; the job's expected fence ('0' if it was never claimed, '' for any); optionally the expected number
---            of the job's last event ('0' for any), and 'from_start' to drop its values
+--            of the job's last event ('0' for any); 'from_start' to drop its values; 'filtered' if the caller has
+--            named neither the job nor its batch
 -- Reply:     effect (such as 'written'); the report of revival.lua
 -- Errors:    DENIED, JOB_NOT_FOUND, LEASE_EXPIRED, JOB_NOT_RETRYABLE, JOB_CHANGED, PARENT_FAILED, UNIQUE_KEY_IN_USE,
---            QUOTA_EXCEEDED
+--            QUOTA_EXCEEDED, BATCH_CANCELLED
 -- Cost:      O(log N), one step of revival.lua, and one of cascade.lua
 -- Retry:     returns the first result
+local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local Cascade = require('engine.lifecycle.cascade')
 local Guards = require('entry.guards')
 local Idempotency = require('lib.idempotency')
@@ -18,7 +20,7 @@ local Script = require('entry.script')
 local Transitions = require('engine.lifecycle.transitions')
 local Values = require('engine.store.values')
 
-local function requeue(ctx, job, fence, event, from_start)
+local function requeue(ctx, job, fence, event, from_start, selection)
   local is_retryable = job.state == 'failed' or Records.is_exhausted(ctx, job)
   -- A parent's retry has brought the job back already. Its own retry succeeds once, even if it has run since, so that a
   -- script can retry a parent and then the dependents that it saw fail.
@@ -36,6 +38,11 @@ local function requeue(ctx, job, fence, event, from_start)
   if Guards.has_changed_since(job, event) then
     return nil, 'JOB_CHANGED'
   end
+  -- The only filter that selects a job which its batch has cancelled is the cause, and that names the batch.
+  local cancelled_batch = BatchCancellation.find(ctx, job)
+  if cancelled_batch and selection == 'filtered' and not BatchCancellation.has_cancelled(ctx, job.id) then
+    return nil, 'BATCH_CANCELLED'
+  end
   local problem = Revival.admit(ctx, job)
   if problem then
     return nil, problem
@@ -45,6 +52,9 @@ local function requeue(ctx, job, fence, event, from_start)
   Transitions.requeue(ctx, job)
   if from_start == 'from_start' then
     Values.drop(ctx, job)
+  end
+  if cancelled_batch then
+    BatchCancellation.spare(ctx, cancelled_batch, job)
   end
   local report = Revival.step(ctx)
   Idempotency.store(ctx, report)

@@ -15,6 +15,7 @@ local Guards = require('entry.guards')
 local Idempotency = require('lib.idempotency')
 local Index = require('engine.lifecycle.index')
 local Script = require('entry.script')
+local Stopping = require('engine.store.stopping')
 local Transitions = require('engine.lifecycle.transitions')
 local Views = require('engine.views.views')
 
@@ -51,6 +52,7 @@ local function run_now(ctx, job, event)
     resume_group(ctx, job, Groups.drop_stopping)
   end
   if has_timer then
+    Stopping.remove(ctx, job.id) -- the delay may be that of a retry whose cancelled run has not reported its stop
     Transitions.expedite(ctx, job)
   end
   -- A job that is blocked by its parents has no timer yet, so just delete its `due_at`. Do not use

@@ -21,7 +21,7 @@ local try_call = redis.pcall
 -- `held`. So a scan sees the job exactly once, even if such a move happens during the scan.
 local INDEXES = {
   jobs = { 'jobs' },
-  finished = { 'finished:completed', 'finished:failed', 'finished:never_ran', 'held' },
+  finished = { 'finished:completed', 'finished:failed', 'finished:never_ran', 'finished:batch_never_ran', 'held' },
 }
 
 local function add_jobs(ctx, entries, index, after, count)

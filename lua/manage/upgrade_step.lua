@@ -19,6 +19,7 @@ local Dependencies = require('engine.store.dependencies')
 local Finished = require('engine.store.finished')
 local Holders = require('engine.scheduling.holders')
 local Limits = require('limits')
+local Records = require('engine.store.records')
 local SlotTimers = require('engine.scheduling.slot_timers')
 
 local call = redis.call
@@ -112,6 +113,7 @@ end
 local function begin_10(ctx)
   call('HSET', ctx.profile_key, 'schema', 910)
   call('HDEL', ctx.profile_key, 'rates_due')
+  call('UNLINK', Batches.times_key(ctx, 'unfinished'))
   return '0', 1, 1
 end
 
@@ -120,7 +122,24 @@ local function is_log_of_kind(ctx, key)
   return call('HEXISTS', ctx.prefix .. 'rate_limits', key:sub(#ctx.prefix + #'rate_log:' + 1)) == 1
 end
 
+-- Moves a batch's failed job that never ran to the index for such jobs. Returns 1 if that is a change.
+local function separate_batch_job(ctx, key)
+  local state, batch_id = unpack(redis.pcall('HMGET', key, 'state', 'batch_id'))
+  local job = state == 'failed' and batch_id and Records.read(ctx, key:sub(#ctx.prefix + #'job:' + 1))
+  if not job or Finished.index_for(job, state) ~= 'batch_never_ran' then
+    return 0
+  end
+  if call('ZREM', Finished.key(ctx, 'never_ran'), job.id) + call('ZREM', Finished.key(ctx, 'failed'), job.id) == 0 then
+    return 0
+  end
+  Finished.add_to_index(ctx, job, state, job.last_event)
+  return 1
+end
+
 local function convert_key_of_9(ctx, key, family)
+  if family == 'job' then
+    return separate_batch_job(ctx, key)
+  end
   if family == 'rate_log' then
     local name, parts = key:match('^rate_log::(%l+)(.*)', #ctx.prefix + 1)
     if NEW_FAMILIES[name] and not is_log_of_kind(ctx, key) then
@@ -144,6 +163,10 @@ end
 -- Gives a batch whose jobs are all counted the status that they imply. Returns 1 if that is a change.
 local function settle(ctx, batch)
   call('HDEL', batch.key, 'pending_cursor', 'failed_cursor')
+  if batch.cancelled and Batches.count_pending(ctx, batch) > 0 then
+    Batches.set(batch, { cancel_cursor = 0 })
+    Batches.request_upkeep(ctx, batch, 0)
+  end
   -- Version 1.x looks for a parent only among the jobs, so it may have reported the batch as missing.
   if call('ZREM', ctx.prefix .. 'ended_parents', batch.id .. ' missing') == 1 and Batches.has_ended(batch) then
     Dependencies.parent_ended(ctx, batch.id, batch.status)

@@ -29,7 +29,7 @@ local INDEXES = {
 }
 
 -- The sorted sets that together have the failed jobs of all queues, with the scores that they have in `failed`.
-local ALL_FAILED = { 'finished:failed', 'finished:never_ran', 'held' }
+local ALL_FAILED = { 'finished:failed', 'finished:never_ran', 'finished:batch_never_ran', 'held' }
 
 -- Returns the first number in [low, high) that fails the test, or `high`.
 local function bisect(low, high, test)

@@ -238,7 +238,8 @@ class JobRetryResult(ToolReply):
     Attributes:
         dependents_retried: How many came back with it, down the whole chain.
         dependents_held_back: Why each of the others stays failed, by its ID: `parent_failed` (it has another failed
-            parent), `ttl_expired`, `unique_key_in_use` or `quota_exceeded`. Their own dependents are not listed.
+            parent), `batch_cancelled`, `ttl_expired`, `unique_key_in_use` or `quota_exceeded`. Their own
+            dependents are not listed.
         warnings: A sentence for each batch of the retried jobs that still cannot complete.
     """
 
@@ -415,6 +416,8 @@ class JobInfo(ToolReply):
         state: The stored state. None only if the job is damaged.
         status: The `state`, or more precisely `delayed`, `retrying`, `blocked`, `expired`, `exhausted` or `damaged`.
         cancelled: The job has the status `failed` because it was cancelled.
+        stopping_until: It was cancelled while it ran, and its holder has not reported that it has stopped. Its batch,
+            its dependents and a retry wait for that report, until this time at most.
         unique_until: `started` if its first claim frees its `unique_key`.
         label: What the job does, if its creator has said so.
         after: The jobs and batches that must complete before it runs.
@@ -445,6 +448,7 @@ class JobInfo(ToolReply):
     state: JobState | None
     status: JobStatus
     cancelled: bool
+    stopping_until: Timestamp | None
 
     lane_id: str | None
     batch_id: str | None
@@ -534,12 +538,14 @@ class BatchInfo(ToolReply):
         status: `open`, then `running` once it is closed, and `completed` or `failed` once no job is pending.
         total: How many jobs have joined it.
         pending: Those that have not ended.
+        stopping: How many of the pending jobs were cancelled while they ran, and have not stopped yet.
         failed: Those that have failed, were cancelled, or are exhausted or damaged.
         skipped: How many jobs did not join, because another job held their `unique_key`.
         skipped_pending: How many of those other jobs it still waits for, besides its own.
         skipped_failed: How many of them have failed. If any, the batch fails, until they are retried.
         deleted_failures: How many of its failed jobs retention has deleted. If any, no retry can make it complete.
-        cancelled: It was cancelled, and none of its jobs has been retried since.
+        cancelled: It was cancelled, and that has not been undone.
+        clearing: The cancellation has not reached all its pending jobs yet. No claim starts those.
         rate: How many of its jobs ended per second, in about the last minute, or in its whole life if it has ended.
         seconds_left: How long its pending jobs take at that rate. None if there is no estimate.
         created_by: The principal that created it.
@@ -558,7 +564,9 @@ class BatchInfo(ToolReply):
     skipped_pending: int
     skipped_failed: int
     deleted_failures: int
+    stopping: int
     cancelled: bool
+    clearing: bool
     rate: float
     seconds_left: float | None
     created_by: str

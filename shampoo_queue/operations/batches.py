@@ -5,6 +5,7 @@ The scripts are in `lua/batches/`. A job joins a batch through the option `batch
 
 import json
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from typing import cast
 
@@ -23,6 +24,7 @@ from shampoo_queue.operations.jobs.creation import derive_id
 from shampoo_queue.operations.queries import paging
 from shampoo_queue.operations.queries.paging import ListingStep, clamp, encode_cursor, fill_page
 from shampoo_queue.operations.queries.scope import Scope, check_choice, check_filters, run_query
+from shampoo_queue.operations.queries.triage import JobFilter
 from shampoo_queue.storage.codec import decode_datetime, decode_hash, decode_int, decode_text
 from shampoo_queue.storage.steps import Operation
 
@@ -49,7 +51,9 @@ def _decode_fields(row: Sequence[bytes]) -> Fields:
         **{name: stored.get(name, "") for name in ("batch_id", "name", "project", "status", "created_by")},
         **counts,
         "completed": counts["total"] - counts["pending"] - counts["failed"],
+        "stopping": decode_int(stored["stopping"]),
         "cancelled": "cancelled" in stored,
+        "clearing": "clearing" in stored,
         "rate": float(f"{rate:.4g}"),
         "seconds_left": seconds_left,
         "created_at": decode_datetime(stored["created_at"]),
@@ -144,18 +148,36 @@ def close_batch(scope: Scope, batch_id: str) -> Operation[BatchInfo]:
 def cancel_batch(scope: Scope, batch_id: str) -> Operation[BatchInfo]:
     """Close a batch and cancel its pending jobs, so that it fails. Errors are those of `batch_close`.
 
-    A batch that has ended stays as it is. If this call is interrupted, the workers cancel the remaining jobs.
+    No claim starts one of its jobs from the moment of the call, even if it is interrupted. It returns once no job is
+    left waiting. The batch ends when its `stopping` jobs have stopped; `batch_wait` waits for that.
+
+    A batch that has failed can be cancelled too, so that only a retry that names it or one of its jobs revives them.
+    A batch that has completed stays as it is.
     """
-    while True:
-        batch = yield from cancel_some(scope, batch_id)
-        if batch.ended:
-            return batch
+    batch = yield from cancel_some(scope, batch_id)
+    while batch.clearing:
+        batch = yield from cancel_some(scope, batch_id, resume=True)
+    return batch
 
 
 @remote("batches.cancel.v1", "job_cancel")
-def cancel_some(scope: Scope, batch_id: str) -> Operation[BatchInfo]:
-    """Do one step of `cancel_batch`, which cancels up to 100 jobs."""
-    _effect, row = yield from scope.run_script("batch_close", _get_role(scope), encode_id(batch_id), "cancel")
+def cancel_some(scope: Scope, batch_id: str, *, resume: bool = False) -> Operation[BatchInfo]:
+    """Do one step of `cancel_batch`, which cancels up to 100 jobs. With `resume`, begin no new cancellation."""
+    action = "clear" if resume else "cancel"
+    _effect, row = yield from scope.run_script("batch_close", _get_role(scope), encode_id(batch_id), action)
+    return decode_batch(row)
+
+
+def prepare_retry(operator: Operator, where: JobFilter) -> Operation[BatchInfo | None]:
+    """Return the batch that a bulk retry names, if any. If the retry is of the whole batch, lift its cancellation."""
+    if not where.batch_id:
+        return None
+    batch = yield from get_batch(operator, where.batch_id)
+    if not batch.cancelled or replace(where, project=None) != JobFilter(batch_id=where.batch_id):
+        return batch
+    if where.project not in (None, batch.project):
+        return batch
+    _effect, row = yield from operator.run_script("batch_close", "operator", encode_id(where.batch_id), "restore")
     return decode_batch(row)
 
 

@@ -32,7 +32,6 @@ def test_healthy_batches_have_no_findings(queue: Queue, client: Client) -> None:
         ("ZADD batch_jobs:gone:pending 1 {completed}", "index_stale"),
         ("DEL batches:all:*", "index_missing"),
         ("DEL batches:running:p", "index_missing"),
-        ("DEL batch_times:unfinished", "index_missing"),
         ("ZADD batches:open:p 1 {batch}", "index_stale"),
         ("ZADD batch_times:failed 1 gone", "index_stale"),
         ("HSET batch:{batch} status open", "counter_mismatch"),

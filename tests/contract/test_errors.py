@@ -16,6 +16,12 @@ on_real_servers = pytest.mark.parametrize("engine", ["embedded", "redis7"], indi
 Calls = dict[str, Callable[[], object]]
 
 
+def retry_by_filter(queue: Queue, job_id: str) -> None:
+    """Call the script itself, because a bulk retry returns its errors instead of raising them."""
+    call = queue.shampoo.operator.run_script("job_requeue", "operator", job_id, "", "0", "", "filtered")
+    queue.shampoo.execute(call)
+
+
 def failing_calls(queue: Queue, clock: Clock) -> Calls:
     """Return, for each error code, a call that fails with it."""
     registry, ops = queue.shampoo.registry, queue.shampoo.ops
@@ -30,8 +36,9 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
     in_review = create_lane(queue, c, quorum_id=quorum, review="pending")
     expired, ended, waiting = (queue.create(c, kind=kind, project=PROJECT)[0] for kind in ("l", "e", "w"))
     w.job_claim(kind="l", lease_seconds=1)
-    w.job_claim(kind="e")
+    stopped = w.job_claim(kind="e")
     c.cancel(ended)
+    w.fail(stopped)
     w.job_claim(kind="none", request_id="free")
     c.job_create(kind="none", project="q", request_id="taken")
     ops.change_setting("max_jobs", 0, project="narrow")
@@ -40,6 +47,10 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
     clock.advance(1)
     replaced = create_replaced_job(queue)
     dependent = c.enqueue(kind="k", project=PROJECT, after=[ended]).job_id
+    cancelled_batch = c.batch_create("b", project=PROJECT).batch_id
+    held_back = c.enqueue(kind="held back", batch_id=cancelled_batch).job_id
+    c.cancel(held_back)
+    c.batch_cancel(cancelled_batch)
     ended_batch = c.batch_close(c.batch_create("b", project=PROJECT).batch_id).batch_id
     timed_out = create_timed_out_job(queue)
     return {
@@ -75,6 +86,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
         "job_changed": lambda: ops.retry(replaced, event=1),
         "unique_key_in_use": lambda: ops.retry(replaced),
         "message_refused": lambda: ops.send(timed_out, "go"),
+        "batch_cancelled": lambda: retry_by_filter(queue, held_back),
         "batch_not_found": lambda: c.batch(MISSING),
         "batch_closed": lambda: c.enqueue(kind="k", batch_id=ended_batch),
         "limit_reached": lambda: ops.pause("kind", "one more"),

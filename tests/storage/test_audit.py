@@ -6,7 +6,9 @@ from typing import Any
 import pytest
 
 from shampoo_queue import AttemptError
+from shampoo_queue.operations.batches import cancel_some
 from shampoo_queue.storage.keys import BY_NAME
+from tests.engine.batches.helpers import fill
 from tests.support import audit
 from tests.support.retention import prune_jobs, set_retention, trim_history
 from tests.support.sample_profile import SampleProfile, sample, sample_cache
@@ -71,6 +73,14 @@ def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
         sample.boss.enqueue(kind="k", project="p", after=sample.queue.create(sample.boss, project="p"))
     if family.startswith("batch"):
         sample.boss.enqueue(kind="k", batch_id=sample.boss.batch_create("b", project="p").batch_id)
+    if family in ("batch_times", "stopping"):
+        batch_id = sample.boss.batch_create("b", project="p").batch_id
+        if family == "stopping":
+            sample.boss.enqueue(kind="running", batch_id=batch_id)
+            sample.star.job_claim(kind="running")
+        sample.boss.batch_cancel(batch_id)
+    if family == "batch_upkeep":
+        sample.boss.execute(cancel_some(sample.boss.caller, fill(sample.boss, 101)[0]))
     if family == "deadlines":
         sample.boss.enqueue(kind="k", project="p", ttl_seconds=3600)
     if family == "held":
@@ -90,7 +100,9 @@ def test_corrupt_key_is_reported(sample: SampleProfile, family: str) -> None:
     key = min(key for key in snapshot if key.split(":")[2] == family)
     key_type, content, ttl = snapshot.pop(key)
     assert audit.problems(profile, snapshot), "deleted"
-    faults = corruptions(key_type, content, has_exact_scores=family != "batch_times")  # its order is free
+    faults = corruptions(
+        key_type, content, has_exact_scores=family not in ("batch_times", "batch_upkeep")
+    )  # their order is free
     edits = ((key_type, faulty, ttl) for faulty in faults if faulty)
     for value in (("list", ["x"], ttl), (key_type, content, 1000), *edits):
         assert audit.problems(profile, snapshot | {key: value}), value

@@ -11,13 +11,14 @@ Fields = dict[str, str]
 Families = Mapping[str, Mapping[str, Any]]
 ENDED = ("completed", "failed")
 LISTED_FIELDS = read_fields((scripts.folder() / "engine/store/batches.lua").read_text("utf-8"), "`batch`")
-TEXT_FIELDS = {"name", "project", "created_by", "status", "digest", "watchers", "reviving", "filler"}
+TEXT_FIELDS = {"name", "project", "created_by", "status", "digest", "watchers", "reviving", "filler", "cancelled_for"}
 
 
 def check_batches(families: Families, has_attempts_left: Callable[[Fields], bool]) -> Iterator[str]:
     """Yield a message per inconsistency. ``families`` maps each key family to its keys' contents."""
     batches = families["batch"]
     created = dict(families["jobs"].get("", []))
+    stopping = dict(families["stopping"].get("", []))
     members: dict[str, dict[str, dict[str, float]]] = defaultdict(lambda: defaultdict(dict))
     for job_id, job in families["job"].items():
         if job.get("batch_id") in batches:
@@ -28,9 +29,13 @@ def check_batches(families: Families, has_attempts_left: Callable[[Fields], bool
             yield f"batch {batch_id} has an unknown or malformed field: {batch}"
             continue
         jobs = members[batch_id]
+        stops = {job_id: stopping[job_id] for job_id in stopping.keys() & jobs["failed"].keys()}
+        stops = {job_id: at for job_id, at in stops.items() if families["job"][job_id]["state"] == "failed"}
+        expected["batch_jobs"][f"{batch_id}:stopping"] = stops
+        yield from _check_upkeep(families, batch_id, jobs["pending"])
         awaited = expected["batch_jobs"][f"{batch_id}:awaited"]
         awaited |= families["batch_jobs"].get(f"{batch_id}:awaited", [])
-        yield from _check_batch(batch_id, batch, jobs, awaited)
+        yield from _check_batch(batch_id, batch, jobs, awaited, is_stopping=bool(stops))
         yield from _check_parents(batch_id, batch, awaited, families)
         for name in ("pending", "failed"):
             expected["batch_jobs"][f"{batch_id}:{name}"] = jobs[name]
@@ -42,8 +47,8 @@ def check_batches(families: Families, has_attempts_left: Callable[[Fields], bool
         for status in ("all", batch["status"]):
             for project in ("*", batch["project"]):
                 expected["batches"][f"{status}:{project}"][batch_id] = float(batch["position"])
-        timed = batch["status"] if batch["status"] in ENDED else "unfinished"
-        expected["batch_times"][timed][batch_id] = dict(families["batch_times"].get(timed, [])).get(batch_id)
+        if (status := batch["status"]) in ENDED:
+            expected["batch_times"][status][batch_id] = dict(families["batch_times"].get(status, [])).get(batch_id)
     for family in ("batch_jobs", "batches", "batch_times"):
         stored = {rest: dict(zset) for rest, zset in families[family].items()}
         required = {rest: entries for rest, entries in expected[family].items() if entries}
@@ -54,6 +59,19 @@ def check_batches(families: Families, has_attempts_left: Callable[[Fields], bool
             yield f"batch_fill:{batch_id} will never be deleted"
     if batches and "batches_due" not in families["profile"].get("", {}):
         yield "the profile has batches, but no batches_due"
+
+
+def _check_upkeep(families: Families, batch_id: str, pending: Mapping[str, float]) -> Iterator[str]:
+    """A cancellation has reached each pending job that no retry has spared, or will. Held results will be released."""
+    batch = families["batch"][batch_id]
+    if batch.keys() & {"cancel_cursor", "holds_results"} and batch_id not in dict(families["batch_upkeep"].get("", [])):
+        yield f"batch {batch_id} has work left, but is not in batch_upkeep"
+    if "cancel_cursor" in batch and families["profile"].get("", {}).get("batches_due") != "0":
+        yield f"claims would start the jobs of the cancelled batch {batch_id}"
+    for job_id, created in pending.items() if "cancelled" in batch else ():
+        is_spared = families["job"][job_id].get("spared") == batch.get("cancellations", "0")
+        if not is_spared and created <= float(batch.get("cancel_cursor", "inf")):
+            yield f"job {job_id} has escaped the cancellation of its batch"
 
 
 def _is_well_formed(batch: Fields) -> bool:
@@ -76,7 +94,12 @@ def _check_parents(batch_id: str, batch: Fields, awaited: Mapping[str, float], f
 
 
 def _check_batch(
-    batch_id: str, batch: Fields, jobs: Mapping[str, Mapping[str, float]], awaited: Mapping[str, float]
+    batch_id: str,
+    batch: Fields,
+    jobs: Mapping[str, Mapping[str, float]],
+    awaited: Mapping[str, float],
+    *,
+    is_stopping: bool,
 ) -> Iterator[str]:
     deleted_failures = int(batch.get("deleted_failures", 0))
     scores = [score for entries in jobs.values() for score in entries.values()]
@@ -86,7 +109,7 @@ def _check_batch(
         yield f"batch {batch_id} has a job outside its range of events"
     if "closed_at" not in batch:
         status = "open"
-    elif jobs["pending"] or (0 in awaited.values() and "cancelled" not in batch):
+    elif jobs["pending"] or is_stopping or (0 in awaited.values() and "cancelled" not in batch):
         status = "running"
     elif (
         jobs["failed"]

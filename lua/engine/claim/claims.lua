@@ -74,6 +74,11 @@ local function allowance(ctx, rotation, project, kind)
   return Controls.capacity(ctx, kind) - ahead
 end
 
+-- Whether the claim has found only jobs of a cancelled batch in a queue (see leases.lua).
+local function is_passed(ctx, project, kind)
+  return ctx.batches_due == 0 and Queues.get(ctx, project, kind).is_passed
+end
+
 -- The next two functions choose which kind of job to take in a project's turn. They return the kind and its index in
 -- the claim spec, or nil if the project has nothing that the caller can take. If other kinds have jobs too, they may
 -- also return a maximum score. The claim takes the chosen kind's jobs up to that score, and then chooses again.
@@ -82,21 +87,21 @@ end
 -- scores 10 and the next report 25, the claim takes the emails that score up to 25.
 local function oldest_kind(ctx, rotation, project)
   local last_rank = '1'
-  if Controls.has_limits(ctx) then
+  if Controls.has_limits(ctx) or ctx.batches_due == 0 then
     -- Read enough kinds to find two that can be claimed, even if every limited kind comes first and is at its limit.
     last_rank = int(MAX_LIMITED + 1)
   end
   local kinds = call('ZRANGE', ctx.prefix .. 'kinds:' .. project, '0', last_rank, 'WITHSCORES')
   local first
   for n = 1, #kinds, 2 do
-    if allowance(ctx, rotation, project, kinds[n]) > 0 then
+    if allowance(ctx, rotation, project, kinds[n]) > 0 and not is_passed(ctx, project, kinds[n]) then
       if first then
         return first, 1, kinds[n + 1]
       end
       first = kinds[n]
     end
   end
-  if not first and kinds[1] and rotation.kind == '' then
+  if not first and kinds[1] and rotation.kind == '' and ctx.batches_due ~= 0 then
     -- Limits leave no slot for any of this project's jobs. Park the project, so that later claims skip it when they
     -- read the rotation that covers all kinds. Claims still reach it through each limited kind's own rotation.
     Queues.park(ctx, project)
@@ -108,7 +113,7 @@ end
 -- too, the claim takes only the chosen kind's jobs of that priority, and then chooses again.
 local function most_urgent_kind(ctx, chunk, rotation, project)
   if not chunk.rotations[2] then
-    return rotation.kind, rotation.n
+    return not is_passed(ctx, project, rotation.kind) and rotation.kind, rotation.n
   end
   local kinds = {}
   for n, other in ipairs(chunk.rotations) do
@@ -118,7 +123,7 @@ local function most_urgent_kind(ctx, chunk, rotation, project)
   local best_level = math.huge
   local competitors = 0
   for n, bound in ipairs(call('ZMSCORE', ctx.prefix .. 'kinds:' .. project, unpack(kinds))) do
-    if bound then
+    if bound and not is_passed(ctx, project, kinds[n]) then
       local other = chunk.rotations[n]
       local level = math.floor(bound / PRIORITY_STEP) -- the negated priority
       local is_better = level < best_level or level == best_level and other == rotation
@@ -276,6 +281,9 @@ end
 -- claim skips the projects whose position (score) in a rotation is at most `cursor`.
 function Claims.take(ctx, spec, cursor)
   Cascade.advance(ctx)
+  if ctx.batches_due == 0 then
+    BatchUpkeep.step(ctx)
+  end
   local chunk = {
     claims = { nil },
     -- The nils here and above preallocate room for one job.
@@ -309,7 +317,8 @@ function Claims.take(ctx, spec, cursor)
   if spec.ahead and has_budget(chunk) then
     take_ahead(ctx, chunk)
   end
-  local has_upkeep_left = ctx.batches_due <= ctx.now and BatchUpkeep.step_if_due(ctx, chunk.claims[1])
+  local has_upkeep_left = ctx.batches_due <= ctx.now
+    and (ctx.batches_due == 0 or BatchUpkeep.step_if_due(ctx, chunk.claims[1]))
   -- The client reads an empty chunk without `more` as "nothing is claimable". So set `more`, and drop the cursor, if we
   -- may have missed a job. That can happen in three ways: the upkeep of batches may unblock one, some due timers are
   -- still unhandled, or this call has handled timers, which may have queued jobs for a project that the cursor skipped.

@@ -6,6 +6,7 @@
 local Ahead = require('engine.claim.ahead')
 local Attempts = require('engine.store.attempts')
 local Auth = require('lib.auth')
+local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
 local Deadlines = require('engine.lifecycle.deadlines')
@@ -35,6 +36,7 @@ local type = type
 local unpack = unpack
 local MARKER_BYTE = byte(Groups.MARKER)
 local STAYS = 'stays'
+local PASSED = 'passed'
 local LARGE_BATCH = 24
 -- One byte longer than the default `zset-max-listpack-value`, so that adding it converts a sorted set to a skip list.
 local LONG_MEMBER = string.rep('-', 65)
@@ -167,17 +169,30 @@ local function exhaust(ctx, queue, job_id, since)
   Index.add(ctx, queue, job)
 end
 
+-- Has the claim continue behind the last job of a cancelled batch, so that later jobs need not wait until the batch is
+-- cleared. If the claim is there already, it has no more to take from this queue.
+local function pass_batch(queue, batch, job_key)
+  local last = batch.last_position - (NUMBER[call('HGET', job_key, 'priority')] or 0) * Queues.PRIORITY_STEP
+  if last > (queue.passed_to or -math.huge) then
+    queue.passed_to = last
+  else
+    queue.is_passed = true
+  end
+  return PASSED
+end
+
 -- Claims one job, in five stages: read it, check it, write the claim, add it to the chunk, and choose its index. An
 -- index is the name of one of the queue's sorted sets, which `Queues.key` turns into a key. Returns one of:
 --
 --   'leases'        the job was claimed. The caller must add it to the sorted set of that name
 --   'last_leases'   the same, for a job on its last attempt
 --   STAYS           the worker is prefetching, and this job may not be prefetched (see ahead.lua). Nothing has changed
+--   PASSED          the job's batch is cancelled, and batch_upkeep.lua has yet to reach the job. Nothing has changed
 --   nil             the job is not in the chunk. It is already leased, finished, corrupt, overdue or exhausted,
 --                   or it will be deferred because it may crash workers (see suspects.lua)
 --
 -- `restore_lease`, `Index.quarantine` and `count_dropped` return nothing, so each `return` that calls one gives nil.
--- Unless the result is STAYS, the caller must remove the job from its queue.
+-- Unless the result is STAYS or PASSED, the caller must remove the job from its queue.
 local function lease(ctx, chunk, queue, job_id, group, group_limit)
   -- Stage 1: read the job's hash.
   local key = ctx.prefix .. 'job:' .. job_id
@@ -195,6 +210,10 @@ local function lease(ctx, chunk, queue, job_id, group, group_limit)
     attempt_limit = Records.attempt_limit(max_attempts, refunded)
   end
   -- Stage 2: check that the job can be claimed, and read its payload.
+  local cancelled = batch_id and ctx.batches_due == 0 and BatchCancellation.find_clearing(ctx, batch_id, key)
+  if cancelled and state ~= 'completed' and state ~= 'failed' then
+    return pass_batch(queue, cancelled, key)
+  end
   local declared = chunk.max_attempts and not max_attempts and find_declared_attempts(chunk, key)
   if chunk.is_ahead and not Ahead.admits_job(fence, declared and chunk.max_attempts or attempt_limit, start_by) then
     return STAYS
@@ -338,6 +357,9 @@ local function lease_from_groups(ctx, chunk, queue, entries, count, max_score)
       break
     end
     local index = lease(ctx, chunk, queue, first.job_id, first.name, first.limit)
+    if index == PASSED then
+      break
+    end
     if not index then
       skipped = first
       break
@@ -395,6 +417,8 @@ local function lease_entries(ctx, chunk, queue, entries, count)
     elseif index == STAYS then
       Ahead.stop(chunk)
       break
+    elseif index == PASSED then
+      break
     elseif index then
       call('ZADD', Queues.key(ctx, index, queue), chunk.lease_until_text, job_id)
     end
@@ -414,7 +438,11 @@ local function lease_from_front(ctx, chunk, queue, count, max_score, allowance)
   local empty = false
   -- Read `count + 1` entries. Without `max_score`, the extra entry shows whether anything will be left in the queue.
   local entries
-  if max_score then
+  local passed_to = queue.passed_to
+  if passed_to then
+    entries = call('ZRANGE', key, '(' .. int(passed_to), max_score or '+inf', 'BYSCORE', 'LIMIT', '0', TEXT[count + 1])
+    queue.is_passed = not entries[1]
+  elseif max_score then
     entries = call('ZRANGE', key, '-inf', max_score, 'BYSCORE', 'LIMIT', '0', TEXT[count + 1])
   else
     entries = call('ZRANGE', key, '0', TEXT[count])
@@ -426,14 +454,16 @@ local function lease_from_front(ctx, chunk, queue, count, max_score, allowance)
   elseif is_at_marker then
     lease_from_groups(ctx, chunk, queue, entries, count, max_score)
   else
-    if used > 0 then
+    if used > 0 and passed_to then
+      call('ZREM', key, unpack(entries, 1, used))
+    elseif used > 0 then
       call('ZREMRANGEBYRANK', key, '0', TEXT[used - 1])
     end
     if ctx.controls and #chunk.claims > size_before then
       RateLimits.charge_customer(ctx, queue, nil, chunk.claims, size_before + 1)
     end
     chunk.steps = chunk.steps - used
-    empty = not max_score and used == #entries
+    empty = not (max_score or passed_to) and used == #entries
   end
   if max_score then
     Queues.tighten_bound(ctx, queue)

@@ -10,6 +10,7 @@ local Filling = require('engine.creation.filling')
 local Memo = require('lib.memo')
 local Options = require('engine.store.options')
 local Records = require('engine.store.records')
+local Stopping = require('engine.store.stopping')
 local Transitions = require('engine.lifecycle.transitions')
 local Unique = require('engine.store.unique')
 local Views = require('engine.views.views')
@@ -41,7 +42,7 @@ local function check_parents(ctx, project, options, batch)
     if parent.project ~= project then
       return 'INVALID_ARGUMENT ' .. (accepts_failure and 'after_any' or 'after')
     end
-    local has_failed = FAILS_DEPENDENTS[parent.status]
+    local has_failed = FAILS_DEPENDENTS[parent.status] and not Stopping.ends_at(ctx, parent_id)
     if not (parent.status == 'completed' or has_failed and accepts_failure or seen[parent_id]) then
       pending[#pending + 1] = parent_id
       options.failed_parent = options.failed_parent or has_failed and parent

@@ -1,10 +1,12 @@
 -- The checks of `shampoo doctor` for batches. checks.lua offers them beside its own.
+local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local BatchCounts = require('engine.lifecycle.batch_counts')
 local Batches = require('engine.store.batches')
 local Dependencies = require('engine.store.dependencies')
 local Events = require('lib.events')
 local Findings = require('engine.doctor.findings')
 local Results = require('engine.store.results')
+local Stopping = require('engine.store.stopping')
 local int = require('lib.codec').int
 
 local call = redis.call
@@ -18,9 +20,17 @@ local function check_listings(ctx, batch)
   for _, key in ipairs(Batches.listings(ctx, batch)) do
     expect(ctx, ZSET, key, batch.id, batch.position)
   end
-  local times = Batches.times_key(ctx, batch.status)
-  expect(ctx, ZSET, times, batch.id, tonumber(call('ZSCORE', times, batch.id)) or batch.changed_at)
-  if ctx.batches_due == math.huge then
+  if Batches.has_ended(batch) then
+    local times = Batches.times_key(ctx, batch.status)
+    expect(ctx, ZSET, times, batch.id, tonumber(call('ZSCORE', times, batch.id)) or batch.changed_at)
+  end
+  local upkeep = Batches.upkeep_key(ctx)
+  if batch.cancel_cursor or batch.holds_results then
+    expect(ctx, ZSET, upkeep, batch.id, tonumber(call('ZSCORE', upkeep, batch.id)) or 0)
+  end
+  if batch.cancel_cursor then
+    expect(ctx, Findings.HASH, ctx.profile_key, 'batches_due', 0)
+  elseif ctx.batches_due == math.huge then
     expect(ctx, Findings.HASH, ctx.profile_key, 'batches_due', ctx.now)
   end
 end
@@ -71,7 +81,10 @@ function BatchChecks.listed_batch(ctx, name, batch_id)
   if not (batch and IS_STATUS[batch.status]) then
     return call('EXISTS', ctx.prefix .. 'batch:' .. batch_id) == 0 and expect(ctx, ZSET, key, batch_id, false)
   end
-  for _, expected in ipairs({ Batches.times_key(ctx, batch.status), unpack(Batches.listings(ctx, batch)) }) do
+  if Batches.has_ended(batch) and key == Batches.times_key(ctx, batch.status) then
+    return
+  end
+  for _, expected in ipairs(Batches.listings(ctx, batch)) do
     if key == expected then
       return
     end
@@ -110,6 +123,19 @@ local function check_awaited(ctx, batch_id, key, job_id)
   end
 end
 
+-- Checks that a cancellation has not missed a pending job. A repair clears the batch again.
+local function check_cancelled(ctx, batch, job_id, created)
+  local is_reached = batch.cancelled and created <= (batch.cancel_cursor or math.huge)
+  if not is_reached or BatchCancellation.is_spared(batch, ctx.prefix .. 'job:' .. job_id) then
+    return
+  end
+  report(ctx, 'index_stale', batch.key, "is cancelled, but job '" .. job_id .. "' is not", 'HSET', 'cancel_cursor', '0')
+  if ctx.repair then
+    batch.cancel_cursor = 0
+    Batches.request_upkeep(ctx, batch, 0)
+  end
+end
+
 -- Checks that a job in one of a batch's sets belongs to that batch, and is counted as its hash says.
 function BatchChecks.counted_job(ctx, batch_id, set, job_id)
   local key = Batches.jobs_key(ctx, { id = batch_id }, set)
@@ -122,10 +148,16 @@ function BatchChecks.counted_job(ctx, batch_id, set, job_id)
     return expect(ctx, ZSET, key, job_id, false)
   end
   local batch = Batches.get(ctx, batch_id)
+  if set == 'stopping' then
+    return expect(ctx, ZSET, key, job_id, state == 'failed' and tonumber(call('ZSCORE', Stopping.key(ctx), job_id)))
+  end
   if set == 'results' then
     return batch and created and check_result(ctx, batch, key, job_id, state)
   end
   local actual = batch and created and BatchCounts.classify(ctx, job_id, created)
+  if actual == 'pending' and set == 'pending' then
+    return check_cancelled(ctx, batch, job_id, created)
+  end
   if not actual or actual == set then
     return
   end
@@ -140,6 +172,10 @@ function BatchChecks.member(ctx, batch_id, job_id)
   local batch = Batches.get(ctx, batch_id)
   if not batch then
     return
+  end
+  local stops_at = Stopping.ends_at(ctx, job_id)
+  if stops_at and call('HGET', ctx.prefix .. 'job:' .. job_id, 'state') == 'failed' then
+    expect(ctx, ZSET, Batches.jobs_key(ctx, batch, 'stopping'), job_id, stops_at)
   end
   for _, set in ipairs(Batches.JOB_SETS) do
     if call('ZSCORE', Batches.jobs_key(ctx, batch, set), job_id) then

@@ -5,6 +5,7 @@ local Codec = require('lib.codec')
 local Controls = require('engine.scheduling.controls')
 local ExpectedIndexes = require('engine.doctor.expected_indexes')
 local Findings = require('engine.doctor.findings')
+local Finished = require('engine.store.finished')
 local Groups = require('engine.scheduling.groups')
 local Holders = require('engine.scheduling.holders')
 local Index = require('engine.lifecycle.index')
@@ -16,6 +17,7 @@ local Queues = require('engine.store.queues')
 local RateWaits = require('engine.scheduling.rate_waits')
 local Records = require('engine.store.records')
 local Schedules = require('engine.lifecycle.schedules')
+local Stopping = require('engine.store.stopping')
 
 local call = redis.call
 local expect = Findings.expect
@@ -95,8 +97,13 @@ function Checks.profile(ctx)
   if exists(ctx.history_key) and not profile.schema then
     expect(ctx, HASH, key, 'schema', Limits.schema)
   end
-  local deadline = Queues.first_score(ctx.prefix .. 'deadlines')
-  if deadline then
+  local has_never_ran = exists(Finished.key(ctx, 'batch_never_ran'))
+  expect(ctx, HASH, key, 'batch_never_ran_bytes', has_never_ran and (profile.batch_never_ran_bytes or '0'))
+  local deadline = math.huge
+  for _, index in ipairs({ ctx.prefix .. 'deadlines', Stopping.key(ctx) }) do
+    deadline = math.min(deadline, Queues.first_score(index) or deadline)
+  end
+  if deadline < math.huge then
     Findings.expect_bound(ctx, HASH, key, 'next_deadline', deadline)
   end
   if exists(ctx.prefix .. 'ended_parents') then

@@ -16,6 +16,7 @@ local Lanes = require('lib.lanes')
 local Queues = require('engine.store.queues')
 local Records = require('engine.store.records')
 local Results = require('engine.store.results')
+local Stopping = require('engine.store.stopping')
 local Unique = require('engine.store.unique')
 local Values = require('engine.store.values')
 
@@ -166,7 +167,7 @@ local function parent_outcome(ctx, job, parent)
     return nil
   end
   if parent.state == 'failed' then
-    return parent.state
+    return not call('ZSCORE', Stopping.key(ctx), parent.id) and parent.state
   end
   local exhausted = Queues.key(ctx, 'exhausted', Queues.get(ctx, parent.project, parent.kind))
   return call('ZSCORE', exhausted, parent.id) and 'exhausted'
@@ -247,6 +248,18 @@ local function add_unfinished(ctx, job, add, queue)
   end
 end
 
+-- Whether something will release a job that retention has held.
+local function awaits_release(ctx, job)
+  if Finished.has_readers(ctx, job.id, job.state) then
+    return true
+  end
+  if job.state == 'failed' then
+    return call('ZSCORE', Stopping.key(ctx), job.id)
+  end
+  local batch = job.batch_id and Batches.get(ctx, job.batch_id)
+  return batch and batch.holds_results
+end
+
 local function add_finished(ctx, job, add, queue)
   local index = Finished.key(ctx, Finished.index_for(job, job.state))
   local held = ctx.prefix .. 'held'
@@ -254,7 +267,7 @@ local function add_finished(ctx, job, add, queue)
   if job.state == 'failed' then
     add(ZSET, Queues.key(ctx, 'failed', queue), job.id, last_event)
   end
-  if call('ZSCORE', held, job.id) and Finished.has_readers(ctx, job.id, job.state) then
+  if call('ZSCORE', held, job.id) and awaits_release(ctx, job) then
     index = held
   end
   add(ZSET, index, job.id, last_event)

@@ -14,7 +14,8 @@ local function write_joined(ctx, batch)
   batch.joined = nil
   call('ZADD', Batches.jobs_key(ctx, batch, 'pending'), unpack(joined))
   local total = batch.total + #joined / 2
-  Batches.set(batch, { total = total, last_event = tonumber(joined[#joined - 1]), changed_at = ctx.now })
+  local event = tonumber(joined[#joined - 1])
+  Batches.set(batch, { total = total, last_event = event, last_position = event + ctx.offset, changed_at = ctx.now })
 end
 
 -- Moves a job out of the set `from`. `to` is the other set, 'completed', or 'deleted' for a failure that is no longer
@@ -34,18 +35,16 @@ local function move(ctx, batch, job_id, from, to)
   elseif to ~= 'completed' then
     call('ZADD', Batches.jobs_key(ctx, batch, to), created, job_id)
   end
-  if to == 'pending' and batch.cancelled then
-    Batches.set(batch, { cancelled = false })
-  end
   return true
 end
 
 -- Works out how a job ended that was deleted before it was counted. It has completed if, since its creation, retention
 -- has deleted only completed jobs. Otherwise it may have failed, and so it must not let the batch complete.
 local function outcome_of_deleted(ctx, created)
-  local completed, failed, never_ran =
-    unpack(call('HMGET', ctx.profile_key, 'completed_pruned', 'failed_pruned', 'never_ran_pruned'))
-  local last_failure = math.max(tonumber(failed) or 0, tonumber(never_ran) or 0)
+  local completed, failed, never_ran, in_batch = unpack(
+    call('HMGET', ctx.profile_key, 'completed_pruned', 'failed_pruned', 'never_ran_pruned', 'batch_never_ran_pruned')
+  )
+  local last_failure = math.max(tonumber(failed) or 0, tonumber(never_ran) or 0, tonumber(in_batch) or 0)
   return (tonumber(completed) or 0) > created and last_failure < created and 'completed' or 'deleted'
 end
 
@@ -84,7 +83,10 @@ function BatchCounts.derive_status(ctx, batch, pending)
     return 'running'
   end
   local lacks_skipped = batch.skipped > 0 and (batch.cancelled or Batches.count_awaited(ctx, batch, 'failed') > 0)
-  return (lacks_skipped or batch.incomplete or Batches.count_failed(ctx, batch) > 0) and 'failed' or 'completed'
+  if not (lacks_skipped or batch.incomplete) and Batches.count_failed(ctx, batch) == 0 then
+    return 'completed'
+  end
+  return Batches.count_stopping(ctx, batch) > 0 and 'running' or 'failed'
 end
 
 -- Makes the latest sample the baseline once it is SAMPLE_MS old, so that a busy batch's rate covers 30 to 60 seconds.
@@ -159,6 +161,21 @@ function BatchCounts.job_ended(ctx, job, status)
   end
 end
 
+-- Keeps the batch from ending until `job_stopped`. Call it before `job_ended`.
+function BatchCounts.job_stopping(ctx, job, ends_at)
+  local batch = Batches.get(ctx, job.batch_id)
+  if batch then
+    call('ZADD', Batches.jobs_key(ctx, batch, 'stopping'), ends_at, job.id)
+  end
+end
+
+function BatchCounts.job_stopped(ctx, job)
+  local batch = Batches.get(ctx, job.batch_id)
+  if batch and call('ZREM', Batches.jobs_key(ctx, batch, 'stopping'), job.id) == 1 then
+    BatchCounts.settle(ctx, batch)
+  end
+end
+
 -- Makes a failed or exhausted job pending again.
 function BatchCounts.job_retried(ctx, job)
   local batch = Batches.get(ctx, job.batch_id)
@@ -167,6 +184,7 @@ function BatchCounts.job_retried(ctx, job)
   end
   batch.is_retried = true
   move(ctx, batch, job.id, 'failed', 'pending')
+  call('ZREM', Batches.jobs_key(ctx, batch, 'stopping'), job.id)
   -- The number of ended jobs has fallen, so measure the rate afresh.
   local ended = batch.total - Batches.count_pending(ctx, batch)
   Batches.set(batch, { sample_at = ctx.now, sample_ended = ended, baseline_at = ctx.now, baseline_ended = ended })

@@ -1,7 +1,10 @@
--- The work on batches that no job's own script does: cancelling, and deleting batches that ended.
+-- The work on batches that no job's own script does: clearing cancelled batches, releasing the results that were held
+-- for a batch's dependents, and deleting batches that ended.
 --
 -- The profile's `batches_due` is the time of the next step. It exists while the profile has any batch. Steps run in
--- calls that handle no job, such as heartbeats, empty claims and waits, so that jobs pay nothing for them.
+-- calls that handle no job, such as heartbeats, empty claims and waits, so that jobs pay nothing for them. But while a
+-- batch is being cleared or its results released, `batches_due` is 0, and every claim begins with a step.
+local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local BatchCounts = require('engine.lifecycle.batch_counts')
 local Batches = require('engine.store.batches')
 local Cascade = require('engine.lifecycle.cascade')
@@ -17,41 +20,87 @@ local int = require('lib.codec').int
 local call = redis.call
 local BATCHES_PER_STEP = 50
 local CANCELLED_PER_STEP = 100
+local RELEASED_PER_STEP = 200
+local MAX_TURNS = 1000000
 local INTERVAL_WITHOUT_WORK_MS = 60000
 -- If no call without a job arrives for this long, because the workers are never idle, any claim runs the step.
 local MAX_DELAY_MS = 30000
 local AGE_SETTINGS = { completed = 'keep_jobs_seconds', failed = 'keep_failed_seconds' }
 local BatchUpkeep = {}
 
--- Cancels up to CANCELLED_PER_STEP of the batch's pending jobs. Returns how many it has read.
-function BatchUpkeep.cancel_jobs(ctx, batch)
-  local entries = call('ZRANGE', Batches.jobs_key(ctx, batch, 'pending'), 0, CANCELLED_PER_STEP - 1, 'WITHSCORES')
-  for n = 1, #entries, 2 do
-    if not BatchCounts.correct(ctx, batch, 'pending', entries[n], tonumber(entries[n + 1])) then
-      Transitions.cancel(ctx, Records.read(ctx, entries[n]), 'its batch was cancelled')
+-- Iterates over the IDs and scores of the next `count` jobs in one of the batch's sets. First moves the cursor in the
+-- batch's `field` past them, or deletes it if they are the last.
+local function next_jobs(ctx, batch, set, field, count)
+  local key = Batches.jobs_key(ctx, batch, set)
+  local entries = call('ZRANGE', key, '(' .. int(batch[field]), '+inf', 'BYSCORE', 'LIMIT', 0, count + 1, 'WITHSCORES')
+  Batches.set(batch, { [field] = #entries > 2 * count and tonumber(entries[2 * count]) })
+  local n = 0
+  return function()
+    n = n + 1
+    if n <= count then
+      return entries[2 * n - 1], tonumber(entries[2 * n])
     end
   end
-  BatchCounts.settle(ctx, batch)
-  return #entries / 2
 end
 
--- Looks at the unfinished batches in turn, and continues the first cancellation whose caller has stopped. Returns
--- whether it has found one.
-local function continue_cancellation(ctx)
-  local key = Batches.times_key(ctx, 'running')
-  local back = tonumber(call('ZRANGE', key, -1, -1, 'WITHSCORES')[2])
-  for n, batch_id in ipairs(back and call('ZRANGE', key, 0, BATCHES_PER_STEP - 1) or {}) do
-    call('ZADD', key, int(math.max(ctx.now, back + n)), batch_id)
-    local batch = Batches.get(ctx, batch_id)
-    if batch and batch.cancelled and not Batches.has_ended(batch) then
-      local caller = ctx.caller
-      ctx.caller = Events.SYSTEM_CALLER
-      BatchUpkeep.cancel_jobs(ctx, batch)
-      ctx.caller = caller
+-- Does a step of clearing a cancelled batch. Returns false if it is not being cleared.
+function BatchUpkeep.cancel_jobs(ctx, batch)
+  if not batch.cancel_cursor then
+    return false
+  end
+  local reason = BatchCancellation.reason(batch)
+  for job_id, created in next_jobs(ctx, batch, 'pending', 'cancel_cursor', CANCELLED_PER_STEP) do
+    local job = not BatchCounts.correct(ctx, batch, 'pending', job_id, created) and Records.read(ctx, job_id)
+    if job and not BatchCancellation.is_spared(batch, job.key) then
+      Transitions.cancel(ctx, job, reason)
+    end
+  end
+  BatchCancellation.lift_if_undone(ctx, batch)
+  BatchCounts.settle(ctx, batch)
+  return true
+end
+
+-- Hands some of the batch's held results back to retention, unless a dependent may still read them. Returns whether
+-- it has.
+local function release_results(ctx, batch)
+  if not batch.holds_results then
+    return false
+  end
+  if call('EXISTS', Finished.readers_key(ctx, batch.id)) == 1 then
+    return false
+  end
+  batch.release_cursor = batch.release_cursor or 0
+  for job_id in next_jobs(ctx, batch, 'results', 'release_cursor', RELEASED_PER_STEP) do
+    Finished.release(ctx, job_id)
+  end
+  Batches.set(batch, { holds_results = batch.release_cursor and '1' })
+  return true
+end
+
+-- Gives the batches in `batch_upkeep` their turns, until one has work. Returns whether one had.
+--
+-- A batch with work gets a low score that counts its turns. So it comes before the batches that only wait for their
+-- dependents, whose score is the time of their last turn, and a large batch does not hold up a small one.
+local function serve_batches(ctx)
+  local key = Batches.upkeep_key(ctx)
+  local entries = call('ZRANGE', key, 0, BATCHES_PER_STEP - 1, 'WITHSCORES')
+  for n = 1, #entries, 2 do
+    local batch = Batches.get(ctx, entries[n])
+    local caller = ctx.caller
+    ctx.caller = Events.SYSTEM_CALLER
+    local has_worked = batch and (BatchUpkeep.cancel_jobs(ctx, batch) or release_results(ctx, batch))
+    ctx.caller = caller
+    if batch and (batch.cancel_cursor or batch.holds_results) then
+      call('ZADD', key, int(has_worked and (entries[n + 1] + 1) % MAX_TURNS or ctx.now), batch.id)
+    else
+      call('ZREM', key, entries[n])
+    end
+    if has_worked then
       return true
     end
   end
-  return false
+  -- If a full page has had no work, the next page may hold a batch that is being cleared.
+  return #entries == 2 * BATCHES_PER_STEP and call('ZCOUNT', key, 0, MAX_TURNS) > 0
 end
 
 local function delete(ctx, batch)
@@ -75,7 +124,7 @@ local function delete_ended(ctx, profile, status)
     local batch = Batches.get(ctx, batch_id)
     if not batch or batch.status ~= status then
       call('ZREM', key, batch_id)
-    elseif batch.filler or call('EXISTS', Finished.readers_key(ctx, batch_id)) == 1 then
+    elseif batch.filler or batch.holds_results or call('EXISTS', Finished.readers_key(ctx, batch_id)) == 1 then
       -- Its filler may run again, or a dependent may still read its counts, so treat it as if it had just ended.
       call('ZADD', key, ctx.now_text, batch_id)
     else
@@ -96,7 +145,7 @@ local function apply_retention(ctx)
 end
 
 local function next_step_at(ctx)
-  if call('EXISTS', Batches.times_key(ctx, 'running')) == 1 then
+  if call('EXISTS', Batches.upkeep_key(ctx)) == 1 then
     return ctx.now + Batches.UPKEEP_MS
   end
   if call('EXISTS', Batches.listing_key(ctx, 'all', '*')) == 1 then
@@ -111,12 +160,12 @@ function BatchUpkeep.step(ctx)
     return false
   end
   Index.flush(ctx)
-  local has_changed = continue_cancellation(ctx)
-  local more = apply_retention(ctx) or has_changed
-  Batches.set_due(ctx, more and ctx.now or next_step_at(ctx))
+  local has_work = serve_batches(ctx)
+  local more = apply_retention(ctx)
+  Batches.set_due(ctx, has_work and 0 or more and ctx.now or next_step_at(ctx))
   Cascade.step(ctx)
   Index.flush(ctx)
-  return more
+  return more or ctx.batches_due == 0
 end
 
 -- Like `step`, but only if one is due. `is_busy` says that the call has handled jobs.

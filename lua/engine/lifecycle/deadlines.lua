@@ -6,9 +6,12 @@
 -- No deadline is earlier than the profile's `next_deadline`, so scripts need not read the set until then. One step
 -- fails at most JOBS_PER_STEP jobs, so an overdue job can still be in its queue. leases.lua therefore checks the
 -- deadline of each job that it claims.
+--
+-- A step also ends the stopping jobs whose lease has run out (see stopping.lua).
 local Index = require('engine.lifecycle.index')
 local Queues = require('engine.store.queues')
 local Records = require('engine.store.records')
+local Stopping = require('engine.store.stopping')
 local Transitions = require('engine.lifecycle.transitions')
 
 local call = redis.call
@@ -29,13 +32,22 @@ function Deadlines.enforce(ctx, job_id)
   Transitions.fail_as_system(ctx, job, has_run and Records.NOT_RETRIED or 'not started within its ttl_seconds')
 end
 
+local function end_stops(ctx)
+  local key = Stopping.key(ctx)
+  for _, job_id in ipairs(call('ZRANGE', key, '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, JOBS_PER_STEP)) do
+    Transitions.end_stop(ctx, Records.read(ctx, job_id) or { id = job_id })
+  end
+  return Queues.first_score(key) or math.huge
+end
+
 function Deadlines.step(ctx)
   local key = ctx.prefix .. 'deadlines'
   for _, job_id in ipairs(call('ZRANGE', key, '-inf', ctx.now_text, 'BYSCORE', 'LIMIT', 0, JOBS_PER_STEP)) do
     Deadlines.enforce(ctx, job_id)
   end
+  local next_stop = end_stops(ctx)
   Index.flush(ctx)
-  Index.set_next_deadline(ctx, Queues.first_score(key) or math.huge)
+  Index.set_next_deadline(ctx, math.min(Queues.first_score(key) or math.huge, next_stop))
 end
 
 return Deadlines

@@ -11,6 +11,9 @@
 -- `keep_failed` is 10,000, and a job fails along with its 10,500 dependents. That job stays, and 501 dependents go.
 -- A tenth of the limits is reserved for the newest jobs that never ran, so that old failures cannot leave them no room.
 --
+-- A batch's jobs that never ran are its remaining work, which a retry must find. So they count toward the limits on
+-- count and size only while Redis is short of memory. Otherwise only their age deletes them.
+--
 -- Retention uses these fields of the profile's hash, besides the settings and the byte totals (see finished.lua):
 --   <index>_pruned    the last event of the newest job deleted from `finished:<index>`; it tells `shampoo doctor` which
 --                     jobs may be absent
@@ -76,6 +79,8 @@ local FIELDS = {
   'completed_pruned',
   'failed_pruned',
   'never_ran_pruned',
+  'batch_never_ran_pruned',
+  'batch_never_ran_bytes',
   unpack(SETTINGS),
 }
 local JOB_FIELDS =
@@ -87,7 +92,7 @@ local ROOM = { keep_jobs = 0.5, keep_failed = 0.6 }
 local Retention = {}
 
 -- The indexes that share each state's limits, in the order in which they are emptied.
-Retention.INDEXES = { completed = { 'completed' }, failed = { 'never_ran', 'failed' } }
+Retention.INDEXES = { completed = { 'completed' }, failed = { 'batch_never_ran', 'never_ran', 'failed' } }
 
 -- Whether there is enough memory for the setting `name` to default to Limits.keep_with_room instead of its minimum.
 --
@@ -125,7 +130,14 @@ function Retention.read(ctx, margin)
       profile[name] = Memory.default_limit(ctx, name)
     end
   end
+  local has_limit = profile.batch_never_ran_bytes and Memory.read(ctx).maximum > 0
+  profile.counts_batches = has_limit and not has_room(ctx, profile, 'keep_failed', margin)
   return profile
+end
+
+-- Whether the jobs in an index count toward the limits on count and size.
+local function is_counted(profile, index)
+  return index ~= 'batch_never_ran' or profile.counts_batches
 end
 
 -- Compares the jobs in `state` with their retention limits. In the result, `jobs` and `bytes` are the amounts over the
@@ -136,7 +148,11 @@ function Retention.excess(ctx, profile, state)
   bytes = bytes - (tonumber(profile[state .. '_held_bytes']) or 0)
   local stored = 0
   for _, index in ipairs(Retention.INDEXES[state]) do
-    stored = stored + call('ZCARD', Finished.key(ctx, index))
+    if is_counted(profile, index) then
+      stored = stored + call('ZCARD', Finished.key(ctx, index))
+    else
+      bytes = bytes - (tonumber(profile.batch_never_ran_bytes) or 0)
+    end
   end
   return {
     stored = stored,
@@ -146,8 +162,8 @@ function Retention.excess(ctx, profile, state)
   }
 end
 
--- Adds the oldest remaining job to `selection.to_delete`, or to `selection.to_hold` if an unfinished dependent may
--- still read it. Returns false, and adds nothing, if the retention limits allow the job to stay.
+-- Adds the oldest remaining job to `selection.to_delete`, or to `selection.to_hold` if it is still needed.
+-- Returns false, and adds nothing, if the retention limits allow the job to stay.
 local function select_job(ctx, selection, excess, job_id)
   local key = ctx.prefix .. 'job:' .. job_id
   local is_excess = selection.count < selection.unreserved and (excess.jobs > 0 or excess.bytes > 0)
@@ -173,15 +189,15 @@ local function select_job(ctx, selection, excess, job_id)
     job.blocked_by = call('HGET', key, 'blocked_by')
     job.has_values = value_bytes
   end
-  local is_read = has_dependents and Finished.has_readers(ctx, job_id, state)
-  local list = is_read and selection.to_hold or selection.to_delete
+  local is_needed = (has_dependents or batch_id) and Finished.is_needed(ctx, job, state)
+  local list = is_needed and selection.to_hold or selection.to_delete
   list[#list + 1] = job
   return true
 end
 
 -- Returns how many of the jobs that never ran, counted from the oldest, are outside their reserved share.
-local function count_unreserved(ctx, profile, excess)
-  local key = Finished.key(ctx, 'never_ran')
+local function count_unreserved(ctx, profile, index, excess)
+  local key = Finished.key(ctx, index)
   local reserved = math.floor(profile.keep_failed / RESERVED_DIVISOR)
   if excess.bytes > 0 and reserved > 0 then
     local room = profile.keep_failed_bytes / RESERVED_DIVISOR
@@ -198,12 +214,12 @@ local function count_unreserved(ctx, profile, excess)
   return call('ZCARD', key) - reserved
 end
 
--- Selects up to `budget` of an index's oldest jobs, without writing. The result's `count` is the number of entries to
+-- Selects up to `budget` of an index's oldest jobs. The result's `count` is the number of entries to
 -- remove from the index. Also subtracts the selected jobs from `excess`, the amount by which the limits are exceeded.
 local function select_oldest(ctx, profile, state, index, excess, budget)
   local selection = { state = state, count = 0, unreserved = math.huge, to_delete = {}, to_hold = {} }
-  if index == 'never_ran' and (excess.jobs > 0 or excess.bytes > 0) then
-    selection.unreserved = count_unreserved(ctx, profile, excess)
+  if index ~= state and (excess.jobs > 0 or excess.bytes > 0) then
+    selection.unreserved = count_unreserved(ctx, profile, index, excess)
   end
   repeat
     -- Read at least as many jobs as exceed the count limit, if `budget` allows. We cannot tell in advance how many
@@ -281,6 +297,14 @@ local function delete(ctx, profile, state, index, jobs)
   end
 end
 
+local function total_bytes(jobs)
+  local bytes = 0
+  for _, job in ipairs(jobs) do
+    bytes = bytes + job.bytes
+  end
+  return bytes
+end
+
 local function remove_selected(ctx, profile, index, selection)
   local key = Finished.key(ctx, index)
   if selection.to_delete[1] then
@@ -292,6 +316,9 @@ local function remove_selected(ctx, profile, index, selection)
   if selection.count > 0 then
     call('ZREMRANGEBYRANK', key, '0', int(selection.count - 1))
   end
+  if selection.count > 0 and index == 'batch_never_ran' then
+    Finished.discount_never_ran(ctx, total_bytes(selection.to_delete) + total_bytes(selection.to_hold))
+  end
 end
 
 -- Deletes the jobs in `state` that exceed the retention limits. The limits on count and size apply to all the state's
@@ -299,16 +326,19 @@ end
 -- number of jobs deleted.
 local function apply_limits(ctx, profile, state, budget)
   local excess = Retention.excess(ctx, profile, state)
-  if excess.stored == 0 then
+  if excess.stored == 0 and not (state == 'failed' and profile.batch_never_ran_bytes) then
     return 0, 0
   end
   local seen = 0
   local deleted = 0
   for _, index in ipairs(Retention.INDEXES[state]) do
-    local selection = select_oldest(ctx, profile, state, index, excess, budget - seen)
-    remove_selected(ctx, profile, index, selection)
-    seen = seen + selection.count
-    deleted = deleted + #selection.to_delete
+    if index ~= 'batch_never_ran' or profile.batch_never_ran_bytes then
+      local limits = is_counted(profile, index) and excess or { jobs = 0, bytes = 0, before = excess.before }
+      local selection = select_oldest(ctx, profile, state, index, limits, budget - seen)
+      remove_selected(ctx, profile, index, selection)
+      seen = seen + selection.count
+      deleted = deleted + #selection.to_delete
+    end
     if seen == budget then
       break
     end

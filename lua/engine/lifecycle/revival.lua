@@ -7,8 +7,10 @@
 -- A step's report is a list of `<ID> <status>`, separated by commas. A job's last entry counts. A status is:
 --   revived   the job was requeued
 --   more      the job is a parent whose dependents need another step
---   <code>    the job stays failed: 'parent_failed', 'ttl_expired', 'unique_key_in_use' or 'quota_exceeded'
+--   <code>    the job stays failed: 'batch_cancelled', 'parent_failed', 'ttl_expired', 'unique_key_in_use' or
+--             'quota_exceeded'
 --   doomed    the ID is that of a retried job's batch, which cannot complete
+local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local BatchParents = require('engine.lifecycle.batch_parents')
 local Batches = require('engine.store.batches')
 local Controls = require('engine.scheduling.controls')
@@ -37,14 +39,13 @@ function Revival.admit(ctx, job)
   end
 end
 
--- Whether a job was failed by `Cascade.fail`, and needs this parent to complete. The reason alone does not tell,
--- because whoever cancels a job can give any text.
-local function failed_as_dependent(job, parent_id)
-  local needs_parent = (job.blocked_by or ''):find(parent_id, 1, true)
-    and not Dependencies.accepts_failure(job, parent_id)
-  if job.state ~= 'failed' or not needs_parent then
-    return false
-  end
+local function needs_parent(job, parent_id)
+  return (job.blocked_by or ''):find(parent_id, 1, true) and not Dependencies.accepts_failure(job, parent_id)
+end
+
+-- Whether a job was failed by `Cascade.fail`. The reason alone does not tell, because whoever cancels a job can give
+-- any text.
+local function failed_as_dependent(job)
   local reason, cancelled = unpack(call('HMGET', job.key, 'reason', 'cancelled'))
   return not cancelled and (reason or ''):find('^dependency ')
 end
@@ -52,7 +53,13 @@ end
 -- Revives a dependent of a retried parent if it can. Returns its status for the report, or nil if the job did not fail
 -- because of a parent. The event's actor is the system, because any client's call may run this code.
 function Revival.visit(ctx, job, parent_id)
-  if not failed_as_dependent(job, parent_id) then
+  if job.state ~= 'failed' or not needs_parent(job, parent_id) then
+    return nil
+  end
+  if BatchCancellation.find(ctx, job) then
+    return 'batch_cancelled'
+  end
+  if not failed_as_dependent(job) then
     return nil
   end
   local problem = Records.is_too_late(job, ctx.now) and 'TTL_EXPIRED' or Revival.admit(ctx, job)

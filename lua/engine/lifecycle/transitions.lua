@@ -18,6 +18,7 @@ local RateLimits = require('engine.scheduling.rate_limits')
 local RateWaits = require('engine.scheduling.rate_waits')
 local Records = require('engine.store.records')
 local Results = require('engine.store.results')
+local Stopping = require('engine.store.stopping')
 local Timers = require('engine.lifecycle.timers')
 local Unique = require('engine.store.unique')
 local Values = require('engine.store.values')
@@ -234,8 +235,11 @@ end
 
 -- Fails an unfinished job, even if it is claimed. `reason` may be nil.
 function Transitions.cancel(ctx, job, reason)
-  if job.group and Records.has_live_lease(ctx, job) then
-    Groups.begin_stopping(ctx, job)
+  if Records.has_live_lease(ctx, job) then
+    Stopping.add(ctx, job)
+    if job.group then
+      Groups.begin_stopping(ctx, job)
+    end
   end
   Transitions.finish(ctx, job, 'failed', '', { reason = reason, cancelled = true })
   call('HSET', job.key, 'cancelled', '1')
@@ -352,12 +356,37 @@ function Transitions.expedite(ctx, job)
   return_to_queue(ctx, job, 'job.expedited', job.attempts or '0', NONE)
 end
 
+-- Ends a job that was cancelled while it ran, or lets its retry start. Returns whether the job was stopping.
+function Transitions.end_stop(ctx, job)
+  local ends_at = Stopping.ends_at(ctx, job.id)
+  if not ends_at then
+    return false
+  end
+  Stopping.remove(ctx, job.id)
+  local delays_retry = job.due_at == ends_at and ends_at > ctx.now
+  if job.state == 'failed' then
+    OnJobEnd.stopped(ctx, job)
+    Finished.release(ctx, job.id)
+  elseif delays_retry and job.blocked_by then
+    call('HDEL', job.key, 'due_at')
+  elseif delays_retry then
+    Transitions.expedite(ctx, job)
+  end
+  return true
+end
+
 -- Queues a failed or exhausted job again, and resets its attempts to 0. A job that never ran keeps what is left of its
--- delay. The caller then runs `Revival.step` for the job's dependents.
+-- delay, and one that is still stopping is delayed until it has. The caller then runs `Revival.step`.
 function Transitions.requeue(ctx, job)
   local options = NONE
   if awaits_first_run(ctx, job) then
     options = { due_at = job.due_at }
+  end
+  local stops_at = job.state == 'failed' and job.fence and Stopping.ends_at(ctx, job.id)
+  if stops_at and stops_at > ctx.now then
+    options = { due_at = stops_at }
+  elseif stops_at then
+    Stopping.remove(ctx, job.id)
   end
   return_to_queue(ctx, job, 'job.requeued', '0', options)
   call('HDEL', job.key, 'expiries', 'refunded', 'revived')

@@ -4,11 +4,12 @@
 --   batch_jobs:<batch ID>:pending   its jobs that have not ended, by the number of their creation event
 --   batch_jobs:<batch ID>:failed    its failed, exhausted and damaged jobs that are still stored, scored likewise
 --   batch_jobs:<batch ID>:results   its completed jobs that have a result and are still stored, scored likewise
+--   batch_jobs:<batch ID>:stopping  those of its failed jobs that have not stopped yet (see stopping.lua)
 --   batch_jobs:<batch ID>:awaited   other jobs whose duplicates it has skipped, until they complete; see AWAITED
 --   batch_fill:<batch ID>           the jobs that its filler has created (see filling.lua)
 --   batches:<status>:<project>      batch IDs by `position`. The status 'all' and the project '*' list every batch
---   batch_times:unfinished          the open and running batches, in the order in which batch_upkeep.lua checks them
 --   batch_times:<status>            the completed or failed batches, by the time at which they ended
+--   batch_upkeep                    the batches for which batch_upkeep.lua has work, in the order of their turns
 --
 -- `pending` and `failed` are the batch's counts: every job that is in neither, and is not a deleted failure, has
 -- completed. Counting a job is therefore a move between sets, which is harmless to repeat (see batch_counts.lua).
@@ -27,7 +28,14 @@
 --   first_event, last_event   all its jobs were created after the first of these events, and no later than the second
 --   changed_at            when it last got a job or changed its status
 --   closed_at, ended_at   absent while it is open, and until it has ended
---   cancelled             a flag: it takes no more jobs, and its pending ones are being cancelled. A retry deletes it
+--   last_position         no job's first position in a queue (see queues.lua) was higher than this
+--   cancelled             a flag: it takes no more jobs, and its jobs stay failed (see batch_cancellation.lua)
+--   cancellations         how often it has been cancelled
+--   cancelled_for         the job whose failure has caused the cancellation. Absent if a caller has asked for it
+--   cancel_cursor         present while pending jobs are left to cancel: the score after which that continues
+--   has_spared            a flag: one of its jobs has been retried since the cancellation
+--   holds_results         a flag: retention has held some of its results for its dependents (see finished.lua)
+--   release_cursor        present while those are being released: the score after which that continues
 --   incomplete            a flag: it was cancelled while open, so it lacks jobs and can never complete
 --   sample_at, sample_ended   a recent time, and how many of its jobs had ended by then
 --   baseline_at, baseline_ended   the sample before that one, from which its rate is measured
@@ -37,6 +45,7 @@
 -- Only during a call
 --   id, key               its ID, and the key of its hash
 --   takes_jobs            whether batch_admission.lua lets jobs join it during this call; nil until it has decided
+--   has_readers           whether an unfinished job waits for it; nil until finished.lua has checked
 --   is_retried            whether this call has retried one of its jobs
 --   joined, completed     buffers of scores and IDs of new jobs, and of the IDs of completed jobs
 --   with_result, deleted  buffers of the IDs of the jobs that completed with a result, and of deleted completed jobs
@@ -48,9 +57,22 @@ local Records = require('engine.store.records')
 local call = redis.call
 local int = Codec.int
 local unpack = unpack
-local TEXT_FIELDS =
-  { 'name', 'project', 'created_by', 'status', 'cancelled', 'incomplete', 'digest', 'watchers', 'reviving', 'filler' }
-local TIME_FIELDS = { 'closed_at', 'ended_at' }
+local TEXT_FIELDS = {
+  'name',
+  'project',
+  'created_by',
+  'status',
+  'cancelled',
+  'cancelled_for',
+  'has_spared',
+  'holds_results',
+  'incomplete',
+  'digest',
+  'watchers',
+  'reviving',
+  'filler',
+}
+local OPTIONAL_NUMBER_FIELDS = { 'closed_at', 'ended_at', 'cancel_cursor', 'release_cursor' }
 -- These count as 0 if they are absent.
 local NUMBER_FIELDS = {
   'created_at',
@@ -62,6 +84,8 @@ local NUMBER_FIELDS = {
   'deleted_results',
   'first_event',
   'last_event',
+  'last_position',
+  'cancellations',
   'sample_at',
   'sample_ended',
   'baseline_at',
@@ -69,7 +93,7 @@ local NUMBER_FIELDS = {
   'loaded',
 }
 local FIELDS = {}
-for _, names in ipairs({ TEXT_FIELDS, TIME_FIELDS, NUMBER_FIELDS }) do
+for _, names in ipairs({ TEXT_FIELDS, OPTIONAL_NUMBER_FIELDS, NUMBER_FIELDS }) do
   for _, name in ipairs(names) do
     FIELDS[#FIELDS + 1] = name
   end
@@ -78,7 +102,7 @@ end
 -- differs from the name for a missing job (see views.lua), whose answer may be cached.
 local NO_PROJECT = '\t'
 local Batches = {
-  UPKEEP_MS = 500, -- the time between steps of batch_upkeep.lua while any batch is unfinished
+  UPKEEP_MS = 500, -- the time between steps of batch_upkeep.lua while any batch waits for it
   STATUSES = { 'open', 'running', 'completed', 'failed' },
   AWAITED = { pending = 0, failed = 1 }, -- the scores in the set `awaited`
   JOB_SETS = { 'pending', 'failed' },
@@ -100,10 +124,13 @@ function Batches.has_ended(batch)
   return batch.status == 'completed' or batch.status == 'failed'
 end
 
--- Returns the key of the sorted set `batch_times:*` that holds the batches with this status.
+-- Returns the key of the sorted set that holds the batches which have ended with this status.
 function Batches.times_key(ctx, status)
-  local has_ended = status == 'completed' or status == 'failed'
-  return ctx.prefix .. 'batch_times:' .. (has_ended and status or 'unfinished')
+  return ctx.prefix .. 'batch_times:' .. status
+end
+
+function Batches.upkeep_key(ctx)
+  return ctx.prefix .. 'batch_upkeep'
 end
 
 -- Reads a batch's hash. A key of the wrong type reads as missing.
@@ -117,7 +144,7 @@ local function read(ctx, batch_id)
   for n, name in ipairs(FIELDS) do
     batch[name] = values[n]
   end
-  for _, name in ipairs(TIME_FIELDS) do
+  for _, name in ipairs(OPTIONAL_NUMBER_FIELDS) do
     batch[name] = tonumber(batch[name])
   end
   for _, name in ipairs(NUMBER_FIELDS) do
@@ -190,6 +217,10 @@ function Batches.count_awaited(ctx, batch, status)
   return batch.skipped == 0 and 0 or call('ZCOUNT', Batches.jobs_key(ctx, batch, 'awaited'), score, score)
 end
 
+function Batches.count_stopping(ctx, batch)
+  return call('ZCARD', Batches.jobs_key(ctx, batch, 'stopping'))
+end
+
 -- Whether the batch fails even if all its stored jobs complete.
 function Batches.cannot_complete(batch)
   return batch.deleted_failures > 0 or batch.incomplete
@@ -198,6 +229,14 @@ end
 -- Has batch_upkeep.lua run at the time `at`, or never if that is infinite.
 function Batches.set_due(ctx, at)
   Context.set_due_time(ctx, 'batches_due', at)
+end
+
+-- Gives the batch turns in batch_upkeep.lua, from the time `at` on. With 0, every claim runs a step.
+function Batches.request_upkeep(ctx, batch, at)
+  call('ZADD', Batches.upkeep_key(ctx), 'LT', int(at), batch.id)
+  if at < ctx.batches_due then
+    Batches.set_due(ctx, at)
+  end
 end
 
 -- Returns the keys of the listings that must hold the batch.
@@ -215,7 +254,9 @@ function Batches.index(ctx, batch)
   for _, key in ipairs(Batches.listings(ctx, batch)) do
     call('ZADD', key, int(batch.position), batch.id)
   end
-  call('ZADD', Batches.times_key(ctx, batch.status), ctx.now_text, batch.id)
+  if Batches.has_ended(batch) then
+    call('ZADD', Batches.times_key(ctx, batch.status), ctx.now_text, batch.id)
+  end
   if ctx.batches_due > ctx.now + Batches.UPKEEP_MS then
     Batches.set_due(ctx, ctx.now)
   end
@@ -225,7 +266,9 @@ function Batches.unindex(ctx, batch)
   for _, key in ipairs(Batches.listings(ctx, batch)) do
     call('ZREM', key, batch.id)
   end
-  call('ZREM', Batches.times_key(ctx, batch.status), batch.id)
+  if Batches.has_ended(batch) then
+    call('ZREM', Batches.times_key(ctx, batch.status), batch.id)
+  end
 end
 
 return Batches

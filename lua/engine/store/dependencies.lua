@@ -18,6 +18,7 @@
 local Batches = require('engine.store.batches')
 local Events = require('lib.events')
 local Records = require('engine.store.records')
+local Stopping = require('engine.store.stopping')
 
 local call = redis.call
 local FAILURES = { 'failed', 'exhausted', 'damaged' }
@@ -47,8 +48,11 @@ end
 -- it has not ended.
 function Dependencies.outcome(ctx, parent_id)
   local state = redis.pcall('HGET', parent_key(ctx, parent_id), 'state')
-  if state == 'completed' or state == 'failed' then
+  if state == 'completed' then
     return state
+  end
+  if state == 'failed' then
+    return not Stopping.ends_at(ctx, parent_id) and state
   end
   if not state then
     local batch = Batches.get_parent(ctx, parent_id)

@@ -2,18 +2,21 @@
 --
 --   finished:<state>      the completed or failed jobs of all projects, by the number of their last event
 --   finished:never_ran    the same for the failed jobs that never ran, which are not in `finished:failed`
+--   finished:batch_never_ran   the same for those of them that are in a batch, which are not in `finished:never_ran`
 --   readers:<parent>      the unfinished jobs that depend on a job, and so may read it; scored 1 if they accept its
 --                         failure, or else 0
---   held                  finished jobs that were due for deletion but have readers, scored as in `finished`
+--   held                  finished jobs that were due for deletion but are still needed, scored as in `finished`
 --
 -- In the profile's hash, `<state>_bytes` is the total size of the jobs in a state, and `<state>_held_bytes` is the part
 -- that belongs to jobs in `held`. Held jobs do not count against the retention limits, so one slow dependent cannot
--- push out everyone else's results.
+-- push out everyone else's results. `batch_never_ran_bytes` is the size of the jobs in that index, and exists while it
+-- has any.
 local Batches = require('engine.store.batches')
 local Codec = require('lib.codec')
 local Dependencies = require('engine.store.dependencies')
 local History = require('lib.history')
 local Queues = require('engine.store.queues')
+local Stopping = require('engine.store.stopping')
 
 local call = redis.call
 local try_call = redis.pcall
@@ -24,14 +27,15 @@ local LARGE_JOB_BYTES = 8192
 local BYTES_PER_STEP = 65536
 -- A new job of up to this size triggers no extra retention step. The regular one, every 100 events, frees enough.
 local SMALL_JOB_BYTES = 512
+local PRUNED_FIELDS = { 'completed_pruned', 'failed_pruned', 'never_ran_pruned', 'batch_never_ran_pruned' }
 local Finished = {}
 
 function Finished.key(ctx, index)
   return ctx.prefix .. 'finished:' .. index
 end
 
--- Returns the name of a finished job's index: 'completed', 'failed', or 'never_ran' for a job that failed without
--- running.
+-- Returns the name of a finished job's index: 'completed', 'failed', or 'never_ran' or 'batch_never_ran' for a job that
+-- failed without running.
 --
 -- A job counts as having run if it ever used an attempt, even before a requeue. Its hash then has the field `owner`
 -- (from the latest attempt) or `attempt_log` (from earlier attempts). A run that ends in a deferral does not count.
@@ -39,10 +43,13 @@ function Finished.index_for(job, state)
   if state == 'completed' or job.owner then
     return state
   end
-  local owner, attempt_log, lane_id, unique_key =
-    unpack(call('HMGET', job.key, 'owner', 'attempt_log', 'lane_id', 'unique_key'))
+  local owner, attempt_log, lane_id, unique_key, batch_id =
+    unpack(call('HMGET', job.key, 'owner', 'attempt_log', 'lane_id', 'unique_key', 'batch_id'))
   if owner or attempt_log then
     return 'failed'
+  end
+  if batch_id then
+    return 'batch_never_ran'
   end
   -- A job with a lane and a unique key may be a step of `shampoo conduct`, which recreates the steps that it does not
   -- find. Keep it out of `never_ran`, which is deleted first: deleting a cancelled step would make it run after all.
@@ -52,10 +59,25 @@ function Finished.index_for(job, state)
   return 'never_ran'
 end
 
+-- Keeps `batch_never_ran_bytes` up to date, after jobs of this total size have left that index.
+function Finished.discount_never_ran(ctx, bytes)
+  if call('EXISTS', Finished.key(ctx, 'batch_never_ran')) == 0 then
+    return call('HDEL', ctx.profile_key, 'batch_never_ran_bytes')
+  end
+  try_call('HINCRBY', ctx.profile_key, 'batch_never_ran_bytes', int(-bytes))
+end
+
+function Finished.add_to_index(ctx, job, state, event)
+  local index = Finished.index_for(job, state)
+  if call('ZADD', Finished.key(ctx, index), event, job.id) == 1 and index == 'batch_never_ran' then
+    try_call('HINCRBY', ctx.profile_key, 'batch_never_ran_bytes', int(job.bytes))
+  end
+end
+
 -- Whether retention may have deleted a job that finished at or after the time `at`.
 function Finished.deleted_since(ctx, at)
   local newest = 0
-  for _, event in ipairs(call('HMGET', ctx.profile_key, 'completed_pruned', 'failed_pruned', 'never_ran_pruned')) do
+  for _, event in ipairs(call('HMGET', ctx.profile_key, unpack(PRUNED_FIELDS))) do
     newest = math.max(newest, tonumber(event) or 0)
   end
   return newest > History.last_before(ctx, at)
@@ -92,8 +114,34 @@ function Finished.has_readers(ctx, job_id, state)
   return try_call('ZRANGE', key, '1', '1', 'BYSCORE', 'LIMIT', '0', '1')[1] ~= nil
 end
 
--- Adds a job to `held` instead of deleting it, because dependents may still read its outcome. The caller removes it
--- from its `finished:*` index.
+-- Returns the batch of a completed job, if the job has a result that an unfinished dependent of the batch may read.
+local function find_read_batch(ctx, job)
+  local batch = Batches.get(ctx, job.batch_id)
+  if batch and batch.has_readers == nil then
+    batch.has_readers = call('EXISTS', Finished.readers_key(ctx, batch.id)) == 1
+  end
+  return batch and batch.has_readers and call('ZSCORE', Batches.jobs_key(ctx, batch, 'results'), job.id) and batch
+end
+
+-- Whether retention must hold a job that has dependents or a batch: they may read it, or wait for it to stop. If it is
+-- held for its batch, has batch_upkeep.lua release it later.
+function Finished.is_needed(ctx, job, state)
+  if job.is_parent and Finished.has_readers(ctx, job.id, state) then
+    return true
+  end
+  if state == 'failed' then
+    return Stopping.ends_at(ctx, job.id)
+  end
+  local batch = job.batch_id and find_read_batch(ctx, job)
+  -- A release that a new dependent has interrupted must start over, because it may have passed this job.
+  if batch and (batch.release_cursor or not batch.holds_results) then
+    Batches.set(batch, { holds_results = '1', release_cursor = false })
+    Batches.request_upkeep(ctx, batch, ctx.now)
+  end
+  return batch
+end
+
+-- Adds a job to `held` instead of deleting it. The caller removes it from its `finished:*` index.
 function Finished.hold(ctx, job_id, state, last_event, bytes)
   if call('ZADD', ctx.prefix .. 'held', last_event, job_id) == 0 then
     return
@@ -114,12 +162,12 @@ end
 
 -- Lets retention delete a held job, unless an unfinished dependent may still read its outcome. Moves the job from
 -- `held` back to its `finished:*` index with its original score, so it is among the oldest jobs there.
-local function release(ctx, job_id)
+function Finished.release(ctx, job_id)
   local last_event = call('ZSCORE', ctx.prefix .. 'held', job_id)
   if not last_event then
     return
   end
-  local job = { key = ctx.prefix .. 'job:' .. job_id }
+  local job = { id = job_id, key = ctx.prefix .. 'job:' .. job_id }
   local state, bytes = unpack(try_call('HMGET', job.key, 'state', 'bytes'))
   -- Treat a missing or corrupt state as 'completed'. Retention checks the job's hash, and drops a wrong index entry.
   if state ~= 'failed' then
@@ -128,15 +176,15 @@ local function release(ctx, job_id)
   if Finished.has_readers(ctx, job_id, state) then
     return
   end
-  local index = Finished.index_for(job, state)
-  call('ZADD', Finished.key(ctx, index), last_event, job_id)
-  remove_held(ctx, job_id, state, tonumber(bytes) or 0)
+  job.bytes = tonumber(bytes) or 0
+  Finished.add_to_index(ctx, job, state, last_event)
+  remove_held(ctx, job_id, state, job.bytes)
 end
 
 local function release_parents(ctx, job)
   for parent_id in Dependencies.parents(job) do
     if try_call('ZREM', Finished.readers_key(ctx, parent_id), job.id) == 1 then
-      release(ctx, parent_id)
+      Finished.release(ctx, parent_id)
     end
   end
 end
@@ -150,8 +198,7 @@ end
 function Finished.add(ctx, queue, job, state, event)
   if state == 'failed' then
     call('ZADD', Queues.key(ctx, 'failed', queue), event, job.id)
-    local index = Finished.index_for(job, state)
-    call('ZADD', Finished.key(ctx, index), event, job.id)
+    Finished.add_to_index(ctx, job, state, event)
   else
     local completed = queue.completed or {}
     local size = #completed
@@ -191,7 +238,10 @@ function Finished.remove_failed(ctx, queue, job)
   call('ZREM', Queues.key(ctx, 'failed', queue), job.id)
   call('ZREM', Finished.key(ctx, 'failed'), job.id)
   call('ZREM', Finished.key(ctx, 'never_ran'), job.id)
-  if job.has_dependents then
+  if job.batch_id and call('ZREM', Finished.key(ctx, 'batch_never_ran'), job.id) == 1 then
+    Finished.discount_never_ran(ctx, job.bytes)
+  end
+  if job.has_dependents or job.batch_id then
     remove_held(ctx, job.id, 'failed', job.bytes)
   end
   if job.after or job.after_any then

@@ -33,6 +33,9 @@
 --   metrics               buffered counts and durations
 -- controls.lua
 --   freed_slots           how many slots of the kind's concurrency limit this call has freed in the queue
+-- leases.lua
+--   passed_to, is_passed  the score after which a claim continues because of a cancelled batch, and whether it has
+--                         found nothing to take there
 -- idle_workers.lua
 --   unused_wakeup         whether the caller was woken for this queue; leases.lua clears it if the caller takes a job,
 --                         unless a customer's rate has kept other workers from being woken

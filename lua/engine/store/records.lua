@@ -69,6 +69,7 @@
 --   has_dependents        a flag: another job has named this one in `after` or `after_any`. Never deleted
 --   reviving              present while the job's retry has dependents left to requeue (see dependencies.lua)
 --   revived               a flag: the retry of a parent requeued the job. A retry of the job itself deletes it
+--   spared                which of its batch's `cancellations` was in force when a retry named the job
 --   watchers              the listener IDs of the clients that wait for its end, each followed by a space. Absent until
 --                         a client waits, and '' once they have been notified
 --   extended              a flag: the job has at least one of OPTIONAL_FIELDS. Never deleted

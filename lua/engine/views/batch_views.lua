@@ -20,12 +20,15 @@ local BatchViews = {}
 -- Returns the names and values of a batch's fields, for `decode_batch` in operations/batches.py. Its rate is `recent`
 -- jobs in `recent_ms`. For a batch that has ended, that covers its whole life.
 function BatchViews.row(ctx, batch)
-  local pending = Batches.count_pending(ctx, batch)
+  local stopping = Batches.count_stopping(ctx, batch)
+  local pending = Batches.count_pending(ctx, batch) + stopping
   local ended = batch.total - pending
   local values = {
     batch_id = batch.id,
     pending = pending,
-    failed = Batches.count_failed(ctx, batch),
+    stopping = stopping,
+    failed = Batches.count_failed(ctx, batch) - stopping,
+    clearing = batch.cancel_cursor and '1' or nil,
     skipped_pending = Batches.count_awaited(ctx, batch, 'pending'),
     skipped_failed = Batches.count_awaited(ctx, batch, 'failed'),
     recent = batch.ended_at and ended or ended - batch.baseline_ended,

@@ -8,6 +8,8 @@ local JobOptions = require('job_options')
 local Limits = require('limits')
 local Records = require('engine.store.records')
 local Results = require('engine.store.results')
+local Stopping = require('engine.store.stopping')
+local int = require('lib.codec').int
 
 local FIELDS = {
   'kind',
@@ -139,6 +141,12 @@ end
 -- Returns the names and values of a job's fields, starting with its ID, for JobInfo in contract/results.py.
 function Views.row(ctx, job)
   local row = { 'job_id', job.id, 'status', job.status, 'last_error', Views.last_error(ctx, job) or '' }
+  local may_be_stopping = job.fence and (job.cancelled or job.due_at)
+  local stops_at = may_be_stopping and Stopping.ends_at(ctx, job.id)
+  if stops_at and stops_at > ctx.now then
+    table.insert(row, 'stopping_until')
+    table.insert(row, int(stops_at))
+  end
   for _, field in ipairs(FIELDS) do
     if job[field] then
       table.insert(row, field)

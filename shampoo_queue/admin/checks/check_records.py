@@ -75,10 +75,10 @@ class _Snapshot:
         if entity.family != "job":
             return False
         pruned_to = self.pruned_to.get(event["to"], 0)
-        # A job that failed with 0 attempts can be in the `never_ran` index. It can also be in `failed`, because a
-        # requeue resets the attempts. So allow for pruning from either index.
+        # A job that failed with 0 attempts can be in a `never_ran` index. It can also be in `failed`, because a
+        # requeue resets the attempts. So allow for pruning from any of them.
         if event["to"] == "failed" and event["attempts"] == "0":
-            pruned_to = max(pruned_to, self.pruned_to["never_ran"])
+            pruned_to = max(pruned_to, self.pruned_to["never_ran"], self.pruned_to["batch_never_ran"])
         return int(event["number"]) <= pruned_to
 
 

@@ -181,21 +181,26 @@ def batch_close(batch_id: str) -> None:
 def batch_cancel(batch_id: str, yes: bool) -> None:
     """Close a batch and cancel its pending jobs, so that it fails.
 
-    So do the jobs that have it in 'after'. A batch that has ended stays as it is.
+    So do the jobs that have it in 'after'. No job of the batch starts from then on, even if you interrupt the command.
+    The batch ends once its running jobs have stopped. To undo this, use 'shampoo job retry --batch'.
     """
     queue = connect()
     scope = choose_scope(queue)
     info = queue.execute(batches.get_batch(scope, batch_id))
     pending = info.pending
-    if info.ended:
-        streams.log(f"nothing to cancel: the batch has already {info.status}")
+    if info.status == "completed":
+        streams.log("nothing to cancel: the batch has already completed")
     elif not yes and sys.stdin and sys.stdin.isatty():
         question = f"Cancel the batch {streams.escape(info.name)}, with {render.pluralize(pending, 'pending job')}?"
         click.confirm(question, abort=True, err=True)
     with progress() as report:
-        while not info.ended:
-            info = queue.execute(batches.cancel_some(scope, batch_id))
-            report("jobs cancelled", max(0, pending - info.pending), pending)
+        info = queue.execute(batches.cancel_some(scope, batch_id))
+        while info.clearing:
+            report("jobs cancelled", max(0, pending - info.pending + info.stopping), pending)
+            info = queue.execute(batches.cancel_some(scope, batch_id, resume=True))
+    if info.stopping:
+        jobs = render.pluralize(info.stopping, "job")
+        streams.log(f"{jobs} still stopping; to wait for the batch's end, run 'shampoo batch wait {batch_id}'")
     _emit_batch(info, committed=True)
 
 
@@ -209,7 +214,7 @@ def _describe_batch(record: Mapping[str, Any]) -> Iterator[RenderableType]:
     shown["project"] = render.format_project(record["project"])
     shown["progress"] = _draw_progress(record, 30)
     shown |= {name: f"{record[name]:,}" for name in ("total", "pending", "completed", "failed")}
-    rare = ("skipped", "skipped_pending", "skipped_failed", "deleted_failures")
+    rare = ("stopping", "skipped", "skipped_pending", "skipped_failed", "deleted_failures")
     shown |= {name: f"{record[name]:,}" for name in rare if record[name]}
     shown["rate"] = batches.format_rate(record["rate"])
     if not record["ended_at"]:
@@ -233,7 +238,7 @@ def _describe_batches(entries: Sequence[Mapping[str, Any]], now: str) -> Rendera
 
 def _summarize(entry: Mapping[str, Any], now: str) -> str:
     parts = [f"{entry['completed']:,} of {entry['total']:,} completed"]
-    parts += [f"{entry[name]:,} {name}" for name in ("failed", "skipped") if entry[name]]
+    parts += [f"{entry[name]:,} {name}" for name in ("failed", "stopping", "skipped") if entry[name]]
     if entry["cancelled"]:
         parts.append("cancelled")
     if entry["status"] == "open":

@@ -17,6 +17,7 @@ from shampoo_queue.cli.output import emit, is_interactive, progress
 from shampoo_queue.cli.render import format_project
 from shampoo_queue.cli.shared_options import connect
 from shampoo_queue.contract.errors import InvalidArgument, JobNotRetryable, ShampooError
+from shampoo_queue.operations import batches
 from shampoo_queue.operations.manage.bulk_actions import BulkResult, warn_about_batch
 from shampoo_queue.operations.manage.controls import Controls
 from shampoo_queue.operations.queries import triage
@@ -63,6 +64,8 @@ def job_retry(job_id: str | None, from_start: bool, yes: bool, **filters: str | 
 
     Give a JOB_ID, or filters. Filters search every project unless you add --project, and only --cause selects
     cancelled jobs. With a JOB_ID, a conductor's token also works.
+
+    --batch undoes the cancellation of that batch. Other filters leave a cancelled batch alone.
 
     The dependents that failed only because of a job come back with it. The result lists those that stay failed.
 
@@ -149,10 +152,14 @@ def _parse_filter(job_id: str | None, filters: Mapping[str, Any]) -> triage.JobF
     return where
 
 
+def _select(queue: Shampoo, action: str, where: triage.JobFilter) -> triage.Selection:
+    with progress() as report:
+        return queue.execute(triage.select_jobs(queue.operator, action, where, report=report))
+
+
 def _confirm(queue: Shampoo, action: str, where: triage.JobFilter, yes: bool) -> triage.Selection:
     """Select the jobs and ask to confirm their number. Jobs that match only later are not included."""
-    with progress() as report:
-        selection = queue.execute(triage.select_jobs(queue.operator, action, where, report=report))
+    selection = _select(queue, action, where)
     if not selection.events:
         current().note_nothing_found()
     if where.cause and not selection.events and is_interactive():
@@ -186,10 +193,13 @@ def _describe_projects(projects: set[str]) -> str:
 
 def _apply_in_bulk(queue: Shampoo, action: str, where: triage.JobFilter, yes: bool, **options: Any) -> None:
     """Apply `action` to the jobs that match, once confirmed. Print the count, and the rejections by error code."""
-    bulk = Controls(queue.operator, queue.profile).begin_bulk(action, **options)
+    bulk = Controls(queue.operator, queue.profile).begin_bulk(action, where=where, **options)
+    before = queue.ops.batch(where.batch_id) if action == "retry" and where.batch_id else None
     selection = _confirm(queue, action, where, yes)
     label = _PAST_TENSE[action]
-    batch = queue.ops.batch(where.batch_id) if action == "retry" and where.batch_id else None
+    batch = queue.execute(batches.prepare_retry(queue.operator, where)) if before else None
+    if before and before.clearing:  # the cancellation has gone on since the jobs were selected
+        selection = _select(queue, action, where)
     try:
         with progress() as report:
             for chunk in selection.chunks():

@@ -51,7 +51,7 @@ class JobOutcome(NamedTuple):
     Attributes:
         claim: The caller's current claim.
         outcome: `"completed"`, `"failed"`, `"released"` for another attempt, or `"deferred"` to get this one back.
-            For a job that was cancelled, `"stopped"` reports that its work has ended, which frees its group's slot.
+            For a job that was cancelled, `"stopped"` reports that its work has ended, so that nothing waits for it.
         result_ref: An opaque reference to the output of a completed or failed job.
         reason: Why the job failed, or was released or deferred.
         delay_seconds: How long until a released or deferred job is claimable again.

@@ -37,13 +37,14 @@ class BulkResult:
 
 def warn_about_batch(result: BulkResult, batch: BatchInfo) -> BulkResult:
     """Add a warning if a retry within a batch has left failures. `batch` is as it was before the retry."""
-    left = batch.failed - len(result.succeeded) - len(result.dependents_retried)
+    left = batch.failed + batch.stopping - len(result.succeeded) - len(result.dependents_retried)
     if batch.deleted_failures:
         warning = describe_doomed(batch.batch_id)
     elif left > 0:
         warning = (
             f"batch {batch.batch_id} cannot complete until its other failures are retried ({left:,}). "
-            "An exhausted job does not have the status failed, and only its cause selects a cancelled job"
+            "An exhausted job does not have the status failed, "
+            "and only its cause selects a job that was not cancelled with the batch"
         )
     else:
         return result

@@ -111,7 +111,9 @@ class Controls(ProfileOperations):
         report = yield from self._requeue(job_id, fence, event, from_start)
         return JobRetryResult(**retries.decode_retry(job_id, report))
 
-    def _requeue(self, job_id: str, fence: int | None, event: int, from_start: bool) -> Operation[bytes]:
+    def _requeue(
+        self, job_id: str, fence: int | None, event: int, from_start: bool, selection: str = ""
+    ) -> Operation[bytes]:
         run = self._operator.run_script
         _effect, report = yield from run(
             "job_requeue",
@@ -120,21 +122,35 @@ class Controls(ProfileOperations):
             check_fence(fence),
             str(event),
             "from_start" if from_start else "",
+            selection,
         )
         return (yield from retries.revive_rest(partial(run, "job_revive", "operator"), report))
 
-    def _retry_in_bulk(self, job_id: str, *, event: int, from_start: bool) -> Operation[dict[str, str]]:
-        return retries.decode_dependents((yield from self._requeue(job_id, None, event, from_start)))
+    def _retry_in_bulk(self, job_id: str, *, event: int, from_start: bool, selection: str) -> Operation[dict[str, str]]:
+        return retries.decode_dependents((yield from self._requeue(job_id, None, event, from_start, selection)))
 
     def begin_bulk(
-        self, action: str, reason: str = CANCEL_REASON, priority: int | None = None, from_start: bool = False
+        self,
+        action: str,
+        reason: str = CANCEL_REASON,
+        priority: int | None = None,
+        from_start: bool = False,
+        *,
+        where: JobFilter | None = None,
     ) -> BulkAction:
-        """Return a bulk action that can ``retry``, ``run-now``, ``prioritize`` or ``cancel`` any number of jobs."""
+        """Return a bulk action that can ``retry``, ``run-now``, ``prioritize`` or ``cancel`` any number of jobs.
+
+        Give ``where`` if a filter has selected them. A retry then rejects the jobs of cancelled batches that the filter
+        does not name.
+        """
         if action == "prioritize":
             return BulkAction(partial(self.prioritize, priority=_check_priority(priority)))
         if action == "cancel":
             return BulkAction(partial(self.cancel, reason=check_reason(reason, min_length=1)))
-        return BulkAction(partial(self._retry_in_bulk, from_start=from_start) if action == "retry" else self.run_now)
+        if action == "retry":
+            selection = "filtered" if where and not where.batch_id else ""
+            return BulkAction(partial(self._retry_in_bulk, from_start=from_start, selection=selection))
+        return BulkAction(self.run_now)
 
     def cancel(self, job_id: str, reason: str, *, event: int = 0) -> Operation[None]:
         """Mark an unfinished job as failed, with a reason of 1 to 512 characters.

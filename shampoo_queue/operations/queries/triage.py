@@ -32,6 +32,7 @@ ACTION_STATUSES: dict[str, tuple[JobStatus, ...]] = {
     "cancel": tuple(status for status in STATUSES if status not in ("completed", "failed")),
 }
 CANCEL_REASON = "cancelled by an operator"
+BATCH_CANCEL_REASON = "its batch was cancelled"  # the start of each reason that `batch_cancellation.lua` gives
 MAX_GROUPED = 5_000
 # How long `group_failures` reads each status, unless asked for all jobs.
 _GROUP_SECONDS = 5
@@ -179,11 +180,13 @@ class JobFilter:
     def matches_error(self, job: JobInfo) -> bool:
         """Return whether a job passes the ``cause`` and ``error`` filters.
 
-        A cancelled job passes only if ``cause`` selects it, so that it is not retried by accident.
+        A cancelled job passes only if ``cause`` selects it, or if it was cancelled with the batch ``batch_id``. So
+        it is not retried by accident.
         """
         if self.cause and identify_cause(job) != self.cause:
             return False
-        if job.cancelled and not self.cause:
+        is_named = self.cause or (self.batch_id and (job.reason or "").startswith(BATCH_CANCEL_REASON))
+        if job.cancelled and not is_named:
             return False
         return (self.error or "").lower() in (job.last_error or "").lower()
 

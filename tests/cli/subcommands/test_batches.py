@@ -12,7 +12,7 @@ import pytest
 from shampoo_queue import Client
 from shampoo_queue.cli import lines
 from shampoo_queue.contract import limit
-from shampoo_queue.operations.batches import format_rate
+from shampoo_queue.operations.batches import cancel_some, format_rate
 from tests.cli.helpers import UNKNOWN_ID, add_jobs
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses
 from tests.support.cli import TERMINAL_ESCAPES, Cli, CliResult, on_terminal, plain
@@ -267,12 +267,41 @@ def test_retry_says_that_deleted_failures_doom_the_batch(cli: Cli, client: Clien
     assert [warning.partition(",")[0] for warning in result["warnings"]] == [f"batch {batch_id} cannot complete"]
 
 
-def test_retry_says_that_it_left_cancelled_jobs(cli: Cli, client: Client) -> None:
-    batch_id, _ = fill(client, 3)
+def test_retry_of_a_batch_undoes_its_cancellation_but_not_that_of_one_job(cli: Cli, client: Client) -> None:
+    batch_id, job_ids = fill(client, 4)
     finish(client, "failed")
+    client.cancel(job_ids[1])
     client.batch_cancel(batch_id)
-    (warning,) = cli.done("job", "retry", "--batch", batch_id, "--yes")["warnings"]
-    assert "its other failures are retried (2)" in warning
+    result = cli.done("job", "retry", "--batch", batch_id, "--yes")
+    assert (result["retried"], client.batch(batch_id).cancelled) == (3, False)
+    assert "its other failures are retried (1)" in result["warnings"][0]
     (cause,) = cli.done("failures", "--batch", batch_id)["causes"]
     result = cli.done("job", "retry", "--batch", batch_id, "--cause", cause["cause"], "--yes")
-    assert result == {"retried": 2, "rejected": {}}
+    assert result == {"retried": 1, "rejected": {}}
+
+
+def test_retry_of_a_batch_undoes_an_interrupted_cancellation(cli: Cli, client: Client) -> None:
+    batch_id, _ = fill(client, 250)
+    client.job_claim()
+    client.execute(cancel_some(client.caller, batch_id))
+    assert cli.done("job", "retry", "--batch", batch_id, "--yes") == {"retried": 100, "rejected": {}}
+    assert sum(len(client.claim_many(100)) for _ in range(3)) == 249  # the first job is still stopping
+
+
+def test_retry_by_other_filters_leaves_cancelled_batches_alone(cli: Cli, client: Client) -> None:
+    (wrong, _), (good, _) = fill(client, 3), fill(client, 2)
+    finish(client, "failed")
+    for batch_id in (wrong, good):
+        client.batch_cancel(batch_id)
+    assert json.loads(cli.run("job", "retry", "--kind", "k", "--yes").out)["rejected"] == {"batch_cancelled": 1}
+    (cause,) = cli.done("failures", "--batch", good)["causes"]
+    cli.done("job", "retry", "--cause", cause["cause"], "--yes")
+    assert [(batch.pending, batch.cancelled) for batch in map(client.batch, (wrong, good))] == [(0, True), (2, False)]
+
+
+def test_cancel_says_how_many_jobs_are_still_stopping(anywhere: Cli, client: Client) -> None:
+    batch_id, _ = fill(client, 150)
+    client.claim_many(2)
+    result = anywhere.run("batch", "cancel", batch_id)
+    assert "2 jobs still stopping" in result.err
+    assert counts(client, batch_id) == ("running", 2, 0, 148)

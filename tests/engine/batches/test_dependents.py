@@ -115,6 +115,7 @@ def test_cancelling_a_batch_cancels_all_its_pending_jobs(client: Client) -> None
     finish(client, "completed")
     running = client.job_claim(kind="k").job_id
     assert client.batch_cancel(batch_id).cancelled
+    client.job_complete(job_id=running, outcome="failed")
     assert counts(client, batch_id) == ("failed", 0, 1, 249)
     assert client.job(running).cancelled
     assert statuses(client, report, clean_up) == ["failed", "queued"]

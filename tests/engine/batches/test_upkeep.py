@@ -14,7 +14,6 @@ DAY = 86_400
 
 def test_interrupted_cancellation_is_finished(client: Client, clock: Clock) -> None:
     batch_id, _ = fill(client, 250)
-    client.claim_many(250)
     assert client.execute(cancel_some(client.caller, batch_id)).pending == 150
     with pytest.raises(BatchClosed):
         client.enqueue(kind="k", batch_id=batch_id)

@@ -46,6 +46,7 @@ def test_job_runs_however_its_parent_ended(client: Client, clock: Clock, outcome
     assert not client.job_claim()
     if outcome == "cancel":
         client.cancel(parent)
+        client.fail(claim)  # its holder reports that it has stopped
     elif outcome == "expire":
         clock.advance(1)
     else:

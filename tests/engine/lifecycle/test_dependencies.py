@@ -57,6 +57,7 @@ def test_dependent_fails_and_names_its_parent(
     child = None if late else enqueue(client, parent)
     if outcome == "cancel":
         queue.shampoo.ops.cancel(parent, "unwanted")
+        client.fail(claim)  # its holder reports that it has stopped
     elif outcome == "expire":
         clock.advance(1)
         assert late or not client.job_claim()

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from shampoo_queue import Client, admin
+from shampoo_queue import Client, JobOutcome, admin
 from shampoo_queue.client import Ops
 from shampoo_queue.contract.errors import JobNotRetryable, ParentFailed
 from tests.support.cli import Cli
@@ -53,6 +53,7 @@ def test_retry_brings_back_the_whole_graph(queue: Queue, client: Client, outcome
     join = enqueue(client, root, third)
     claim = client.job_claim()
     getattr(client, outcome)(root if outcome == "cancel" else claim)
+    client.finish_many([JobOutcome(claim, "stopped")])
     born_failed = enqueue(client, join)
     result = client.retry(root)
     assert (result.dependents_retried, result.dependents_held_back) == (4, {})

@@ -9,6 +9,7 @@ import pytest
 from shampoo_queue import AttemptError, JobOutcome, admin
 from shampoo_queue.contract.states import CompletionOutcome
 from shampoo_queue.operations.schedules import fire_schedules
+from tests.engine.batches.helpers import fill
 from tests.support.cli import Cli
 from tests.support.queue import Engine, Queue
 from tests.support.retention import JobFactory, prune_jobs, set_retention, stored_job_ids
@@ -269,3 +270,15 @@ def test_details_are_not_stored_while_three_quarters_are_used(queue: Queue, deta
     queue.command("CONFIG", "SET", "maxmemory", "24mb")
     assert fail_once(detail) == detail
     assert "Redis was over 75% full" in jobs.worker.job(job_id).errors[0].detail
+
+
+def test_cancelled_jobs_of_a_batch_count_toward_the_limit_only_while_memory_is_short(unaudited: Queue) -> None:
+    client = unaudited.principal("c", "p", conductor=True)
+    batch_id, _ = fill(client, 300)
+    set_retention(unaudited, keep_failed=10)
+    client.batch_cancel(batch_id)
+    for share, deleted in [(0.57, 0), (0.67, 290)]:
+        set_share_used(unaudited, share)
+        prune_jobs(unaudited)
+        assert client.batch(batch_id).deleted_failures == deleted
+    assert admin.doctor(unaudited.shampoo) == []

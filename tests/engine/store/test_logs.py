@@ -71,6 +71,7 @@ def test_log_continues_after_a_deferral_and_an_operators_retry(client: Client) -
     client.defer(claim)
     client.append_log(client.job_claim(), 0, "c")
     client.cancel(claim.job_id)
+    client.job_complete(job_id=claim.job_id, outcome="failed")
     client.retry(claim.job_id)
     client.append_log(client.job_claim(), 0, "d")
     assert read(client, claim).text == "abcd"

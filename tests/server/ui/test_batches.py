@@ -120,6 +120,16 @@ def test_failures_are_retried_and_a_batch_is_cancelled(ada: Browser, client: Cli
     assert (counts(client, batch_id), statuses(client, report)) == (("failed", 0, 0, 150), ["failed"])
 
 
+def test_cancellation_shows_what_is_stopping_and_can_be_undone(ada: Browser, client: Client) -> None:
+    batch_id, (running, _) = fill(client, 2)
+    client.job_claim()
+    path = f"/ui/batches/{batch_id}"
+    assert "1 job still stopping" in check_page(ada.send(ada.find_form(path, "Cancel batch"))).text
+    assert "This job is stopping" in check_page(ada.get(f"/ui/jobs/{running}")).text
+    ada.send(ada.find_form(find_link(ada, path, "Undo the cancellation"), "Retry 2 jobs"))
+    assert (counts(client, batch_id), client.batch(batch_id).cancelled) == (("running", 2, 0, 0), False)
+
+
 def test_retry_says_why_the_batch_cannot_complete(queue: Queue, clock: Clock, ada: Browser, client: Client) -> None:
     batch_id, job_ids = fill(client, 3)
     queue.shampoo.ops.change_setting("keep_failed_seconds", 60)

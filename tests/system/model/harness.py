@@ -52,11 +52,12 @@ class Harness:
             self.expire()  # the queue can only remember that a timer was due if a script ran at that time
         self.trace.append(f"{ms:+} ms")
         self.clock.set(self.clock.now + ms)
-        delayed_groups = len(self.model.group_delays)
+        delayed_groups, stops = len(self.model.group_delays), self.model.stops_ended
         self.model.set_time(self.clock.now)
         self.model.coverage["parent's last lease expired"] += len(self.model.ended)
         # Dependents and overdue jobs fail, and a delayed group rejoins the rotation, only when a script notices.
-        if self.model.ended or self.model.find_overdue() or len(self.model.group_delays) < delayed_groups:
+        has_ended = self.model.ended or self.model.stops_ended > stops
+        if has_ended or self.model.find_overdue() or len(self.model.group_delays) < delayed_groups:
             self.expire()
             self._settle(len(self.model.events))
 
@@ -172,6 +173,7 @@ class Harness:
         for job_id, job in model.jobs.items():
             expected = {name: getattr(job, name) for name in JOB_FIELDS + OPTION_FIELDS}
             expected |= _format_times(vars(job) | {"due_at": job.due_at}, "lease_until", "due_at", "start_by")
+            expected |= _format_times({"stopping_until": job.stops_at}, "stopping_until")
             info = shampoo.ops.job(job_id, payload=True)
             self._compare_fields(info.model_dump(mode="json"), expected)
             self.assert_equal([(each.attempt, each.owner) for each in info.attempt_log], job.attempt_log[-25:])

@@ -31,13 +31,15 @@ class Jobs(Turns):
             return {"job_id": holder.job_id, "state": "queued", "duplicate": True}
         job.blocked_by = [parent_id for parent_id in job.after if self.jobs[parent_id].state != "completed"]
         job.blocked_by += self._find_unended_parents(job)
+        for parent_id in job.parents:
+            self.jobs[parent_id].has_dependents = True
         assert self.new_id not in self.jobs
         self.jobs[self.new_id] = job
         self._enqueue(job, fields)
         if "ttl" in fields:
             job.start_by = max(self.now, job.timer) + fields["ttl"]
         self._record_job_event(job, "job.created", None)
-        if ended := [parent_id for parent_id in job.blocked_by if self.jobs[parent_id].has_ended()]:
+        if ended := [parent_id for parent_id in job.blocked_by if self.jobs[parent_id].has_settled()]:
             self.coverage["parent had already failed"] += 1
             self._fail_dependent(job, ended[0], self.jobs[ended[0]].status)
         return {"job_id": job.job_id, "state": "queued"}
@@ -45,7 +47,7 @@ class Jobs(Turns):
     def _find_unended_parents(self, job: Job) -> list[str]:
         """Return those that may end in any way."""
         stored = [parent_id for parent_id in job.after_any if parent_id in self.jobs and parent_id not in job.after]
-        return [parent_id for parent_id in stored if not self.jobs[parent_id].has_ended()]
+        return [parent_id for parent_id in stored if not self.jobs[parent_id].has_settled()]
 
     def _find_key_holder(self, job: Job) -> Job | None:
         key = job.project, job.kind, job.unique_key
@@ -158,7 +160,7 @@ class Jobs(Turns):
         )
         if job.is_terminal():
             require(job.state == outcome and (is_owner or is_conductor) and same_fence, "job_already_terminal")
-            if outcome == "failed" and self.fence is not None:
+            if outcome == "failed" and (self.fence is not None or is_owner):
                 self._end_stopping(job)
             return {"job_id": job.job_id, "state": outcome, "idempotent": True}
         require(job.state == "claimed", "job_not_claimed")
@@ -168,7 +170,10 @@ class Jobs(Turns):
         return self._record_outcome(job, outcome, fields)
 
     def _end_stopping(self, job: Job) -> None:
-        """Free the group's slot of a cancelled job, whose handler has reported a failure and so has stopped."""
+        """End a cancelled job and free its group's slot: its handler has reported a failure, and so has stopped."""
+        if job.stops_at:
+            self.coverage["stop reported"] += 1
+            self.end_stop(job)
         if self.stopping.pop((job.job_id, job.fence), None):
             self.last_change[job.project] = self.tick + 1
 
@@ -268,7 +273,7 @@ class Jobs(Turns):
     def _find_obstacle(self, job: Job) -> str:
         """Return why a job cannot be requeued, or ''."""
         needed = [self.jobs.get(parent_id) for parent_id in job.blocked_by if parent_id in job.after]
-        if any(parent is None or parent.has_ended() for parent in needed):
+        if any(parent is None or parent.has_settled() for parent in needed):
             self.coverage["requeue finds a failed parent"] += 1
             return "parent_failed"
         if self._find_key_holder(job):
@@ -299,6 +304,9 @@ class Jobs(Turns):
         self.coverage["requeue blocks a dependent again"] += bool(job.blocked_by)
         previous, job.attempts, job.refunded, job.result_ref = job.state, 0, 0, ""
         schedule = {"run_at": job.first_run_at} if job.first_run_at > self.now else {}
+        if job.stops_at:
+            self.coverage["retry waits for a stop"] += 1
+            schedule = {"run_at": job.stops_at}
         job.first_run_at = 0
         self._enqueue(job, schedule)
         self._record_job_event(job, "job.requeued", previous, actor)
@@ -307,6 +315,8 @@ class Jobs(Turns):
         job = self._get_job(job_id)
         require(not job.is_terminal(), "job_already_terminal")
         previous = job.state
+        if job.is_running():
+            job.stops_at = job.lease_until
         if job.group and job.is_running():
             self.stopping[job.job_id, job.fence] = (job, job.lease_until)
         self._finish(job, "failed", reason)

@@ -46,6 +46,8 @@ class Job:
     timer: int = 0  # when its delay or lease ends; 0 once that has happened, whatever the clock does later
     first_run_at: int = 0  # the timer that it had when it failed, if it was never claimed
     start_by: int = 0  # from when it fails instead of waiting for an attempt; 0 for never
+    stops_at: int = 0  # if it was cancelled while it ran and has not stopped: when that lease ends
+    has_dependents: bool = False
     was_released: bool = False  # whether a release was what last queued it
     ready_tick: int = 0
     ready_order: int = 0  # among the jobs of one batch
@@ -98,6 +100,10 @@ class Job:
     def has_ended(self) -> bool:
         return self.is_terminal() or self.is_exhausted()
 
+    def has_settled(self) -> bool:
+        """Whether it has ended for its dependents, which wait while it is stopping."""
+        return self.has_ended() and not (self.stops_at and self.state == "failed")
+
     def is_running(self) -> bool:
         return self.state == "claimed" and self.timer > 0
 
@@ -127,6 +133,7 @@ class ClaimOrder(Lanes):
         self.past_claims: set[tuple[str, int]] = set()  # job ID and fence of those that have left the window once
         self.ended: list[tuple[int, str, str]] = []  # event count, job ID and status, until dependents have settled
         self.coverage = Counter[str]()  # how often each rule applied
+        self.stops_ended = 0
         self.tick = 0
         self.rotation: dict[tuple[str, str], int] = {}  # when a (kind filter, project) last got work or was served
         self.maybe_moved: dict[tuple[str, str], int] = {}  # the same for turns that may have been another rotation's
@@ -144,6 +151,9 @@ class ClaimOrder(Lanes):
                 self.tick, previous = self.tick + 1, job.timer
             self.make_ready(job)
             self.note_end(job)
+        for job in sorted(self.jobs.values(), key=lambda job: (job.stops_at, job.job_id)):
+            if 0 < job.stops_at <= now:
+                self.end_stop(job)
         for project, group in [name for name, ends_at in self.group_delays.items() if ends_at <= now]:
             del self.group_delays[project, group]
             self.last_change[project] = self.tick + 1
@@ -151,9 +161,17 @@ class ClaimOrder(Lanes):
             if before < until <= now:
                 self.last_change[job.project] = self.tick + 1
 
+    def end_stop(self, job: Job) -> None:
+        """End a job that was cancelled while it ran."""
+        job.stops_at = 0
+        self.stops_ended += 1
+        if job.state == "failed":
+            job.is_held = job.is_held and self.has_readers(job.job_id)
+            self.note_end(job)
+
     def note_end(self, job: Job) -> None:
         """If a job has ended, remember to settle its dependents."""
-        if job.has_ended() and any(job.job_id in other.blocked_by for other in self.jobs.values()):
+        if job.has_settled() and any(job.job_id in other.blocked_by for other in self.jobs.values()):
             self.ended.append((len(self.events), job.job_id, job.status))
 
     def find_overdue(self) -> list[Job]:

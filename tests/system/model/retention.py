@@ -31,7 +31,7 @@ class Retention(Schedules):
         deleted_before = len(self.deleted)
         for state, setting in (("failed", "keep_failed"), ("completed", "keep_jobs")):
             for job in self._find_excess(state, self.settings[setting]):
-                if self.has_readers(job.job_id):
+                if self.has_readers(job.job_id) or (job.stops_at and job.has_dependents and state == "failed"):
                     self.coverage[f"{state} parent held"] += 1
                     job.is_held = True
                 else:

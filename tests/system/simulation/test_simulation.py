@@ -78,7 +78,7 @@ FAULTS = {
     "first kind's lease": Fault("not that of its kind", 3, "engine/claim/claims.lua", "seconds[n]", "seconds[1]"),
     "no steps": Fault("after a step was due", 2, "lib/events.lua", "sub(number, -2) == '00'", "false"),
     "no held parents": Fault(
-        "depends on it", 0, "engine/lifecycle/retention.lua", "Finished.has_readers(ctx, job_id, state)", "false"
+        "depends on it", 0, "engine/lifecycle/retention.lua", "Finished.is_needed(ctx, job, state)", "false"
     ),
     "early deletion": Fault(
         "although it is unfinished", 0, "engine/lifecycle/retention.lua", "  unlink(ctx, jobs)\n", UNLINK_NEWEST_JOB

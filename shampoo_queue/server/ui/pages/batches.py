@@ -59,7 +59,7 @@ async def update_batch(page: Page, form: Form, batch_id: str, action: str) -> Ou
         raise NotFound
     operator = page.user.operator
     batch = await page.user.run(batches.get_batch, batch_id)
-    if batch.ended:
+    if batch.status == "completed":
         return refuse_outdated("the batch has ended")
     if action == "close":
         # A batch that has grown is still being filled. Closing it would start its follow-ups on a part of its jobs.
@@ -68,9 +68,15 @@ async def update_batch(page: Page, form: Form, batch_id: str, action: str) -> Ou
         await page.user.execute(batches.close_batch(operator, batch_id))
         return Outcome("Batch closed.")
     deadline = clock.now() + _CANCEL_SECONDS
-    while not batch.ended and clock.now() < deadline:
-        batch = await page.user.execute(batches.cancel_some(operator, batch_id))
-    details = [] if batch.ended else [f"The queue is cancelling the remaining {format_job_count(batch.pending)}."]
+    batch = await page.user.execute(batches.cancel_some(operator, batch_id))
+    while batch.clearing and clock.now() < deadline:
+        batch = await page.user.execute(batches.cancel_some(operator, batch_id, resume=True))
+    details = []
+    if batch.clearing:
+        remaining = format_job_count(batch.pending - batch.stopping)
+        details.append(f"The queue is cancelling the remaining {remaining}, and starts none of them.")
+    if batch.stopping:
+        details.append(f"{format_job_count(batch.stopping)} still stopping.")
     return Outcome("Batch cancelled.", details)
 
 

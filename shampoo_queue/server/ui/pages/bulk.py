@@ -63,10 +63,11 @@ async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
     await page.user.verify()
     reason = form.get("reason") or date_cancel_reason()
     priority = read_priority(form) if action == "prioritize" else None
-    bulk = page.user.controls.begin_bulk(action, reason, priority)
+    where = triage.JobFilter(**to_arguments(page.read_filters(*JOB_FILTERS, "cause", "error")))
+    bulk = page.user.controls.begin_bulk(action, reason, priority, where=where)
     batch = None
-    if action == "retry" and (batch_id := page.get("batch")):
-        batch = await page.user.run(batches.get_batch, batch_id)
+    if action == "retry":
+        batch = await page.user.execute(batches.prepare_retry(page.user.operator, where))
 
     problems = []
     try:

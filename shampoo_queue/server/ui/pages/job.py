@@ -26,6 +26,7 @@ _PAYLOAD_PREVIEW_BYTES = 16_384
 _MAX_LOG_PAGES = limit("log") // (limit("log_page") - limit("log_entry")) + 1
 _HELD_BACK_REASONS = {
     "parent_failed": "another of its parents has failed",
+    "batch_cancelled": "its batch is cancelled",
     "ttl_expired": "it is too late to start it",
     "unique_key_in_use": "another job has its unique key",
     "quota_exceeded": "its project is at its quota",
