@@ -368,6 +368,25 @@ def new_schedule(profile: Profile) -> Case:
     return Case(values, is_done=lambda: name in [each["name"] for each in profile.client.schedules()])
 
 
+def first_schedule(profile: Profile, *, paused: bool = False) -> Case:
+    """The schedule that the dashboard lists first. The call must pause it or, with `paused`, resume it."""
+    schedule = profile.client.schedules()[0]
+    values = {"name": schedule["name"], "project": schedule["project"]}
+    prepare = profile.client.pause_schedule if paused else profile.client.resume_schedule
+    prepare(schedule["name"], project=schedule["project"])
+    return Case(values, is_done=lambda: (profile.client.schedules()[0]["status"] == "paused") != paused)
+
+
+def paused_schedule(profile: Profile) -> Case:
+    return first_schedule(profile, paused=True)
+
+
+def schedule_to_run(profile: Profile) -> Case:
+    name = uuid.uuid4().hex
+    profile.client.add_schedule(name, RARE_CRON, project=profile.project)
+    return Case({"name": name, "project": profile.project}, is_done=lambda: _count(profile, name, "queued") == 1)
+
+
 def all_schedules(profile: Profile) -> Case:
     return Case(shows=profile.schedules)
 

@@ -238,10 +238,36 @@ FEATURES = (
         | command("schedule add {name} --cron {cron} --kind {kind} --project {project}"),
     ),
     Feature(
+        "pause a schedule",
+        "constant",
+        cases.first_schedule,
+        client(lambda queue, case: queue.client().pause_schedule(**case.arguments))
+        | command("schedule pause {name} --project {project}")
+        | fcall("pause_schedule {name} {project}"),
+    ),
+    Feature(
+        "resume a schedule",
+        "constant",
+        cases.paused_schedule,
+        client(lambda queue, case: queue.client().resume_schedule(**case.arguments))
+        | command("schedule resume {name} --project {project}")
+        | fcall("resume_schedule {name} {project}"),
+    ),
+    Feature(
+        "run a schedule",
+        "constant",
+        cases.schedule_to_run,
+        client(lambda queue, case: queue.client().run_schedule(**case.arguments))
+        | command("schedule run {name} --project {project}"),
+    ),
+    Feature(
         "list schedules",
         "linear",
         cases.all_schedules,
         client(lambda queue, _: queue.client().schedules()) | command("schedule list") | page("/ui/schedules"),
+    ),
+    Feature(
+        "pause a listed schedule", "linear", cases.first_schedule, form("/ui/schedules", "/schedules", action="pause")
     ),
     Feature(
         "add a grant",

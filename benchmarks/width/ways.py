@@ -86,7 +86,7 @@ def page(template: str) -> Ways:
     return {DASHBOARD: lambda site, case: Reply(_load(site, template, case))}
 
 
-def form(template: str, action: str, **typed: str) -> Ways:
+def form(template: str, action: str, /, **typed: str) -> Ways:
     """Load a page, submit its form whose address contains `action`, and load the page that follows."""
 
     def submit(site: Site, case: Case) -> Reply:

@@ -5,6 +5,7 @@ local Text = require('cli.text')
 local HINTS = {
   JOB_NOT_FOUND = 'this profile has no job with that ID; give the full ID, not a prefix',
   BATCH_NOT_FOUND = 'this profile has no batch with that ID; find it with shampoo_batches',
+  SCHEDULE_NOT_FOUND = 'the project has no such schedule, or it is damaged; see shampoo_schedules',
   UNKNOWN_LANE = 'this profile has no lane with that ID; give the full ID, not a prefix',
   JOB_ALREADY_TERMINAL = 'the job has already finished',
   JOB_NOT_RETRYABLE = 'the job is neither failed nor exhausted',
@@ -56,6 +57,14 @@ end
 -- EVAL whose first write needs memory. DEL needs none, and after it every write is allowed.
 function Calls.allow_writes(ctx)
   redis.call('DEL', ctx.prefix .. 'operators')
+end
+
+-- Runs a script that puts `subject` into `state`, and says so. Returns the second field of the reply.
+function Calls.change(ctx, subject, state, ...)
+  Calls.allow_writes(ctx)
+  local effect, cursor = Calls.run(ctx, ...)
+  Calls.show(ctx, subject, effect == 'unchanged' and 'already ' .. state or state)
+  return cursor
 end
 
 return Calls

@@ -4,16 +4,10 @@ local Stats = require('engine.views.stats')
 local Views = require('engine.views.views')
 
 local UUID_LENGTH = 36
+local change = Calls.change
 local run = Calls.run
 local show = Calls.show
 local Controls = {}
-
-local function change(ctx, subject, state, ...)
-  Calls.allow_writes(ctx)
-  local effect, cursor = run(ctx, ...)
-  show(ctx, subject, effect == 'unchanged' and 'already ' .. state or state)
-  return cursor
-end
 
 function Controls.run_now(ctx, input)
   change(ctx, input.id, 'due now', require('manage.job_run_now'), input.id)

@@ -41,7 +41,7 @@ function JobCommands.job(ctx, input)
   local job = Views.job(ctx, input.id)
   show(ctx, 'status', job.status)
   for _, field in ipairs(Views.FIELDS) do
-    local is_time = (field:find('_at$') or field == 'lease_until') and tonumber(job[field])
+    local is_time = (field:find('_at$') or field == 'lease_until' or field == 'tick') and tonumber(job[field])
     show(ctx, field, is_time and Text.relative_time(ctx, job[field]) or job[field])
   end
   show(ctx, 'progress', progress)

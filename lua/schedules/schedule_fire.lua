@@ -3,7 +3,7 @@
 -- A schedule that workers have stopped declaring in code does not fire. It is deleted once its tick is 30 days late.
 -- Flags:     none
 -- Arguments: schedule ID, the version and tick that the caller read, the first tick after now, job ID,
---            the newest tick that is due (needed only if the schedule has `ttl_seconds`)
+--            the newest tick that is due, which the job is for
 -- Reply:     effect (such as 'written'), the job's ID if one was created
 -- Errors:    INVALID_ARGUMENT
 -- Cost:      O(log N)
@@ -11,7 +11,6 @@
 local Auth = require('lib.auth')
 local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
-local Options = require('engine.store.options')
 local Records = require('engine.store.records')
 local Schedules = require('engine.lifecycle.schedules')
 local Script = require('entry.script')
@@ -34,7 +33,7 @@ end
 
 return Script.scoped(
   Index.buffered(function(ctx, id, version, tick, next_tick, job_id, newest_tick)
-    if not Schedules.is_tick(ctx, next_tick) then
+    if not (Schedules.is_tick(ctx, next_tick) and Schedules.is_tick(ctx, newest_tick)) then
       return nil, 'INVALID_ARGUMENT tick'
     end
     local schedule = Schedules.read(ctx, id)
@@ -52,19 +51,20 @@ return Script.scoped(
     if status ~= 'active' then
       return { 'unchanged' }
     end
+    newest_tick = tonumber(newest_tick)
+    -- The ticks of a pause are dropped here, and not by the resume, because redis-cli cannot compute the next tick.
+    if newest_tick <= schedule.resumed_at then
+      redis.call('HSET', schedule.key, 'next_at', int(tonumber(next_tick)))
+      return { 'written' }
+    end
 
     ctx.actor = schedule.owner
     ctx.holder = 'schedule/' .. schedule.name
-    local options = schedule.options ~= '' and Options.decode(ctx, schedule.options) or nil
-    if options and options.ttl_ms then
-      if not Schedules.is_tick(ctx, newest_tick) then
-        return nil, 'INVALID_ARGUMENT tick'
-      end
-      count_from_tick(ctx, options, tonumber(newest_tick))
+    local options = Schedules.job_options(ctx, schedule, newest_tick)
+    if options.ttl_ms then
+      count_from_tick(ctx, options, newest_tick)
     end
-    local duplicate = options
-      and options.unique_key
-      and Unique.holder(ctx, schedule.project, schedule.kind, options.unique_key)
+    local duplicate = options.unique_key and Unique.holder(ctx, schedule.project, schedule.kind, options.unique_key)
     -- Create no job for a tick that is not after the last firing. If the cron expression was replaced just as a tick
     -- fired, `next_at` can point at that tick again.
     local is_new_tick = schedule.next_at > schedule.last_at

@@ -105,6 +105,9 @@ class _ClientMethods[Execute]:
     # Schedules
     add_schedule = Method(schedules.add_schedule)
     remove_schedule = Method(schedules.remove_schedule)
+    pause_schedule = Method(schedules.pause_schedule)
+    resume_schedule = Method(schedules.resume_schedule)
+    run_schedule = Method(schedules.run_schedule)
     schedules = Method(schedules.list_schedules)
 
 

@@ -51,6 +51,8 @@ class Meta(NamedTuple):
         refunded: If the claimed job's `max_attempts` is over 5, how many of its attempts have ended with a reported
             error. The claim's `attempts` leaves them out.
         batch_id: The claimed job's batch, if it has one.
+        tick: If a schedule has created the claimed job, the scheduled time in Unix milliseconds.
+        tick_zone: That schedule's time zone.
         may_have_lane: False if the server has said that the claimed job is in no lane.
     """
 
@@ -71,6 +73,8 @@ class Meta(NamedTuple):
     refunded: int = 0
     batch_id: str | None = None
     may_have_lane: bool = True
+    tick: int | None = None
+    tick_zone: str = ""
 
 
 class ToolResult(dict[str, Any]):
@@ -430,6 +434,7 @@ class JobInfo(ToolReply):
         fence: The fencing token of its latest claim.
         due_at: When a delayed, retrying or blocked job is due.
         start_by: When its `ttl_seconds` end. No attempt starts after that.
+        tick: The scheduled time that it is for, if a schedule has created it.
         changed_at: When its state last changed, so for a finished job when it finished.
         last_event: The ID of its latest event.
         reason: Why the job failed, or why a completed job has no result.
@@ -471,6 +476,7 @@ class JobInfo(ToolReply):
     lease_until: Timestamp | None
     due_at: Timestamp | None
     start_by: Timestamp | None
+    tick: Timestamp | None
     created_at: Timestamp
     changed_at: Timestamp
     last_event: int

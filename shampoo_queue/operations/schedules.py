@@ -7,16 +7,19 @@ A schedule that is declared in code is fired only by workers that run that code,
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from typing import Any, NotRequired, TypedDict, Unpack, cast
+from zoneinfo import ZoneInfo
 
 from shampoo_queue.contract import JobOptions, limit, safe_name
-from shampoo_queue.contract.errors import InvalidArgument, NotDurable, ToolError, Unavailable
+from shampoo_queue.contract.errors import InvalidArgument, NotDurable, ScheduleNotFound, ToolError, Unavailable
 from shampoo_queue.contract.options import JOB_OPTIONS, SCHEDULE_OPTIONS
 from shampoo_queue.operations.calls.arguments import check_name, encode_job_options, encode_payload, is_unicode, new_id
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import FIRE_SCHEDULES, remote
 from shampoo_queue.operations.calls.tool_script import gather
 from shampoo_queue.operations.cron import find_newest_tick, next_tick
+from shampoo_queue.operations.jobs.creation import derive_id
 from shampoo_queue.operations.queries.probes import find_rejection
 from shampoo_queue.operations.queries.scope import Scope, run_query
 from shampoo_queue.storage.codec import decode_text, format_timestamp
@@ -31,6 +34,7 @@ MAX_CODE_NAME = limit("project") - len(CODE_PREFIX)
 # The statuses of a schedule that fires its next tick if a worker, pump or server is running.
 RUNNING_STATUSES = ("active", "skipped", "overdue")
 STATUS_REASONS = {
+    "paused": "It creates no jobs until it is resumed, and does not catch up then.",
     "skipped": "Its last tick created no job, because an unfinished job had its unique key.",
     "overdue": "Its tick is over a minute late, so no running worker, pump or server is able to fire it.",
     "denied": "Its owner is no longer an enabled conductor with a grant for the project.",
@@ -43,6 +47,8 @@ STATUS_REASONS = {
 
 _DEFINITION = ("cron", "timezone", "kind", "payload", "options")
 _OVERDUE_MS = 60_000
+_EARLIEST_TICK = datetime.fromtimestamp(1, UTC)
+_FURTHEST_TICK = timedelta(days=40 * 365)
 _CONFIRM_MS = limit("schedule_declared") // 3
 
 # The fields of a schedule as lua/engine/lifecycle/schedules.lua names them.
@@ -56,7 +62,7 @@ class Schedule(TypedDict):
         options: The job options, as `add_schedule` takes them.
         owner: The principal whose rights create the jobs.
         status: ``active``, or a code such as ``skipped`` or ``denied``, which ``reason`` then explains.
-        next_at: The next tick, in ISO 8601. It is in the past if it was missed.
+        next_at: The next tick, in ISO 8601. It is in the past if it was missed, and empty during a pause.
         last_at: When a tick last created a job. Empty if none did.
         skipped_at: When the last tick was skipped. Empty if it created a job.
         blocked_by: The job that had the unique key at that time.
@@ -143,8 +149,7 @@ def add_schedule(
         Denied: The caller may not call `job_create` in the project.
         QuotaExceeded: The project already has 500 schedules.
     """
-    if project is None:
-        project = caller.project or ""
+    project = _choose_project(caller, project)
     if kind is None:
         kind = name
     job = {"kind": kind, "project": project, "payload": payload, **options}
@@ -153,9 +158,85 @@ def add_schedule(
 
 def remove_schedule(caller: Caller, name: str, *, project: str | None = None) -> Operation[bool]:
     """Remove a schedule, and return whether it existed. Raises `Denied` as `add_schedule` does."""
-    if project is None:
-        project = caller.project or ""
+    project = _choose_project(caller, project)
     return caller.with_setup(delete_schedule(caller, name, project), [project])
+
+
+def pause_schedule(caller: Caller, name: str, *, project: str | None = None) -> Operation[bool]:
+    """Stop a schedule from creating jobs, and return whether it was running. Replacing it leaves it paused.
+
+    Raises:
+        Denied: The caller may not call `job_create` in the project.
+        ScheduleNotFound: The project has no such schedule. For one in code, the prefix `code:` is optional.
+    """
+    project = _choose_project(caller, project)
+    return caller.with_setup(set_paused(caller, name, project, True), [project])
+
+
+def resume_schedule(caller: Caller, name: str, *, project: str | None = None) -> Operation[bool]:
+    """Undo `pause_schedule`, and return whether it was paused. The ticks of the pause create no job."""
+    project = _choose_project(caller, project)
+    return caller.with_setup(set_paused(caller, name, project, False), [project])
+
+
+def run_schedule(
+    caller: Caller, name: str, *, tick: datetime | None = None, project: str | None = None
+) -> Operation[str]:
+    """Create one job with a schedule's payload and options, even if it is paused, and return the job's ID.
+
+    Args:
+        tick: The job's `Job.tick`, by default now. Without a time zone, it is in the schedule's. The job's delay and
+            `ttl_seconds` count from now in any case.
+
+    Raises:
+        Denied: The caller may not call `job_create` in the project.
+        ScheduleNotFound: As for `pause_schedule`.
+        UniqueKeyInUse: An unfinished job has the schedule's `unique_key`.
+    """
+    project = _choose_project(caller, project)
+    return caller.with_setup(run_once(caller, name, project, tick), [project])
+
+
+def _choose_project(caller: Caller, project: str | None) -> str:
+    return (caller.project or "") if project is None else project
+
+
+def run_once(scope: Scope, name: str, project: str, tick: datetime | None) -> Operation[str]:
+    """Do what `run_schedule` does, for a principal or an operator."""
+    tick_ms = None
+    if tick is not None:
+        if not isinstance(tick, datetime):
+            raise InvalidArgument("tick must be a datetime")
+        if tick.utcoffset() is None:
+            tick = tick.replace(tzinfo=(yield from _find_zone(scope, name, project)))
+        if not _EARLIEST_TICK < tick < datetime.now(UTC) + _FURTHEST_TICK:
+            raise InvalidArgument("tick must be after 1970-01-01, and at most 40 years ahead")
+        tick_ms = round(tick.timestamp() * 1000)
+    return (yield from _create_job(scope, name, project, new_id(), tick_ms))
+
+
+def _find_zone(scope: Scope, name: str, project: str) -> Operation[ZoneInfo]:
+    found = {each["name"]: each for each in (yield from list_schedules(scope)) if each["project"] == project}
+    schedule = found.get(name) or found.get(f"{CODE_PREFIX}{name}")
+    if schedule is None or schedule["status"] == "damaged":
+        raise ScheduleNotFound
+    return ZoneInfo(schedule["timezone"])
+
+
+@remote("schedule.run.v1", "job_create")
+def _create_job(scope: Scope, name: str, project: str, id_seed: str, tick_ms: int | None) -> Operation[str]:
+    job_id = derive_id(check_name("id_seed", id_seed))
+    names = check_name("project", project, empty=True), check_name("name", name)
+    yield from run_query(scope, "schedule_run", *names, job_id, "" if tick_ms is None else str(tick_ms))
+    return job_id
+
+
+@remote("schedule.pause.v1", "job_create")
+def set_paused(scope: Scope, name: str, project: str, paused: bool) -> Operation[bool]:
+    """Pause or resume a schedule, and return whether that changed it."""
+    names = check_name("project", project, empty=True), check_name("name", name)
+    (effect,) = yield from run_query(scope, "schedule_pause", *names, "paused" if paused else "")
+    return decode_text(effect) == "written"
 
 
 @remote("schedule.set.v1", "job_create")
@@ -230,13 +311,13 @@ def fire_schedules(
         is_ours = not record["declared_at"] or _matches(record, own.get(key, {}))
         abandoned = record["status"] == "undeclared" and now_ms > record["next_at"] + limit("schedule_abandoned")
         if abandoned or (is_ours and record["status"] == "active"):
-            newest_tick = None
-            if record["next_at"] <= now_ms and '"ttl_ms"' in record["options"]:
+            newest_tick = record["next_at"]
+            if record["next_at"] <= now_ms:
                 yield Sleep(0)  # a search can take milliseconds, so let a server handle other requests in between
                 with suppress(InvalidArgument):  # the schedule is damaged, which `_fire_if_due` reports
                     newest_tick = find_newest_tick(record["cron"], record["timezone"], record["next_at"], now_ms)
             ticks[key] = _fire_if_due(scope, record, now_ms, newest_tick, result)
-        elif is_ours:
+        elif is_ours and record["status"] != "paused":
             result["problems"].append(f"schedule {record['name']!r} is stopped. {STATUS_REASONS[record['status']]}")
     yield from _run_each(ticks, result)
     return result
@@ -265,18 +346,16 @@ def _store(caller: Caller, name: str, definition: Record, after_ms: int) -> Oper
     return caller.run_script("schedule_set", definition["project"], name, str(tick), declared, *fields)
 
 
-def _fire_if_due(
-    scope: Scope, record: Record, now_ms: int, newest_tick: int | None, result: FireResult
-) -> Operation[None]:
+def _fire_if_due(scope: Scope, record: Record, now_ms: int, newest_tick: int, result: FireResult) -> Operation[None]:
     tick = record["next_at"]
     if tick <= now_ms:
         expected = record["id"], record["version"], str(tick)
         tick = next_tick(record["cron"], record["timezone"], now_ms)
-        arguments = *expected, str(tick), new_id(), str(newest_tick or "")
+        arguments = *expected, str(tick), new_id(), str(newest_tick)
         _, *job_ids = yield from run_query(scope, "schedule_fire", *arguments)
         for job_id in map(decode_text, job_ids):
             result["job_ids"].append(job_id)
-            if newest_tick and _is_too_late(record, newest_tick, now_ms):
+            if _is_too_late(record, newest_tick, now_ms):
                 result["problems"].append(
                     f"schedule {record['name']!r} in project {record['project']!r} fired later than its ttl_seconds "
                     "allows, so its job will fail without running. "
@@ -287,8 +366,8 @@ def _fire_if_due(
 
 def _is_too_late(record: Record, tick: int, now_ms: int) -> bool:
     """Return whether the deadline of a tick's job has passed. `count_from_tick` in schedule_fire.lua sets it."""
-    options = json.loads(record["options"])
-    return tick + int(options.get("delay_ms", 0)) + int(options["ttl_ms"]) <= now_ms
+    options = json.loads(record["options"] or "{}")
+    return "ttl_ms" in options and tick + int(options.get("delay_ms", 0)) + int(options["ttl_ms"]) <= now_ms
 
 
 def _run_each(operations: Mapping[tuple[str, str], Operation[Any]], result: FireResult) -> Operation[None]:
@@ -320,9 +399,13 @@ def _read(scope: Scope, within_seconds: float = 0) -> Operation[tuple[int, dict[
 def _describe(record: Record, now_ms: int) -> Schedule:
     try:
         next_tick(record["cron"], record["timezone"], now_ms)
+        if record["next_at"] <= record["resumed_at"]:  # that tick fell in a pause
+            record["next_at"] = next_tick(record["cron"], record["timezone"], record["resumed_at"])
         record["options"] = _decode_options(record["options"])
     except InvalidArgument, ValueError, TypeError:
         record |= {"status": "damaged", "options": {}}
+    if record["paused"]:
+        record["next_at"] = 0
     record["skipped_at"] = 0
     if record.setdefault("blocked_by", ""):
         record["skipped_at"], record["last_at"] = record["last_at"], record["ran_at"]

@@ -23,6 +23,7 @@ def read_inherited_variables() -> dict[str, str]:
 def build_environment(inherited: dict[str, str], job: Job, lane: LaneRecord | None) -> dict[str, str]:
     """Return the inherited variables, plus the fields of the job and lane."""
     fields = {"id": job.job_id, "kind": job.kind, "project": job.project, "attempt": job.attempts, "fence": job.fence}
+    fields["tick"] = job.tick.isoformat() if job.tick else ""
     variables = _to_variables("job", fields) | _to_variables("lane", dict(lane or {}))
     return inherited | {"SHAMPOO_PROFILE": job.profile} | variables
 

@@ -24,6 +24,8 @@ def test_replay_knows_every_family() -> None:
 def test_every_event_and_record_field_is_checked(sample: SampleProfile) -> None:
     owner = sample.queue.principal("scheduler", "", conductor=True)
     owner.add_schedule("s", "* * * * *")
+    owner.pause_schedule("s")
+    owner.resume_schedule("s")
     owner.remove_schedule("s")
     sample.shampoo.ops.run_now(sample.boss.enqueue(kind="build", project="p", delay_seconds=60).job_id)
     grouped_id = sample.boss.enqueue(kind="throttled", project="p", group="throttled").job_id

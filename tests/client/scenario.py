@@ -357,6 +357,10 @@ def _use_helpers(record: Callable[..., Any], shampoo: Any, clock: Clock) -> None
     for rate in ("10/s", None):
         record(ops.rate_limit_kind, "d", rate)
     record(c.add_schedule, "nightly", "0 3 * * *", project="p")
+    record(c.pause_schedule, "nightly", project="p")
+    record(c.run_schedule, "nightly", project="p")
+    record(c.resume_schedule, "nightly", project="p")
+    record(c.resume_schedule, "missing", project="p")
     record(c.schedules)
     record(c.remove_schedule, "nightly", project="p")
 

@@ -43,8 +43,16 @@ def to_ms(time: str) -> int:
     return int(datetime.fromisoformat(time).timestamp() * 1000)
 
 
-def fire_raw(client: Client, version: str, tick: int, next_tick: int) -> Any:
-    arguments = "", "p:s", version, str(tick), str(next_tick), str(uuid.uuid4())
+def fire_raw(client: Client, version: str, tick: int, next_tick: int, newest: int | None = None) -> Any:
+    arguments = (
+        "",
+        "p:s",
+        version,
+        str(tick),
+        str(next_tick),
+        str(uuid.uuid4()),
+        str(tick if newest is None else newest),
+    )
     return client.execute(client.caller.run_script("schedule_fire", *arguments))[0]
 
 
@@ -184,7 +192,7 @@ def test_searches_for_newest_ticks_are_separated_by_pauses(clock: Clock, owner: 
 
     with patch.object(schedules, "find_newest_tick", record_search):
         assert len(owner.execute(record_pauses())["job_ids"]) == 4
-    assert order == ["pause", "search"] * 3
+    assert order == ["pause", "search"] * 4
 
 
 def test_unknown_time_zone_does_not_block_the_other_searches(queue: Queue, clock: Clock, owner: Client) -> None:
@@ -203,7 +211,7 @@ def test_newest_tick_is_validated_before_any_write(queue: Queue, clock: Clock, o
     version, tick = queue.command("HGET", queue.key("schedule", "p", "s"), "version").decode(), clock.now + 60_000
     clock.advance(60)
     with pytest.raises(InvalidArgument):
-        fire_raw(owner, version, tick, tick + 60_000)
+        fire_raw(owner, version, tick, tick + 60_000, newest=0)
     assert fire(owner) == 1
 
 

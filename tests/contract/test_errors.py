@@ -84,6 +84,7 @@ def failing_calls(queue: Queue, clock: Clock) -> Calls:
         "job_not_delayed": lambda: ops.run_now(replaced),
         "job_not_waiting": lambda: ops.prioritize(replaced, 1),
         "job_changed": lambda: ops.retry(replaced, event=1),
+        "schedule_not_found": lambda: c.pause_schedule("none", project=PROJECT),
         "unique_key_in_use": lambda: ops.retry(replaced),
         "message_refused": lambda: ops.send(timed_out, "go"),
         "batch_cancelled": lambda: retry_by_filter(queue, held_back),

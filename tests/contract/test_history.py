@@ -147,6 +147,7 @@ def test_every_operation_records_its_event(queue: Queue, clock: Clock) -> None:
     ]  # fmt: skip
     # Covered by the doctor, schedule, triage and pause tests.
     elsewhere = {"profile.repaired", "profile.scheduled", "profile.unscheduled"}
+    elsewhere |= {"profile.schedule_paused", "profile.schedule_resumed"}
     elsewhere |= {"job.expedited", "profile.group_resumed", "holder.expired"}
     elsewhere |= {"job.saved", "job.message_sent", "job.values_dropped"}  # see test_values.py of the engine
     assert (

@@ -87,6 +87,7 @@ def test_command_gets_its_job_and_lane_but_no_credentials(harness: Harness) -> N
     assert (seen["MODEL_KEY"], seen.keys() & private) == ("kept", set())
     assert "AUTH_HEADER" not in seen
     assert int(seen.pop("SHAMPOO_JOB_FENCE")) > 0
+    assert seen.pop("SHAMPOO_JOB_TICK") == ""
     ours = {name.removeprefix("SHAMPOO_JOB_"): value for name, value in seen.items() if "SHAMPOO_" in name}
     assert ours == {"ID": plain, "KIND": "k", "PROJECT": "p", "ATTEMPT": "1", "SHAMPOO_PROFILE": harness.queue.profile}
     seen = harness.conductor.result(with_lane, timeout=0)

@@ -51,6 +51,19 @@ local ENCODED = Memo.new(function(name)
     return ('%%%02X'):format(byte(character))
   end))
 end)
+-- The fields that `lease` reads only from a job that has `attempts`.
+local RARE_FIELDS = {
+  'fence',
+  'max_attempts',
+  'refunded',
+  'trace',
+  'expiries',
+  'start_by',
+  'watchers',
+  'changed_at',
+  'tick',
+  'tick_zone',
+}
 local Leases = {}
 
 function Leases.is_full(chunk)
@@ -69,20 +82,25 @@ local function encode_count(text, default)
   return ' ' .. default
 end
 
+-- Returns `<tick>/<time zone>` for a schedule's job, and otherwise nil.
+local function encode_tick(tick, zone)
+  return tick and zone and #tick < 15 and is_count(tick) and tick .. '/' .. ENCODED[zone] or nil
+end
+
 -- Returns the optional end of an entry in `chunk.claims`: ` <max_attempts> <refunded> <expiries> <trace> <batch ID>`,
--- ` 1` for a job in a lane or else ` 0`, and then ` <group_limit> <group>` for a job in a group. No value may contain a
--- space, a comma or a line break.
+-- ` 1` for a job in a lane or else ` 0`, ` <tick>` (see `encode_tick`), and then ` <group_limit> <group>` for a job in
+-- a group. No value may contain a space, a comma or a line break.
 --
 -- `_decode_terms` in shampoo_queue/operations/jobs/leases.py decodes the fields by position. For an entry without them,
 -- it uses `_DEFAULT_CLAIM_OPTIONS`. A new field must go before `<group_limit>`. Also update `_decode_terms`,
 -- `_DEFAULT_CLAIM_OPTIONS`, the calls in `lease` and `Leases.replay`, and `has_options` in `lease`.
-local function encode_options(max_attempts, refunded, expiries, trace, batch_id, lane_id, group, group_limit)
+local function encode_options(max_attempts, refunded, expiries, trace, batch_id, lane_id, tick, group, group_limit)
   if not Options.is_trace(trace) then
     trace = ''
   end
   local attempts = encode_count(max_attempts, TEXT[Limits.attempts]) .. encode_count(refunded, '0')
   local text = attempts .. encode_count(expiries, '0') .. ' ' .. trace .. ' ' .. ENCODED[batch_id or '']
-  text = text .. (lane_id and ' 1' or ' 0')
+  text = text .. (lane_id and ' 1 ' or ' 0 ') .. (tick or '')
   if not group then
     return text
   end
@@ -200,13 +218,13 @@ local function lease(ctx, chunk, queue, job_id, group, group_limit)
     checked(try_call('HMGET', key, 'state', 'last_event', 'attempts', 'ready_at', 'created_at', 'batch_id', 'lane_id'))
   )
   -- Skip the second read for a job without `attempts`, such as a new one with no options. This relies on a rule: any
-  -- code that sets `fence`, `max_attempts`, `refunded`, `trace`, `expiries` or `start_by` must also set `attempts`.
-  local fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at
+  -- code that sets `fence`, `max_attempts`, `refunded`, `trace`, `tick`, `expiries` or `start_by` must also set it.
+  local fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at, tick, zone
   local attempt_limit = Limits.attempts
   if attempts then
-    fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at = unpack(
-      call('HMGET', key, 'fence', 'max_attempts', 'refunded', 'trace', 'expiries', 'start_by', 'watchers', 'changed_at')
-    )
+    fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at, tick, zone =
+      unpack(call('HMGET', key, unpack(RARE_FIELDS)))
+    tick = tick and encode_tick(tick, zone)
     attempt_limit = Records.attempt_limit(max_attempts, refunded)
   end
   -- Stage 2: check that the job can be claimed, and read its payload.
@@ -278,10 +296,10 @@ local function lease(ctx, chunk, queue, job_id, group, group_limit)
   if expiries and not Suspects.admit(chunk, job_id, expiries) then
     return count_dropped(chunk)
   end
-  local has_options = max_attempts or expiries or trace or group or lane_id
+  local has_options = max_attempts or expiries or trace or group or lane_id or tick
   local options = batch_id and BATCH_OPTIONS[batch_id] or ''
   if has_options then
-    options = encode_options(max_attempts, refunded, expiries, trace, batch_id, lane_id, group, group_limit)
+    options = encode_options(max_attempts, refunded, expiries, trace, batch_id, lane_id, tick, group, group_limit)
   end
   add_to_chunk(chunk, queue, job_id, fence, attempts, chunk.lease_until_text, options, payload)
   Metrics.add(queue, 'wait', ctx.now - (NUMBER[ready_at or changed_at or created_at] or ctx.now))
@@ -535,7 +553,8 @@ function Leases.replay(ctx, stored_claims)
     if job and job.fence == fence and Records.has_live_lease(ctx, job) and Auth.covers(ctx, job.project) then
       local payload = call('GET', ctx.prefix .. 'payload:' .. job_id)
       if payload then
-        local expiries, trace, lane_id = unpack(call('HMGET', job.key, 'expiries', 'trace', 'lane_id'))
+        local expiries, trace, lane_id, tick, zone =
+          unpack(call('HMGET', job.key, 'expiries', 'trace', 'lane_id', 'tick', 'tick_zone'))
         local options = encode_options(
           job.max_attempts,
           job.refunded,
@@ -543,6 +562,7 @@ function Leases.replay(ctx, stored_claims)
           trace,
           job.batch_id,
           lane_id,
+          encode_tick(tick, zone),
           job.group,
           job.group_limit
         )

@@ -6,7 +6,8 @@
 --                   changed the definition. `declared_at` is when a worker last confirmed that its code declares the
 --                   schedule, or 0 if the schedule was last set in another way. `last_at` is when a tick was last
 --                   handled. If that tick was skipped, the hash also has `skipped`: `<last_at> <time of the last run>
---                   <ID of the job that held the unique key>`.
+--                   <ID of the job that held the unique key>`. `paused` is a flag. `resumed_at` is when the latest
+--                   pause ended, and no tick up to then creates a job. Those two are absent until they are set.
 --   schedules       all IDs, in lexical order
 local Auth = require('lib.auth')
 local Codec = require('lib.codec')
@@ -20,6 +21,7 @@ local call = redis.call
 local MAX_GAP_MS = 41 * 366 * 86400000
 local FIELDS =
   { 'cron', 'timezone', 'kind', 'payload', 'options', 'owner', 'version', 'next_at', 'last_at', 'declared_at' }
+local CODE_PREFIX = 'code:'
 local Schedules = {}
 
 function Schedules.id(project, name)
@@ -30,10 +32,12 @@ end
 function Schedules.read(ctx, id)
   local schedule = { id = id, key = ctx.prefix .. 'schedule:' .. id }
   schedule.project, schedule.name = Codec.split(id)
-  local values = redis.pcall('HMGET', schedule.key, unpack(FIELDS))
+  local values = redis.pcall('HMGET', schedule.key, 'paused', 'resumed_at', unpack(FIELDS))
+  schedule.paused = values[1] == '1'
+  schedule.resumed_at = tonumber((values[2] or ''):match('^%d+$')) or 0
   for n, field in ipairs(FIELDS) do
     local is_time = field:sub(-3) == '_at'
-    local value = values[n]
+    local value = values[n + 2]
     if value and is_time then
       value = #value < 15 and tonumber(value:match('^%d+$') or '')
     end
@@ -41,6 +45,25 @@ function Schedules.read(ctx, id)
     schedule.damaged = schedule.damaged or not value
   end
   return schedule
+end
+
+-- Returns a sound schedule, or nil and an error. The name of one that is declared in code may lack its prefix.
+function Schedules.find(ctx, project, name)
+  for _, id in ipairs({ Schedules.id(project, name), Schedules.id(project, CODE_PREFIX .. name) }) do
+    local schedule = Schedules.read(ctx, id)
+    if not schedule.damaged and Options.decode(ctx, schedule.options) then
+      return schedule
+    end
+  end
+  return nil, 'SCHEDULE_NOT_FOUND'
+end
+
+-- Returns the options of a sound schedule's job for the time `tick`.
+function Schedules.job_options(ctx, schedule, tick)
+  local options = schedule.options ~= '' and Options.decode(ctx, schedule.options) or {}
+  options.tick = Codec.int(tick)
+  options.tick_zone = schedule.timezone
+  return options
 end
 
 function Schedules.is_tick(ctx, text)
@@ -57,6 +80,9 @@ end
 function Schedules.status(ctx, schedule)
   if schedule.damaged or not Options.decode(ctx, schedule.options) then
     return 'damaged'
+  end
+  if schedule.paused then
+    return 'paused'
   end
   if not Schedules.is_authorized(ctx, schedule) then
     return 'denied'

@@ -101,13 +101,16 @@ local function index_with_options(ctx, queue, job, event, options)
     options.group_limit = options.group_limit or 1
   end
   store_options(job, options)
-  -- A claim reads `start_by`, `trace` and `max_attempts` only if the job has the field `attempts`, so set that too.
+  -- A claim reads `start_by`, `trace`, `tick` and `max_attempts` only if the job has `attempts`, so set that too.
   if options.ttl_ms then
     job.start_by = int(math.max(ctx.now, options.due_at or 0) + options.ttl_ms)
     set_optional(job, 'attempts', '0', 'start_by', job.start_by)
   end
   if options.trace then
     call('HSET', job.key, 'attempts', '0', 'trace', options.trace)
+  end
+  if options.tick then
+    call('HSET', job.key, 'attempts', '0', 'tick', options.tick, 'tick_zone', options.tick_zone)
   end
   if options.max_attempts then
     call('HSET', job.key, 'attempts', '0')

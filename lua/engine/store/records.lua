@@ -25,6 +25,8 @@
 --   lane_id               the ID of its lane
 --   batch_id              the ID of its batch, which retention may have deleted. It does not need `extended`
 --   trace                 the producer's trace context, URL-encoded
+-- Written at creation by a schedule. They need `attempts`, like `trace`
+--   tick, tick_zone       the scheduled time that the job is for, and the name of the schedule's time zone
 -- Written while it waits
 --   due_at                the time at which its delay ends, if it has one. Deleted when the job joins its ready
 --                         or group queue or finishes, and by job_run_now. But a job that finishes during the delay

@@ -33,6 +33,7 @@ local FIELDS = {
   'cancelled',
   'start_by',
   'waiting_for',
+  'tick',
   unpack(JobOptions.STORED),
 }
 -- For a missing job, `Views.job` checks the caller's grant for this made-up project. No real project has this name, so

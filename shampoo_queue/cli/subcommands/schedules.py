@@ -1,5 +1,6 @@
 """Commands that manage cron schedules."""
 
+from datetime import datetime
 from typing import Any
 
 import click
@@ -72,6 +73,59 @@ def schedule_list(payload: bool) -> None:
     for entry in entries:
         if entry["status"] == "skipped":
             streams.log(f"{entry['name']} was blocked by job {entry['blocked_by']}")
+
+
+@schedule.command("pause", params=[*caller_options(default_principal=AS_OPERATOR), _PROJECT])
+@click.argument("name")
+def schedule_pause(name: str) -> None:
+    """Stop a schedule from creating jobs.
+
+    It stays paused when it is deployed or added again. The jobs that it has already created still run.
+    """
+    _set_paused(name, True)
+
+
+@schedule.command("resume", params=[*caller_options(default_principal=AS_OPERATOR), _PROJECT])
+@click.argument("name")
+def schedule_resume(name: str) -> None:
+    """Resume a schedule at its next tick.
+
+    The ticks that fell in the pause create no job.
+    """
+    _set_paused(name, False)
+
+
+def _set_paused(name: str, paused: bool) -> None:
+    queue = connect()
+    changed = queue.execute(schedules.set_paused(choose_scope(queue), name, queue.project, paused))
+    emit({"name": name, "project": queue.project, "changed": changed}, committed=True)
+
+
+def _parse_tick(text: str) -> datetime:
+    try:
+        return datetime.fromisoformat(text.strip().upper())
+    except ValueError:
+        raise click.BadParameter("write it like 2027-01-15, 2027-01-15T09:00 or 2027-01-15T08:00Z") from None
+
+
+@schedule.command("run", params=[*caller_options(default_principal=AS_OPERATOR), _PROJECT])
+@click.argument("name")
+@click.option(
+    "--tick",
+    type=_parse_tick,
+    metavar="TIME",
+    help="The time that the job is for, such as 2027-01-15T09:00. Without an offset, it is in the schedule's time "
+    "zone. Default: now.",
+)
+def schedule_run(name: str, tick: datetime | None) -> None:
+    """Create one job with a schedule's payload and options.
+
+    This also works while the schedule is paused, and does not move its next tick. The job's delay and --ttl-seconds
+    count from now, whatever the tick.
+    """
+    queue = connect()
+    job_id = queue.execute(schedules.run_once(choose_scope(queue), name, queue.project, tick))
+    emit({"name": name, "project": queue.project, "job_id": job_id}, committed=True)
 
 
 @schedule.command("remove", params=[*caller_options(default_principal=AS_OPERATOR), _PROJECT])

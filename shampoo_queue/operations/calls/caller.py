@@ -27,6 +27,7 @@ TOKEN_SCRIPTS = (
     "job_run_now",
     "job_send",
     "kind_set",
+    "schedule_pause",
     "token_revoke",
 )
 

@@ -26,7 +26,7 @@ from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util.safe_logger import SafeLogger
 
 log = SafeLogger("shampoo_queue")
-_DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "0", "", "", "0")  # in the order of `_decode_terms`
+_DEFAULT_CLAIM_OPTIONS = (str(limit("attempts")), "0", "0", "", "", "0", "")  # in the order of `_decode_terms`
 
 _CLAIMS = TypeAdapter(list[JobClaimResult], config={"defer_build": True})
 
@@ -77,7 +77,8 @@ def decode_claims(reply: Reply, request_id: str | None, spec: ClaimSpec) -> Clai
 def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, spec: ClaimSpec) -> dict[str, Any]:
     """Return the fields of a claim other than its ID and payload."""
     fence, attempts, lease_until_ms, project, *options = terms.split(" ")
-    max_attempts, refunded, expiries, trace, batch_id, in_lane, *grouping = options or _DEFAULT_CLAIM_OPTIONS
+    max_attempts, refunded, expiries, trace, batch_id, in_lane, tick, *grouping = options or _DEFAULT_CLAIM_OPTIONS
+    tick_ms, _, tick_zone = tick.partition("/")
     group = group_limit = None
     if grouping:
         group_limit = int(grouping[0])
@@ -98,6 +99,8 @@ def _decode_terms(terms: str, kind: str, more: bool, call_meta: Meta, spec: Clai
         refunded=int(refunded),
         batch_id=batch_id or None,
         may_have_lane=in_lane == "1",
+        tick=int(tick_ms) if tick else None,
+        tick_zone=unquote(tick_zone),
     )
     lease_until = format_timestamp(int(lease_until_ms))
     counted = int(attempts) - meta.refunded

@@ -59,6 +59,7 @@ def build_routes(service: ToolService) -> list[BaseRoute]:
         Route("/ui/lanes/{lane_id}/{action}", action(lanes.update_lane), methods=["POST"]),
         Route("/ui/bulk/{action}", action(bulk.update_jobs), methods=["POST"]),
         Route("/ui/kinds", action(kinds.update_kind), methods=["POST"]),
+        Route("/ui/schedules", action(lists.update_schedule), methods=["POST"]),
         Route("/ui/tokens/{token_id}/revoke", action(principals.revoke_token), methods=["POST"]),
         Route(SIGN_IN_PATH, login.sign_in, methods=["GET", "POST"]),
         Route("/ui/sign-out", view(login.sign_out), methods=["POST"]),

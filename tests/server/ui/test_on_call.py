@@ -279,3 +279,15 @@ def test_events_are_labeled_by_what_happened(queue: Queue, boss: Client, sign_in
     assert [label for label in labels + limits if label not in history] == []
     for text in (history, check_page(ada.get(f"/ui/lanes/{lane_id}")).text.partition("Details")[0]):
         assert "merged" not in text and "reviewed" not in text
+
+
+def test_schedule_is_paused_and_resumed_by_a_conductor_who_sees_it(boss: Client, sign_in: SignIn) -> None:
+    boss.add_schedule("s", "0 0 1 1 *", project="p")
+    ada = sign_in("ada", "*")
+
+    for button, status in (("Pause", "paused"), ("Resume", "active")):
+        check_page(ada.send(ada.find_form("/ui/schedules", button)))
+        assert boss.schedules()[0]["status"] == status
+    for other in (sign_in("bob", "p", conductor=False), sign_in("eve", "other")):
+        assert "Rejected" in other.submit("/ui/schedules", name="s", project="p", action="pause")
+    assert boss.schedules()[0]["status"] == "active"

@@ -118,6 +118,8 @@ def build_requests(
         "grant.list.known.v1": {"projects": [project]},
         "grant.list.v1": {},
         "schedule.list.v1": {},
+        "schedule.pause.v1": {"name": "s", "project": project, "paused": True},
+        "schedule.run.v1": {"name": "s", "project": project, "id_seed": "seed", "tick_ms": 1_000},
         "schedule.remove.v1": {"name": "s", "project": project},
         "worker.remove.v1": {"worker_id": "w"},
         "batch.renew.v1": {"claims": [claim], "lease_seconds": 60},

@@ -1,11 +1,15 @@
-"""The pages that are one list and have no form: schedules, workers and the history."""
+"""The pages that are one list: schedules, workers and the history."""
 
 from starlette.responses import Response
 
+from shampoo_queue.contract.errors import NotFound
 from shampoo_queue.operations import schedules
 from shampoo_queue.operations.jobs.workers import WORKER_STATUSES, list_workers
 from shampoo_queue.operations.queries import history
+from shampoo_queue.server.ui import choices
 from shampoo_queue.server.ui.addresses import PAGE_SIZE, describe_paging
+from shampoo_queue.server.ui.forms import Form
+from shampoo_queue.server.ui.outcomes import Outcome
 from shampoo_queue.server.ui.rendering import Page
 
 _EVENT_PREFIXES = ("job.", "lane.", "principal.", "quorum.", "task.", "token.", "kind.")
@@ -14,7 +18,19 @@ _EVENT_PREFIXES = ("job.", "lane.", "principal.", "quorum.", "task.", "token.", 
 async def show_schedules(page: Page) -> Response:
     """Show the schedules, and why any of them is stopped."""
     rows = await page.user.run(schedules.list_schedules)
-    return page.render("schedules.html", schedules=rows)
+    return page.render("schedules.html", schedules=rows, can_pause=await choices.can_operate(page.user))
+
+
+async def update_schedule(page: Page, form: Form) -> Outcome:
+    """Pause or resume a schedule."""
+    if form.get("action") not in ("pause", "resume"):
+        raise NotFound
+    paused = form["action"] == "pause"
+    change = schedules.set_paused(page.user.operator, form.get("name", ""), form.get("project", ""), paused)
+    changed = await page.user.execute(change)
+    if paused:
+        return Outcome("Schedule paused. Its existing jobs still run." if changed else "It was already paused.")
+    return Outcome("Schedule resumed. It continues at its next tick." if changed else "It was not paused.")
 
 
 async def show_workers(page: Page) -> Response:
