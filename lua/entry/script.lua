@@ -22,7 +22,7 @@ local function writer(authenticate, body, options)
   end
   local project_position = options.project_argument and FIRST + options.project_argument - 1
   return function(keys, args)
-    local ctx, mismatch = Context.open(keys, args)
+    local ctx, mismatch = Context.open(keys, args, options.creates)
     if mismatch then
       return reject(mismatch)
     end

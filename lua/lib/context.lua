@@ -99,6 +99,7 @@ local Memo = require('lib.memo')
 
 local call = redis.call
 local format = string.format
+local unpack = unpack
 local NUMBER = Codec.NUMBER
 local NEVER = math.huge
 local PREFIX = Memo.new(function(profile_key)
@@ -107,6 +108,18 @@ end)
 local HISTORY_KEY = Memo.new(function(prefix)
   return prefix .. 'history'
 end)
+-- Every field costs each call about a third of a command. Only scripts that create work read the last one.
+local PROFILE_FIELDS = {
+  'offset',
+  'next_due',
+  'idle_until',
+  'controls',
+  'schema',
+  'next_deadline',
+  'group_waits_until',
+  'batches_due',
+  'eviction_checked_at',
+}
 local MISMATCH = 'SCHEMA the profile now has schema %s, but this process needs schema %d'
 local Context = { FIRST_ARGUMENT = 6 }
 
@@ -127,23 +140,13 @@ end
 
 -- Returns the call's context. If the profile has another schema version than this code, also returns an error. Scripts
 -- that write must then reject the call, except for upgrade_step. A new profile has no schema yet, and gets no error.
-function Context.open(keys, args)
+-- `creates` says that the script creates work.
+function Context.open(keys, args, creates)
   local profile_key = keys[1]
   local prefix = PREFIX[profile_key]
   local now = Clock.now(prefix)
-  local profile = call(
-    'HMGET',
-    profile_key,
-    'offset',
-    'next_due',
-    'idle_until',
-    'controls',
-    'schema',
-    'next_deadline',
-    'group_waits_until',
-    'eviction_checked_at',
-    'batches_due'
-  )
+  local last_field = creates and #PROFILE_FIELDS or #PROFILE_FIELDS - 1
+  local profile = call('HMGET', profile_key, unpack(PROFILE_FIELDS, 1, last_field))
   local schema = NUMBER[profile[5]] or 0 -- 0 until the profile's first event
   local mismatch
   if schema ~= Limits.schema and schema ~= 0 then
@@ -167,8 +170,8 @@ function Context.open(keys, args)
     next_deadline = profile[6] and NUMBER[profile[6]] or NEVER, -- see deadlines.lua
     has_idle_workers = profile[3] and (NUMBER[profile[3]] or 0) > now, -- see idle_workers.lua
     group_waits_until = profile[7] and NUMBER[profile[7]], -- see groups.lua
-    eviction_checked_at = NUMBER[profile[8]] or 0, -- see eviction.lua
-    batches_due = profile[9] and NUMBER[profile[9]] or NEVER, -- see batch_upkeep.lua
+    eviction_checked_at = profile[9] and NUMBER[profile[9]] or 0, -- see eviction.lua
+    batches_due = profile[8] and NUMBER[profile[8]] or NEVER, -- see batch_upkeep.lua
     controls = profile[4] and read_controls(profile_key),
     conductor = false,
     granted_project = false,

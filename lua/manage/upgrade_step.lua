@@ -136,9 +136,15 @@ local function separate_batch_job(ctx, key)
   return 1
 end
 
+-- Gives a lane's job the field `attempts`, without which a claim does not read its lane. Returns 1 if that is a change.
+local function mark_lane_job(key)
+  local lane_id, attempts = unpack(redis.pcall('HMGET', key, 'lane_id', 'attempts'))
+  return lane_id and not attempts and call('HSET', key, 'attempts', '0') or 0
+end
+
 local function convert_key_of_9(ctx, key, family)
   if family == 'job' then
-    return separate_batch_job(ctx, key)
+    return mark_lane_job(key) + separate_batch_job(ctx, key)
   end
   if family == 'rate_log' then
     local name, parts = key:match('^rate_log::(%l+)(.*)', #ctx.prefix + 1)

@@ -154,3 +154,11 @@ def test_follow_ups_wait_although_their_batch_was_reported_as_missing(
     assert statuses(client, *follow_ups) == ["blocked", "blocked"]
     finish(client, outcome)
     assert statuses(client, *follow_ups) == [expected, "queued"]
+
+
+def test_first_claim_of_a_stored_job_knows_of_its_lane(queue: Queue, client: Client) -> None:
+    lane_id = client.lane_create(quorum_id=client.quorum_open("p").quorum_id).lane_id
+    job_id = client.job_create(kind="k", lane_id=lane_id).job_id
+    assert queue.command("HDEL", queue.key("job", job_id), "attempts")
+    upgrade(queue)
+    assert client.job_claim().meta.may_have_lane

@@ -63,6 +63,7 @@ local RARE_FIELDS = {
   'changed_at',
   'tick',
   'tick_zone',
+  'lane_id',
 }
 local Leases = {}
 
@@ -214,15 +215,14 @@ end
 local function lease(ctx, chunk, queue, job_id, group, group_limit)
   -- Stage 1: read the job's hash.
   local key = ctx.prefix .. 'job:' .. job_id
-  local state, prev, attempts, ready_at, created_at, batch_id, lane_id = unpack(
-    checked(try_call('HMGET', key, 'state', 'last_event', 'attempts', 'ready_at', 'created_at', 'batch_id', 'lane_id'))
-  )
+  local state, prev, attempts, ready_at, created_at, batch_id =
+    unpack(checked(try_call('HMGET', key, 'state', 'last_event', 'attempts', 'ready_at', 'created_at', 'batch_id')))
   -- Skip the second read for a job without `attempts`, such as a new one with no options. This relies on a rule: any
-  -- code that sets `fence`, `max_attempts`, `refunded`, `trace`, `tick`, `expiries` or `start_by` must also set it.
-  local fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at, tick, zone
+  -- code that sets one of RARE_FIELDS must also set `attempts` (see records.lua).
+  local fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at, tick, zone, lane_id
   local attempt_limit = Limits.attempts
   if attempts then
-    fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at, tick, zone =
+    fence, max_attempts, refunded, trace, expiries, start_by, watchers, changed_at, tick, zone, lane_id =
       unpack(call('HMGET', key, unpack(RARE_FIELDS)))
     tick = tick and encode_tick(tick, zone)
     attempt_limit = Records.attempt_limit(max_attempts, refunded)

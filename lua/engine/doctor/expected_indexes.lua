@@ -294,7 +294,7 @@ function ExpectedIndexes.job(ctx, job, add)
   if has_options(job) or job.watchers or job.start_by then
     add(HASH, job.key, 'extended', '1')
   end
-  if (job.max_attempts or job.start_by or job.tick) and not job.fence then
+  if (job.max_attempts or job.start_by or job.tick or job.lane_id) and not job.fence then
     add(HASH, job.key, 'attempts', '0')
   end
   local created = add_to_listing(ctx, job, add, 'jobs')

@@ -83,8 +83,7 @@ local FIELDS = {
   'batch_never_ran_bytes',
   unpack(SETTINGS),
 }
-local JOB_FIELDS =
-  { 'state', 'project', 'kind', 'bytes', 'lane_id', 'has_dependents', 'log', 'batch_id', 'value_bytes', 'changed_at' }
+local JOB_FIELDS = { 'state', 'project', 'kind', 'bytes', 'lane_id', 'has_dependents', 'log', 'batch_id', 'changed_at' }
 local SETTING_OF = { completed = 'keep_jobs', failed = 'keep_failed' }
 -- For each setting, the fraction of `maxmemory` above which its default normally drops to the minimum (see `has_room`).
 -- The fraction is lower for completed jobs (`keep_jobs`), so that they are deleted before failed jobs.
@@ -169,8 +168,7 @@ local function select_job(ctx, selection, excess, job_id)
   local is_excess = selection.count < selection.unreserved and (excess.jobs > 0 or excess.bytes > 0)
   -- The last field is the job's age, which matters only if the other limits let the job stay.
   local reply = try_call('HMGET', key, unpack(JOB_FIELDS, 1, is_excess and #JOB_FIELDS - 1 or #JOB_FIELDS))
-  local state, project, kind, bytes, lane_id, has_dependents, log, batch_id, value_bytes, changed_at =
-    unpack(checked(reply))
+  local state, project, kind, bytes, lane_id, has_dependents, log, batch_id, changed_at = unpack(checked(reply))
   -- If the job's hash is missing, incomplete or in another state, have only its index entry removed. A wrong index
   -- entry must never cause an unfinished job to be deleted.
   if state ~= selection.state or not (project and kind) then
@@ -186,8 +184,7 @@ local function select_job(ctx, selection, excess, job_id)
     job.lane_id, job.is_parent, job.has_log, job.batch_id = lane_id, has_dependents, log, batch_id
   end
   if state == 'failed' then
-    job.blocked_by = call('HGET', key, 'blocked_by')
-    job.has_values = value_bytes
+    job.blocked_by, job.has_values = unpack(call('HMGET', key, 'blocked_by', 'value_bytes'))
   end
   local is_needed = (has_dependents or batch_id) and Finished.is_needed(ctx, job, state)
   local list = is_needed and selection.to_hold or selection.to_delete

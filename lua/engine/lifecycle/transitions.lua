@@ -101,7 +101,7 @@ local function index_with_options(ctx, queue, job, event, options)
     options.group_limit = options.group_limit or 1
   end
   store_options(job, options)
-  -- A claim reads `start_by`, `trace`, `tick` and `max_attempts` only if the job has `attempts`, so set that too.
+  -- A claim reads some of these fields only if the job has `attempts` (see records.lua), so set that too.
   if options.ttl_ms then
     job.start_by = int(math.max(ctx.now, options.due_at or 0) + options.ttl_ms)
     set_optional(job, 'attempts', '0', 'start_by', job.start_by)
@@ -130,7 +130,7 @@ local function index_with_options(ctx, queue, job, event, options)
   end
   Index.add(ctx, queue, job, options.due_at)
   if options.lane_id then
-    call('HSET', job.key, 'lane_id', options.lane_id)
+    call('HSET', job.key, 'attempts', '0', 'lane_id', options.lane_id)
     call('ZADD', ctx.prefix .. 'jobs_of:' .. options.lane_id, event, job.id)
   end
 end

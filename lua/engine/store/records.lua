@@ -80,10 +80,9 @@
 --
 -- 1. `Records.read` reads OPTIONAL_FIELDS only if the job has `extended`. So code that stores one of those fields must
 --    make sure that `extended` is set.
--- 2. A claim (see leases.lua) reads `fence`, `max_attempts`, `refunded`, `trace`, `expiries`, `start_by`, `watchers`
---    and `changed_at` only if the job has `attempts`. So a job that is created with `max_attempts`, `trace` or
---    `start_by` gets an `attempts` of 0. `watchers` needs no such care: a claim uses it only on the last attempt, and
---    such a job has either been claimed before or has `max_attempts`.
+-- 2. A claim reads the RARE_FIELDS of leases.lua only if the job has `attempts`. So a job that is created with
+--    `max_attempts`, `trace`, `start_by`, `tick` or `lane_id` gets an `attempts` of 0. `watchers` needs no such care: a
+--    claim uses it only on the last attempt, and such a job has either been claimed before or has `max_attempts`.
 --
 -- `extended` and `attempts` are independent. A new job with only `priority` has `extended`, one with only `trace` has
 -- `attempts`, and one with `max_attempts` has both. If code forgets to set either, the fields that depend on it are
