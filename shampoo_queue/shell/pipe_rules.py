@@ -1,11 +1,17 @@
-"""Decide which pipes of a shell command must succeed in every stage: all but those that the command itself tests."""
+"""Decide what a failed stage means for each pipe of a shell command.
+
+The pipe gets that stage's status. Unless the command tests the pipe, the failure is also reported, and fails the job.
+"""
 
 import re
+from itertools import takewhile
+from typing import NamedTuple
 
 from shampoo_queue.shell.syntax import Command, Pipeline, Script
 
 _TEST_PROGRAMS = ("test", "[")
 _QUESTION = re.compile(r"[ef]?grep\b.*\s(?:-[a-zA-Z]*q|--quiet)")
+_GREP_PROGRAMS = ("grep", "egrep", "fgrep")
 _KILL_PROGRAMS = frozenset({"kill", "pkill", "killall"})
 # `exit 1` or the like, alone or as the last command of a group. It must not be conditional, as after `||`.
 _FAILS = re.compile(
@@ -19,14 +25,37 @@ _ONLY_CLOSES = re.compile(r"(?:[\s;})]|done|fi|<\s*\S++)++")
 _READS_STATUS = re.compile(r"""[\s;]*(?:(?:if|case|test|\[+) [^;\n]*\$\?|(?P<variable>\w+)="?\$\?)""")
 
 
-def list_untested_pipes(script: Script) -> list[Pipeline]:
-    """Return the pipelines of several stages whose failure the command does not handle, with the inner ones first."""
+class Pipe(NamedTuple):
+    """A pipeline of several stages, all of which are watched."""
+
+    pipeline: Pipeline
+    is_tested: bool  # the command acts on its status, so a failure is not reported
+    is_retried: bool  # it comes before `&& break` or `&& return`, so only its last run is reported
+
+
+def list_pipes(script: Script) -> list[Pipe]:
+    """Return the pipes to watch, with the inner ones first. The others keep the status of their last stage."""
     tested = _list_tested(script)
-    return [
-        pipeline
-        for pipeline in script.pipelines
-        if len(pipeline.stages) > 1 and not _is_within(pipeline, tested) and not _is_detached(script, pipeline)
-    ]
+    retried = [pipeline for pipeline in script.pipelines if _is_retried(script, pipeline)]
+    pipes = []
+    for pipeline in script.pipelines:
+        if len(pipeline.stages) == 1:
+            continue
+        tests = [outer for outer in tested if _is_within(pipeline, [outer])]
+        # In `if { dump | grep x; } > file`, grep writes a file too.
+        is_search = ends_in_search(pipeline) and any(not outer.stages[-1].writes_file for outer in tests)
+        if not is_search and (tests or not _is_detached(script, pipeline)):
+            pipes.append(Pipe(pipeline, bool(tests), _is_within(pipeline, retried)))
+    return pipes
+
+
+def ends_in_search(pipeline: Pipeline) -> bool:
+    """Return whether a pipe ends in a `grep` that writes no file.
+
+    A test of such a pipe asks for grep's answer. With the writer's status, ``! pytest | grep FAILED`` would pass.
+    """
+    last = pipeline.stages[-1]
+    return bool(last.words) and last.words[0].text.rpartition("/")[2] in _GREP_PROGRAMS and not last.writes_file
 
 
 def list_tested_calls(script: Script) -> list[Command]:
@@ -82,6 +111,13 @@ def _is_tested(script: Script, pipeline: Pipeline) -> bool:
     if reader and reader["variable"]:
         return not re.search(rf"""\bexit "?\$\{{?{reader["variable"]}\b""", script.text)
     return bool(reader)
+
+
+def _is_retried(script: Script, pipeline: Pipeline) -> bool:
+    """Return whether a pipeline's success leads to ``break`` or ``return``, also as in ``&& { echo ok; break; }``."""
+    on_success = [other for _, other in takewhile(lambda pair: pair[0] == "&&", pipeline.following)]
+    commands = (each.stages[0] for each in script.pipelines if _is_within(each, on_success))
+    return any(command.words and command.words[0].text in ("break", "return") for command in commands)
 
 
 def _always_fails(script: Script, pipeline: Pipeline) -> bool:

@@ -1,14 +1,14 @@
-"""Run a shell command so that a failure in any stage of a pipe is noticed.
+"""Run a shell command so that a failure in any step, or in any stage of a pipe, is noticed.
 
-`set -o pipefail` cannot do that. Debian's shell lacks it, and it fails `yes | head -1`, changes what
-`if a | grep -q b` means, and forgets a pipe that another command follows. So the pipes that `pipe_rules` selects are
-rewritten, and `/bin/sh` still runs everything. In outline, `a | b` becomes:
+For steps, the shell's `-e` does that. For pipes, `set -o pipefail` cannot. Debian's shell lacks it, and it fails
+`yes | head -1`, changes what `if a | grep -q b` means, and forgets the pipe in `a | b && c; d`. So the pipes that
+`pipe_rules` selects are rewritten, and `/bin/sh` still runs everything. In outline, `a | b` becomes:
 
     { ( watch 1; ( a ) ) | ( watch 2; ( b ) ); } | judge 1 2
 
-Each `watch` tells `judge` how its stage has ended. `judge` gives the pipe the status of a stage that has failed, and
-also writes it to a report file, because the command may go on and exit with 0. If the last stage fails, the pipe keeps
-that status, as it does in any shell.
+Each `watch` tells `judge` how its stage has ended. `judge` gives the pipe the status of a stage that has failed.
+Unless the command tests the pipe, it also writes that to a report file, because the command may go on and exit with 0.
+If the last stage fails, the pipe keeps that status, as it does in any shell.
 
 A writer is not at fault if its reader has left, but its status does not tell: that is 141 for `yes`, 1 for Python and
 23 for curl. So `watch` takes over from a reader that has ended, and reads on for a moment. If the input ends, no write
@@ -31,7 +31,7 @@ from typing import Any, NamedTuple
 
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.shell.inspection import SHELL, is_valid
-from shampoo_queue.shell.pipe_rules import list_final_questions, list_tested_calls, list_untested_pipes
+from shampoo_queue.shell.pipe_rules import Pipe, ends_in_search, list_final_questions, list_pipes, list_tested_calls
 from shampoo_queue.shell.syntax import Command, Script, UnknownSyntax, parse
 
 SILENCE_SECONDS = 10
@@ -69,7 +69,9 @@ else:
 
 # `watch STAGE LIMITS` keeps `$?` for its stage. `judge FIRST LAST` excuses a writer whose output was still flowing.
 # For one that was silent, it excuses only SIGPIPE, and the 120 with which Python reports that it could not flush.
-# `test COMMAND` calls a function whose status the command tests, which leaves the pipes in that function unjudged.
+# With a third argument, it keeps the last stage's status if the pipe is tested.
+# `test COMMAND` calls a function whose status the command tests, and thereby the pipes in that function.
+# A line of the report is `FIRST STAGE STATUS`, where FIRST identifies the pipe. Status 0 withdraws its earlier lines.
 _FUNCTIONS = """
 _shampoo_watch() {
     set -- "$?" "$@";
@@ -85,11 +87,13 @@ _shampoo_judge() {
     IFS=;
     while command read -r _shampoo_record; do eval "$_shampoo_record"; done;
     eval "_shampoo_last=\\${_shampoo_status_$2:-137}";
-    while [ $1 -lt $2 ] && [ -z "$_shampoo_is_tested" ]; do
+    [ -z "${_shampoo_is_tested:+$3}" ] || return $_shampoo_last;
+    _shampoo_first=$1;
+    while [ $1 -lt $2 ]; do
         eval "set -- $1 $2 \\${_shampoo_status_$1:-137} \\$_shampoo_input_$(($1 + 1))";
         case $3:$4 in
             (0:* | *:flowing | 141: | 120:) set -- $(($1 + 1)) $2;;
-            (*) [ -s $_shampoo_file ] || command echo $1 $3 >>$_shampoo_file;
+            (*) [ "$_shampoo_is_tested" ] || command echo $_shampoo_first $1 $3 >>$_shampoo_file;
                 return $((_shampoo_last ? _shampoo_last : $3));;
         esac;
     done;
@@ -123,37 +127,46 @@ class _Rewritten(NamedTuple):
 class ShellCommand:
     """One run of a command. Use `prepare` to get one."""
 
-    def __init__(self, rewritten: _Rewritten, report: int | None = None) -> None:
+    def __init__(self, flags: str, rewritten: _Rewritten, report: int | None = None) -> None:
+        self._flags = flags
         self._rewritten = rewritten
         self._report = report
 
     def start(self, **options: Any) -> subprocess.Popen[bytes]:
         """Start the shell, with the options of `subprocess.Popen`."""
         if self._report is None:
-            return subprocess.Popen([SHELL, "-c", self._rewritten.text], **options)
+            return subprocess.Popen([SHELL, self._flags, self._rewritten.text], **options)
         text = f"_shampoo_file=/dev/fd/{self._report}; {self._rewritten.text}"
-        return subprocess.Popen([SHELL, "-c", text], pass_fds=[self._report], **options)
+        return subprocess.Popen([SHELL, self._flags, text], pass_fds=[self._report], **options)
 
     def find_failed_stage(self) -> FailedStage | None:
         """Return the first stage that has failed, other than the last of a pipe."""
-        record = b"" if self._report is None else os.pread(self._report, 64, 0)
-        if not record:
+        if self._report is None:
             return None
-        number, status = map(int, record.split()[:2])
-        return FailedStage(self._rewritten.stage_names[number], status)
+        failures: dict[int, FailedStage] = {}
+        with open(self._report, "rb", closefd=False) as report:
+            report.seek(0)
+            for line in report:
+                pipe, stage, status = map(int, line.split())
+                if status:
+                    failures.setdefault(pipe, FailedStage(self._rewritten.stage_names[stage], status))
+                else:
+                    failures.pop(pipe, None)
+        return next(iter(failures.values()), None)
 
 
 @contextmanager
 def prepare(command: str, *, is_check: bool = False) -> Iterator[ShellCommand]:
     """Yield a command that `check_pipes` has accepted. One without a pipe to judge runs as it is, at no extra cost."""
     rewritten = _rewrite(command, is_check=is_check)
+    flags = "-c" if _reads_status(command) else "-ec"
     if not rewritten.stage_names:
-        yield ShellCommand(rewritten)
+        yield ShellCommand(flags, rewritten)
         return
     with tempfile.TemporaryFile() as file:  # it has no name, so none is left behind if this process is killed
         report = fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, _FIRST_REPORT_DESCRIPTOR)
     try:
-        yield ShellCommand(rewritten, report)
+        yield ShellCommand(flags, rewritten, report)
     finally:
         os.close(report)
 
@@ -192,7 +205,7 @@ def _rewrite(command: str, *, is_check: bool = False) -> _Rewritten:
         return _Rewritten(command, [])
     script = parse(command)
     _reject_evaluated_pipes(script)
-    pipes = list_untested_pipes(script)
+    pipes = list_pipes(script)
     if not pipes:
         return _Rewritten(command, [])
     records, stdout = _choose_descriptors(command)
@@ -208,22 +221,51 @@ def _rewrite(command: str, *, is_check: bool = False) -> _Rewritten:
     names: list[str] = []
     for pipe in pipes:
         first = len(names)
-        for index, stage in enumerate(pipe.stages):
-            writer = pipe.stages[index - 1]
+        stages = pipe.pipeline.stages
+        for index, stage in enumerate(stages):
+            writer = stages[index - 1]
             reads_on = index and not _PLAIN_WRITER.match(command, writer.start, writer.end)
             limits = f" {_choose_limits(stage, is_check=is_check)}" if reads_on else ""
-            restore = f" >&{stdout}" if stage is pipe.stages[-1] else ""
+            restore = f" >&{stdout}" if stage is stages[-1] else ""
             # `&& :` keeps `set -e` from acting on the earlier `$?`, and `2>/dev/null` keeps this from `set -x`.
             watch = f"{{ _shampoo_watch {len(names)}{limits} && :; }} 2>/dev/null"
             enclose(stage.start, stage.end, f"( {watch}; ( ", f" ){restore} {records}>&- {stdout}>&- )")
             names.append(f"`{_name(script, stage)}`, stage {index + 1} of a pipe,")
-        judge = f"{{ _shampoo_judge {first} {len(names) - 1}; }} 2>/dev/null"
-        enclose(pipe.start, pipe.end, " { { ", f"; }} {records}>&1 | {judge}; }} {stdout}>&1 ")
-    for question in list_final_questions(script, pipes):  # `a && b` becomes `! a || { : && b; }`
+        judge = _format_judge(pipe, first, len(names) - 1)
+        enclose(pipe.pipeline.start, pipe.pipeline.end, " { { ", f"; }} {records}>&1 | {judge}; }} {stdout}>&1 ")
+    for question in list_final_questions(script, [pipe.pipeline for pipe in pipes]):
+        # `a && b` becomes `! a || { : && b; }`.
         enclose(question.start, question.end, "! ", " || { :")
         insertions[question.following[-1][1].end] += "; }"
     text = "".join(inserted + character for inserted, character in zip(insertions, [*command, ""], strict=True))
     return _Rewritten(_define_functions(records) + text, names)
+
+
+def _format_judge(pipe: Pipe, first: int, last: int) -> str:
+    """Return the command that judges a pipe, given the numbers of its first and last stages. It runs in a subshell."""
+    call = f"_shampoo_judge {first} {last}"
+    if pipe.is_tested:
+        call = f"_shampoo_is_tested=x; {call}"
+    elif ends_in_search(pipe.pipeline):  # it can still be tested through a call of the function that it is in
+        call = f"{call} search"
+    if pipe.is_retried:
+        call = f"command echo {first} {first} 0 >>$_shampoo_file; {call}"
+    return f"{{ {call}; }} 2>/dev/null"
+
+
+@cache
+def _reads_status(command: str) -> bool:
+    """Return whether the command reads `$?` or `PIPESTATUS`. It would not get that far under `-e`."""
+    if _reads_pipestatus(command):
+        return True
+    try:
+        return "?" in command and bool(parse(command).status_reads)
+    except UnknownSyntax:
+        return "$?" in command
+
+
+def _reads_pipestatus(command: str) -> bool:
+    return bool(_READS_PIPESTATUS.search(_QUOTED_TEXT.sub(lambda text: text[0] if text[0][0] == '"' else "", command)))
 
 
 def _handles_pipes_itself(command: str) -> bool:
@@ -231,7 +273,7 @@ def _handles_pipes_itself(command: str) -> bool:
 
     Quoted text does not count, because it is for another shell, as in ``ssh db 'set -o pipefail; ...' | gzip``.
     """
-    if _READS_PIPESTATUS.search(_QUOTED_TEXT.sub(lambda text: text[0] if text[0][0] == '"' else "", command)):
+    if _reads_pipestatus(command):
         return True
     if not _SETS_PIPEFAIL.search(_QUOTED_TEXT.sub("", command)):
         return False

@@ -16,6 +16,9 @@ _KEYWORD = re.compile(r"(?:\{|if|while|until|for|case|\[\[)(?![^\s;&|<>()])|\(")
 _FUNCTION = re.compile(r"function[ \t]+([^\s(]+)(?:[ \t]*\(\))?|([\w.:-]+)[ \t]*\([ \t]*\)")
 _REDIRECTION = re.compile(r"[0-9]*+(?:<<<|<<-?|[<>]&|<>|>[>|]|[<>](?!\())|&>>?")
 _ASSIGNMENT = re.compile(r"\w+=")
+_STDOUT_REDIRECTION = re.compile(r"[1&]?>[>|]?")
+_STREAM = re.compile(r"/dev/(?:null|stdout|stderr|tty|fd/[12])")
+_STATUS = re.compile(r"\$\{?\?")
 _QUOTING = re.compile(r"""['"\\]""")
 _WORD_END = " \t\n;&|<>()"
 
@@ -37,6 +40,7 @@ class Command(NamedTuple):
     start: int
     end: int
     words: list[Word]
+    writes_file: bool  # whether its stdout is redirected to a file, which `/dev/null` and the like are not
 
 
 @dataclass
@@ -66,16 +70,17 @@ class Pipeline:
 
 
 class Script(NamedTuple):
-    """A command's text, its pipelines at every depth with the inner ones first, and the functions that it defines."""
+    """A command's text, and what it contains at every depth."""
 
     text: str
-    pipelines: list[Pipeline]
-    functions: set[str]
+    pipelines: list[Pipeline]  # with the inner ones first
+    functions: set[str]  # the names that it defines
+    status_reads: list[int]  # the offset of each `$?` that this shell expands
 
 
 def parse(text: str) -> Script:
     """Parse a command, or raise `UnknownSyntax`."""
-    parser = _Parser(Script(text, [], set()), 0, len(text))
+    parser = _Parser(Script(text, [], set(), []), 0, len(text))
     parser.read_all()
     return parser.script
 
@@ -135,18 +140,21 @@ class _Parser:
             self._read_compound(keyword)
         end = self._at
         words: list[Word] = []
+        writes_file = False
         while True:
             if operator := self._take(_REDIRECTION):
                 target = self._read_word()
                 if operator.lstrip("0123456789") in ("<<", "<<-"):
                     self._here_documents.append((operator, target.text))
+                elif _STDOUT_REDIRECTION.fullmatch(operator):
+                    writes_file = not _STREAM.fullmatch(_QUOTING.sub("", target.text))
             elif not keyword and (word := self._read_word()).text:
                 if words or not _ASSIGNMENT.match(word.text):
                     words.append(word)
             elif end == start:
                 raise self._unknown()
             else:
-                return Command(start, end, words)
+                return Command(start, end, words, writes_file)
             end = self._at
 
     def _read_compound(self, keyword: str) -> None:
@@ -217,6 +225,8 @@ class _Parser:
     def _read_until(self, stops: str, *, quotes: str) -> None:
         """Advance to one of these characters or to the end, over escapes, expansions and text in ``quotes``."""
         while self._at < len(self._text) and (character := self._text[self._at]) not in stops:
+            if _STATUS.match(self._text, self._at):
+                self.script.status_reads.append(self._at)
             if character == "'" and character in quotes:
                 self._expect("'[^']*'")
             elif character in quotes:
@@ -247,7 +257,7 @@ class _Parser:
     def _read_backquotes(self) -> None:
         start = self._at
         text = self._expect(r"(?s)`(?:\\.|[^`\\])*+`")
-        if "|" not in text:
+        if "|" not in text and not _STATUS.search(text):
             return
         if re.search(r'\\[`"]', text):  # the shell removes these backslashes before it parses the text
             self._at = start

@@ -1,4 +1,4 @@
-"""A failure in any stage of a pipe is noticed, and every other command means what it does in the shell alone."""
+"""A failed step or stage of a pipe is noticed, and every other command means what it does in the shell alone."""
 
 import shlex
 import subprocess
@@ -36,6 +36,9 @@ FAILING = [
     "dump | copy; exit $?",
     'dump | copy; status=$?; echo cleaning; exit "$status"',
     "dump | copy && echo next",
+    "dump | copy && echo ok; echo done",
+    "set +e; dump | copy; echo done",
+    "for n in 1; do dump | copy && echo ok; echo a | copy && break; done",
     "dump | copy || exit 1",
     "dump | copy || { echo failed >&2; exit 1; }",
     "dump | copy || (echo failed >&2; exit 1)",
@@ -91,12 +94,8 @@ ORDINARY = [
     f"{PYTHON} 'while True: print(1)' 2>/dev/null | first",
     f"{PYTHON} 'import os\ntry:\n  while True: os.write(1, b\"1\\n\")\nexcept OSError: os._exit(1)' | first",
     "dump | copy || true",
-    "dump | copy || echo handled",
     "dump | copy || (exit 0)",
     "dump | copy || { [ $? = 3 ] || exit 1; }",
-    'warn() { echo "$1" >&2; }; dump | copy || warn failed',
-    "f() { dump | copy || return 1; }; if f; then echo yes; fi",
-    "dump | copy && echo yes || echo no",
     "dump | grep -q half && echo found",
     "dump | grep -q half || exit 1",
     "{ dump || true; } | copy",
@@ -105,16 +104,7 @@ ORDINARY = [
     "{ true || [ a = b ] && echo a; } | copy",
     "{ dump | copy; echo done; } || true",
     "a=$(dump | copy) || true; echo $a",
-    "if dump | copy; then echo yes; else echo no; fi",
-    "if false; then :; elif (dump | copy); then echo yes; fi",
-    "while dump | copy; do echo once; break; done",
-    "until dump | copy; do echo never; break; done",
-    "! dump | copy",
-    "dump | copy; if [ $? = 0 ]; then echo yes; fi",
-    "dump | copy\nstatus=$?; echo $status",
     '[ "$(dump | copy)" = half ]',
-    "f() { dump | copy; }; g() { f; }; if A=1 g; then echo yes; fi",
-    'retry() { until "$@"; do exit 9; done; }; f() { dump | copy; }; retry f',
     "echo a | dump",
     "echo a | false; echo $?",
     "echo a | false && echo no; echo done",
@@ -131,11 +121,48 @@ ORDINARY = [
     'eval "$(echo echo a | copy)"',
     "echo a | copy\nno-such-program",
     "dump | copy > out & echo started",
-    "dump | copy > out & kill -s CONT $! 2>/dev/null; wait",
-    "dump | copy > out & /no/such/pkill dump 2>/dev/null; wait",
-    "stop() { kill -s CONT $! 2>/dev/null; wait; }; dump | copy > out & stop",
+    "set +e; dump | copy > out & kill -s CONT $! 2>/dev/null; wait",
+    "set +e; stop() { kill -s CONT $! 2>/dev/null; wait; }; dump | copy > out & stop",
     "dump | copy || { [ $? = 3 ] ||\n  exit 1; }",
+    "set +e; dump | copy > out & /no/such/pkill dump 2>/dev/null; wait",
+    "! dump | grep -q half",
+    "! dump | grep -e half >/dev/null 2>log",
+    "! dump | A=1 grep -e half >&2",
+    "{ ! dump | grep -q half; } > log || echo found",
+    "f() { dump | grep -q half; }; ! f",
+    "if while :; do echo y; done | first; then echo yes; fi",
+    "if for n in 1 2; do [ $n = 1 ] && echo $n; done | copy; then echo yes; fi",
+]
+# Each tests a pipe whose writer fails, and then prints `failed`.
+TESTED = [
+    "dump | copy || echo failed",
     "dump | copy || { echo failed | copy; }",
+    "dump | copy || { echo failed && exit 1; }",
+    'warn() { echo "$1"; }; dump | copy || warn failed',
+    "dump | copy && echo yes || echo failed",
+    "if ! dump | copy > out; then echo failed; exit 1; fi",
+    "if false; then :; elif (dump | copy); then echo yes; else echo failed; fi",
+    "while dump | copy; do exit; done; echo failed",
+    "until dump | copy; do echo failed; break; done",
+    "dump | copy; if [ $? -ne 0 ]; then echo failed; fi",
+    "dump | copy\nstatus=$?; [ $status = 3 ] && echo failed",
+    "a=$(dump | copy) || echo failed",
+    "f() { dump | copy || return 1; }; if ! f; then echo failed; fi",
+    "f() { dump | copy; }; g() { f; }; A=1 g || echo failed",
+    'retry() { until "$@"; do echo failed; exit 9; done; }; f() { dump | copy; }; retry f',
+    "dump | copy || echo failed &",
+    "dump | grep -e half > out || echo failed",
+    "dump | grep -e half 1>> 'out' 2>/dev/null || echo failed",
+    "{ dump | grep -e half; } > out || echo failed",
+    "dump | grep -e half | copy || echo failed",
+]
+FLAKY = "flaky() { [ -e tried ] || { : > tried; return 3; }; }; "
+RETRIES = [
+    "for n in 1 2; do WRITER | copy && break; done",
+    "for n in 1 2; do WRITER | copy && echo ok && break; done",
+    "for n in 1 2; do WRITER | copy && { echo ok; break; }; done",
+    "for n in 1 2; do a=$(WRITER | copy) && break; done",
+    "set +e; f() { for n in 1 2; do WRITER | copy && return 0; done; }; f",
 ]
 
 
@@ -170,7 +197,50 @@ def test_ordinary_command_keeps_its_meaning(command: str) -> None:
     assert run(text) == (plain.returncode, plain.stdout, plain.stderr, None)
 
 
-@pytest.mark.parametrize("command", ["dump | copy && echo next", "set -e; dump | copy; echo next"])
+@pytest.mark.parametrize("command", TESTED)
+def test_tested_pipe_has_the_status_of_its_failed_stage(command: str) -> None:
+    _, stdout, _, failed_stage = run(FUNCTIONS + command)
+    assert stdout.endswith(b"failed\n")
+    assert failed_stage is None
+
+
+@pytest.mark.parametrize("command", RETRIES)
+def test_only_the_last_run_of_a_retried_pipe_counts(command: str) -> None:
+    status, *_, failed_stage = run(FUNCTIONS + FLAKY + command.replace("WRITER", "flaky"))
+    assert (status, failed_stage) == (0, None)
+    assert run(FUNCTIONS + command.replace("WRITER", "dump") + "; echo done")[3]
+
+
+def test_every_run_of_another_pipe_counts() -> None:
+    assert run(f"{FUNCTIONS}{FLAKY}for n in 1 2; do flaky | copy && echo ok; done")[3]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "dump; echo next",
+        "dump\necho next",
+        "echo a | dump; echo next",
+        "for n in 1 2; do dump; done; echo next",
+        "{ dump; echo next; } | copy",
+        "dump 'echo $?' \\$?; echo next # $?",
+        "dump <<'END'\n$?\nEND\necho next",
+    ],
+)
+def test_failed_step_ends_the_command(command: str) -> None:
+    assert run(FUNCTIONS + command)[:2] == (3, b"half\n")
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["set +e; dump", "dump || true", "dump; a=$?", "dump; : \"it's ${?}, isn't it\"", "a=`dump; echo $?`; dump"],
+)
+def test_command_can_handle_its_own_steps(command: str) -> None:
+    status, stdout, *_ = run(f"{FUNCTIONS}{command}; echo next")
+    assert (status, stdout) == (0, b"half\nnext\n")
+
+
+@pytest.mark.parametrize("command", ["dump | copy && echo next", "dump | copy; echo next"])
 def test_failed_pipe_stops_the_steps_that_depend_on_it(command: str) -> None:
     assert run(FUNCTIONS + command)[:2] == (3, b"half\n")
 
@@ -218,10 +288,10 @@ def test_stage_is_named_without_its_options(command: str, name: str) -> None:
     assert run(FUNCTIONS + command)[3] == FailedStage(name, 3)
 
 
-@pytest.mark.parametrize("command", ["true", "a || b", "a 'b | c'", "a | b || true", 'a | b; exit "$PIPESTATUS"'])
+@pytest.mark.parametrize("command", ["true", "a || b", "a 'b | c'", "! a | grep b", 'a | b; exit "$PIPESTATUS"'])
 def test_command_without_a_pipe_to_judge_runs_as_it_is(command: str) -> None:
     with prepare(command) as prepared, prepared.start(stderr=subprocess.DEVNULL) as process:
-        assert process.args == [inspection.SHELL, "-c", command]
+        assert process.args in ([inspection.SHELL, flags, command] for flags in ("-c", "-ec"))
 
 
 @pytest.mark.parametrize("command", ["eval 'a | b'", r"echo `a \`b | c\``", "exec 3>a 4>a 5>a 6>a 7>a 8>a; a | b"])
