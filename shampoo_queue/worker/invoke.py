@@ -5,10 +5,10 @@ from contextlib import AsyncExitStack, ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from shampoo_queue.worker import django_connections, strays
+from shampoo_queue.worker import django_connections
+from shampoo_queue.worker.decisions.swallowed import DecisionScope
 from shampoo_queue.worker.hooks import Middleware
-from shampoo_queue.worker.job import Job, record_decision
-from shampoo_queue.worker.swallowed import DecisionScope
+from shampoo_queue.worker.job import Job, record_decision, stray_decisions
 
 _current_job: ContextVar[Job] = ContextVar("job")  # `invoke` need not reset it: each job runs in a new context
 
@@ -54,7 +54,7 @@ def invoke(function: Callable[[Job], Any], middleware: Sequence[Middleware], job
         except BaseException as error:
             scope.raise_verdict(error)
             raise
-        if scope or strays.kept:
+        if scope or stray_decisions:
             scope.raise_verdict(None)
         return value
     # The inner scope lets middleware see the handler's decision. The outer one is for middleware that swallows it.

@@ -123,7 +123,7 @@ PROGRAMS = {
     "trap.sh": TRAP,
 }
 # The shell that the worker starts dies at once. The script below it goes on.
-RUN_TRAP = "read payload; /bin/sh trap.sh; exit"
+RUN_TRAP = "read payload || true; /bin/sh trap.sh; exit"
 
 # Runs `shampoo` with the long wait, and with half of each lease as its margin. The usual margin of half a second could
 # pass on a busy machine.
@@ -242,7 +242,7 @@ def test_trap_runs_to_its_end_before_a_failed_worker_exits(harness: Harness) -> 
 
 def test_trap_of_an_orphan_runs_to_its_end(harness: Harness, build_worker: BuildWorker) -> None:
     # The subshell exits before the second program starts, so the script is no descendant of the handler's process.
-    command = f"read payload; (/bin/sh trap.sh &); exec {PYTHON} sleeper.py"
+    command = f"read payload || true; (/bin/sh trap.sh &); exec {PYTHON} sleeper.py"
     harness.create()
     with harness.run(build_worker(command, LONG_WAIT_SECONDS)) as run:
         wait_until(lambda: len(list_pids()) == 2, "both programs have started")
@@ -272,7 +272,7 @@ def test_handler_whose_command_has_ended_is_killed_at_once(harness: Harness) -> 
 def test_exit_with_0_after_sigterm_does_not_complete_the_job(harness: Harness, build_worker: BuildWorker) -> None:
     # The detached process keeps the wait going, so the handler has time to report a result.
     detach = "import os; os.setsid(); exec(open('stubborn.py').read())"
-    command = f"trap 'exit 0' TERM; read payload; {PYTHON} -c {shlex.quote(detach)} > /dev/null 2>&1 & wait"
+    command = f"trap 'exit 0' TERM; read payload || true; {PYTHON} -c {shlex.quote(detach)} > /dev/null 2>&1 & wait"
     job_id = harness.create()
     with harness.run(build_worker(command, 1)) as run:
         await_start()
@@ -429,5 +429,5 @@ def test_signal_to_the_worker_alone_lets_the_command_finish(harness: Harness) ->
 @pytest.mark.integration
 def test_command_that_signals_its_own_group_completes(harness: Harness) -> None:
     job_id = harness.create()
-    with spawn(harness, "read payload; trap '' TERM; kill 0"):
+    with spawn(harness, "read payload || true; trap '' TERM; kill 0"):
         assert harness.wait(job_id).state == "completed"

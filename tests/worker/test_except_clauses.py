@@ -15,8 +15,8 @@ import pytest
 
 import shampoo_queue
 from shampoo_queue import Defer, Fail, Job, Release
+from shampoo_queue.worker.decisions.swallowed import MAX_DECISIONS
 from shampoo_queue.worker.invoke import invoke, invoke_async
-from shampoo_queue.worker.swallowed import MAX_DECISIONS
 
 EXPECTED = (KeyError, Release)
 
@@ -53,6 +53,40 @@ async def in_group() -> None:
 async def in_nested_group() -> None:
     async with asyncio.TaskGroup() as group:
         group.create_task(in_group())
+
+
+async def now(error: Callable[[], Exception] = Busy) -> None:
+    raise error()
+
+
+async def gather(*coroutines: Any) -> None:
+    await asyncio.gather(*coroutines)
+
+
+async def group_of(*coroutines: Any) -> None:
+    async with asyncio.TaskGroup() as group:
+        for coroutine in coroutines:
+            group.create_task(coroutine)
+
+
+async def in_task(coroutine: Any) -> None:
+    await asyncio.create_task(coroutine)
+
+
+async def afiltered(coroutine: Any, *, passes: bool) -> None:
+    try:
+        await coroutine
+    except Exception:
+        if passes:
+            raise
+
+
+def filtered(*, passes: bool) -> None:
+    try:
+        release()
+    except Exception:
+        if passes:
+            raise
 
 
 @contextmanager
@@ -128,6 +162,27 @@ CANCELLED = [
     attempt("except Release", body="await asyncio.gather(arelease(), arelease())"),
     attempt("except* Release", body="await in_group()"),
     attempt("except* Release", body="await in_nested_group()"),
+    attempt("except Release", body=attempt("except Exception:\n    if yes: raise")),
+    attempt("except Exception", body=SOMETIMES),
+    attempt("except Release", body="filtered(passes=True)"),
+    attempt("except Release", "except Exception", body="await asyncio.gather(arelease(), arelease())"),
+    attempt("except (Fail, Release)", body="await asyncio.gather(now(Fail), now())"),
+    attempt("except (KeyError, Release)", body="await gather(now(KeyError), now())"),
+    attempt("except (Fail, Release)", body="await gather(now(Fail), arelease())") + "\nawait in_task(asyncio.sleep(0))",
+    attempt("except (Fail, Release)", body="await gather(now(Fail), gather(now(KeyError), now()))"),
+    attempt("except* (Fail, Release)", body="await group_of(gather(now(Fail), now()))"),
+    attempt("except* Release", body="await group_of(now())"),
+    attempt("except* Release", body="await group_of(group_of(now()))"),
+    attempt("except* Release", body="await group_of(in_task(arelease()))"),
+    attempt("except* Release", body="await group_of(afiltered(now(), passes=True))"),
+    attempt("except* Release", body="await afiltered(in_group(), passes=True)"),
+    attempt("except* Release", body="await in_task(in_group())"),
+    attempt("except* Release", body="await gather(in_group(), in_group())"),
+    attempt("except* Release", body="await asyncio.shield(in_group())"),
+    attempt("except* Release", body="async with asyncio.TaskGroup() as group: group.create_task(now())"),
+    "task = asyncio.create_task(in_group())\nawait asyncio.wait([task])\n"
+    + attempt("except* Release", body="await task"),
+    attempt("except Release", body="for each in asyncio.as_completed([now(), now()]): await each"),
 ]
 SWALLOWED = [
     attempt("except Exception"),
@@ -147,8 +202,7 @@ SWALLOWED = [
     attempt("except Release", body=attempt("except Exception")),
     attempt("except Exception", body=RERAISE),
     attempt("except Exception", body=attempt("except Release as error: raise error")),
-    attempt("except Exception", body=attempt("except Release:\n    if yes: raise")),
-    attempt("except Release", body=attempt("except Exception:\n    if not yes: raise")),
+    attempt("except Release", body="filtered(passes=False)"),
     "with suppress(Exception): release()",
     attempt("except Release", body="with suppress(Exception): release()"),
     "str(Release)\nwith Swallow(): release()",
@@ -164,6 +218,15 @@ SWALLOWED = [
     attempt("except Exception", body="await in_group()"),
     attempt("except Release", "except Exception", body="await in_group()"),
     attempt("except* Exception", body="await in_nested_group()"),
+    attempt("except* Release", body="await asyncio.gather(arelease(), now(), return_exceptions=True)"),
+    attempt("except* Release", body="await asyncio.gather(in_group(), return_exceptions=True)"),
+    attempt("except* Release", body="await group_of(afiltered(now(), passes=False))"),
+    attempt("except* Release", body=attempt("except Exception", body="await group_of(now())")),
+    attempt("except Release", body="await asyncio.wait([asyncio.create_task(now())])"),
+    attempt("except Release", "except Exception", body="await in_task(in_group())"),
+    attempt("except Fail", body="await gather(now(Fail), now())"),
+    attempt("except KeyError", "except Exception", body="await gather(now(KeyError), now())"),
+    attempt("except (Fail, Release)", body="raise Fail") + "\nawait asyncio.gather(now(), return_exceptions=True)",
 ]
 
 
@@ -195,6 +258,26 @@ def test_catching_by_name_cancels_a_decision(source: str, middleware: list[Any])
 def test_swallowed_decision_stands(source: str, middleware: list[Any]) -> None:
     with pytest.raises(Busy):
         run(source, *middleware)
+
+
+EAGER = "asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)\n"
+
+
+@pytest.mark.parametrize("source", [source for source in CANCELLED if "await " in source or "async " in source])
+def test_catching_by_name_cancels_the_decision_of_an_eager_task(source: str) -> None:
+    assert run(f"{EAGER}{source}\nreturn 'fallback'") == "fallback"
+
+
+@pytest.mark.parametrize("source", [source for source in SWALLOWED if "await " in source])
+def test_swallowed_decision_of_an_eager_task_stands(source: str) -> None:
+    with pytest.raises(Busy):
+        run(EAGER + source)
+
+
+def test_warning_says_how_to_catch_the_decision(caplog: pytest.LogCaptureFixture) -> None:
+    with pytest.raises(Defer):
+        run("with Swallow(): raise Defer")
+    assert "catch it by name, with 'except Defer' in the thread or task that raises it" in caplog.text
 
 
 def test_later_fail_outranks_a_swallowed_release() -> None:

@@ -6,14 +6,13 @@ arrived in its last frame. From there, this module follows the `bytecode` throug
 """
 
 from collections import ChainMap
-from collections.abc import Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from types import FrameType
 from typing import NamedTuple
 
-from shampoo_queue.worker.bytecode import Role, read_code
-from shampoo_queue.worker.task_groups import Position
+from shampoo_queue.worker.decisions.bytecode import Role, read_code
+from shampoo_queue.worker.decisions.tasks import Link, list_arrivals
 
 
 class Catch(Enum):
@@ -24,21 +23,25 @@ class Catch(Enum):
     UNKNOWN = auto()  # no clause: for example a context manager's `__exit__`, or an asyncio task that it has ended
 
 
-def classify_catch(error: BaseException, family: type, task_groups: Sequence[Position] = ()) -> Catch:
-    """Return what has caught a raised exception. If both kinds of clause may have, the broad one counts.
+def classify_catch(error: BaseException, family: type, route: list[Link]) -> Catch:
+    """Return what has caught a raised exception. If both kinds of clause may have, the one that names it counts.
 
     Args:
         family: A clause catches by name if it lists this class or a subclass.
-        task_groups: What `locate_task_groups` returned when the exception was created.
+        route: What `trace_route` returned when the exception was created.
     """
-    last = error.__traceback__
-    assert last is not None
-    catches = _Walk(last.tb_frame, error, family).follow(last.tb_lasti)
-    for frame, offset in task_groups:
-        catches = catches or _Walk(frame, error, family, in_group=True).follow(offset)
-    if Catch.BROADLY in catches:
-        return Catch.BROADLY
-    return Catch.BY_NAME if catches else Catch.UNKNOWN
+    catch = Catch.UNKNOWN
+    for stack, in_group in list_arrivals(error, route):
+        for frame, offset in stack:
+            walk = _Walk(frame, error, family, in_group=in_group)
+            catches = walk.follow(offset)
+            if Catch.BY_NAME in catches:
+                return Catch.BY_NAME
+            if catches:
+                catch = Catch.BROADLY
+                if not walk.can_leave:
+                    break
+    return catch
 
 
 class _Step(NamedTuple):
@@ -58,6 +61,7 @@ class _Walk:
         self._class = type(error)
         self._outer_class = ExceptionGroup if in_group else type(error)  # what a plain `except` sees
         self._catches: set[Catch] = set()
+        self.can_leave = False  # whether some branch passes the exception on to the frame's caller
 
     def follow(self, offset: int) -> set[Catch]:
         """Return how the blocks match in which an exception that was raised at this offset can end."""
@@ -88,8 +92,7 @@ class _Walk:
             case Role.RERAISE:
                 return self._raise_at(offset)
             case Role.RAISE_ANOTHER:
-                # Do not record a broad clause, or an `assert` in a rollback would outweigh the clause further out that
-                # names the exception.
+                # Do not record a broad clause, because it may pass the exception on, as with `raise error`.
                 if step.catch is Catch.BY_NAME:
                     self._catches.add(step.catch)
                 return []
@@ -99,6 +102,7 @@ class _Walk:
     def _raise_at(self, offset: int) -> list[_Step]:
         handler = self._code.find_handler(offset)
         if handler is None:
+            self.can_leave = True
             return []
         return [_Step(handler)]
 

@@ -9,8 +9,9 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from typing import NamedTuple
 
-from shampoo_queue.worker import strays
-from shampoo_queue.worker.except_clauses import Catch, classify_catch
+from shampoo_queue.worker.decisions import strays
+from shampoo_queue.worker.decisions.except_clauses import Catch, classify_catch
+from shampoo_queue.worker.decisions.tasks import Link, trace_route
 from shampoo_queue.worker.job import (
     DEFER_SECONDS,
     Decision,
@@ -20,8 +21,8 @@ from shampoo_queue.worker.job import (
     list_causes,
     log,
     record_decision,
+    stray_decisions,
 )
-from shampoo_queue.worker.task_groups import Position, locate_task_groups
 
 # A job that catches decisions in a loop must not keep them all, because each holds the frames of its traceback.
 MAX_DECISIONS = 1000
@@ -29,13 +30,13 @@ MAX_DECISIONS = 1000
 
 class _Created(NamedTuple):
     decision: Decision
-    task_groups: list[Position]
+    route: list[Link]
 
     def classify(self) -> Catch | None:
         """Return what has caught the decision, or None if it was never raised."""
         if self.decision.__traceback__ is None:
             return None
-        return classify_catch(self.decision, Decision, self.task_groups)
+        return classify_catch(self.decision, Decision, self.route)
 
 
 class DecisionScope(list[_Created]):
@@ -60,7 +61,7 @@ class DecisionScope(list[_Created]):
 
         ``depth`` is how far up the stack the block's frame is.
         """
-        if strays.kept:
+        if stray_decisions:
             self.extend(_Created(each, []) for each in strays.take_caught_under(sys._getframe(depth)))  # noqa: SLF001
         if error is None and not self:
             return
@@ -86,7 +87,7 @@ class DecisionScope(list[_Created]):
             older = slice(MAX_DECISIONS // 2)
             swallowed = [each.decision for each in self[older] if each.classify() is Catch.BROADLY]
             self[older] = [_Created(choose_decision(swallowed), [])] if swallowed else []
-        self.append(_Created(decision, locate_task_groups()))
+        self.append(_Created(decision, trace_route()))
 
     def _take_verdict(self, error: BaseException | None) -> Decision | None:
         """Return the decision that counts, if any, and forget the others.
@@ -109,7 +110,8 @@ class DecisionScope(list[_Created]):
     def _take_swallowed(self, leaving: list[BaseException]) -> list[Decision]:
         catches = [(each.decision, each.classify()) for each in self if not _is_among(each.decision, leaving)]
         self.clear()
-        # `asyncio.gather` passes on only its first exception, so catching that by name also cancels the others.
+        # A loop over `asyncio.as_completed` or the like ends at its first exception, and never sees the other tasks'.
+        # So catching that by name also cancels theirs, if they are of its class.
         named = {type(decision) for decision, catch in catches if catch is Catch.BY_NAME}
         return [
             decision
@@ -134,5 +136,11 @@ def _revive(decision: Decision) -> None:
 
 @cache  # so that it warns once for each place
 def _warn_of_swallowing(name: str, path: str, line: int) -> None:
-    message = "%s from %s:%s was swallowed, and still decides its job's outcome; to cancel it, catch it by name"
-    log.warning(message, name, path, line)
+    log.warning(
+        "%s from %s:%s was swallowed, and still decides its job's outcome; to cancel it, catch it by name, "
+        "with 'except %s' in the thread or task that raises it",
+        name,
+        path,
+        line,
+        name,
+    )
