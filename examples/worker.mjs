@@ -80,10 +80,9 @@ async function keepLease(job, attempt) {
 
 /** Run the handler, and return the tool and the arguments that report its outcome (rules 5 and 7). */
 async function runHandler(job, signal) {
-  const watched = watch(signal);
   try {
-    const result = await handle(job.payload, watched.signal);
-    if (watched.wasUsed) signal.throwIfAborted(); // it may have returned halfway
+    const result = await handle(job.payload, signal);
+    if (takesSignal(handle)) signal.throwIfAborted(); // it may have returned halfway
     return ["job_finish", { outcome: "completed", result }];
   } catch (error) {
     if (signal.aborted) return giveBack(job, signal.reason);
@@ -92,21 +91,9 @@ async function runHandler(job, signal) {
   }
 }
 
-/** Copy a signal, and note whether the copy is used. A handler that ignores it cannot have stopped early. */
-function watch(source) {
-  const copy = new AbortController();
-  source.addEventListener("abort", () => copy.abort(source.reason));
-  if (source.aborted) copy.abort(source.reason);
-  const watched = { signal: copy.signal, wasUsed: false };
-  for (const name of ["aborted", "reason", "throwIfAborted", "addEventListener"]) {
-    Object.defineProperty(copy.signal, name, {
-      get() {
-        watched.wasUsed = true;
-        return Reflect.get(AbortSignal.prototype, name, this);
-      },
-    });
-  }
-  return watched;
+/** Only a handler with at most one parameter cannot stop early. `length` omits `signal = x` and `...args`. */
+function takesSignal(handler) {
+  return handler.length > 1 || !/^[^(]*\(\s*(\w*|\{[\w\s,]*\})\s*\)/.test(String(handler));
 }
 
 /** Return the call for a job that was stopped. One with a single attempt must not start twice (rule 7). */

@@ -118,7 +118,7 @@ class Batch:
 
         Raises:
             JobNotFound: Retention has deleted a result. A job with the batch in `after` or `after_any` prevents that.
-            ResultNotStored: JSON cannot hold what an unannotated function returned.
+            ResultNotStored: JSON cannot hold, or has changed, what an unannotated function returned.
         """
         client = self._connection.client
         cursor = 0
@@ -140,8 +140,10 @@ class Batch:
                 return
 
     def _decode(self, row: ResultRow) -> Any:
-        job_id, kind, *outcome = row
-        return self._connection.result_decoders.get(kind, json.loads)(choose_result(job_id, *outcome))
+        job_id, kind, stored, result_ref, reason = row
+        decode = self._connection.result_decoders.get(kind)
+        text = choose_result(job_id, stored, result_ref, reason, exact=decode is not None)
+        return decode(text) if decode else json.loads(text)
 
     def close(self) -> BatchInfo:
         """Close the batch, so that it ends once none of its jobs is pending."""

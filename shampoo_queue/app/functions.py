@@ -144,7 +144,7 @@ class JobFunction[**P, T, R]:
 
     def handle(self, job_id: str | UUID) -> JobHandle[R]:
         """Return the handle for one of this function's jobs."""
-        return JobHandle(str(job_id), self._connection, self._codec.decode_result)
+        return JobHandle(str(job_id), self._connection, self._codec.decode_result, _is_exact=True)
 
     def build_job(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Validate a call, and return it as the arguments of `Client.enqueue`."""

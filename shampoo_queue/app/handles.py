@@ -39,6 +39,7 @@ class JobHandle[R]:
     job_id: str
     _connection: LazyConnection = field(repr=False, compare=False)
     _decode: Callable[[str], R] = field(default=json.loads, repr=False, compare=False)
+    _is_exact: bool = field(default=False, repr=False, compare=False)  # whether a changed result is an error
 
     def result(self, timeout: Duration | None = None) -> R:
         """Wait for the job to end, and return its result.
@@ -51,7 +52,7 @@ class JobHandle[R]:
 
         Raises:
             JobFailed: The job failed, ran out of attempts or was cancelled.
-            ResultNotStored: It completed, but JSON cannot hold what its unannotated function returned.
+            ResultNotStored: It completed, but JSON cannot hold, or has changed, what its unannotated function returned.
             TimeoutError: It did not end within `timeout` seconds. The job itself is unaffected.
             JobNotFound: Retention has deleted the job, or it is outside the caller's grants.
             Unavailable: The queue cannot be reached.
@@ -87,11 +88,13 @@ class JobHandle[R]:
 
     def _read_result(self, timeout: Duration | None) -> R:
         client = self._connection.client
-        return self._decode(client.execute(result_json(client.caller, self.job_id, to_seconds(timeout))))
+        operation = result_json(client.caller, self.job_id, to_seconds(timeout), exact=self._is_exact)
+        return self._decode(client.execute(operation))
 
     async def _aread_result(self, timeout: Duration | None) -> R:
         client = self._connection.async_client
-        return self._decode(await client.execute(result_json(client.caller, self.job_id, to_seconds(timeout))))
+        operation = result_json(client.caller, self.job_id, to_seconds(timeout), exact=self._is_exact)
+        return self._decode(await client.execute(operation))
 
     def info(self) -> JobInfo:
         """Return the job's current `status`, `progress`, `attempts` and `errors`."""

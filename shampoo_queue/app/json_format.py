@@ -19,12 +19,12 @@ from shampoo_queue.operations.jobs.outcomes import check_result
 from shampoo_queue.serialization import markers, zones
 from shampoo_queue.serialization.comparison import ChangedValue, Predicate, build_exact_test, check_same
 from shampoo_queue.serialization.formats import Format, describe_error, name_cause
-from shampoo_queue.serialization.lossy_values import check_lossless
+from shampoo_queue.serialization.lossy_values import check_lossless, describe_change
 from shampoo_queue.util.reading import BYTE_ORDER_MARK
 from shampoo_queue.util.signatures import read_signature
 from shampoo_queue.util.type_names import advise_on_type
 from shampoo_queue.worker import Fail, Result
-from shampoo_queue.worker.handler_results import Unstored
+from shampoo_queue.worker.handler_results import Changed, Unstored
 from shampoo_queue.worker.job import Decision, mark_implicit
 
 _UNKNOWN_NAME_ERRORS = ("extra_forbidden", "unexpected_keyword_argument")
@@ -183,7 +183,7 @@ class Codec:
             if markers.has_dropped_field(value, sent.get(name)):
                 raise UnknownArgument(f"this worker's {self._name}() does not know a field in the argument {name!r}")
 
-    def encode_result(self, value: object, *, in_batch: bool = False) -> Result | Unstored | None:
+    def encode_result(self, value: object, *, in_batch: bool = False) -> Result | Changed | Unstored | None:
         """Return the result to store, if any. An invalid one raises `Fail`, as a retry would repeat side effects.
 
         In a batch, the None of an annotation such as `int | None` is stored, to keep its place among the results.
@@ -212,7 +212,7 @@ class Codec:
             ) from None
         return None if text == "null" and not in_batch else Result(text)
 
-    def _encode_unannotated(self, value: object) -> Result | Unstored:
+    def _encode_unannotated(self, value: object) -> Result | Changed | Unstored:
         """Encode the result of a function without a return annotation, in its usual JSON form.
 
         A value that JSON cannot hold does not fail the job: the work is done, and often nobody reads the result.
@@ -231,7 +231,8 @@ class Codec:
             return Unstored(error.detail)
         except ChangedValue as error:
             return Unstored(str(error))
-        return Result(text)
+        problem = describe_change(value)
+        return Changed(text, problem) if problem else Result(text)
 
     def decode_result(self, text: str) -> Any:
         """Convert a stored result to the return type."""

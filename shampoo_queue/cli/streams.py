@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import IO, Any, TextIO, TypeGuard
 
-from shampoo_queue.util.masking import mask_credentials
+from shampoo_queue.util.masking import mask_credentials, mask_environment
 
 # Control characters, line separators, bidirectional overrides and lone surrogates.
 _UNSAFE = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
@@ -113,7 +113,7 @@ def log_redacted(*lines: str, stream: TextIO | None = None) -> None:
 
 def redact(text: str) -> str:
     """Mask credentials, but keep the harmless options of connection URLs, which messages refer to."""
-    return mask_credentials(text, is_public=_is_public_option)
+    return mask_credentials(mask_environment(text), is_public=_is_public_option)
 
 
 def _is_public_option(name: str) -> bool:

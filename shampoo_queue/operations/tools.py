@@ -23,7 +23,7 @@ from shampoo_queue.contract.errors import InvalidArgument, ToolError, UnknownToo
 from shampoo_queue.contract.results import JobEnqueueResult, JobRetryResult, JobStateResult, QuorumResult
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations import batches, lanes
-from shampoo_queue.operations.calls.arguments import ScriptArgs, cut_detail, encode_value, new_id
+from shampoo_queue.operations.calls.arguments import ScriptArgs, cut_detail, encode_reason, encode_value, new_id
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import CALL_TOOL, AnyOperation, remote
 from shampoo_queue.operations.calls.request_ids import check_request_id
@@ -33,7 +33,6 @@ from shampoo_queue.operations.queries import history, records
 from shampoo_queue.operations.reports import explain
 from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.storage.steps import Operation
-from shampoo_queue.util.masking import mask_start
 
 # Some scripts serve both operators and principals, and their first argument says which is calling. This value runs the
 # script with the rights of the calling principal.
@@ -69,7 +68,7 @@ class _Finish(outcomes.FinishScript):
         error = fields.get("error")
         if error:
             fields["error"] = cut_detail(error, _MAX_DETAIL_BYTES)
-            fields.setdefault("reason", mask_start(f"{error.type}: {error.message}", limit("reason")))
+            fields.setdefault("reason", f"{error.type}: {error.message}")
         claim = {name: fields.pop(name) for name in ("job_id", "fence") if name in fields}
         item = outcomes.JobOutcome(JobClaimResult(claimed=True, job_id=claim["job_id"]), **fields)
         options = outcomes.outcome_options(item)
@@ -78,7 +77,7 @@ class _Finish(outcomes.FinishScript):
 
 class _Cancel(ToolScript[JobStateResult]):
     def encode(self, arguments: Fields) -> ScriptArgs:
-        return (_AS_PRINCIPAL, encode_id(arguments["job_id"]), arguments.get("reason", "cancelled"))
+        return (_AS_PRINCIPAL, encode_id(arguments["job_id"]), encode_reason(arguments.get("reason", "cancelled")))
 
     def decode(self, arguments: Fields, reply: Reply) -> Fields:
         return {"job_id": arguments["job_id"], "state": "failed"}

@@ -3,7 +3,7 @@
 import dataclasses
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from datetime import datetime, time
 from decimal import Decimal
@@ -55,11 +55,14 @@ def build_exact_test(hint: Any) -> Predicate:
 def check_same(sent: Any, received: Any, path: str, hint: Any = Any) -> None:
     """Raise `ChangedValue` unless the values are equal, with the same types and the same fields set at every level.
 
-    Four conversions count as the same: an `int` to a `float`, a subclass of `str`, `int` or `float` to its base,
-    freezegun's dates to real ones, and a tuple to a list where the annotation ``hint`` has a `Sequence`.
+    Five conversions count as the same: an `int` to a `float`, a subclass of `str`, `int` or `float` to its base,
+    freezegun's dates to real ones, a tuple to a list where the annotation ``hint`` has a `Sequence`, and a read-only
+    mapping such as a `frozendict` to a dict where it has a `Mapping`.
     """
     if type(sent) is tuple and type(received) is list and Sequence in map(_get_class, _list_alternatives(hint)):
         sent = list(sent)
+    elif type(received) is dict and _is_frozen_mapping(sent) and Mapping in map(_get_class, _list_alternatives(hint)):
+        sent = dict(sent)
     if type(sent) is not type(received):
         _check_conversion(sent, received, path)
     elif isinstance(sent, BaseModel):
@@ -84,6 +87,10 @@ def check_same(sent: Any, received: Any, path: str, hint: Any = Any) -> None:
             check_same(value, received[index], f"{path}[{index}]", item_hints)
     elif not _is_equal(sent, received):
         raise _describe_change(sent, path)
+
+
+def _is_frozen_mapping(value: object) -> bool:
+    return type(value) is not dict and isinstance(value, Mapping) and not isinstance(value, MutableMapping)
 
 
 def _get_class(hint: Any) -> Any:

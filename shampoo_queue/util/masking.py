@@ -6,13 +6,16 @@ A job chooses the text, so every pattern must take linear time: a match either f
 could start, or succeeds and consumes all that it has read.
 """
 
+import json
+import os
 import re
 from collections.abc import Callable, Container, Iterable
 from functools import lru_cache, partial
 from typing import AnyStr
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 MASK = "***"
+MIN_SECRET_CHARS = 12  # a shorter value of an environment variable could also be an ordinary word
 CONTEXT_CHARS = 8_192  # how much text around a cut is read, so that a credential which spans the cut is recognized
 # These two limits bound the search for known secrets in a response. The search blocks the event loop, and its cost can
 # grow with the response's length times the secret's length.
@@ -31,6 +34,9 @@ _PORT = r"[0-9]{1,5} | port | %[sd] | <\w*port> | \$ \w*port | \$? \{ [\w.]* (?:
 _USER_AND_COLON = re.compile(
     rf"[^:\[]*+ : (?! (?:{_PORT}) (?: [,:;.)\]}}>'`\\\x1b] | $ ) | $ )", re.IGNORECASE | re.VERBOSE
 )
+_HOST_AND_PORT = rf"(?ix) \[ [^\]]*+ \] (?: : (?:{_PORT}) )? | [^:]++ : (?:{_PORT})"
+# The path of these URLs has no @, so in `redis://ann:12/x@host`, what looks like a port is the start of a password.
+_DATABASE_SCHEME = r"(?i)redis|valkey|sentinel|postgres|sql|mariadb|mongo|oracle|clickhouse|amqp|smtp"
 _PARAMETER = r'(?P<separator>[?&#])(?P<name>[^=?&#\s"]++)=(?P<value>[^&\s"]++)'
 _PUNCTUATION = "\\':,)]}>"
 
@@ -45,6 +51,7 @@ _IDENTIFYING_WORDS = (
 )
 _NOT_IDENTIFYING = "".join(f"(?<!{word})" for word in _IDENTIFYING_WORDS.split())
 _NAME = rf"{_FIELD}|(?-i:(?=_KEY){_NOT_IDENTIFYING}_KEY)"
+_SECRET_VARIABLE = rf"(?i)(?:{_NAME}|_(?:pass|auth|pat)|secret_key_base)(?:_?[0-9]+)?$"
 _HINTS = re.compile(rf"""(?=[acpst-])(?:{_FIELD})\\*+["']?\s*+[:=,]|bearer """)
 # Names that are secret only in a URL's query. A short `code` is a country or a status, and not one of OAuth.
 _SECRET_PARAMETER = rf"""(?ix)
@@ -68,6 +75,7 @@ _CODE = r"""
 """
 _QUOTED_VALUE = rf"""(?isx)
     (?P<name>
+        (?! (?<=unexpected\ ) token: (?! \s*+ \\*+["'] [\w.+/-]{{16}} ) )   # a parser's token, unless it is long
         (?: (?:{_NAME}) (?:\\*+["'])? \s*+ (?:=>|[:=])
           | (?:{_HEADER}) \\*+["'] \s*+ , (?: \s*+ \\*+["']value\\*+["'] \s*+ : )?   # a pair, or a name and a value
         ) \s*+ (?P<list> \[ \s*+ )? b? (?P<quote> \\*+["'] )
@@ -111,6 +119,10 @@ _SECRET_OPTION = rf"""(?x)
     )
     (?! [-<\[(=] | (?:{_PROSE}) [,.:;\])]? (?!\S) ) {_ARGUMENT}
     """
+# A header's name also occurs in messages, as in "invalid api_key: the key has expired". These tell words from values.
+_SENTENCE = r"(?<!\S)(?!(?i:basic|bearer|token) \S+$)[A-Za-z][a-z']*+[,.:;]? \(?(?:[A-Z]{2,4}|[a-z']++)[,.:;!)]*+(?!\S)"
+_FIRST_WORD = r"\(?(?:[A-Z]{2,4}|[A-Za-z][a-z']{0,9})[,.:;]?"
+_LIKE_CREDENTIAL = r"(?!\W*\w+://)(?:.*=|\S{20}|(?=.*[0-9])(?=.*[A-Za-z])\S{7}|.*[0-9]{6})"
 # Other programs have a `-u` too, so it is searched for only from `curl` to the end of that command.
 _CURL_COMMAND = re.compile(r"\bcurl\b (?: \\\n | (?! [|&;] [ ]++ [\w./-]++ [ ] ) . )*+", re.VERBOSE)
 _CURL_USER = rf"""(?x)
@@ -141,11 +153,40 @@ def mask_credentials(text: str, *, truncated: bool = False, is_public: Callable[
 
 
 def mask_for_storage(text: str, *, truncated: bool = False) -> str:
-    """Like `mask_credentials`, but keep the query values whose names are not secret.
+    """Like `mask_credentials`, but keep the query values whose names are not secret, and also `mask_environment`.
 
     A job's errors and log are all that its readers have to find a fault with, so they lose only credentials.
     """
-    return _mask(text, _SECRET_PARAMETER, truncated=truncated)
+    return _mask(mask_environment(text), _SECRET_PARAMETER, truncated=truncated)
+
+
+def mask_environment(text: str) -> str:
+    """Mask the values of this process's environment variables whose names are secret."""
+    if len(text) >= MIN_SECRET_CHARS:
+        for secret in _list_environment_secrets():
+            text = text.replace(secret, MASK)
+    return text
+
+
+def _list_environment_secrets() -> list[str]:
+    """Read the environment each time, because an application may load a `.env` file at any point."""
+    return _list_forms(tuple(os.environ.get(name, "") for name in _select_secret_names(tuple(os.environ))))
+
+
+@lru_cache(maxsize=1)
+def _select_secret_names(names: tuple[str, ...]) -> list[str]:
+    return [name for name in names if re.search(_SECRET_VARIABLE, name)]
+
+
+@lru_cache(maxsize=1)
+def _list_forms(values: tuple[str, ...]) -> list[str]:
+    """Return the ways in which these secrets can appear in a text, longest first. A log may get a key line by line."""
+    forms: set[str] = set()
+    for value in values:
+        for part in map(str.strip, [value, *value.splitlines()]):
+            if len(part) >= MIN_SECRET_CHARS and not _TOKEN.fullmatch(part):  # `_mask` keeps a token's ID
+                forms |= {part, json.dumps(part)[1:-1], repr(part)[1:-1], quote(os.fsencode(part), safe="")}
+    return sorted(forms, key=len, reverse=True)
 
 
 def mask_start(text: str, max_length: int) -> str:
@@ -240,12 +281,25 @@ class StreamMasker:
         return new
 
     def _mask_unfinished_line(self) -> str:
-        masked = mask_for_storage(self._line)
-        certain = _count_common(masked, mask_for_storage(self._line + self._CONTINUATION))
-        if masked != self._line and masked.endswith(MASK, 0, certain):  # `token=No` may yet become `token=None`
+        line = _drop_start_of_secret(mask_environment(self._line))
+        masked = mask_for_storage(line)
+        certain = _count_common(masked, mask_for_storage(line + self._CONTINUATION))
+        if masked != line and masked.endswith(MASK, 0, certain):  # `token=No` may yet become `token=None`
             certain -= len(MASK)
         # Hold back less than `feed` keeps of a long line, or that text would be lost.
         return masked[:certain] if len(masked) - certain < CONTEXT_CHARS // 2 else masked
+
+
+def _drop_start_of_secret(line: str) -> str:
+    """Return a line without an end that more text could turn into one of the environment's secrets."""
+    end = len(line)
+    for secret in _list_environment_secrets():
+        start = line.find(secret[0], max(len(line) - len(secret), 0))
+        while start >= 0 and not secret.startswith(line[start:]):
+            start = line.find(secret[0], start + 1)
+        if start >= 0:
+            end = min(end, start)
+    return line[:end]
 
 
 def _count_common(first: str, second: str) -> int:
@@ -266,12 +320,13 @@ def _mask(text: str, parameters: str, *, truncated: bool, is_public: Callable[[s
     if "/" in text:
         parts = _SCHEME_END.split(text)
         for index in range(2, len(parts), 2):
-            parts[index] = _mask_userinfo(parts[index], truncated=truncated and index == len(parts) - 1)
+            is_cut = truncated and index == len(parts) - 1
+            parts[index] = _mask_userinfo(parts[index], before=parts[index - 2], truncated=is_cut)
         text = "".join(parts)
     if "?" in text or "&" in text or "#" in text:
         text = re.sub(parameters, partial(_mask_parameter, is_public=is_public), text)
     if has_secret_names:
-        text = re.sub(_BARE_VALUE, rf"\g<header>\g<field>\g<number>\g<setting>\g<scheme>{MASK}", text)
+        text = re.sub(_BARE_VALUE, _mask_bare_value, text)
     if "--" in text:
         text = re.sub(_SECRET_OPTION, _mask_argument, text)
     if "curl" in text:
@@ -288,8 +343,8 @@ def is_secret_name(name: str) -> bool:
     return bool(re.search(_SECRET_NAME, name))
 
 
-def _mask_userinfo(text: str, *, truncated: bool) -> str:
-    """Mask the credentials at the start of the text between one ``://`` and the next."""
+def _mask_userinfo(text: str, *, before: str, truncated: bool) -> str:
+    """Mask the credentials at the start of the text between one ``://`` and the next. ``before`` ends in its scheme."""
     authority = _prefix(_AUTHORITY, text)
     if truncated and authority and authority == text:
         return MASK
@@ -297,7 +352,7 @@ def _mask_userinfo(text: str, *, truncated: bool) -> str:
     # Look for the @ in longer and longer prefixes of the text. People forget to percent-encode passwords, so the @ may
     # come after a slash, a question mark or a space.
     candidates = [authority]
-    if ":" in authority:
+    if ":" in authority and (not re.fullmatch(_HOST_AND_PORT, authority) or _ends_in_database_scheme(before)):
         candidates.append(_prefix(_BEFORE_QUERY, text))
     if has_password:
         candidates += [_prefix(_REST_OF_URL, text), _prefix(_REST_OF_STRING, text)]
@@ -307,6 +362,40 @@ def _mask_userinfo(text: str, *, truncated: bool) -> str:
     if has_password:  # there is a "user:password" but no @, so the text may have been cut off before it
         return MASK + text[len(_prefix(_REST_OF_URL, text).rstrip(_PUNCTUATION)) :]
     return text
+
+
+def _ends_in_database_scheme(text: str) -> bool:
+    scheme = re.split(r"[^\w+]", text[-40:])[-1]
+    return bool(re.search(_DATABASE_SCHEME, scheme))
+
+
+def _mask_bare_value(match: re.Match[str]) -> str:
+    header = match["header"]
+    if not header:
+        return match.expand(rf"\g<field>\g<number>\g<setting>\g<scheme>{MASK}")
+    value = match[0][len(header) :]
+    if re.fullmatch(rf"(?x) (?:{_PROSE}) \.?", value):
+        return match[0]
+    # A password can consist of words, and so can the value in a list of cookies.
+    if "password" in header.lower() or re.match(r"[^\s=]++=[^\s=]", value) or not re.search(_SENTENCE, value):
+        return header + MASK
+    return header + _mask_sentence(value)
+
+
+def _mask_sentence(sentence: str) -> str:
+    """Mask the words that may be credentials in the text after a header's name."""
+    words = sentence.split(" ")
+    masked = []
+    for index, word in enumerate(words):
+        previous = words[index - 1] if index else ""
+        if previous.lower() in ("basic", "bearer"):
+            is_secret = word not in ("token", "auth", "authentication")
+        elif not index or (previous.endswith(":") and is_secret_name(previous[-40:-1])):
+            is_secret = not re.fullmatch(_FIRST_WORD, word)
+        else:
+            is_secret = bool(re.match(_LIKE_CREDENTIAL, word))
+        masked.append(_mask_word(word) if is_secret and word else word)
+    return " ".join(masked)
 
 
 def _prefix(pattern: re.Pattern[str], text: str) -> str:

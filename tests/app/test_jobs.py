@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import sys
 import threading
 from collections.abc import Iterator
@@ -115,11 +116,29 @@ def test_bad_result_is_not_retried(app: App) -> None:
 
 
 @pytest.mark.parametrize(
-    ("value", "stored"),
-    [((1, {2}), [1, [2]]), ({7: Decimal("1.50")}, {"7": "1.50"}), (datetime(2026, 1, 2), "2026-01-02T00:00:00")],
+    ("value", "stored", "annotation"),
+    [
+        ((1, {2}), [1, [2]], "-> tuple[int, set[int]]"),
+        ({7: Decimal("1.50")}, {"7": "1.50"}, "-> dict[int, Decimal]"),
+        ({"a": [None, Decimal(1)]}, {"a": [None, "1"]}, "-> dict[str, list[Decimal | None]]"),
+        (datetime(2026, 1, 2), "2026-01-02T00:00:00", "-> datetime"),
+        ({"name": "a", "total": Decimal(1)}, {"name": "a", "total": "1"}, "a TypedDict"),
+    ],
 )
-def test_unannotated_result_is_stored_as_json_can_hold_it(app: App, value: object, stored: object) -> None:
-    assert app.job(kind="loose")(lambda: value).enqueue().result() == stored
+def test_function_never_returns_a_changed_result(app: App, value: object, stored: object, annotation: str) -> None:
+    with app.batch("all") as batch:
+        handle = app.job(kind="loose")(lambda: value).options(batch=batch).enqueue()
+    for read in (handle.result, lambda: asyncio.run(handle.aresult()), lambda: list(batch.results())):
+        with pytest.raises(ResultNotStored, match=re.escape(f"annotate the function with {annotation}")):
+            read()
+    assert handle.info().status == "completed"
+    assert app.handle(handle.job_id).result() == app.client.result(handle.job_id) == stored
+
+
+def test_unannotated_result_may_be_plain_json_or_a_tuple(app: App) -> None:
+    handle = app.job(kind="loose")(lambda: {"a": (1, 2.5, None, True, "b")}).enqueue()
+    assert handle.result() == {"a": [1, 2.5, None, True, "b"]}
+    assert not handle.info().reason
 
 
 @pytest.mark.parametrize(

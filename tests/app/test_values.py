@@ -1,7 +1,8 @@
 """An argument or result arrives as it was sent, or is refused."""
 
+import builtins
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
@@ -328,6 +329,15 @@ def test_value_may_arrive_as_the_plain_type_that_its_annotation_allows(
     assert describe(app.job(echo_of(annotation)).enqueue(value).result()) == describe(received)
 
 
+@pytest.mark.skipif(not hasattr(builtins, "frozendict"), reason="needs Python 3.15")
+def test_frozendict_may_arrive_as_a_dict_only_for_a_mapping(app: App) -> None:
+    frozendict = vars(builtins)["frozendict"]
+    echo = app.job(echo_of(Mapping[int, Mapping[str, Tagged]] | None))
+    assert echo.enqueue(frozendict({1: frozendict(a=Tagged(tags=["b"]))})).result() == {1: {"a": Tagged(tags=["b"])}}
+    with pytest.raises(InvalidArgument):
+        app.job(kind="strict")(echo_of(dict[str, int])).enqueue(frozendict(a=1))
+
+
 @pytest.mark.parametrize("text", ["1.5", "nan", "inf"])
 def test_result_may_be_a_subclass_of_float(app: App, text: str) -> None:
     @app.job
@@ -365,7 +375,7 @@ def test_unannotated_result_is_not_stored_if_json_would_change_it(app: App, valu
 
 def test_unannotated_result_may_look_masked_or_exclude_a_secret(app: App) -> None:
     value = ["**********", Reading(hidden=SecretStr("key"))]
-    result: object = app.job(kind="loose")(lambda: value).enqueue().result()
+    result: object = app.handle(app.job(kind="loose")(lambda: value).enqueue().job_id).result()
     assert result == ["**********", {"key": None, "value": 0.0}]
 
 

@@ -41,6 +41,17 @@ MASKED = {
     "open ann:hunter2@tcp(db:3306)/shop: refused": "open ann:***@tcp(db:3306)/shop: refused",
     "DSN=ann:a@b/hunter2@unix(/run/db)/shop": "DSN=ann:***@unix(/run/db)/shop",
     "mysql://ann:hunter2@tcp(db)/shop": "mysql://***@tcp(db)/shop",
+    "https://ann:/hunter2@example.com": "https://***@example.com",
+    "https://ann:12a/hunter2@example.com": "https://***@example.com",
+    "postgresql+psycopg://ann:12/hunter2@db": "postgresql+psycopg://***@db",
+    "invalid api_key: hunter2": "invalid api_key: ***",
+    "invalid api_key: hunter2 has been revoked": "invalid api_key: *** has been revoked",
+    "invalid api_key: the key sk-hunter2 was revoked": "invalid api_key: the key *** was revoked",
+    "Authorization: Bearer hunter was rejected": "Authorization: Bearer *** was rejected",
+    "Authorization: Token hunter": "Authorization: ***",
+    "Cookie: a=b hunter and more; c=d": "Cookie: ***",
+    "X-Password: hunter and more": "X-Password: ***",
+    "Unexpected token: 'hunter2hunter2hunter2'": "Unexpected token: '***'",
 }
 
 
@@ -85,6 +96,10 @@ STORED = {
     'f(token=["hunter2", other])\nValueError: no': 'f(token=["***])\nValueError: no',
 }
 HARMLESS = [
+    "404 for https://host:8443/users/ada@example.com and http://[::1]:80/@ann, or oci://registry:5000/app@sha256:ab",
+    "invalid api_key: the key has expired on 2026-01-05, see https://example.com/docs/v2/keys (status 401)",
+    "invalid x-api-key: Incorrect API key provided\napi_key: required\nfailed authorization: token has expired",
+    "Unexpected token: 'else' at line 3\nUnexpected token: \" at position 5 of the file",
     "    token: Token\n    secret = sha256(a)\n    password = user1.password\nmax_token: 4096\ntoken: 1st is wrong",
     "GET https://example.com/a?page=2&sort_key=name&keyword=x&author=ann&code=US&bypass=1#top=1: 404",
     "connect(host=host, password=password, token=self.access_token, api_key=settings.API_KEY)",
@@ -138,8 +153,33 @@ def test_stream_keeps_other_text_wherever_it_is_split(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["Downloading...", "[***", "Refreshing the token", "GET https://example.com/a?b=1 "])
-def test_unfinished_line_is_passed_on_at_once(text: str) -> None:
+def test_unfinished_line_is_passed_on_at_once(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("os.environ", {})  # the start of one of its secrets would be held back
     assert StreamMasker().feed(text) == text
+
+
+@pytest.mark.parametrize(
+    "name", ["STRIPE_KEY", "GITHUB_TOKEN", "PGPASSWORD", "SMTP_PASS", "client_secret", "API_KEY_2"]
+)
+def test_secret_of_the_environment_is_masked_by_its_value(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(name, 'hunter/"twoh\n')
+    text = r'GET /hunter%2F%22twoh/a: hunter/"twoh is not "hunter/\"twoh"'
+    for pieces in [text, *((text[:cut], text[cut:]) for cut in range(len(text)))]:
+        assert stream(*pieces) == 'GET /***/a: *** is not "***"'
+
+
+def test_key_of_several_lines_is_masked_line_by_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SIGNING_KEY", "hunterhunterone\nhunterhuntertwo")
+    assert stream("hunterhunterone\n", "hunterhuntertwo\n") == "***\n***\n"
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("PGPASSWORD", "elevenchars"), ("CACHE_KEY", "customer-list"), ("TOKEN_FILE", "/run/credential")],
+)
+def test_short_or_public_variable_is_not_masked(name: str, value: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(name, value)
+    assert mask_for_storage(f"cannot use {value}") == f"cannot use {value}"
 
 
 def test_long_line_is_streamed_whole_and_masked() -> None:
@@ -160,7 +200,7 @@ def test_no_prefix_of_a_payload_shows_part_of_a_credential() -> None:
     "unit",
     [
         *("?", "?a", "&a=", ":", "://a:b ", "@", " ", "\\", '"', "=\\", "]", "a.", "port"),
-        *("token", "token=", "-key", "cookie:", "token':['", "bearer "),
+        *("token", "token=", "-key", "cookie:", "token':['", "bearer ", "a b ", "a'", "1"),
         *("curl ", " -u", "-u'", "u", "; a", "-", "a-", " --token ", "_KEY", "A_KEY=", "a:", "@tcp", "'"),
     ],
 )

@@ -3,6 +3,7 @@
 import pytest
 
 from shampoo_queue import AttemptError, JobOutcome
+from shampoo_queue.operations.calls.arguments import encode_reason
 from shampoo_queue.worker import Fail, Job, Worker
 from tests.worker.helpers import Harness, each_pool, make_worker
 
@@ -65,3 +66,21 @@ def test_result_ref_of_a_failed_job_is_unchanged(harness: Harness) -> None:
     harness.client.job_claim()
     harness.client.job_complete(job_id=job_id, outcome="failed", result_ref=TEXT)
     assert harness.job(job_id).result_ref == TEXT
+
+
+def test_progress_message_is_masked(harness: Harness) -> None:
+    job_id = harness.create()
+    claim = harness.client.job_claim()
+    harness.client.call("job_renew", {"job_id": job_id, "fence": claim.meta.fence, "progress": 0.5, "message": TEXT})
+    assert MASKED in str(harness.job(job_id).progress)
+    assert encode_reason(TEXT) == MASKED  # before it is stored, and not only when it is read
+
+
+@pytest.mark.parametrize("by_operator", [False, True])
+def test_reason_of_a_cancellation_is_masked(harness: Harness, by_operator: bool) -> None:
+    job_id = harness.create()
+    if by_operator:
+        harness.queue.shampoo.ops.cancel(job_id, TEXT)
+    else:
+        harness.conductor.cancel(job_id, reason=TEXT)
+    assert harness.job(job_id).reason == MASKED

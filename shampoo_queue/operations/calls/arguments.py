@@ -15,7 +15,7 @@ from shampoo_queue.contract.errors import InvalidArgument
 from shampoo_queue.contract.options import JOB_OPTIONS
 from shampoo_queue.contract.text import CONTROLS
 from shampoo_queue.contract.validation import advise_on_decimal_point, validate_job_options
-from shampoo_queue.util.masking import mask_for_storage
+from shampoo_queue.util.masking import mask_for_storage, mask_start
 from shampoo_queue.util.shortening import cut_middle, shorten_traceback
 from shampoo_queue.util.type_names import advise_on_type, name_type
 
@@ -117,14 +117,17 @@ def encode_value(label: str, value: Any) -> str:
 
 
 def encode_reason(reason: Any) -> str:
-    """Truncate a reason and replace invalid characters, so that a bad reason never prevents recording an outcome."""
+    """Mask and truncate a reason or a progress message. Both often quote an error, and the history outlives the job.
+
+    Invalid characters are replaced, so that a bad reason never prevents recording an outcome.
+    """
     if reason is None:
         return ""
-    return str(reason)[: limit("reason")].encode("utf-8", "replace").decode()
+    return mask_start(str(reason), limit("reason")).encode("utf-8", "replace").decode()
 
 
 def check_progress(fraction: Any, message: Any) -> Progress:
-    """Validate a progress report, and truncate its message."""
+    """Validate a progress report, and mask and truncate its message."""
     if not (is_number(fraction) and 0 <= fraction <= 1):
         raise InvalidArgument("fraction must be a number from 0 to 1")
     return Progress(float(fraction), encode_reason(message))

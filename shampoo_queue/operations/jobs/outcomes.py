@@ -27,7 +27,6 @@ from shampoo_queue.operations.calls.arguments import (
 )
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
 from shampoo_queue.operations.jobs.leases import require_fence
-from shampoo_queue.util.masking import mask_start
 
 NO_CLAIM = ("0",)  # Takes the place of a `ClaimSpec` in a call that only records outcomes.
 # The `reason` field of a "completed" outcome is dropped unless it starts with this text.
@@ -102,7 +101,7 @@ def simplify_outcome(item: JobOutcome) -> JobOutcome:
         return item
     if item.error is not None:
         item = item._replace(error=orjson.loads(encode_error(item.error)))
-    return item._replace(reason=_encode_reason(item.reason))
+    return item._replace(reason=encode_reason(item.reason or None))
 
 
 def decode_outcomes(outcomes: Iterable[Sequence[str]], statuses: Iterable[str], meta: Meta) -> list[FinishResult]:
@@ -152,7 +151,7 @@ def outcome_options(item: JobOutcome) -> Fields:
         if item.result_json is not None:
             options["result"] = check_result(item.result_json)
         if str(item.reason).startswith(RESULT_NOT_STORED):
-            options["reason"] = _encode_reason(item.reason)
+            options["reason"] = encode_reason(item.reason or None)
         return options
     if item.outcome in ("released", "deferred"):
         options |= encode_job_options({name: getattr(item, name) for name in ("delay_seconds", "group", "group_limit")})
@@ -162,17 +161,12 @@ def outcome_options(item: JobOutcome) -> Fields:
         options["started"] = 1
     if item.keep_place:
         options["keep_place"] = 1
-    reason = _encode_reason(item.reason)
+    reason = encode_reason(item.reason or None)
     if reason:
         options["reason"] = reason
     if item.error is not None:
         options["error"] = encode_error(item.error, deferred=item.outcome == "deferred")
     return options
-
-
-def _encode_reason(reason: object) -> str:
-    """Mask a reason before it is truncated. Reasons often quote an error, and the history outlives the job."""
-    return encode_reason(mask_start(str(reason or ""), limit("reason")))
 
 
 def _stop_options(meta: Meta) -> Fields:

@@ -210,22 +210,26 @@ def result(caller: Caller, job_id: str, *, timeout: float | None = None) -> Oper
     return json.loads(text)  # orjson would round large integers
 
 
-def result_json(caller: Caller, job_id: str, timeout: float | None) -> Operation[str]:
-    """Return the value of `result` as JSON text, exactly as it was stored."""
+def result_json(caller: Caller, job_id: str, timeout: float | None, *, exact: bool = False) -> Operation[str]:
+    """Return the value of `result` as JSON text, as it was stored. For ``exact``, see `choose_result`."""
     job = yield from wait(caller, job_id, timeout=timeout)
     if job.status == "completed":
-        return choose_result(job.job_id, job.result, job.result_ref, job.reason)
+        return choose_result(job.job_id, job.result, job.result_ref, job.reason, exact=exact)
     reason = job.reason or job.result_ref or _DEFAULT_REASONS.get(job.status, "no reason was given")
     raise JobFailed(job.job_id, job.status, reason, job.errors[-1] if job.errors else None)
 
 
-def choose_result(job_id: str, stored: str | None, result_ref: str | None, reason: str | None) -> str:
-    """Return the JSON text that stands for a completed job's result, or raise `ResultNotStored`."""
-    if stored:
-        return stored
-    if reason:
+def choose_result(
+    job_id: str, stored: str | None, result_ref: str | None, reason: str | None, *, exact: bool = False
+) -> str:
+    """Return the JSON text that stands for a completed job's result, or raise `ResultNotStored`.
+
+    A completed job has a reason if its result is missing, or differs from what its function returned. With ``exact``,
+    the second is an error too.
+    """
+    if reason and (exact or not stored):
         raise ResultNotStored(f"job {job_id} has completed, but {reason}")
-    return json.dumps(result_ref or None)
+    return stored or json.dumps(result_ref or None)
 
 
 def add_poll_jitter(seconds: float) -> float:

@@ -9,7 +9,7 @@ from shampoo_queue import contract
 from shampoo_queue.contract import errors
 from shampoo_queue.contract.results import JobInfo, JobRetryResult
 from shampoo_queue.contract.text import encode_id
-from shampoo_queue.operations.calls.arguments import check_fence, check_integer, check_name, is_unicode
+from shampoo_queue.operations.calls.arguments import check_fence, check_integer, check_name, encode_reason, is_unicode
 from shampoo_queue.operations.calls.caller import Operator
 from shampoo_queue.operations.jobs import retries
 from shampoo_queue.operations.manage.bulk_actions import BulkAction, BulkResult
@@ -160,7 +160,7 @@ class Controls(ProfileOperations):
             JobAlreadyTerminal: The job has already finished.
             JobChanged: ``event`` is given and is no longer the job's latest.
         """
-        check_reason(reason, min_length=1)
+        reason = check_reason(reason, min_length=1)
         yield from self._operator.run_script("job_cancel", "operator", encode_id(job_id), reason, str(event))
 
     def prioritize(self, job_id: str, priority: int, *, event: int = 0) -> Operation[None]:
@@ -340,11 +340,11 @@ class Controls(ProfileOperations):
 
 
 def check_reason(reason: object, *, min_length: int = 0) -> str:
-    """Return a reason for the history. Raises `InvalidArgument` if it is too short or too long."""
+    """Return a masked reason for the history. Raises `InvalidArgument` if it is too short or too long."""
     max_length = contract.limit("reason")
     if not isinstance(reason, str) or not min_length <= len(reason) <= max_length or not is_unicode(reason):
         raise errors.InvalidArgument(f"reason must be a string of {min_length} to {max_length} characters")
-    return reason
+    return encode_reason(reason)
 
 
 def _check_priority(priority: object) -> int:

@@ -30,6 +30,8 @@ class NodeWorker:
         self._log = log
         source = (ROOT / "examples/worker.mjs").read_text("utf-8")
         assert WORK in source
+        if "graceOver" in work:
+            source = source.replace("function handle(payload, signal)", "function handle(payload)")
         program = log.with_suffix(".mjs")
         program.write_text(source.replace(WORK, work), "utf-8")
         with log.open("w") as file:
@@ -133,9 +135,10 @@ def test_cancellation_stops_the_handler(client: Client, start: Start) -> None:
         ("while (!signal.aborted) await sleep(10);", 5, ("queued", 0)),
         ("await new Promise((resolve) => (signal.onabort = resolve));", 5, ("queued", 0)),
         ("await sleep(600_000, undefined, { signal }).catch(() => {});", 5, ("queued", 0)),
+        ("const any = AbortSignal.any([signal]); while (!any.aborted) await sleep(10);", 5, ("queued", 0)),
         ("while (!graceOver.signal.aborted) await sleep(10);", 5, ("completed", 1)),
     ],
-    ids=["throws", "only attempt", "polls", "listens", "swallows", "does not notice"],
+    ids=["throws", "only attempt", "polls", "listens", "swallows", "combines", "takes no signal"],
 )
 def test_shutdown(client: Client, start: Start, work: str, max_attempts: int, expected: tuple[str, int]) -> None:
     job_id = client.enqueue(kind="greet", payload={"name": "Ada", "seconds": 600}, max_attempts=max_attempts).job_id
