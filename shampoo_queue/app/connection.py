@@ -1,17 +1,16 @@
 """The connection that an app's functions and handles share."""
 
 import logging
-import os
 import uuid
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import Any, cast
 
 from shampoo_queue.client import AsyncClient, AsyncShampoo, Client, Shampoo
-from shampoo_queue.client.environment import DEFAULT_NAME, Environment, has_url, job_profile
+from shampoo_queue.client.environment import DEFAULT_NAME, Environment, job_profile
+from shampoo_queue.client.fallback import find_idle_queue, has_terminal
 from shampoo_queue.contract.errors import ConfigurationError
 from shampoo_queue.operations.calls.enqueue_hooks import EnqueueHooks
-from shampoo_queue.transport.embedded import EmbeddedServer, default_path
 from shampoo_queue.transport.topology import memory_servers
 from shampoo_queue.worker import Worker
 from shampoo_queue.worker.inline import InlineWorker
@@ -20,7 +19,6 @@ log = logging.getLogger("shampoo_queue")
 
 
 TESTING_RETENTION_SECONDS = 3_650 * 86_400
-STANDARD_STREAMS = (0, 1, 2)
 
 
 class LazyConnection:
@@ -91,19 +89,18 @@ class LazyConnection:
     def check_url(self) -> None:
         """Raise `ConfigurationError` if nobody has named a server and the embedded one is not running.
 
-        A worker would keep that server running, so the application's workers probably use another one. A process with
-        a terminal gets a warning instead, because someone is there to read it.
+        A process with a terminal gets a warning instead, because someone is there to read it.
         """
-        if self._opened or self.may_start_server or self.url is not None or has_url():
+        if self._opened or self.may_start_server or self.url is not None:
             return
-        server = EmbeddedServer(default_path())
-        if server.is_running():
+        path = find_idle_queue()
+        if path is None:
             return
         problem = (
-            f"SHAMPOO_URL is not set, and no worker is running on the embedded queue at {server.path}: "
+            f"SHAMPOO_URL is not set, and no worker is running on the embedded queue at {path}: "
             "set it to the URL that your workers use, or to embedded:// if you mean this queue"
         )
-        if not any(map(os.isatty, STANDARD_STREAMS)):
+        if not has_terminal():
             raise ConfigurationError(problem)
         self.may_start_server = True
         log.warning("%s. Using the embedded queue for now", problem)

@@ -64,7 +64,7 @@ def print_csv(
     with progress() as report:
         for number, page in enumerate(_read_pages(fetch, limit, cursor, stream, filters)):
             if number == 0:  # only now, so that a rejected filter prints nothing
-                csv_output.write_row(columns)
+                csv_output.write_header(columns)
             for entry in page.entries:
                 csv_output.write_row(entry[name] for name in columns)
             count += len(page.entries)

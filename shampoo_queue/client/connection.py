@@ -10,6 +10,7 @@ from typing import Any, Self
 from shampoo_queue.client.binding import Async, Blocking, Method
 from shampoo_queue.client.clients import AsyncClient, AsyncOps, AsyncRegistry, Client, Ops, Registry
 from shampoo_queue.client.environment import DEFAULT_NAME, REMOTE_SCHEMES, Environment, read_url
+from shampoo_queue.client.fallback import warn_if_unattended
 from shampoo_queue.client.setup import DefaultPrincipal
 from shampoo_queue.contract import limit, safe_name
 from shampoo_queue.contract.errors import (
@@ -66,6 +67,7 @@ class Connection[ClientT, RegistryT, OpsT]:
         self._waits_for_restart = waits_for_restart
         is_url_explicit = isinstance(target, str)
         if target is None:
+            warn_if_unattended()
             target = read_url()
         self.remote = _is_remote(target)
         self._needs_identity = self.remote

@@ -8,9 +8,9 @@ from contextlib import suppress
 _PRIORITIES = ((logging.CRITICAL, "<2>"), (logging.ERROR, "<3>"), (logging.WARNING, "<4>"), (logging.INFO, "<6>"))
 
 
-def is_stderr_the_journal() -> bool:
-    """Return whether ``JOURNAL_STREAM`` names stderr. A process inherits the variable even if stderr is redirected."""
-    status = os.fstat(2)
+def is_journal(descriptor: int = 2) -> bool:
+    """Return whether ``JOURNAL_STREAM`` names a stream. A process inherits the variable even if that is redirected."""
+    status = os.fstat(descriptor)
     return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 
 

@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 
 import pytest
@@ -90,3 +90,26 @@ def test_worker_is_silent(app: App, caplog: pytest.LogCaptureFixture) -> None:
 def test_testing_is_silent(app: App, caplog: pytest.LogCaptureFixture) -> None:
     app.jobs["send"].enqueue()
     assert not caplog.messages
+
+
+@pytest.mark.usefixtures("app")
+def test_plain_client_without_a_terminal_says_once_where_the_data_goes(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for _ in range(2):
+        with Shampoo.connect() as queue:
+            assert queue.client().enqueue(kind="send").state == "queued"
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "SHAMPOO_URL" in line
+    assert str(tmp_path / "shampoo_queue") in line
+
+
+@pytest.mark.usefixtures("app")
+@pytest.mark.parametrize("reason", ["terminal", "variable", "running server"])
+def test_plain_client_is_otherwise_silent(
+    reason: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(os, "isatty", lambda _descriptor: reason == "terminal")
+    monkeypatch.setenv("SHAMPOO_URL", "embedded://" if reason == "variable" else "")
+    with Shampoo.connect("embedded://") if reason == "running server" else nullcontext(), Shampoo.connect():
+        assert not capsys.readouterr().err

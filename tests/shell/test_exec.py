@@ -497,3 +497,17 @@ def test_a_gigabyte_of_output_leaves_memory_level(harness: Harness) -> None:
     assert max(servers) - servers[0] < 8 * MIB
     assert harness.job(job_id).state == "completed"
     assert harness.log(job_id).endswith("é.\n" * 1000)
+
+
+@pytest.mark.integration
+def test_worker_exits_although_multiprocessings_exit_hook_runs_first(harness: Harness) -> None:
+    """Lazy imports change the order of the hooks. That of `multiprocessing` waits for every child."""
+    program = (
+        "import atexit, multiprocessing.util as util, runpy, shampoo_queue.worker.pools.processes\n"
+        "atexit.unregister(util._exit_function); atexit.register(util._exit_function)\n"
+        "runpy.run_module('shampoo_queue.cli', run_name='__main__')"
+    )
+    arguments = [sys.executable, "-c", program, "work", "--as", "w", "--kind", "k", "--exec", "cat", "--burst"]
+    job_id = harness.create()
+    subprocess.run(arguments, env=Cli(harness.queue).environment({}), timeout=TIMEOUT, check=True)
+    assert harness.job(job_id).status == "completed"

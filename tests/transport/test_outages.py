@@ -6,7 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+import redis
 
+from shampoo_queue import Shampoo
 from shampoo_queue.contract.errors import Unavailable
 from shampoo_queue.transport.retry import redis_error_code
 from tests.support.client_modes import ClientMode
@@ -39,6 +41,21 @@ def test_call_succeeds_once_the_server_is_back(
         assert client.job_create(kind="k").replayed
         restart.result()
     assert private_queue.events().count("job.created") == 2
+
+
+@pytest.mark.parametrize("blocks", [False, True])
+def test_full_pool_of_the_callers_client_is_named(private_queue: Queue, server: Server, blocks: bool) -> None:
+    if blocks:
+        pool: redis.ConnectionPool = redis.BlockingConnectionPool.from_url(server.url, max_connections=2, timeout=0.01)
+    else:
+        pool = redis.ConnectionPool.from_url(server.url, max_connections=2)
+    with Shampoo.connect(redis.Redis(connection_pool=pool), profile=private_queue.profile, retry_seconds=0) as queue:
+        held = [pool.get_connection() for _ in range(2)]
+        with pytest.raises(Unavailable, match=r"pool is full.*max_connections"):
+            queue.client("c").job_create(kind="k")
+        pool.release(held.pop())
+        assert queue.client("c").job_create(kind="k").state == "queued"
+    pool.disconnect()
 
 
 def test_refused_connection_has_a_known_outcome(private_queue: Queue, server: Server, mode: ClientMode) -> None:

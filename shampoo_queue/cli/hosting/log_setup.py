@@ -2,8 +2,10 @@
 
 import json
 import logging
+import re
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import lru_cache
 from types import TracebackType
@@ -43,7 +45,7 @@ class LogHandler(logging.Handler):
     def __init__(self, as_json: bool) -> None:
         super().__init__()
         self._as_json = as_json
-        self._is_journal = systemd.is_stderr_the_journal()
+        self._is_journal = systemd.is_journal()
         # None means the current `sys.stderr` at each write. `keep_log_stream` sets a fixed stream.
         self.stream: TextIO | None = None
 
@@ -67,13 +69,37 @@ class LogHandler(logging.Handler):
 
     def replace_console_handlers(self) -> None:
         """Take over the application's logging to stdout and stderr. Its other handlers stay."""
-        for logger in (logging.root, *logging.root.manager.loggerDict.values()):
-            if isinstance(logger, logging.Logger):
-                consoles = [old for old in logger.handlers if getattr(old, "stream", None) in (sys.stdout, sys.stderr)]
-                for console in consoles:
-                    logger.removeHandler(console)
-                if logger is logging.root or (consoles and not logger.propagate):
-                    logger.addHandler(self)
+        for logger in _list_loggers():
+            consoles = [old for old in logger.handlers if getattr(old, "stream", None) in (sys.stdout, sys.stderr)]
+            for console in consoles:
+                logger.removeHandler(console)
+            if logger is logging.root or (consoles and not logger.propagate):
+                logger.addHandler(self)
+
+
+class _PriorityFormatter(logging.Formatter):
+    """Starts each line from another formatter with the journal's priority, unless it has one."""
+
+    def __init__(self, inner: logging.Formatter) -> None:
+        super().__init__()
+        self._inner = inner
+
+    def format(self, record: logging.LogRecord) -> str:
+        return re.sub(r"(?m)^(?!<[0-7]>)", systemd.format_priority(record.levelno), self._inner.format(record))
+
+
+def add_priorities() -> None:
+    """Under systemd, give priorities to the lines of the application's own handlers, such as that of `basicConfig`."""
+    for handler in (handler for logger in _list_loggers() for handler in logger.handlers):
+        if isinstance(handler, logging.StreamHandler) and not isinstance(handler.formatter, _PriorityFormatter):
+            with suppress(AttributeError, OSError, ValueError):  # its stream has no file descriptor
+                if systemd.is_journal(handler.stream.fileno()):
+                    handler.setFormatter(_PriorityFormatter(handler.formatter or logging.Formatter()))
+
+
+def _list_loggers() -> list[logging.Logger]:
+    loggers = (logging.root, *logging.root.manager.loggerDict.values())
+    return [logger for logger in loggers if isinstance(logger, logging.Logger)]
 
 
 def _format_exception(error: BaseException, frames: TracebackType | None) -> str:

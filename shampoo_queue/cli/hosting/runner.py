@@ -18,7 +18,14 @@ import click
 
 from shampoo_queue import Shampoo
 from shampoo_queue.cli import streams, values
-from shampoo_queue.cli.hosting.log_setup import LogHandler, keep_log_stream, log_by_default, log_options, log_to_stderr
+from shampoo_queue.cli.hosting.log_setup import (
+    LogHandler,
+    add_priorities,
+    keep_log_stream,
+    log_by_default,
+    log_options,
+    log_to_stderr,
+)
 from shampoo_queue.cli.hosting.main_loop import join_new_threads, run_until_stopped
 from shampoo_queue.cli.hosting.supervisor import Supervisor, open_supervisor_pipe, start_reporting
 from shampoo_queue.cli.invocation import ExitStatus, current
@@ -124,6 +131,7 @@ class Runner:
                     )
                     worker.on_startup(update_wrapper(hook, log_by_default))
                 worker.on_startup(keep_log_stream)
+                worker.on_startup(add_priorities)
                 default_level = logging.INFO
                 if self.quiet and not streams.is_stderr_a_terminal():
                     default_level = logging.WARNING
@@ -191,6 +199,7 @@ class Runner:
         lifecycle_log.setLevel(level or logging.INFO)
         if self.log_format == "json":
             handler.replace_console_handlers()
+        add_priorities()
 
     def _serve_health(self, queues: Sequence[Shampoo], stats: Callable[[], list[Stats]], stack: ExitStack) -> None:
         if self.health_port is not None:

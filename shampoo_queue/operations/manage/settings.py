@@ -85,7 +85,7 @@ SETTINGS = {
             "seconds",
             limit("replay_caller") // 1000,
             _DAY,
-            "how long caller-supplied request IDs are deduplicated; those of creates always last a day",
+            "how long caller-supplied request IDs are deduplicated, other than those of creates",
             minimum=60,
             bounded=True,
         ),

@@ -32,13 +32,13 @@ def run(job):
 """
 
 
-def work(harness: Harness, folder: Path, runs_in: str = "thread", journal: str = "") -> list[str]:
+def work(harness: Harness, folder: Path, runs_in: str = "thread", journal: str = "", setup: str = "") -> list[str]:
     """Run one job of an application that is installed beside two libraries, and return the log."""
     site = folder / "site-packages"
     (site / "shop-1.dist-info").mkdir(parents=True)
     (site / "shop-1.dist-info/METADATA").write_text("Name: shop\n")
     (site / "shop-1.dist-info/top_level.txt").write_text("app\nbilling\n")
-    (site / "app.py").write_text(APP.format(runs_in=runs_in))
+    (site / "app.py").write_text(APP.format(runs_in=runs_in) + setup)
     for name in ("billing", "chatty", "wanted"):
         (site / f"{name}.py").write_text(SPEAKER)
     harness.conductor.enqueue(kind="k", project="p", max_attempts=1)
@@ -72,8 +72,16 @@ def test_distributions_are_not_read_for_an_application_that_is_not_installed(
     assert shown == [False, True]
 
 
-def test_every_line_of_the_journal_has_a_priority(harness: Harness, tmp_path: Path) -> None:
-    lines = work(harness, tmp_path)
+@pytest.mark.parametrize(
+    ("runs_in", "setup"),
+    [
+        ("thread", ""),
+        ("thread", "logging.basicConfig(level='INFO')"),
+        pytest.param("process", "logging.basicConfig(level='INFO')", marks=pytest.mark.integration),
+    ],
+)
+def test_every_line_of_the_journal_has_a_priority(harness: Harness, tmp_path: Path, runs_in: str, setup: str) -> None:
+    lines = work(harness, tmp_path, runs_in, setup=setup)
     for text, priority in {"info of app": "<6>", "warning of chatty": "<4>", "no such order": "<3>"}.items():
         assert {line[:3] for line in lines if text in line} == {priority}
     assert all(line.startswith("<") for line in lines)

@@ -523,12 +523,28 @@ def test_csv_has_every_matching_job_with_its_result_and_error(cli: Cli) -> None:
     assert (json.loads(rows[done.job_id]["result"]), rows[done.job_id]["last_error"]) == ({"é": "a,b"}, "")
     assert (rows[failed.job_id]["status"], rows[failed.job_id]["last_error"]) == ("failed", 'no "such"\nfile')
     assert "only 50 jobs; use --all" in cli.run("job", "list", "--csv").err
-    assert cli.run("job", "list", "--csv", "--kind", "none").out.startswith(b'"job_id","status"')
+    assert cli.run("job", "list", "--csv", "--kind", "none").out.startswith(b'\xef\xbb\xbf"job_id","status"')
     assert cli.run("job", "list", "--csv", "--status", "wrong").out == b""
 
 
 @pytest.mark.parametrize(
-    "text", ["=1+1", "+1", "-1", "@SUM(A1)", " =1", "\t1", "\n=1", "\uff1d1", "007", "1e5", "9" * 16]
+    "text",
+    [
+        "=1+1",
+        "+1",
+        "-1+2",
+        "-007",
+        "-1e5",
+        "-" + "9" * 16,
+        "@SUM(A1)",
+        " =1",
+        "\t1",
+        "\n=1",
+        "\uff1d1",
+        "007",
+        "1e5",
+        "9" * 16,
+    ],
 )
 def test_csv_cells_stay_text(cli: Cli, text: str) -> None:
     client = cli.queue.principal("boss", "p", conductor=True)
@@ -537,8 +553,18 @@ def test_csv_cells_stay_text(cli: Cli, text: str) -> None:
     assert [row["result_ref"] for row in read_csv(cli)] == ["'" + text]
 
 
+@pytest.mark.parametrize("number", [-5, -0.25, 7])
+def test_csv_leaves_a_plain_number_as_it_is(cli: Cli, number: float) -> None:
+    client = cli.queue.principal("boss", "p", conductor=True)
+    client.enqueue(kind="k", project="p")
+    client.complete(client.job_claim(), result=number)
+    assert [row["result"] for row in read_csv(cli)] == [str(number)]
+
+
 def read_csv(cli: Cli, *options: str) -> list[dict[str, str]]:
-    return list(csv.DictReader(io.StringIO(cli.run("job", "list", "--csv", *options).out.decode(), newline="")))
+    return list(
+        csv.DictReader(io.StringIO(cli.run("job", "list", "--csv", *options).out.decode("utf-8-sig"), newline=""))
+    )
 
 
 def test_send_and_retry_from_start(queue: Queue, cli: Cli) -> None:
