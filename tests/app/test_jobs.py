@@ -128,7 +128,8 @@ def test_bad_result_is_not_retried(app: App) -> None:
 def test_function_never_returns_a_changed_result(app: App, value: object, stored: object, annotation: str) -> None:
     with app.batch("all") as batch:
         handle = app.job(kind="loose")(lambda: value).options(batch=batch).enqueue()
-    for read in (handle.result, lambda: asyncio.run(handle.aresult()), lambda: list(batch.results())):
+    reads: list[Any] = [handle.result, lambda: asyncio.run(handle.aresult()), lambda: list(batch.results())]
+    for read in reads:
         with pytest.raises(ResultNotStored, match=re.escape(f"annotate the function with {annotation}")):
             read()
     assert handle.info().status == "completed"
@@ -136,7 +137,8 @@ def test_function_never_returns_a_changed_result(app: App, value: object, stored
 
 
 def test_unannotated_result_may_be_plain_json_or_a_tuple(app: App) -> None:
-    handle = app.job(kind="loose")(lambda: {"a": (1, 2.5, None, True, "b")}).enqueue()
+    value: object = {"a": (1, 2.5, None, True, "b")}
+    handle = app.job(kind="loose")(lambda: value).enqueue()
     assert handle.result() == {"a": [1, 2.5, None, True, "b"]}
     assert not handle.info().reason
 

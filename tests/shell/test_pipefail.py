@@ -291,7 +291,7 @@ def test_stage_is_named_without_its_options(command: str, name: str) -> None:
 @pytest.mark.parametrize("command", ["true", "a || b", "a 'b | c'", "! a | grep b", 'a | b; exit "$PIPESTATUS"'])
 def test_command_without_a_pipe_to_judge_runs_as_it_is(command: str) -> None:
     with prepare(command) as prepared, prepared.start(stderr=subprocess.DEVNULL) as process:
-        assert process.args in ([inspection.SHELL, flags, command] for flags in ("-c", "-ec"))
+        assert process.args in ([inspection.SHELL, "-c", command], [inspection.SHELL, "-ec", command])
 
 
 @pytest.mark.parametrize("command", ["eval 'a | b'", r"echo `a \`b | c\``", "exec 3>a 4>a 5>a 6>a 7>a 8>a; a | b"])
