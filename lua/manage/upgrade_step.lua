@@ -20,6 +20,7 @@ local Finished = require('engine.store.finished')
 local Holders = require('engine.scheduling.holders')
 local Limits = require('limits')
 local Records = require('engine.store.records')
+local Results = require('engine.store.results')
 local SlotTimers = require('engine.scheduling.slot_timers')
 
 local call = redis.call
@@ -184,6 +185,27 @@ local function settle(ctx, batch)
   return 1
 end
 
+-- Adds a completed job that has a result to the `results` of its batch.
+local function list_result(ctx, key, family)
+  local state, batch_id = unpack(family == 'job' and redis.pcall('HMGET', key, 'state', 'batch_id') or {})
+  local batch = state == 'completed' and batch_id and Batches.get(ctx, batch_id)
+  local job_id = key:sub(#ctx.prefix + #'job:' + 1)
+  if batch and Results.exists(ctx, job_id) then
+    local created = call('ZSCORE', ctx.prefix .. 'jobs', job_id) or int(batch.last_event)
+    return call('ZADD', Batches.jobs_key(ctx, batch, 'results'), created, job_id)
+  end
+end
+
+-- Schema 9 did not record which deleted jobs had a result. So if retention may have deleted any of a batch's completed
+-- jobs, all those without a stored result count as gone.
+local function count_deleted_results(ctx, batch)
+  local completed = batch.total - Batches.count_pending(ctx, batch) - Batches.count_failed(ctx, batch)
+  local missing = completed - call('ZCARD', Batches.jobs_key(ctx, batch, 'results'))
+  if missing > 0 and (tonumber(call('HGET', ctx.profile_key, 'completed_pruned')) or 0) > batch.first_event then
+    Batches.set(batch, { deleted_results = missing })
+  end
+end
+
 -- Corrects the counts of a batch's jobs that were created after the event `step.after`, in the set `step.set` and the
 -- sets that follow it. Returns whether it has reached their end before the step's limit.
 local function count_jobs(ctx, batch, step)
@@ -220,6 +242,9 @@ local function count_batches(ctx, cursor)
     if batch and not count_jobs(ctx, batch, step) then
       break
     end
+    if batch then
+      count_deleted_results(ctx, batch)
+    end
     step.changed = step.changed + (batch and settle(ctx, batch) or 0)
     step.rank, step.set, step.after, step.checked = step.rank + 1, 1, '0', step.checked + 1
   end
@@ -240,6 +265,7 @@ local STAGES = {
   begin_10 = { schema = 9, run = begin_10 },
   keys_of_9 = { schema = 910, run = for_each_key(convert_key_of_9) },
   held_queues = { schema = 910, run = move_held_queues },
+  results = { schema = 910, run = for_each_key(list_result) },
   batches = { schema = 910, run = count_batches },
   finish = { schema = 910, run = finish },
 }

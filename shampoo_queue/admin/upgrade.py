@@ -19,6 +19,7 @@ _STAGES = {
     "begin_10": "",
     "keys_of_9": "keys checked",
     "held_queues": "waiting queues moved",
+    "results": "keys checked for the results of batches",
     "batches": "batches and their jobs checked",
 }
 

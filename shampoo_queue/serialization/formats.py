@@ -20,6 +20,7 @@ class Format:
         self._adapter = markers.build_adapter(hint)
         self.has_records = markers.has_type(self._adapter.core_schema, "model", "dataclass")
         self._has_times = markers.has_type(self._adapter.core_schema, "datetime", "time")
+        self._has_sets = markers.has_type(self._adapter.core_schema, "set", "frozenset")
 
     def dump(self, value: object, *, exclude_unset: bool = False) -> str:
         """Return a value's JSON, unchecked."""
@@ -52,13 +53,15 @@ class Format:
         return self._verify(value, markers.add_markers(value, text, last_rule), check)
 
     def encode_exact(self, value: object, check: Callable[[Any], None]) -> str:
-        """Like `encode`, for a value that JSON cannot change. Only a key that looks like a marker needs the check."""
+        """Like `encode`, for a value that JSON cannot change. Only a set or a marker-like key needs the check."""
         text = self.dump(value)
-        if self.has_records and markers.has_markers(text):
+        if self._has_sets or (self.has_records and markers.has_markers(text)):
             return self._verify(value, text, check)
         return text
 
     def _verify(self, value: object, text: str, check: Callable[[Any], None]) -> str:
+        if self._has_sets:  # a job that fills a batch recognizes its jobs by their payloads
+            text = markers.sort_sets(value, text)
         if self._has_times:
             text = zones.append_zones(value, text)
         check(self.decode(text))

@@ -87,6 +87,15 @@ def add_markers(value: object, text: str, omit: OmitRule) -> str:
     return _dump(data)
 
 
+def sort_sets(value: object, text: str) -> str:
+    """Sort the members of each set in a value's JSON, whose order would otherwise differ between processes."""
+    data = json.loads(text)
+    for part, part_data in reversed(list(_pair(value, data, _input_key, into_sets=True))):
+        if isinstance(part, set | frozenset) and isinstance(part_data, list):
+            part_data.sort(key=_dump)
+    return _dump(data)
+
+
 def read_with_markers(adapter: TypeAdapter[Any], text: str) -> Any:
     """Validate JSON that `add_markers` may have written. Raises `ValidationError`."""
     if not has_markers(text):
@@ -151,13 +160,22 @@ def _drop_markers(fields: dict[str, Any]) -> dict[str, Any]:
 
 def _find_records(value: Any, data: Any, get_key: Callable[[Any, str], str]) -> Iterator[tuple[Any, dict[str, Any]]]:
     """Yield each model and dataclass in a value with its JSON object, outermost first."""
+    # Look inside a set only when sending. The receiver's set may have another order than the JSON list, so its
+    # members cannot be matched with their markers.
+    for part, part_data in _pair(value, data, get_key, into_sets=get_key is _output_key):
+        is_record = isinstance(part, BaseModel) or dataclasses.is_dataclass(part)
+        if is_record and isinstance(part_data, dict) and not isinstance(part, RootModel | Mapping):
+            yield part, part_data
+
+
+def _pair(value: Any, data: Any, get_key: Callable[[Any, str], str], into_sets: bool) -> Iterator[tuple[Any, Any]]:
+    """Yield a value and each container in it with its JSON, outermost first."""
+    yield value, data
     children: Any = ()
     if isinstance(value, RootModel):
         children = [(value.root, data)]
     elif isinstance(data, list) and isinstance(value, list | tuple | deque | set | frozenset):
-        # Look inside a set only when sending. The receiver's set may have another order than the JSON list, so its
-        # members cannot be matched with their markers.
-        if get_key is _output_key or not isinstance(value, set | frozenset):
+        if into_sets or not isinstance(value, set | frozenset):
             children = zip(value, data, strict=False)
     elif isinstance(data, dict) and isinstance(value, Mapping):
         if value.keys() <= data.keys():
@@ -165,11 +183,10 @@ def _find_records(value: Any, data: Any, get_key: Callable[[Any, str], str]) -> 
         else:  # JSON has turned the keys into strings
             children = zip(value.values(), data.values(), strict=False)
     elif isinstance(data, dict) and (isinstance(value, BaseModel) or dataclasses.is_dataclass(value)):
-        yield value, data
         children = [(child, data.get(get_key(value, name))) for name, child in _read_fields(value).items()]
     for child, child_data in children:
         if isinstance(child_data, dict | list):
-            yield from _find_records(child, child_data, get_key)
+            yield from _pair(child, child_data, get_key, into_sets)
 
 
 def _read_fields(record: Any) -> dict[str, Any]:

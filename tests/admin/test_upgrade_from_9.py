@@ -6,7 +6,9 @@ import pytest
 
 from shampoo_queue import Client, EngineError, JobOutcome
 from shampoo_queue.admin.upgrade import UpgradeConnection, upgrade_steps
+from shampoo_queue.contract.errors import JobNotFound
 from shampoo_queue.contract.states import CompletionOutcome
+from shampoo_queue.operations.batches import read_results
 from shampoo_queue.storage.keys import prefix
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses, uncounted
 from tests.support.cli import Cli
@@ -31,6 +33,10 @@ def downgrade(queue: Queue) -> None:
         family, colon, parts = key.removeprefix(start).partition(":")
         if family in OLD_NAMES:
             queue.command("RENAME", key, f"{start}rate_log::{OLD_NAMES[family]}{colon}{parts}")
+        elif family == "batch_jobs" and parts.endswith(":results"):
+            queue.command("DEL", key)
+        elif family == "batch":
+            queue.command("HDEL", key, "deleted_results")
     for member in queue.command("ZRANGE", queue.key("rechecks"), 0, -1):
         if member.startswith(b"queue "):
             at = int(queue.command("ZSCORE", queue.key("rechecks"), member))
@@ -127,6 +133,25 @@ def test_job_that_was_deleted_before_it_was_counted(
         prune_jobs(queue)
     upgrade(queue)
     assert counts(client, batch_id) == expected
+
+
+def test_results_are_listed_and_deleted_ones_are_missed(queue: Queue, client: Client) -> None:
+    def complete(results: list[str | None]) -> str:
+        batch_id, _ = fill(client, len(results))
+        claims = zip(client.claim_many(len(results)), results, strict=True)
+        client.finish_many([JobOutcome(claim, "completed", result_json=text) for claim, text in claims][::-1])
+        return batch_id
+
+    damaged = complete(["1", "2"])
+    set_retention(queue, keep_jobs=1)
+    prune_jobs(queue)
+    set_retention(queue, keep_jobs=10)
+    whole = complete(["3", None, "4"])
+    upgrade(queue)
+    rows, _cursor = client.execute(read_results(client.caller, whole))
+    assert [row[2] for row in rows] == ["3", "4"]
+    with pytest.raises(JobNotFound, match="deleted 1 of the results"):
+        client.execute(read_results(client.caller, damaged))
 
 
 def test_retry_that_was_not_counted_keeps_the_batch_from_ending(queue: Queue, client: Client) -> None:

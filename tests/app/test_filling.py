@@ -101,6 +101,26 @@ def test_job_that_names_the_batch_is_created_once_outside_the_block_too(app: App
     assert (Counter(jobs.pages), jobs.combined) == ({1: 3, 2: 1, 9: 2}, [[1, 1, 1, 2]])
 
 
+def test_order_of_a_set_is_no_change_of_the_argument(app: App, inline: InlineWorker) -> None:
+    ran: list[object] = []
+
+    @app.job
+    def tag(groups: list[set[int]], nested: frozenset[frozenset[int]]) -> None:
+        ran.append(groups)
+
+    @app.job
+    def split() -> None:
+        # These collide in a small set, so their order is that of their insertion.
+        numbers = [0, 8, 16][:: 1 if current_job().attempts == 1 else -1]
+        with app.batch("document"):
+            tag.enqueue([set(numbers), {1}], frozenset({frozenset(numbers), frozenset({4})}))
+        fail_first_run()
+
+    split.enqueue()
+    inline.drain()
+    assert ran == [[{0, 8, 16}, {1}]]
+
+
 def test_batch_is_identified_by_its_job_name_project_and_occurrence(app: App, inline: InlineWorker) -> None:
     runs: list[dict[object, str]] = []
 

@@ -131,6 +131,7 @@ def check_batches() -> None:
         "open": ["open", 2, 1, 1, 0, 0, False],
         "uncounted": ["completed", 4, 0, 4, 0, 0, False],
     }, describe_batches()
+    assert list(app.batch_handle(load()["batch_ids"]["completed"]).results()) == [BERLIN]
     assert claim_all("follow-up") == ["completed", "uncounted"]
     assert claim_all("page") == ["open", "running"]
     assert claim_all("follow-up") == ["running"]
