@@ -1,11 +1,13 @@
 """Run the commands in the examples' README, on smaller inputs, and check their results independently."""
 
+import json
 import os
 import re
 import shlex
 import signal
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,13 +15,17 @@ from zlib import crc32
 
 import pytest
 
-from examples import count_primes
+from examples import count_primes, documents
 from shampoo_queue import Shampoo
 from shampoo_queue.cli.root import run
 from shampoo_queue.contract import JobInfo
+from tests.project.docs.pages import find_blocks
+from tests.support.programs import require
+from tests.support.servers import Server
 
 ROOT = Path(__file__).parents[3]
 README = ROOT / "examples" / "README.md"
+PIPELINE_GUIDE = "docs/how-to/pipelines.md"
 DOCUMENTS = [ROOT / "README.md", ROOT / "DECISIONS.md"]
 
 
@@ -113,7 +119,50 @@ def test_count_primes_matches_a_sieve(shampoo: Shampoo, terminals: Terminals) ->
     assert values == [sum(n // count_primes.CHUNK_SIZE == chunk for n in expected) for chunk in range(2)]
 
 
-@pytest.mark.parametrize("main", [count_primes.main])
+def test_pipeline_guide_quotes_the_example() -> None:
+    source = (ROOT / "examples" / "documents.py").read_text("utf-8")
+    quoted = "".join(find_blocks(PIPELINE_GUIDE, "python")).splitlines()
+    assert [line for line in quoted if line.strip() != "..." and line not in source] == []
+
+
+@pytest.mark.integration
+def test_pipeline_guide(tmp_path: Path) -> None:
+    (init, work), commands = (block.splitlines() for block in find_blocks(PIPELINE_GUIDE, "sh"))
+    with Server(require("redis-server"), tmp_path) as redis:  # the embedded server would grant each tenant by itself
+        terminals = Terminals(redis.url)
+        assert terminals.run(init)[0] == 0
+        with terminals.open(work):
+            results = [terminals.run(command) for command in commands]
+    assert [status for status, _lines in results] == [0] * 5
+    assert results[3][1][-1] == f"words: {len((ROOT / 'LICENSE').read_text('utf-8').split())}, pages: 1"
+    assert [batch["status"] for batch in json.loads(results[4][1][-1])["batches"]] == ["completed"]
+
+
+@pytest.mark.integration
+def test_pipeline_creates_each_job_once_although_its_workers_are_killed(
+    shampoo: Shampoo, terminals: Terminals, tmp_path: Path
+) -> None:
+    client, pages = shampoo.client(), {"acme": 120, "globex": 3}
+    splits = {}
+    for tenant, count in pages.items():
+        (tmp_path / tenant).write_text("two words\n" * 40 * count)
+        splits[tenant] = client.enqueue(kind="split", project=tenant, payload={"path": str(tmp_path / tenant)}).job_id
+    work = "shampoo work tests.project.examples.killed_documents:app --burst --concurrency 1"
+    for point in ("enqueue of acme 1", "enqueue of acme 2", "split of acme 1", "combine of acme 1"):
+        assert terminals.run(f"env 'KILL_AT={point}' {work}")[0] == -signal.SIGKILL, point
+        for job in shampoo.ops.held_by("principal", "default"):
+            shampoo.ops.release(job.job_id, job.fence or 0)
+    assert terminals.run(f"env KILL_AT=never {work}")[0] == 0
+    summaries = {
+        tenant: client.result(client.result(job_id, timeout=0), timeout=0) for tenant, job_id in splits.items()
+    }
+    assert summaries == {"acme": "words: 9,600, pages: 120", "globex": "words: 240, pages: 3"}
+    created = Counter(event.project for event in shampoo.history(limit=1000) if event.event == "job.created")
+    assert created == {tenant: count + 2 for tenant, count in pages.items()}
+    assert [batch.status for batch in client.batches().batches] == ["completed"] * 2
+
+
+@pytest.mark.parametrize("main", [count_primes.main, documents.main])
 def test_usage_is_printed_without_arguments(main: Callable[[list[str]], object]) -> None:
     with pytest.raises(SystemExit, match=f"python -m {main.__module__} "):
         main([])
