@@ -24,10 +24,12 @@ local Script = require('entry.script')
 local Actions = {}
 
 function Actions.close(ctx, batch)
-  if batch.closed_at then
+  -- If a cancellation was undone while the batch's filler ran, that job has gone on to add the rest.
+  local is_filled = batch.incomplete and batch.filler and not batch.cancelled
+  if batch.closed_at and not is_filled then
     return false
   end
-  Batches.set(batch, { closed_at = ctx.now })
+  Batches.set(batch, { closed_at = ctx.now, incomplete = false })
   BatchCounts.settle(ctx, batch)
   return true
 end

@@ -1,13 +1,15 @@
 -- Creates an open batch. The caller must be a conductor with an explicit grant for the project.
+-- A job's later run gets its earlier batch, which is reopened if that job's failure has cancelled it.
 -- Flags:     none
 -- Arguments: batch ID, project, name; if a job is to fill the batch, its ID and the fence of its run (see filling.lua)
 -- Reply:     effect (such as 'written'), the batch's row (see batch_views.lua)
 -- Errors:    INVALID_ARGUMENT, DENIED, LIMIT_REACHED; for a retry, BATCH_NOT_FOUND;
 --            with a filler, JOB_NOT_FOUND and LEASE_EXPIRED
--- Cost:      O(log N), and one step of batch_upkeep.lua if that is due
+-- Cost:      O(log N), and one step of batch_upkeep.lua if that is due, or of revival.lua
 -- Retry:     returns the same batch. The client chooses the ID, so even after the stored result has expired, a resent
 --            call does not duplicate the batch.
 local Auth = require('lib.auth')
+local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local BatchParents = require('engine.lifecycle.batch_parents')
 local BatchUpkeep = require('engine.lifecycle.batch_upkeep')
 local BatchViews = require('engine.views.batch_views')
@@ -19,6 +21,7 @@ local Index = require('engine.lifecycle.index')
 local Limits = require('limits')
 local Queues = require('engine.store.queues')
 local Records = require('engine.store.records')
+local Revival = require('engine.lifecycle.revival')
 local Script = require('entry.script')
 
 local BYTES_PER_CHARACTER = 4
@@ -75,6 +78,8 @@ return Script.tool(
     local earlier = filler and Batches.get(ctx, batch_id)
     if earlier then
       BatchParents.set_filler(ctx, earlier, filler)
+      BatchCancellation.reopen(ctx, earlier)
+      Revival.step(ctx)
       return { 'written', BatchViews.row(ctx, earlier) }
     end
     if ctx.replay or Batches.get(ctx, batch_id) then

@@ -4,9 +4,9 @@ import itertools
 import threading
 
 from shampoo_queue.contract.errors import JobNotFound
-from shampoo_queue.operations.batches import create_batch, open_for_job
+from shampoo_queue.operations.batches import create_batch, open_for_job, refill_some
 from shampoo_queue.operations.calls.caller import Caller
-from shampoo_queue.operations.jobs.filling import Fill
+from shampoo_queue.operations.jobs.filling import Fill, current_step
 from shampoo_queue.storage.steps import Operation
 from shampoo_queue.worker import Job
 from shampoo_queue.worker.invoke import find_running_job
@@ -20,6 +20,7 @@ class Opening:
         self._job = job
         self._name = name
         self._project = project
+        self._step = current_step.get()
         self._occurrence: int | None = None
         self._lock = threading.Lock()
 
@@ -30,12 +31,16 @@ class Opening:
         with self._lock:
             if self._occurrence is None:
                 counts = job._batch_counts  # noqa: SLF001
-                self._occurrence = next(counts.setdefault(repr((project, name)), itertools.count()))
+                self._occurrence = next(counts.setdefault(repr((project, name, self._step)), itertools.count()))
         try:
-            opening = open_for_job(caller, name, project, job.job_id, fence, self._occurrence)
+            opening = open_for_job(caller, name, project, job.job_id, fence, self._step, self._occurrence)
             batch = yield from caller.with_setup(opening, [project])
         except JobNotFound:
             return (yield from create_batch(caller, name, project=project)).batch_id
+        if batch.failed or batch.stopping:  # an earlier run may have failed for good, and so have cancelled them
+            cursor = 0
+            while cursor := (yield from refill_some(caller, batch.batch_id, fence, cursor)):
+                pass
         with self._lock:
             self._fill = self._fill or Fill(batch.batch_id, fence)
         return batch.batch_id

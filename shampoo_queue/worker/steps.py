@@ -8,6 +8,7 @@ from typing import Any
 
 from shampoo_queue.contract import safe_name
 from shampoo_queue.contract.errors import InvalidArgument, LimitReached, QuotaExceeded
+from shampoo_queue.operations.jobs.filling import current_step
 from shampoo_queue.serialization.returns import Unconvertible, find_format
 from shampoo_queue.worker.values import RunValues
 
@@ -31,7 +32,7 @@ class Step:
 
     def run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Return the step's result."""
-        with self._values.using_step_name(self._name):
+        with self._values.using_step_name(self._name), current_step.set(self._name):
             text = self._values.begin_step(self._name)
             if text is None:
                 value = self._function(*args, **kwargs)
@@ -45,7 +46,7 @@ class Step:
 
     async def arun(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Like `run`, and await what the function returns if that is possible."""
-        with self._values.using_step_name(self._name):
+        with self._values.using_step_name(self._name), current_step.set(self._name):
             text = await asyncio.to_thread(self._values.begin_step, self._name)
             if text is None:
                 value = self._function(*args, **kwargs)

@@ -8,9 +8,10 @@ import pytest
 
 from shampoo_queue import App, Batch, current_job
 from shampoo_queue.contract.errors import BatchClosed, LeaseExpired, QuotaExceeded
+from shampoo_queue.operations.batches import open_for_job
 from shampoo_queue.worker.inline import InlineWorker
 from tests.support.cli import Cli
-from tests.support.queue import Queue
+from tests.support.queue import Clock, Queue
 from tests.support.retention import prune_jobs, set_retention
 
 
@@ -249,6 +250,174 @@ def test_handle_that_another_job_uses_is_an_ordinary_one(app: App, inline: Inlin
     share.enqueue_many([(), ()])
     inline.drain()
     assert jobs.pages == [1, 1]
+
+
+def test_skipped_step_does_not_shift_the_later_occurrences(app: App, inline: InlineWorker) -> None:
+    jobs = Pipeline(app)
+
+    def add_page() -> None:
+        jobs.page.enqueue(1)
+
+    def add_batch() -> None:
+        with app.batch("part"):
+            jobs.page.enqueue(2)
+
+    @app.job
+    def split() -> None:
+        with app.batch("document"):
+            for number in range(2):
+                current_job().step(f"page {number}", add_page)
+                current_job().step(f"batch {number}", add_batch)
+                fail_first_run()
+
+    split.enqueue()
+    inline.drain()
+    assert (sorted(jobs.pages), list_statuses(app)) == ([1, 1, 2, 2], ["completed"] * 3)
+
+
+def test_results_are_kept_for_a_follow_up_that_the_next_run_creates(connected: App, queue: Queue) -> None:
+    jobs = Pipeline(connected)
+
+    @connected.job(backoff=[3600])
+    def split() -> None:
+        with connected.batch("document") as batch:
+            jobs.page.options(batch=batch).enqueue_many([(1,), (2,)])
+            fail_first_run()
+            jobs.combine.options(after=[batch]).enqueue(batch.batch_id)
+
+    handle = split.enqueue()
+    connected.run(burst=True)
+    set_retention(queue, keep_jobs=0)
+    prune_jobs(queue)
+    queue.shampoo.ops.run_now(handle.job_id)
+    connected.run(burst=True)
+    assert jobs.combined == [[1, 2]]
+
+
+class FailingSplit(Pipeline):
+    """A job that has failed for good in its block, after enqueueing all pages but the last. Its retry succeeds."""
+
+    def __init__(self, app: App, count: int) -> None:
+        super().__init__(app)
+        self.app = app
+        self.batch_id = ""
+
+        @app.job(max_attempts=1)
+        def split() -> None:
+            is_first, batch = not self.batch_id, app.batch("document")
+            with batch:
+                self.batch_id = batch.batch_id
+                self.handles = self.page.options(batch=batch).enqueue_many((number,) for number in range(count - 1))
+                self.last = self.combine.options(after=[batch]).enqueue(batch.batch_id)
+                fail_first_run(is_first)
+                self.page.options(batch=batch).enqueue(count - 1)
+
+        self.job_id = split.enqueue().job_id
+        app.run(burst=True, kinds=["split"])
+
+    def retry(self) -> str:
+        """Retry the job, run everything, and return the batch's status."""
+        self.app.client.retry(self.job_id)
+        self.app.run(burst=True)
+        return self.app.client.batch(self.batch_id).status
+
+
+def test_failure_cancels_the_open_batch_and_a_retry_undoes_that(connected: App) -> None:
+    jobs = FailingSplit(connected, 230)
+    batch = connected.client.batch_wait(jobs.batch_id, timeout=30)
+    assert (batch.status, batch.cancelled, batch.failed, jobs.last.info().status) == ("failed", True, 229, "failed")
+    assert jobs.job_id in (jobs.handles[0].info().reason or "")
+    assert (jobs.retry(), sorted(jobs.pages), jobs.combined) == ("completed", list(range(230)), [list(range(230))])
+
+
+def test_retry_never_undoes_an_operators_cancellation(connected: App, queue: Queue) -> None:
+    jobs = FailingSplit(connected, 3)
+    queue.shampoo.ops.batch_cancel(jobs.batch_id)
+    assert (jobs.retry(), jobs.pages, connected.client.job(jobs.job_id).status) == ("failed", [], "failed")
+    assert "warning" not in Cli(queue).run("job", "retry", "--batch", jobs.batch_id, "--yes").err
+    assert (jobs.retry(), jobs.combined) == ("completed", [[0, 1, 2]])
+
+
+def test_retry_leaves_a_job_that_was_cancelled_by_itself(app: App, inline: InlineWorker) -> None:
+    jobs = Pipeline(app)
+    runs: list[object] = []
+
+    @app.job(max_attempts=1)
+    def split() -> None:
+        with app.batch("document") as batch:
+            handles = jobs.page.options(batch=batch).enqueue_many([(1,), (2,)])
+            runs.append(handles)
+            if len(runs) == 1:
+                handles[0].cancel()
+                fail_first_run()
+
+    job_id = split.enqueue().job_id
+    inline.drain()
+    app.client.retry(job_id)
+    inline.drain()
+    assert (jobs.pages, list_statuses(app)) == ([2], ["failed"])
+
+
+def test_retry_restores_a_stage_that_waits_for_a_batch_which_is_reopened_later(app: App, inline: InlineWorker) -> None:
+    jobs = Pipeline(app)
+    runs: list[None] = []
+
+    @app.job(max_attempts=1)
+    def split() -> None:
+        runs.append(None)
+        with app.batch("second") as second, app.batch("first") as first:
+            jobs.page.options(batch=second, after=[first]).enqueue(2)
+            jobs.page.options(batch=first).enqueue(1)
+            fail_first_run(len(runs) == 1)
+
+    job_id = split.enqueue().job_id
+    inline.drain()
+    assert (jobs.pages, list_statuses(app)) == ([], ["failed"] * 2)
+    app.client.retry(job_id)
+    inline.drain()
+    assert (jobs.pages, list_statuses(app)) == ([1, 2], ["completed"] * 2)
+
+
+def test_quota_interrupts_the_undo_and_the_next_run_continues_it(connected: App, queue: Queue) -> None:
+    jobs = FailingSplit(connected, 5)
+    connected.client.batch_wait(jobs.batch_id, timeout=30)
+    queue.shampoo.ops.change_setting("max_jobs", 4, project="p")
+    assert jobs.retry() == "failed"
+    assert "QuotaExceeded" in (connected.client.job(jobs.job_id).last_error or "")
+    queue.shampoo.ops.reset_setting("max_jobs", project="p")
+    assert (jobs.retry(), jobs.combined) == ("completed", [[0, 1, 2, 3, 4]])
+
+
+def test_failure_after_the_block_leaves_the_closed_batch_alone(app: App, inline: InlineWorker) -> None:
+    jobs = Pipeline(app)
+
+    @app.job(max_attempts=1)
+    def split() -> None:
+        with app.batch("document") as batch:
+            jobs.page.options(batch=batch).enqueue(1)
+        fail_first_run()
+
+    split.enqueue()
+    inline.drain()
+    assert (jobs.pages, list_statuses(app)) == ([1], ["completed"])
+
+
+def test_batch_of_a_job_that_crashed_on_its_last_attempt_is_cancelled(queue: Queue, clock: Clock) -> None:
+    client = queue.principal("c", "p", conductor=True)
+    client.enqueue(kind="split", project="p", max_attempts=1)
+    claim = client.job_claim(lease_seconds=10)
+    batch = client.execute(open_for_job(client.caller, "b", "p", claim.job_id, claim.fence or 0, "", 0))
+    clock.advance(11)
+    for _ in range(2):
+        client.job_claim()
+    assert (client.batch(batch.batch_id).status, client.batch(batch.batch_id).cancelled) == ("failed", True)
+    client.cancel(claim.job_id)
+    set_retention(queue, keep_failed=0, keep_batches=0)
+    prune_jobs(queue)
+    for _ in range(2):
+        clock.advance(61)
+        client.job_claim()
+    assert client.batches().batches == []
 
 
 @pytest.mark.integration

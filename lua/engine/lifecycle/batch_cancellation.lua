@@ -42,6 +42,14 @@ function BatchCancellation.lift(ctx, batch)
   BatchCounts.settle(ctx, batch)
 end
 
+-- Opens a batch again that was cancelled while open, for its filler's next run. A caller's cancellation stays.
+function BatchCancellation.reopen(ctx, batch)
+  if batch.incomplete and (batch.cancelled_for or not batch.cancelled) then
+    Batches.set(batch, { closed_at = false, incomplete = false })
+    BatchCancellation.lift(ctx, batch)
+  end
+end
+
 -- Lifts a cancellation whose jobs have all been retried one by one.
 function BatchCancellation.lift_if_undone(ctx, batch)
   if batch.has_spared and not (batch.cancel_cursor or batch.incomplete) and Batches.count_failed(ctx, batch) == 0 then
@@ -49,16 +57,21 @@ function BatchCancellation.lift_if_undone(ctx, batch)
   end
 end
 
--- Returns the reason for the jobs of the batch's current cancellation. No other cancellation has the same.
-function BatchCancellation.reason(batch)
-  local cause = batch.cancelled_for and ', because job ' .. batch.cancelled_for .. ' failed' or ''
-  return REASON .. cause .. ' (batch ' .. batch.id .. ', cancellation ' .. int(batch.cancellations) .. ')'
+local function blame(job_id)
+  return REASON .. ', because job ' .. job_id .. ' failed'
 end
 
--- Whether a job has failed because its batch was cancelled.
-function BatchCancellation.has_cancelled(ctx, job_id)
+-- Returns the reason for the jobs of the batch's current cancellation. No other cancellation has the same.
+function BatchCancellation.reason(batch)
+  local cause = batch.cancelled_for and blame(batch.cancelled_for) or REASON
+  return cause .. ' (batch ' .. batch.id .. ', cancellation ' .. int(batch.cancellations) .. ')'
+end
+
+-- Whether a job has failed because its batch was cancelled: for any cause, or for the failure of the job `cause_id`.
+function BatchCancellation.has_cancelled(ctx, job_id, cause_id)
   local cancelled, reason = unpack(call('HMGET', ctx.prefix .. 'job:' .. job_id, 'cancelled', 'reason'))
-  return cancelled and reason and reason:sub(1, #REASON) == REASON
+  local start = cause_id and blame(cause_id) or REASON
+  return cancelled and reason and reason:sub(1, #start) == start
 end
 
 -- Returns the job's batch if that is cancelled.

@@ -3,6 +3,7 @@
 --
 -- The batch is an entry of `dependents:<job>`, like a job that waits (see dependencies.lua). So cascade.lua and
 -- revival.lua tell any number of batches, in bounded steps, when that job ends or is retried.
+local BatchCancellation = require('engine.lifecycle.batch_cancellation')
 local BatchCounts = require('engine.lifecycle.batch_counts')
 local Batches = require('engine.store.batches')
 local Dependencies = require('engine.store.dependencies')
@@ -29,6 +30,9 @@ function BatchParents.await(ctx, batch, job_id)
 end
 
 local function filler_ended(ctx, batch, status)
+  if status ~= 'completed' and not batch.closed_at then
+    BatchCancellation.accept(ctx, batch, batch.filler)
+  end
   if status == 'completed' or status == 'missing' then
     Batches.set(batch, { filler = false })
     call('UNLINK', Batches.fill_key(ctx, batch))

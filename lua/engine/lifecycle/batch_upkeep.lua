@@ -66,7 +66,7 @@ local function release_results(ctx, batch)
   if not batch.holds_results then
     return false
   end
-  if call('EXISTS', Finished.readers_key(ctx, batch.id)) == 1 then
+  if Finished.is_batch_read(ctx, batch) then
     return false
   end
   batch.release_cursor = batch.release_cursor or 0
@@ -124,7 +124,7 @@ local function delete_ended(ctx, profile, status)
     local batch = Batches.get(ctx, batch_id)
     if not batch or batch.status ~= status then
       call('ZREM', key, batch_id)
-    elseif batch.filler or batch.holds_results or call('EXISTS', Finished.readers_key(ctx, batch_id)) == 1 then
+    elseif batch.holds_results or Finished.is_batch_read(ctx, batch) then
       -- Its filler may run again, or a dependent may still read its counts, so treat it as if it had just ended.
       call('ZADD', key, ctx.now_text, batch_id)
     else

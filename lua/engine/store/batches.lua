@@ -36,7 +36,7 @@
 --   has_spared            a flag: one of its jobs has been retried since the cancellation
 --   holds_results         a flag: retention has held some of its results for its dependents (see finished.lua)
 --   release_cursor        present while those are being released: the score after which that continues
---   incomplete            a flag: it was cancelled while open, so it lacks jobs and can never complete
+--   incomplete            a flag: it was cancelled while open, so it lacks jobs, which only its filler can add
 --   sample_at, sample_ended   a recent time, and how many of its jobs had ended by then
 --   baseline_at, baseline_ended   the sample before that one, from which its rate is measured
 --   loaded, digest        how many lines of its input batch_load.lua has read, and the caller's digest of them
@@ -223,7 +223,7 @@ end
 
 -- Whether the batch fails even if all its stored jobs complete.
 function Batches.cannot_complete(batch)
-  return batch.deleted_failures > 0 or batch.incomplete
+  return batch.deleted_failures > 0 or batch.incomplete and not batch.filler
 end
 
 -- Has batch_upkeep.lua run at the time `at`, or never if that is infinite.

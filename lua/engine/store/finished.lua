@@ -114,11 +114,16 @@ function Finished.has_readers(ctx, job_id, state)
   return try_call('ZRANGE', key, '1', '1', 'BYSCORE', 'LIMIT', '0', '1')[1] ~= nil
 end
 
+-- Whether an unfinished job waits for the batch, or the next run of its filler may still create one.
+function Finished.is_batch_read(ctx, batch)
+  return batch.filler or call('EXISTS', Finished.readers_key(ctx, batch.id)) == 1
+end
+
 -- Returns the batch of a completed job, if the job has a result that an unfinished dependent of the batch may read.
 local function find_read_batch(ctx, job)
   local batch = Batches.get(ctx, job.batch_id)
   if batch and batch.has_readers == nil then
-    batch.has_readers = call('EXISTS', Finished.readers_key(ctx, batch.id)) == 1
+    batch.has_readers = Finished.is_batch_read(ctx, batch)
   end
   return batch and batch.has_readers and call('ZSCORE', Batches.jobs_key(ctx, batch, 'results'), job.id) and batch
 end

@@ -16,6 +16,8 @@ from shampoo_queue.contract.errors import InvalidArgument, ToolError
 _KEY = re.compile(r"(?P<batch_id>[0-9a-f-]{36}) (?P<fence>[0-9]{1,18}) (?P<job>[0-9a-f]{32}\.[0-9]{1,18})")
 
 current_fill: ContextVar[Fill | None] = ContextVar("current_fill", default=None)  # that of the innermost `with` block
+# A later run skips each finished `Job.step`. So occurrences are counted by step, or the later ones would shift.
+current_step: ContextVar[str] = ContextVar("current_step", default="")
 
 
 class Fill:
@@ -32,7 +34,7 @@ class Fill:
 
         The project counts too, so that a run which visits its tenants in another order leaves none out.
         """
-        identity = repr((job.get("kind"), job.get("project"), job.get("payload") or ""))
+        identity = repr((job.get("kind"), job.get("project"), job.get("payload") or "", current_step.get()))
         digest = hashlib.sha256(identity.encode()).hexdigest()[:32]
         with self._lock:
             if self._rejected.get(digest):
