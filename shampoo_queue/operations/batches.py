@@ -148,7 +148,7 @@ def refill_some(caller: Caller, batch_id: str, fence: int, cursor: int) -> Opera
     yield from revive_rest(partial(caller.run_script, "job_revive", _AS_PRINCIPAL), report)
     if problem:
         raise parse_script_error("batch_refill", decode_text(problem), None)
-    return cursor
+    return int(cursor)
 
 
 def close_batch(scope: Scope, batch_id: str) -> Operation[BatchInfo]:

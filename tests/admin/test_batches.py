@@ -3,6 +3,8 @@
 import pytest
 
 from shampoo_queue import Client, admin
+from shampoo_queue.contract.errors import JobNotFound
+from shampoo_queue.operations.batches import open_for_job, read_results
 from tests.admin.helpers import codes
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses, uncounted
 from tests.support.queue import Queue
@@ -68,3 +70,28 @@ def test_total_below_the_counted_jobs_is_raised(queue: Queue, client: Client) ->
     queue.command("HSET", queue.key("batch", batch_id), "total", "garbage")
     assert codes(admin.doctor(queue.shampoo, repair=True)) == {"counter_mismatch"}
     assert client.batch(batch_id).total == 2
+
+
+def test_repair_restores_what_links_a_batch_to_its_filler_duplicates_and_results(queue: Queue, client: Client) -> None:
+    filler, holder = follow(client), client.enqueue(kind="other", project="p", unique_key="u").job_id
+    fence = client.job_claim(kind="follow_up").fence or 0
+    batch_id = client.execute(open_for_job(client.caller, "b", "p", filler, fence, "", 0)).batch_id
+    client.create_many(
+        [{"kind": "other", "unique_key": "u", "batch_id": batch_id}, {"kind": "k", "batch_id": batch_id}]
+    )
+    client.job_complete(job_id=client.job_claim(kind="k").job_id, outcome="completed", result_ref="r")
+    assert codes(admin.doctor(queue.shampoo)) == set()
+    queue.command("DEL", queue.key("dependents", filler), queue.key("dependents", holder))
+    queue.command("DEL", queue.key("batch_jobs", batch_id, "results"))
+    queue.command("HSET", queue.key("batch_fill", "gone"), "id", "")
+    assert codes(admin.doctor(queue.shampoo, repair=True)) == {"index_missing", "index_stale"}
+    assert len(client.execute(read_results(client.caller, batch_id))[0]) == 1
+    assert queue.problems() == []
+
+
+def test_repair_counts_the_result_of_a_lost_job_as_gone(queue: Queue, client: Client) -> None:
+    batch_id, _ = fill(client, 0)
+    queue.command("ZADD", queue.key("batch_jobs", batch_id, "results"), 1, "lost")
+    assert codes(admin.doctor(queue.shampoo, repair=True)) == {"index_stale"}
+    with pytest.raises(JobNotFound):
+        client.execute(read_results(client.caller, batch_id))

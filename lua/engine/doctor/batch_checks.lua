@@ -35,6 +35,28 @@ local function check_listings(ctx, batch)
   end
 end
 
+-- Checks that the end of a job will reach a batch that depends on it (see batch_parents.lua).
+local function check_parent(ctx, batch_id, job_id)
+  local newest = tonumber(Events.newest(ctx))
+  local dependents = Dependencies.key(ctx, job_id)
+  local score = tonumber(call('ZSCORE', dependents, batch_id)) or newest
+  expect(ctx, ZSET, dependents, batch_id, score)
+  local outcome = Dependencies.outcome(ctx, job_id)
+  -- Leave out an exhausted job, because timers.lua may be yet to handle the end of its last lease.
+  if outcome == 'completed' or outcome == 'missing' or outcome == 'failed' and score > 0 then
+    local ended, entry = ctx.prefix .. 'ended_parents', job_id .. ' ' .. outcome
+    expect(ctx, ZSET, ended, entry, tonumber(call('ZSCORE', ended, entry)) or newest)
+  end
+end
+
+-- Checks that the jobs which a filler has created are remembered only for a batch that has one.
+function BatchChecks.batch_fill(ctx, batch_id)
+  local key = Batches.fill_key(ctx, { id = batch_id })
+  if call('HEXISTS', ctx.prefix .. 'batch:' .. batch_id, 'filler') == 0 and call('EXISTS', key) == 1 then
+    report(ctx, 'index_stale', key, 'has no batch that a job fills', 'UNLINK')
+  end
+end
+
 -- Checks that a batch is readable and listed.
 function BatchChecks.batch(ctx, batch_id)
   local batch = Batches.get(ctx, batch_id)
@@ -43,6 +65,9 @@ function BatchChecks.batch(ctx, batch_id)
     return call('EXISTS', key) == 1 and report(ctx, 'record_invalid', key, 'has a missing or invalid field')
   end
   check_listings(ctx, batch)
+  if batch.filler then
+    check_parent(ctx, batch.id, batch.filler)
+  end
 end
 
 -- Checks that a batch's total and its status agree with its sets of jobs.
@@ -104,22 +129,13 @@ local function check_result(ctx, batch, key, job_id, state)
   report(ctx, 'index_stale', key, "job '" .. job_id .. "' has not completed", 'ZREM', job_id)
 end
 
--- Checks that the end of a job which a batch waits for, because it has skipped a duplicate, will reach that batch.
+-- Checks a job that a batch waits for, because it has skipped a duplicate.
 local function check_awaited(ctx, batch_id, key, job_id)
   if call('EXISTS', ctx.prefix .. 'batch:' .. batch_id) == 0 then
     return expect(ctx, ZSET, key, job_id, false)
   end
-  if tonumber(call('ZSCORE', key, job_id)) ~= Batches.AWAITED.pending then
-    return
-  end
-  local newest = tonumber(Events.newest(ctx))
-  local dependents = Dependencies.key(ctx, job_id)
-  expect(ctx, ZSET, dependents, batch_id, tonumber(call('ZSCORE', dependents, batch_id)) or newest)
-  local outcome = Dependencies.outcome(ctx, job_id)
-  -- Leave out an exhausted job, because timers.lua may be yet to handle the end of its last lease.
-  if outcome and outcome ~= 'exhausted' then
-    local ended, entry = ctx.prefix .. 'ended_parents', job_id .. ' ' .. outcome
-    expect(ctx, ZSET, ended, entry, tonumber(call('ZSCORE', ended, entry)) or newest)
+  if tonumber(call('ZSCORE', key, job_id)) == Batches.AWAITED.pending then
+    check_parent(ctx, batch_id, job_id)
   end
 end
 

@@ -30,6 +30,7 @@ local MAX_LOGS_SUMMED = 100000
 local Checks = {
   batch = BatchChecks.batch,
   batch_counts = BatchChecks.batch_counts,
+  batch_fill = BatchChecks.batch_fill,
   counted_job = BatchChecks.counted_job,
   listed_batch = BatchChecks.listed_batch,
 }

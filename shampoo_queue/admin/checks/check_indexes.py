@@ -72,8 +72,8 @@ def _key_checks(family: str, *parts: str) -> Iterator[IndexCheck]:
             yield IndexCheck(("listed_job", *parts), Entity(family, *parts).key)
     elif family in ("payload", "errors", "result", "values"):
         yield IndexCheck(("job_data", family, *parts), Entity("job", *parts).key)
-    elif family == "batch":
-        yield IndexCheck(("batch", *parts))
+    elif family in ("batch", "batch_fill"):
+        yield IndexCheck((family, *parts))
     elif family == "notes":
         yield IndexCheck(("notes", *parts), Entity("lane", *parts).key)
     elif family == "log":

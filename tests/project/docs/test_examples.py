@@ -137,6 +137,18 @@ def test_http_guide(queue: Queue) -> None:
     assert created == {"job_id": claimed["job_id"], "state": "queued"}
 
 
+def test_job_for_another_language_stays_queued(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    client = queue.principal("default", "default", conductor=True)
+    monkeypatch.setenv("SHAMPOO_URL", queue.engine.url)
+    monkeypatch.setenv("SHAMPOO_PROFILE", queue.profile)
+    declaration = find_block("docs/how-to/other-languages.md", "python")
+    module = import_example("example", f"{declaration}\napp = App()\n@app.job\ndef own(): ...", monkeypatch)
+    module.app.run(burst=True)
+    module.app.close()
+    module.node.close()
+    assert client.job_claim(kind="greet").payload == '{"name":"Ada"}'
+
+
 def test_dashboard_guide_issues_a_token(queue: Queue) -> None:
     queue.principal("default", "default", conductor=True)
     (arguments,) = find_commands("docs/how-to/dashboard.md", "shampoo", heading="Sign in with a token")
