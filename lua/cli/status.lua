@@ -160,7 +160,7 @@ function StatusCommands.explain(ctx, input)
     show(ctx, 'group delay ends', Text.relative_time(ctx, group_delay_end))
     show(ctx, 'to end it now', 'shampoo job run-now, on a waiting job of the group')
   end
-  show(ctx, 'jobs ahead', ready_at ~= '' and ahead)
+  show(ctx, 'jobs ahead', ready_at ~= '' and ahead >= 0 and ahead)
 end
 
 return StatusCommands

@@ -5,12 +5,18 @@
 --                            The claim spec is JSON text with `kinds` and optionally `projects`. It also has
 --                            `more_kinds` if the list of kinds was truncated
 --   workers                  client IDs by the time of their latest heartbeat
--- A worker is live for TTL_MS after a heartbeat. Unless it stops in good order, the entry is kept for KEEP_MS, which
--- tells a crashed worker from an executor that never sends heartbeats.
+-- A worker is live for TTL_MS after a heartbeat. The entry is kept for KEEP_MS, which tells a worker that is gone from
+-- an executor that never sends heartbeats.
 local Heartbeats = { TTL_MS = 30000, KEEP_MS = 3600000 }
 
 function Heartbeats.key(ctx, client_id)
   return ctx.prefix .. 'heartbeats:' .. client_id
+end
+
+-- Returns up to `count` principals that have had a heartbeat in the last `ms`, the latest first.
+function Heartbeats.list_principals(ctx, ms, count)
+  local since = '(' .. string.format('%.0f', ctx.now - ms)
+  return redis.call('ZRANGE', ctx.prefix .. 'workers', '+inf', since, 'BYSCORE', 'REV', 'LIMIT', 0, count)
 end
 
 function Heartbeats.sent_at(entry)
@@ -19,6 +25,13 @@ end
 
 function Heartbeats.is_live(ctx, entry)
   return Heartbeats.sent_at(entry) > ctx.now - Heartbeats.TTL_MS
+end
+
+-- Returns the entry of a worker that has stopped in good order, given its last one. It is dated so that it is no longer
+-- live, and has no holder, so that the process does not count as silent.
+function Heartbeats.as_stopped(ctx, entry)
+  local ok, fields = pcall(cjson.decode, entry)
+  return ok and cjson.encode({ string.format('%.0f', ctx.now - Heartbeats.TTL_MS), false, '0', '0', fields[5] })
 end
 
 local function to_set(list)

@@ -1,9 +1,11 @@
--- Finds jobs or lanes by ID prefix, among those that the caller may see. Each call scans one page of an index, newest
--- first: either the index of all jobs, or the index of the lanes in one state.
+-- Finds jobs, batches or lanes by ID prefix, within the caller's grants. Each call scans one page of an index, newest
+-- first: that of all jobs, of all batches, or of the lanes in one state.
 -- Flags:     no-writes
--- Arguments: a lane state, or '' for jobs; prefix; cursor (an event number, or '')
+-- Arguments: 'jobs', 'batches' or a lane state; prefix; cursor (a score, or '')
 -- Reply:     next cursor ('' at the end), IDs
 -- Cost:      O(log N + MAX_READ); reads at most MAX_MATCHES records
+local Auth = require('lib.auth')
+local Batches = require('engine.store.batches')
 local Lanes = require('lib.lanes')
 local Script = require('entry.script')
 local Views = require('engine.views.views')
@@ -11,12 +13,20 @@ local Views = require('engine.views.views')
 local MAX_READ = 2500
 local MAX_MATCHES = 20
 
-return Script.query(function(ctx, lane_state, prefix, cursor)
+local function read_lane(ctx, lane_id)
+  local lane = Lanes.read_visible(ctx, lane_id)
+  return lane and Auth.covers(ctx, lane.project)
+end
+
+return Script.query(function(ctx, index, prefix, cursor)
   local key = ctx.prefix .. 'jobs'
   local read = Views.job
-  if lane_state ~= '' then
-    key = Lanes.index_key(ctx, lane_state, 'all', '')
-    read = Lanes.read_visible
+  if index == 'batches' then
+    key = Batches.listing_key(ctx, 'all', '*')
+    read = Batches.get_visible
+  elseif index ~= 'jobs' then
+    key = Lanes.index_key(ctx, index, 'all', '')
+    read = read_lane
   end
   local from = cursor == '' and '+inf' or '(' .. cursor
   local found = {}

@@ -15,6 +15,7 @@ local Queues = require('engine.store.queues')
 local RateLimits = require('engine.scheduling.rate_limits')
 local Records = require('engine.store.records')
 local Script = require('entry.script')
+local Stats = require('engine.views.stats')
 local Unserved = require('engine.views.unserved')
 local Views = require('engine.views.views')
 local int = require('lib.codec').int
@@ -39,11 +40,14 @@ local function find_claimer(ctx, project)
 end
 
 -- Returns how many jobs are ahead of this job in its queue. If the job is due but not in the queue yet, it counts as
--- the last of its priority. A group other than the job's own counts as one job at most, because a group has at most one
--- entry in the ready queue.
+-- the last of its priority. Returns -1 if jobs of other groups wait too, whose turns depend on their slots.
 local function count_ahead(ctx, queue, job)
   local ready = Queues.key(ctx, 'ready', queue)
   local grouped = job.group and Groups.queue_key(ctx, queue, job.group)
+  local _, in_all_groups = Stats.count_due(ctx, queue)
+  if in_all_groups > (grouped and call('ZCARD', grouped) or 0) then
+    return -1
+  end
   local score = call('ZSCORE', grouped or ready, job.id) or int(Queues.next_score(ctx, tonumber(job.priority)))
   local ahead = call('ZCOUNT', ready, '-inf', '(' .. score)
   local in_group = grouped and call('ZCOUNT', grouped, '-inf', '(' .. score) or 0

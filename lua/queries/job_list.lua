@@ -1,13 +1,14 @@
 -- Lists the jobs that the caller may see and that match the filters, newest first. See also job_list_by_status.
 -- Flags:     no-writes
 -- Arguments: cursor (an event number, or ''); count; filters, as a JSON object of job fields and their required values
---            (see views.lua); 'details' or ''
+--            (see views.lua), and `parent_id` for a parent's dependents; 'details' or ''
 -- Reply:     time, next cursor ('' at the end); per job: its cursor, its row and, if asked for, its details
 -- Errors:    with the filter `batch_id`: BATCH_NOT_FOUND
 -- Cost:      O(log N) per grant or queue, and per job for at most 2 * MAX_READ jobs;
 --            stops after Limits.chunk_bytes of details
 local Auth = require('lib.auth')
 local Batches = require('engine.store.batches')
+local Dependencies = require('engine.store.dependencies')
 local ListingIndex = require('engine.store.listing_index')
 local Script = require('entry.script')
 local Views = require('engine.views.views')
@@ -85,6 +86,10 @@ return Script.query(function(ctx, cursor, count, filters, details)
       return nil, problem
     end
     more = scan_batch(ctx, page, batch)
+  elseif filters.parent_id then
+    local key = Dependencies.key(ctx, filters.parent_id)
+    filters.parent_id = nil
+    more = scan_index(ctx, page, key)
   elseif filters.lane_id then
     local project = redis.call('HGET', ctx.prefix .. 'lane:' .. filters.lane_id, 'project')
     more = Auth.covers(ctx, project or '') and scan_index(ctx, page, ctx.prefix .. 'jobs_of:' .. filters.lane_id)

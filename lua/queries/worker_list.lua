@@ -31,7 +31,7 @@ local function is_visible(ctx, client_id)
 end
 
 return Script.query(function(ctx, cursor)
-  local principals = redis.call('ZRANGE', ctx.prefix .. 'workers', 0, MAX_PRINCIPALS - 1, 'REV')
+  local principals = Heartbeats.list_principals(ctx, Heartbeats.TTL_MS, MAX_PRINCIPALS)
   local truncated = ctx.has_wildcard and #principals == MAX_PRINCIPALS and 1 or 0
   local rows = {}
   local read = 0

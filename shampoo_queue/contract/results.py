@@ -688,10 +688,11 @@ class JobExplainResult(ToolReply):
         until: When the reason stops applying, if waiting is enough.
         group_delayed_until: When the delay of the job's group ends, whatever the reason. Empty if there is none.
         since: When the job became due.
-        jobs_ahead: Jobs of the same project and kind that would be claimed first. Another group counts as one job.
+        jobs_ahead: Jobs of the same project and kind that would be claimed first. None while jobs of other
+            concurrency groups wait, because their order depends on when their slots are free.
         deferred: The last holder deferred the job, which did not use an attempt.
         unserved: The job is claimable, but no live worker serves its kind in its project, and nobody has claimed such
-            a job in the last five minutes. Also set if all such workers are paused.
+            a job in the last five minutes, except workers that are gone. Also set if all such workers are paused.
     """
 
     job_id: str
@@ -700,7 +701,7 @@ class JobExplainResult(ToolReply):
     message: str
     until: str
     since: str
-    jobs_ahead: int
+    jobs_ahead: int | None
     kind: str
     kind_limit: int | None
     attempts: int

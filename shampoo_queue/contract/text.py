@@ -29,8 +29,13 @@ def encode_id(value: Any) -> str:
     return INVALID_ID
 
 
+def trim_pasted(text: str) -> str:
+    """Return pasted text without the white space and invisible marks around it."""
+    return text.strip().strip("".join(map(chr, _INVISIBLE))).strip()
+
+
 def clean_id(text: str) -> str:
-    """Return a pasted ID in lower case, without the white space and invisible marks around it."""
+    """Return a pasted ID in lower case, without white space around it and without invisible marks."""
     return text.translate(_INVISIBLE).strip().lower()
 
 

@@ -10,7 +10,7 @@ from typing import Any
 from shampoo_queue.contract import limit
 from shampoo_queue.operations import lanes, plans
 from shampoo_queue.operations.calls.caller import Caller
-from shampoo_queue.operations.queries.lanes import decode_listed_lane, decode_note
+from shampoo_queue.operations.queries.lanes import decode_note
 from shampoo_queue.operations.queries.scope import run_query
 from shampoo_queue.storage.codec import decode_text
 from shampoo_queue.storage.steps import Operation
@@ -71,18 +71,15 @@ class Column:
 
 
 def read_column(caller: Caller, /, state: str, review_state: str | None = None, **filters: str) -> Operation[Column]:
-    """Return a column of the lanes that the caller may see. ``filters`` are those of ``lane_list``."""
-    arguments = lanes.LIST.encode(lanes.LIST.validate({**filters, "state": state, "limit": COLUMN_SIZE}))
+    """Return a column of the lanes within the caller's grants. ``filters`` are those of ``lane_list``."""
     found: list[dict[str, str]] = []
     cursor = ""
     for _ in range(MAX_SEARCHED // COLUMN_SIZE):
-        _now, rows = yield from caller.run_script("lane_list", *arguments, cursor)
-        page = [decode_listed_lane(row) for *row, _cursor in rows]
+        page, cursor = yield from lanes.list_own_lanes(caller, cursor, state=state, **filters)
         found += [lane for lane in page if _matches_review(lane, review_state)]
-        if len(rows) < COLUMN_SIZE or len(found) >= COLUMN_SIZE:
+        if not cursor or len(found) >= COLUMN_SIZE:
             break
-        cursor = decode_text(rows[-1][-1])
-    more = len(rows) == COLUMN_SIZE or len(found) > COLUMN_SIZE
+    more = bool(cursor) or len(found) > COLUMN_SIZE
     shown = found[:COLUMN_SIZE]
     if state in ("open", "in_progress"):
         shown.reverse()

@@ -1,6 +1,7 @@
 """The lane tools."""
 
 from collections import Counter
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Any, ClassVar
 
@@ -24,7 +25,7 @@ from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript
 from shampoo_queue.operations.queries import records
 from shampoo_queue.operations.queries.lanes import decode_listed_lane, read_lane
-from shampoo_queue.operations.queries.scope import Scope, run_query
+from shampoo_queue.operations.queries.scope import Scope, find_grants, run_query
 from shampoo_queue.storage.codec import decode_int, decode_text
 from shampoo_queue.storage.steps import Operation
 
@@ -312,6 +313,37 @@ def lane_note(
         LimitReached: The lane has 200 notes, or 100 if the caller is not a conductor.
     """
     return NOTE.run(caller, {"lane_id": lane_id, "text": text, "key": key}, request_id=request_id)
+
+
+def find_covered(caller: Caller, projects: Collection[str]) -> Operation[set[str]]:
+    """Return those of the projects that the caller's grants cover."""
+    grants = (yield from find_grants(caller, list(projects))).projects
+    return set(projects) if "*" in grants else set(projects).intersection(grants)
+
+
+def list_own_lanes(caller: Caller, cursor: str, **filters: str) -> Operation[tuple[list[dict[str, str]], str]]:
+    """Read a page of `lane_list`, and return its lanes within the caller's grants and the next cursor, if any.
+
+    The tool shows a conductor the lanes of all projects, but not their notes and jobs. The dashboard leaves those out.
+    """
+    arguments = LIST.encode(LIST.validate({**filters, "limit": limit("list_max")}))
+    _now, rows = yield from caller.run_script("lane_list", *arguments, cursor)
+    page = [decode_listed_lane(row) for *row, _cursor in rows]
+    covered = yield from find_covered(caller, {lane["project"] for lane in page})
+    cursor = decode_text(rows[-1][-1]) if len(rows) == limit("list_max") else ""
+    return [lane for lane in page if lane["project"] in covered], cursor
+
+
+def read_own_lane(caller: Caller, lane_id: str) -> Operation[dict[str, Any]]:
+    """Return a lane with all its notes. Raises `UnknownLane`, also for a conductor without a grant for it."""
+    lane = yield from read_lane(caller, lane_id, notes_after=0)
+    if not (yield from find_covered(caller, [lane["project"]])):
+        raise UnknownLane
+    notes = list(lane["notes"])
+    while lane["notes"] and notes[-1]["number"] < lane["note_count"]:
+        lane = yield from read_lane(caller, lane_id, notes_after=notes[-1]["number"])
+        notes += lane["notes"]
+    return lane | {"notes": notes}
 
 
 def read_version(caller: Caller, lane_id: str) -> Operation[int]:

@@ -148,21 +148,16 @@ local function latest_claims(ctx, entries)
   return minutes
 end
 
--- Whether one of a queue's jobs was claimed, or was finished or released by its owner, in this minute or the
--- LATELY_MINUTES before it.
-function Metrics.was_claimed_lately(ctx, queue)
+-- Returns the start of the latest minute in which one of a queue's jobs was claimed, or was finished or released by its
+-- owner. Returns a false value unless that is this minute or one of the LATELY_MINUTES before it.
+function Metrics.last_claimed_at(ctx, queue)
   ctx.latest_claims = ctx.latest_claims or latest_claims(ctx, Metrics.read_recent(ctx))
-  if ctx.latest_claims[queue.name] then
-    return true
-  end
+  local latest = ctx.latest_claims[queue.name]
   local since = current_minute(ctx) - LATELY_MINUTES
   for minute = current_minute(ctx), since, -1 do
-    local latest = tonumber(call('HGET', claimed_key(ctx, minute), queue.name))
-    if latest then
-      return latest >= since
-    end
+    latest = latest or tonumber(call('HGET', claimed_key(ctx, minute), queue.name))
   end
-  return false
+  return latest and latest >= since and latest * MINUTE_MS
 end
 
 local function keep_latest_claims(ctx, entries)

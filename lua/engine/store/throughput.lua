@@ -28,9 +28,11 @@ local COUNTERS = {
   'completed_ms',
   'failed_ms',
   'retried',
+  'released',
+  'released_ms',
 }
 -- These two tables map a series of metrics.lua to one of COUNTERS, for entries with and without a duration.
-local TIMED_COUNTER = { wait = 'claimed', completed = 'completed', failed = 'failed' }
+local TIMED_COUNTER = { wait = 'claimed', completed = 'completed', failed = 'failed', released = 'released' }
 local UNTIMED_COUNTER = { created = 'created', completed = 'completed_untimed', cancelled = 'cancelled' }
 -- The series that count as `retried`: the attempt ended, but the job neither completed nor failed.
 local IS_RETRIED = { released = true, expired = true }

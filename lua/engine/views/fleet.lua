@@ -8,6 +8,7 @@ local call = redis.call
 -- A call stops searching for workers once it has read this many principals, heartbeats, grants and leases in total.
 local MAX_READ = 5000
 local MAX_LEASES = 100
+local RECENT_MS = 7 * 60000 -- longer than metrics.lua remembers a claim
 local Fleet = {}
 
 local function get_cache(ctx)
@@ -26,20 +27,20 @@ function Fleet.is_spent(ctx)
   return get_cache(ctx).budget <= 0
 end
 
--- Returns the live workers, each with its `client_id` and the `pause` that applies to it, if any.
-local function read_workers(ctx)
+-- Returns the workers whose latest heartbeat is under `ms` old, each with its `client_id` and the `pause` that applies
+-- to it, if any.
+local function read_workers(ctx, ms)
   local workers = {}
-  local since = '(' .. string.format('%.0f', ctx.now - Heartbeats.TTL_MS)
-  for _, client_id in ipairs(call('ZRANGE', ctx.prefix .. 'workers', since, '+inf', 'BYSCORE', 'LIMIT', 0, MAX_READ)) do
+  for _, client_id in ipairs(Heartbeats.list_principals(ctx, ms, MAX_READ)) do
     local fields = call('HGETALL', Heartbeats.key(ctx, client_id))
     if not spend(ctx, 1 + #fields / 2) then
       break
     end
     for n = 2, #fields, 2 do
-      local worker = Heartbeats.is_live(ctx, fields[n]) and Heartbeats.decode(fields[n])
+      local worker = Heartbeats.sent_at(fields[n]) > ctx.now - ms and Heartbeats.decode(fields[n])
       if worker then
         worker.client_id = client_id
-        worker.pause = Blockers.claimer(ctx, client_id, worker.holder)
+        worker.pause = worker.holder and Blockers.claimer(ctx, client_id, worker.holder)
         workers[#workers + 1] = worker
       end
     end
@@ -51,7 +52,7 @@ end
 -- would, also returns the reason code of a pause that keeps one from it.
 function Fleet.serves(ctx, queue)
   local fleet = get_cache(ctx)
-  fleet.workers = fleet.workers or read_workers(ctx)
+  fleet.workers = fleet.workers or read_workers(ctx, Heartbeats.TTL_MS)
   local has_access = {}
   local pause
   for _, worker in ipairs(fleet.workers) do
@@ -73,6 +74,21 @@ function Fleet.serves(ctx, queue)
     return true
   end
   return false, pause
+end
+
+-- Whether a queue's claims at the time `at` may have come from a worker that has crashed or stopped since.
+function Fleet.may_be_gone(ctx, queue, at)
+  local fleet = get_cache(ctx)
+  fleet.recent = fleet.recent or read_workers(ctx, RECENT_MS)
+  for _, worker in ipairs(fleet.recent) do
+    local gone_at = worker.seen_at + Heartbeats.TTL_MS
+    if at <= gone_at and gone_at <= ctx.now and Heartbeats.asks_for(worker, queue.project, queue.kind) then
+      if spend(ctx, 1) and Fleet.may_claim(ctx, worker.client_id, queue.project) then
+        return true
+      end
+    end
+  end
+  return false
 end
 
 -- Whether a principal is enabled, and has a grant that covers the project.
@@ -125,7 +141,7 @@ end
 
 -- Whether a process that is neither paused nor silent holds one of a queue's jobs. It may be an executor that sends no
 -- heartbeats. Checks a sample of the leases, and assumes one once the call may read no more.
-local function has_free_holder(ctx, queue)
+function Fleet.has_free_holder(ctx, queue)
   for _, index in ipairs({ 'leases', 'last_leases' }) do
     local key = Queues.key(ctx, index, queue)
     for _, job_id in ipairs(call('ZRANGE', key, '(' .. ctx.now_text, '+inf', 'BYSCORE', 'LIMIT', 0, MAX_LEASES)) do
@@ -145,7 +161,7 @@ function Fleet.find_pause(ctx, queue)
     return nil
   end
   local _, pause = Fleet.serves(ctx, queue)
-  return pause and not has_free_holder(ctx, queue) and pause or nil
+  return pause and not Fleet.has_free_holder(ctx, queue) and pause or nil
 end
 
 return Fleet

@@ -2,7 +2,7 @@
 --
 -- This takes several checks, because claimers leave different traces. An idle worker or a long poll is recorded by
 -- subscriptions.lua. A busy worker may have only its heartbeat. A client that polls job_claim may have only its leases
--- and recent claims.
+-- and recent claims. A worker that is gone leaves those two as well, so they do not count if they may be its own.
 local Blockers = require('engine.views.blockers')
 local Controls = require('engine.scheduling.controls')
 local Fleet = require('engine.views.fleet')
@@ -21,6 +21,11 @@ local function is_at_limit(ctx, kind)
     ctx.kind_blockers[kind] = Blockers.kind(ctx, kind) or false
   end
   return ctx.kind_blockers[kind]
+end
+
+local function has_poller(ctx, queue)
+  local claimed_at = Metrics.last_claimed_at(ctx, queue)
+  return claimed_at and not Fleet.may_be_gone(ctx, queue, claimed_at)
 end
 
 -- Returns the number of a queue's due jobs if some are claimable and nobody is there to claim them. Otherwise 0.
@@ -42,10 +47,10 @@ function Unserved.count(ctx, queue)
   if pause and not is_at_limit(ctx, queue.kind) then
     return due, pause
   end
-  local is_served = others.claimed > 0
-    or Metrics.was_claimed_lately(ctx, queue)
-    or Subscriptions.has_live_worker(ctx, queue)
+  local is_served = Subscriptions.has_live_worker(ctx, queue)
+    or others.claimed > 0 and Fleet.has_free_holder(ctx, queue)
     or Fleet.serves(ctx, queue)
+    or has_poller(ctx, queue)
     or is_at_limit(ctx, queue.kind)
     or RateLimits.customer_allowance(ctx, queue) <= 0
   return is_served and 0 or due

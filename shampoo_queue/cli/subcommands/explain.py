@@ -57,6 +57,7 @@ def _describe_verdict(result: JobExplanation | ClaimExplanation) -> Iterator[Ren
 
 
 def _describe_job(job: JobExplanation) -> RenderableType:
+    place = "" if job.jobs_ahead is None else f", with {job.jobs_ahead:,} ahead of it in its kind and project"
     details = {
         "kind": job.kind,
         "project": format_project(job.project),
@@ -66,7 +67,7 @@ def _describe_job(job: JobExplanation) -> RenderableType:
         "group delayed until": job.group_delayed_until,
         "deferred": job.deferred and "by its last holder, which did not use an attempt",
         "held by": job.reason == "leased" and render.format_caller(job.owner, job.holder),
-        "due since": job.since and f"{job.since}, with {job.jobs_ahead:,} ahead of it in its kind and project",
+        "due since": job.since and job.since + place,
         "claimable by": job.claimable and job.claimable_by,
         "waiting for": job.reason == "blocked" and job.blocked_by,
         "other reasons": job.other_reasons,

@@ -1,7 +1,9 @@
 """Decide which failures have the same cause.
 
 Two errors do if they differ only in what varies from job to job: IDs, numbers and quoted values. What tells one outage
-from another still counts, even if it is a number or is quoted: hosts, ports, statuses and exit codes.
+from another still counts, even if it is a number or is quoted: hosts, services, ports, statuses and exit codes.
+
+No such rule is always right, so each exact message within a cause has an ID too, which selects only its jobs.
 """
 
 import hashlib
@@ -9,13 +11,18 @@ import re
 
 from shampoo_queue.contract.results import JobInfo
 
+CAUSE_PATTERN = "[0-9a-f]{12}"
+
 _CODES = re.compile(
     r"""
     \b (?:
         (?i: http/[\d.]+ | http[a-z]* | error | \w*(?:status|response|api)error | returned | responded | response
             | with | got ) \W{0,3} [45]\d\d                      # an HTTP status
         | (?i: status | \w*code | errno | exit | exited\ with | signal ) \W{1,3} \d{1,3}
+        | (?i: smtp[a-z]* ) \W{0,3} [45]\d\d | (?<=\() [45]\d\d (?=,\ b?['"])       # an SMTP reply, also from smtplib
+        | [45]\d\d [\ -] [45] \.\d{1,3} \.\d{1,3}                # one with an enhanced status code
         | [A-Z]\w*(?:Error|Exception)                            # S3Error is not an ID
+        | (?<![-:/]) (?: S3 | EC2 | [A-Z]{1,2}[a-z]{2,}\d ) (?!-)                   # nor is a product, such as Auth0
     ) \b
     """,
     re.VERBOSE,
@@ -31,6 +38,7 @@ _HOSTS = re.compile(
     | \b (?: reach | resolve | connect(?:ing|ion)?\ (?:refused\ )?to | dial\ tcp | lookup | host(?:\ ?name)? | server )
         (?: \ (?:host(?:\ ?name)?|server|at|on) ){0,2} [\s:='"]{1,3}
         ( [a-z] [\w.-]*+ (?<!\.) (?::\d{1,5})? | [a-z] [\w.-]* \w (?=\.(?!\w)) ) (?!@)
+    | \b (?: service | provider ) [\s:=]{1,2} ['"] ( [\w.-]{1,64} ) ['"]
     | \b port [\s:='"]{1,3} (\d{1,5}) \b
     | (?<![\w.-]) ( (?: localhost | [a-z][a-z_-]*+[\d.][\w.-]*+ ) :\d{2,5} ) (?![\w:])       # db1:5432
     | (?<![\w.@-]) ( [\w.-]{1,253} \.(?:com|net|org|io|dev|cloud|internal|local|svc) ) (?![\w@-])
@@ -43,6 +51,7 @@ _VARIABLE_TEXT = re.compile(
     (?: (?<=Error)\( | (?<=Exception)\( | \(\d+,\  | ['"] (?:error|message|msg|detail|reason|code|type) ['"] :\ ? ) ['"]
     | (?<!\w) b? (?P<quote>['"`]) .{0,500}? (?P=quote) (?!\w)    # a quoted value
     | [\u2018\u201c\u00ab] .{0,500}? [\u2019\u201d\u00bb] (?!\w)
+    | (?i: (?<=such\ )|(?<=unknown\ ) ) (?:user|customer|account|tenant) :?\ [\w.@+-]+     # a name without quotes
     | (?<![\w.+-]) [\w.+-]+ @ [\w.-]* \w                         # an email address
     | (?<![\w-]) [\w-]* \d [\w-]* (?: [.,:+] \d [\w-]* )*        # a number, a time, or a word with a digit
     | \b (?: [a-f]{6,} | [a-z]+_[a-z]*[A-Z][A-Za-z]* ) \b        # a random ID that happens to have no digit
@@ -57,7 +66,15 @@ def identify_cause(job: JobInfo) -> str:
     The reason of a cancellation counts exactly as it is, so that undoing one cancellation cannot undo another.
     """
     error = job.last_error or ""
-    pattern = error if job.cancelled else generalize(error)
+    return _digest(job, error if job.cancelled else generalize(error))
+
+
+def identify_message(job: JobInfo, error: str) -> str:
+    """Return a short ID for a job's kind and label, and an exact error."""
+    return _digest(job, f"\0{error}")
+
+
+def _digest(job: JobInfo, pattern: str) -> str:
     origin = f"{job.kind}\t{job.label}" if job.label else job.kind
     return hashlib.sha256(f"{origin}\n{job.cancelled}\n{pattern}".encode()).hexdigest()[:12]
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import get_args
+from typing import Literal, get_args
 
 from shampoo_queue import contract
 from shampoo_queue.contract.errors import JobNotFound, UnknownLane
@@ -28,6 +28,10 @@ from shampoo_queue.storage.steps import Operation
 
 STATUSES: tuple[JobStatus, ...] = get_args(JobStatus)
 """A job's status is derived from its stored state, due time, lease and attempts."""
+
+type StatusFilter = JobStatus | Literal["cancelled"]
+STATUS_FILTERS: tuple[StatusFilter, ...] = (*STATUSES, "cancelled")
+"""A cancelled job has the status `failed`, but can be listed apart."""
 
 # The statuses that are listed from their own indexes, and the direction in which each is listed.
 _INDEX_ORDER = {"delayed": ASCENDING, "retrying": ASCENDING} | dict.fromkeys(
@@ -147,7 +151,9 @@ def list_jobs(
         brief: Do not read results, errors, attempt logs, progress or lanes, which makes a long scan faster.
     """
     filters = {"kind": kind, "project": project, "lane_id": lane_id, "batch_id": batch_id, "group": group}
-    listing = JobListing(scope, status=status, search=search, brief=brief, owner=owner, holder=holder, **filters)
+    listing = JobListing(
+        scope, status=status, search=search, brief=brief, keep=None, owner=owner, holder=holder, **filters
+    )
     return (yield from listing.read_page(limit, cursor))
 
 
@@ -155,17 +161,21 @@ class JobListing:
     """One pass over the pages of `list_jobs`, whose arguments it takes.
 
     For several pages, this is cheaper than `list_jobs`, which must visit every queue again for each page of a status.
+    ``keep`` is a filter that Redis cannot apply.
     """
 
     def __init__(
         self,
         scope: Scope,
         *,
-        status: JobStatus | None = None,
+        status: StatusFilter | None = None,
         search: str | None = None,
         brief: bool = False,
+        keep: Callable[[JobInfo], bool] | None = None,
         **filters: str | None,
     ) -> None:
+        if status == "cancelled":
+            status, filters["cancelled"] = "failed", "1"
         check_choice("status", status, STATUSES)
         where = check_filters(status=status, **filters)
         # A search discards most jobs, so it reads the details only of its matches. A result can have a megabyte.
@@ -180,6 +190,8 @@ class JobListing:
             self._read = StatusMerge(scope, json.dumps(where), details, _INDEX_ORDER[status]).read
         else:
             self._read = partial(_read_in_order, scope, json.dumps(where), details)
+        if keep:
+            self._read = partial(_read_kept, self._read, keep)
         # List damaged jobs without a time limit. All projects share their index, so the cursor of a page that ended
         # early could reveal the ID of a job that the caller may not see.
         self._seconds = math.inf if self._by_status and status == "damaged" else paging.PAGE_SECONDS
@@ -214,6 +226,20 @@ def list_pending_jobs(scope: Scope, batch_id: str, count: int) -> Operation[Page
     """Return the newest jobs that a batch counts as pending, in brief."""
     filters = json.dumps(check_filters(status="pending", batch_id=batch_id))
     return fill_page(partial(_read_in_order, scope, filters, ""), "", count, paging.PAGE_SECONDS)
+
+
+def list_dependents(scope: Scope, parent_id: str, count: int) -> Operation[Page[JobInfo]]:
+    """Return the newest jobs that wait for a job or batch, or that have failed with it, in brief."""
+    read = partial(_read_in_order, scope, json.dumps({"parent_id": encode_id(parent_id)}), "")
+    waiting = partial(_read_kept, read, lambda job: parent_id in job.blocked_by)
+    return fill_page(waiting, "", count, paging.PAGE_SECONDS)
+
+
+def _read_kept(
+    read: Callable[[str, int], Operation[ListingStep[JobInfo]]], keep: Callable[[JobInfo], bool], cursor: str, _: int
+) -> Operation[ListingStep[JobInfo]]:
+    now, cursor, jobs = yield from read(cursor, MAX_PAGE_SIZE)
+    return now, cursor, {position: job for position, job in jobs.items() if keep(job)}
 
 
 def _read_in_order(

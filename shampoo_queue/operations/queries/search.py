@@ -25,6 +25,7 @@ _MAX_SEARCH_LENGTH = 1_000
 # A payload is often JSON, a delivery's body is JSON inside that, and the body may have JSON in one of its strings.
 _JSON_LEVELS = 3
 _STRAY_BACKSLASH = re.compile(r'\\(?!["/bfnrt]|u[0-9a-fA-F]{4})')  # one that starts none of JSON's escapes
+_JSON_PUNCTUATION = "{}[],:"
 _SNIPPET_LENGTH = 120
 _SNIPPET_BYTES = 2_048  # read far more than is shown, because masking and collapsing whitespace shorten the text
 
@@ -62,7 +63,10 @@ class PayloadSearch:
         self._scope = scope
         self._read = read
         self._id_prefix = parse_id_prefix(text)
-        self._text = text.casefold()
+        # Without a space or punctuation in the text, the layout of a payload cannot matter.
+        has_layout = any(character.isspace() or character in _JSON_PUNCTUATION for character in text)
+        self._normalize = _remove_layout if has_layout else str.casefold
+        self._text = self._normalize(text)
         self._pauses = _Pauses()
         self.searched = 0
 
@@ -83,13 +87,21 @@ class PayloadSearch:
         if self._id_prefix and job.job_id.startswith(self._id_prefix):
             return True
         for _ in range(_JSON_LEVELS):
-            if self._text in payload.casefold():
+            if self._text in self._normalize(payload):
                 return True
             if "\\" not in payload:
                 return False
             yield from self._pauses.take_if_due()
             payload = _unescape(payload)
-        return self._text in payload.casefold()
+        return self._text in self._normalize(payload)
+
+
+def _remove_layout(text: str) -> str:
+    """Fold case and white space, so that text from a page that indents or wraps a payload matches the stored one."""
+    text = " ".join(f"<{text.casefold()}>".split())[1:-1]  # the brackets keep a space at either end
+    for mark in _JSON_PUNCTUATION:
+        text = text.replace(f" {mark}", mark).replace(f"{mark} ", mark)
+    return text
 
 
 def _unescape(text: str) -> str:

@@ -1,4 +1,4 @@
-"""Find jobs and lanes by the shortened IDs that lists show."""
+"""Find jobs, batches and lanes by the shortened IDs that lists show."""
 
 from dataclasses import dataclass, field
 
@@ -19,21 +19,24 @@ class IdMatches:
 
     jobs: list[str] = field(default_factory=list)
     lanes: list[str] = field(default_factory=list)
+    batches: list[str] = field(default_factory=list)
     partial: bool = False
 
 
-def find_ids(scope: Scope, text: str) -> Operation[IdMatches]:
-    """Return the jobs and lanes in the scope whose IDs start with ``text``, or none if it is not a valid ID prefix."""
+def find_ids(scope: Scope, text: str, *, jobs: bool = True) -> Operation[IdMatches]:
+    """Return what the scope has whose ID starts with ``text``, or nothing if that is not a valid ID prefix."""
     matches = IdMatches()
     prefix = parse_id_prefix(text)
     if not prefix:
         return matches
     deadline = clock.now() + SEARCH_SECONDS
-    for lane_state in (*LANE_STATES, ""):
-        found = matches.lanes if lane_state else matches.jobs
+    indexes = dict.fromkeys(LANE_STATES, matches.lanes) | {"batches": matches.batches}
+    if jobs:
+        indexes["jobs"] = matches.jobs
+    for index, found in indexes.items():
         cursor = b""
         while True:
-            cursor, ids = yield from run_query(scope, "id_find", lane_state, prefix, decode_text(cursor))
+            cursor, ids = yield from run_query(scope, "id_find", index, prefix, decode_text(cursor))
             # Skip duplicates. A lane that changes state during the search can be found under both states.
             found += [each for each in map(decode_text, ids) if each not in found]
             if not cursor:

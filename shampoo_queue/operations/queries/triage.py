@@ -5,18 +5,20 @@ Causes are computed when they are read, so workers pay nothing for them.
 
 import math
 import time
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from datetime import datetime
-from itertools import batched
+from itertools import batched, dropwhile
+from typing import Any, NamedTuple
 
 from shampoo_queue.contract.errors import InvalidArgument, JobNotFound
 from shampoo_queue.contract.results import JobInfo
 from shampoo_queue.contract.states import JobStatus
-from shampoo_queue.operations.queries.causes import generalize, identify_cause
-from shampoo_queue.operations.queries.paging import MAX_PAGE_SIZE
-from shampoo_queue.operations.queries.records import STATUSES, JobListing, preview_job
+from shampoo_queue.operations.queries.causes import generalize, identify_cause, identify_message
+from shampoo_queue.operations.queries.paging import MAX_PAGE_SIZE, Page
+from shampoo_queue.operations.queries.records import STATUSES, JobListing, StatusFilter, preview_job
 from shampoo_queue.operations.queries.scope import Scope
 from shampoo_queue.storage.codec import format_timestamp
 from shampoo_queue.storage.steps import Operation
@@ -25,6 +27,7 @@ from shampoo_queue.util import clock
 Report = Callable[[str, int, int], None]  # progress: a label, a count, and the total or 0
 
 FAILURE_STATUSES: tuple[JobStatus, ...] = ("retrying", "exhausted", "failed")
+FAILURE_FILTERS: tuple[StatusFilter, ...] = (*FAILURE_STATUSES, "cancelled")
 ACTION_STATUSES: dict[str, tuple[JobStatus, ...]] = {
     "retry": ("exhausted", "failed"),
     "run-now": ("retrying", "delayed"),
@@ -37,7 +40,17 @@ MAX_GROUPED = 5_000
 # How long `group_failures` reads each status, unless asked for all jobs.
 _GROUP_SECONDS = 5
 _SAMPLE_SIZE = 20
+_MAX_MESSAGES = 10
 _MAX_TRACED_GROUPS = 100
+
+
+class FailureMessage(NamedTuple):
+    """One exact error within a `FailureGroup`. Its ``cause`` selects only its ``jobs``, the ``retrying`` included."""
+
+    cause: str
+    text: str
+    jobs: int
+    retrying: int
 
 
 @dataclass(slots=True)
@@ -49,6 +62,8 @@ class FailureGroup:
         count: The number of jobs. Those that are neither ``retrying`` nor ``exhausted`` have the status ``failed``.
         jobs: The latest 20 in brief, newest first.
         began_at: The earliest such failure that is still known.
+        message_count: How many different errors the jobs have.
+        messages: The ten commonest of those.
     """
 
     cause: str
@@ -57,6 +72,12 @@ class FailureGroup:
     exhausted: int = 0
     jobs: list[JobInfo] = field(default_factory=list)
     began_at: datetime | None = None
+    message_count: int = 0
+    messages: list[FailureMessage] = field(default_factory=list)
+
+    def has_cause(self, cause: str | None) -> bool:
+        """Return whether this is the ID of the group, or of one of its ``messages``."""
+        return cause in (self.cause, *(message.cause for message in self.messages))
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,18 +122,21 @@ def date_cancel_reason() -> str:
 def group_failures(
     scope: Scope,
     *,
-    status: JobStatus | None = None,
+    status: StatusFilter | None = None,
     kind: str | None = None,
     project: str | None = None,
     batch_id: str | None = None,
+    error: str | None = None,
     limit: int | None = MAX_GROUPED,
     report: Report = lambda *_: None,
 ) -> Operation[Failures]:
-    """Group up to ``limit`` jobs of each failure status by kind and error. None reads them all."""
-    if status not in (None, *FAILURE_STATUSES):
-        raise InvalidArgument(f"status must be one of {', '.join(FAILURE_STATUSES)}")
-    statuses = [status] if status else FAILURE_STATUSES
+    """Group up to ``limit`` jobs of each failure status by kind and error. None reads them all.
+
+    With ``error``, only those of them count whose error or label contains that text, ignoring case.
+    """
+    statuses = _choose_statuses(status)
     groups: dict[str, FailureGroup] = {}
+    messages: dict[str, _MessageCounts] = defaultdict(_MessageCounts)  # by cause
     # Count each job only once. A retrying job can fail again during the scan, and so be listed twice.
     seen: set[str] = set()
     oldest: dict[str, JobInfo] = {}  # by cause
@@ -128,7 +152,7 @@ def group_failures(
             count += len(page.entries)
             report(f"{listed} jobs read", count, 0)
             for job in page.entries:
-                if job.job_id in seen:
+                if job.job_id in seen or not (_contains(job.last_error, error) or _contains(job.label, error)):
                     continue
                 seen.add(job.job_id)
                 cause = identify_cause(job)
@@ -136,14 +160,47 @@ def group_failures(
                 group.count += 1
                 group.retrying += listed == "retrying"
                 group.exhausted += listed == "exhausted"
+                messages[cause].add(job)
                 group.jobs = sorted([*group.jobs, job], key=lambda each: -each.last_event)[:_SAMPLE_SIZE]
                 group.began_at = min(group.began_at or job.changed_at, job.changed_at)
                 oldest[cause] = min(oldest.get(cause, job), job, key=lambda each: each.created_at)
         partial = partial or bool(cursor)
+    for cause, counts in messages.items():
+        groups[cause].message_count = len(counts.jobs)
+        groups[cause].messages = counts.list_commonest(groups[cause].jobs[0])
     ordered = sorted(groups.values(), key=lambda group: (group.jobs[0].cancelled, -group.count))
     for group in ordered[:_MAX_TRACED_GROUPS]:
         yield from _trace_beginning(scope, group, oldest[group.cause])
     return Failures(ordered, partial)
+
+
+class _MessageCounts:
+    """Counts the jobs of one cause by their exact errors."""
+
+    def __init__(self) -> None:
+        self.jobs = Counter[str]()
+        self.retrying = Counter[str]()
+
+    def add(self, job: JobInfo) -> None:
+        self.jobs[job.last_error or ""] += 1
+        if job.status == "retrying":
+            self.retrying[job.last_error or ""] += 1
+
+    def list_commonest(self, example: JobInfo) -> list[FailureMessage]:
+        return [
+            FailureMessage(identify_message(example, text), text, count, self.retrying[text])
+            for text, count in self.jobs.most_common(_MAX_MESSAGES)
+        ]
+
+
+def _choose_statuses(status: StatusFilter | None) -> tuple[StatusFilter, ...]:
+    if status not in (None, *FAILURE_FILTERS):
+        raise InvalidArgument(f"status must be one of {', '.join(FAILURE_FILTERS)}")
+    return (status,) if status else FAILURE_STATUSES
+
+
+def _contains(text: str | None, part: str | None) -> bool:
+    return (part or "").lower() in (text or "").lower()
 
 
 def _trace_beginning(scope: Scope, group: FailureGroup, oldest: JobInfo) -> Operation[None]:
@@ -163,7 +220,7 @@ def _trace_beginning(scope: Scope, group: FailureGroup, oldest: JobInfo) -> Oper
 
 @dataclass(frozen=True, slots=True)
 class JobFilter:
-    """The filters of `list_jobs`, plus the ``cause`` of a `FailureGroup` and text that the last ``error`` contains."""
+    """The filters of `list_jobs`, plus the ``cause`` of a group or a message, and text in the last ``error``."""
 
     status: JobStatus | None = None
     kind: str | None = None
@@ -178,17 +235,48 @@ class JobFilter:
     group: str | None = None
 
     def matches_error(self, job: JobInfo) -> bool:
-        """Return whether a job passes the ``cause`` and ``error`` filters.
+        """Return whether a job passes the ``cause`` and ``error`` filters."""
+        if self.cause and self.cause not in (identify_cause(job), identify_message(job, job.last_error or "")):
+            return False
+        return _contains(job.last_error, self.error)
 
-        A cancelled job passes only if ``cause`` selects it, or if it was cancelled with the batch ``batch_id``. So
-        it is not retried by accident.
+    def may_select(self, job: JobInfo) -> bool:
+        """Return whether a bulk action may take a listed job.
+
+        It takes a cancelled job only by its ``cause``, or if it was cancelled with the batch ``batch_id``. So such a
+        job is not retried by accident.
         """
-        if self.cause and identify_cause(job) != self.cause:
-            return False
         is_named = self.cause or (self.batch_id and (job.reason or "").startswith(BATCH_CANCEL_REASON))
-        if job.cancelled and not is_named:
-            return False
-        return (self.error or "").lower() in (job.last_error or "").lower()
+        return bool(is_named or not job.cancelled) and self.matches_error(job)
+
+    def open_listing(self, scope: Scope, status: StatusFilter | None, **options: Any) -> JobListing:
+        """Return a brief listing of the jobs with this status that pass the filters of `list_jobs`."""
+        filters = {name: value for name, value in asdict(self).items() if name not in ("status", "cause", "error")}
+        return JobListing(scope, status=status, brief=True, **filters, **options)
+
+
+def list_failures(scope: Scope, where: JobFilter, *, limit: int, cursor: str | None = None) -> Operation[Page[JobInfo]]:
+    """Return one page of the matching jobs in brief: the retrying, then the exhausted, then the failed ones.
+
+    The cursor is a status and the cursor of its listing, such as ``failed/17:ID``.
+    """
+    statuses = _choose_statuses(where.status)
+    first, _, position = (cursor or statuses[0]).partition("/")
+    if first not in statuses:
+        raise InvalidArgument("invalid cursor: pass the cursor returned with the previous page")
+    jobs: list[JobInfo] = []
+    now, searched = "", 0
+    for status in dropwhile(lambda status: status != first, statuses):
+        if len(jobs) == limit:
+            return Page(tuple(jobs), f"{status}/", now, searched)
+        listing = where.open_listing(scope, status, keep=where.matches_error)
+        page = yield from listing.read_page(limit - len(jobs), position)
+        jobs += page.entries
+        searched += page.searched
+        now, position = page.now, ""
+        if page.cursor:
+            return Page(tuple(jobs), f"{status}/{page.cursor}", now, searched)
+    return Page(tuple(jobs), "", now, searched)
 
 
 def select_jobs(
@@ -196,6 +284,7 @@ def select_jobs(
     action: str,
     where: JobFilter,
     *,
+    priority: int | None = None,
     limit: float = math.inf,
     seconds: float = math.inf,
     report: Report = lambda *_: None,
@@ -203,6 +292,7 @@ def select_jobs(
     """Find the matching jobs to ``retry``, ``run-now``, ``prioritize`` or ``cancel``, without changing them.
 
     Delayed jobs are run now only if the filter names their status, so that no scheduled job starts by accident.
+    Jobs that have ``priority`` already are left out.
     """
     eligible = ACTION_STATUSES[action]
     if where.status not in (None, *eligible):
@@ -214,21 +304,11 @@ def select_jobs(
     # action then rejects jobs that have changed since. The other filters test values that never change, except the
     # group: cancelling a group must also reach the jobs that start meanwhile.
     guarded = any((*statuses, where.owner, where.holder, where.error))
-    filters = {
-        "kind": where.kind,
-        "project": where.project,
-        "lane_id": where.lane_id,
-        "batch_id": where.batch_id,
-        "group": where.group,
-        "owner": where.owner,
-        "holder": where.holder,
-        "search": where.search,
-    }
     selection = Selection()
     deadline = clock.now() + seconds
     started_at = None
     for status in reversed(statuses):
-        listing = JobListing(scope, status=status, brief=True, **filters)
+        listing = where.open_listing(scope, status)
         cursor = None
         while cursor != "":
             if len(selection.events) >= limit or clock.now() >= deadline:
@@ -237,7 +317,8 @@ def select_jobs(
             page = yield from listing.read_page(MAX_PAGE_SIZE, cursor)
             cursor = page.cursor
             started_at = started_at or datetime.fromisoformat(page.now)
-            jobs = [job for job in page.entries if job.status in eligible and where.matches_error(job)]
+            jobs = [job for job in page.entries if job.status in eligible and where.may_select(job)]
+            jobs = [job for job in jobs if job.priority != priority]
             jobs = [job for job in jobs if job.job_id not in selection.events and job.created_at <= started_at]
             selection.events |= {job.job_id: job.last_event if guarded else 0 for job in jobs}
             selection.projects |= {job.project for job in jobs}

@@ -20,7 +20,7 @@ from shampoo_queue.storage.steps import Operation
 
 _MAX_PAIRS = 50
 _UNSERVED = (
-    "But no live worker serves its kind in its project, and nobody has claimed such a job in the last five minutes. "
+    "But no live worker serves its kind in its project, and nobody else has claimed such a job lately. "
     "Start a worker, or check the workers' kinds, projects and grants."
 )
 _WORKERS_PAUSED = "Every live worker that serves its kind in its project is paused."
@@ -150,7 +150,7 @@ class _JobReply(NamedTuple):
     until: bytes
     other_reasons: Sequence[bytes]
     since: bytes
-    jobs_ahead: int
+    jobs_ahead: int  # Negative if it is not known.
     kind_limit: int  # Negative if the kind has no limit.
     last_event: bytes
     claimable_by: bytes
@@ -227,7 +227,7 @@ def _explain_job(scope: Scope, job_id: str, role: str) -> Operation[JobExplanati
         group_delayed_until=decode_timestamp(reply.group_delayed_until),
         since=decode_timestamp(reply.since),
         other_reasons=other_reasons,
-        jobs_ahead=reply.jobs_ahead,
+        jobs_ahead=None if reply.jobs_ahead < 0 else reply.jobs_ahead,
         kind_limit=None if reply.kind_limit < 0 else reply.kind_limit,
         deferred=is_deferred,
         unserved=bool(reply.unserved_jobs),

@@ -29,7 +29,7 @@ _WINDOWS = {"hour": ("minute", 60_000, 60), "day": ("hour", 3_600_000, 24)}
 _KIND_WINDOWS = {"hour": (300_000, 12), "day": (3_600_000, 24)}
 _ROW_COUNTERS = (
     *("created", "claimed", "completed", "failed", "cancelled", "completed_untimed"),
-    *("claimed_ms", "completed_ms", "failed_ms", "retried"),
+    *("claimed_ms", "completed_ms", "failed_ms", "retried", "released", "released_ms"),
 )
 
 
@@ -38,8 +38,8 @@ class Bucket(TypedDict):
 
     ``retried`` counts the failed attempts that did not fail their job: it was released, or its lease expired.
 
-    ``wait_ms`` is the mean time from claimable to claimed. ``run_ms`` is the mean time from claim to completion or
-    failure, over the ``runs`` jobs that their owners finished.
+    ``wait_ms`` is the mean time from claimable to claimed. ``run_ms`` is the mean time of the ``runs``: the attempts
+    that their owners completed, failed or released. When an attempt with an expired lease ended is not known.
     """
 
     at: str
@@ -102,7 +102,7 @@ def _build_buckets(sums: dict[int, Counter[str]], now_ms: int, period_ms: int, l
 
 
 def _build_bucket(start_ms: int, sums: Counter[str]) -> Bucket:
-    runs = sums["completed"] + sums["failed"]
+    runs = sums["completed"] + sums["failed"] + sums["released"]
     return Bucket(
         at=format_timestamp(start_ms),
         created=sums["created"],
@@ -113,7 +113,7 @@ def _build_bucket(start_ms: int, sums: Counter[str]) -> Bucket:
         retried=sums["retried"],
         runs=runs,
         wait_ms=sums["claimed_ms"] / sums["claimed"] if sums["claimed"] else None,
-        run_ms=(sums["completed_ms"] + sums["failed_ms"]) / runs if runs else None,
+        run_ms=(sums["completed_ms"] + sums["failed_ms"] + sums["released_ms"]) / runs if runs else None,
     )
 
 

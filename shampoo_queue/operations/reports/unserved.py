@@ -25,7 +25,8 @@ def list_unserved(scope: Scope) -> Operation[list[UnservedKind]]:
     """Return the unserved kinds, largest first, among the scope's first 5,000 combinations of project and kind.
 
     A kind is unserved in a project if it has claimable jobs there, no live worker asks for them and has a grant, and
-    nobody holds one or has run one in the last five minutes. It is also unserved if all its workers are paused.
+    nobody holds one or has run one in the last five minutes, except workers that are gone. It is also unserved if all
+    its workers are paused.
     A job that a limit or a pause of its kind or project holds back is not claimable.
     """
     kinds: dict[str, UnservedKind] = {}

@@ -3,16 +3,66 @@
 from collections.abc import Mapping
 from typing import Any
 
+from shampoo_queue.contract.errors import InvalidArgument
+from shampoo_queue.contract.text import encode_id, parse_id_prefix, trim_pasted
+from shampoo_queue.operations import plans
+from shampoo_queue.operations.queries import short_ids
 from shampoo_queue.operations.reports import rates
+from shampoo_queue.operations.reports.counts import count_jobs
 from shampoo_queue.server.ui.rendering import Page
 
 PAGE_SIZE = 50
-JOB_FILTERS = ("status", "kind", "project", "lane", "batch", "group", "owner", "holder", "untagged", "search")
+JOB_FILTERS = (
+    "status",
+    "kind",
+    "project",
+    "lane",
+    "batch",
+    "group",
+    "owner",
+    "holder",
+    "untagged",
+    "search",
+    "cause",
+    "error",
+)
 
 
 def read_window(page: Page) -> rates.Window:
     """Return the period that a page's charts cover."""
     return "day" if page.get("window") == "day" else "hour"
+
+
+async def read_typed_filters(page: Page, *names: str) -> dict[str, Any]:
+    """Like `Page.read_filters`, for a form's fields, into which people paste what other pages show."""
+    filters = {name: await _interpret(page, name, text) for name, text in page.read_filters(*names).items()}
+    return {name: text for name, text in filters.items() if text}
+
+
+async def _interpret(page: Page, name: str, text: str) -> str:
+    """Return the full ID for a short one, or else the text without the white space and the ellipsis around it."""
+    prefix = parse_id_prefix(text)
+    if name in ("lane", "batch", "quorum_id") and prefix and encode_id(prefix) != prefix:
+        return await complete_id(page, name, prefix) or prefix
+    trimmed = trim_pasted(text).removesuffix("…")
+    if trimmed != text and name in ("kind", "project"):  # such a name may really end in a space
+        counts = await page.shared.run(count_jobs)
+        if text in {row["kind"] for row in counts.kinds} | {row["project"] for row in counts.projects}:
+            return text
+    return trimmed
+
+
+async def complete_id(page: Page, name: str, prefix: str) -> str | None:
+    """Return the ID with this prefix for a filter, if there is one. Raises `InvalidArgument` if there are several."""
+    if name == "quorum_id":
+        ids = {lane["quorum_id"] for lane in await page.user.run(plans.list_newest_lanes)}
+    else:
+        matches = await page.user.run(short_ids.find_ids, prefix, jobs=False)
+        ids = set(matches.lanes if name == "lane" else matches.batches)
+    found = {each for each in ids if each.startswith(prefix)}
+    if len(found) > 1:
+        raise InvalidArgument(f"several IDs start with {prefix}; paste the full ID")
+    return found.pop() if found else None
 
 
 def to_arguments(filters: Mapping[str, str]) -> dict[str, Any]:

@@ -2,14 +2,14 @@
 
 import json
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from starlette.requests import Request
 from starlette.responses import Response
 
-from shampoo_queue.contract import COMMON_ERRORS, TOOLS, LaneEntry, Tool, result_schema
+from shampoo_queue.contract import ALL_TOOLS, COMMON_ERRORS, TOOLS, Tool, result_schema
 from shampoo_queue.contract.errors import ERRORS_BY_CODE, CallError
 from shampoo_queue.contract.validation import describe_limits, non_null_schema
 from shampoo_queue.server.ui.rendering import render
@@ -31,11 +31,12 @@ class Entry:
 
     def __init__(self, tool: Tool) -> None:
         self.tool = tool
+        self.is_core = tool in TOOLS
         self.arguments = []
         for name in (*tool.required, *tool.optional):
             schema = non_null_schema(tool, name)
             description = tool.arguments.model_fields[name].description or ""
-            self.arguments.append(FieldRow(name, schema["type"], describe_limits(name, schema), description))
+            self.arguments.append(FieldRow(name, _name_type(schema), describe_limits(name, schema), description))
         self.results = list(_describe_results(tool))
         self.errors = _describe_errors(tool.error_codes)
         self.examples = _build_examples(tool)
@@ -47,7 +48,7 @@ class Entry:
 
 @cache
 def _build_entries() -> list[Entry]:
-    return [Entry(tool) for tool in TOOLS]
+    return [Entry(tool) for tool in ALL_TOOLS]
 
 
 async def show_catalogue(request: Request) -> Response:
@@ -64,15 +65,21 @@ def _describe_results(tool: Tool) -> Iterator[FieldRow]:
     schema = result_schema(tool)
     schema = schema.get("oneOf", [schema])[0]  # for job_claim, the variant with a job
     for name, field in schema["properties"].items():
-        json_type = field.get("type", "string")
-        if isinstance(field.get("const"), bool):
-            json_type = "boolean"
         description = ""
-        if json_type == "array":
-            description = "objects with " + ", ".join(LaneEntry.model_fields)
+        if reference := field.get("items", field).get("$ref"):
+            fields = schema["$defs"][reference.rpartition("/")[2]].get("properties", ())
+            description = f"{'objects' if 'items' in field else 'an object'} with {', '.join(fields)}" if fields else ""
         elif "const" in field and name not in schema["required"]:
             description = "replays only"
-        yield FieldRow(name, json_type, describe_limits("", field), description)
+        yield FieldRow(name, _name_type(field), describe_limits("", field), description)
+
+
+def _name_type(schema: Mapping[str, Any]) -> str:
+    if "anyOf" in schema:
+        return " or ".join(dict.fromkeys(map(_name_type, schema["anyOf"])))
+    if isinstance(schema.get("const"), bool):
+        return "boolean"
+    return str(schema.get("type", "object" if "$ref" in schema else "any JSON"))
 
 
 def _describe_errors(codes: Iterable[str]) -> dict[type[CallError], str]:
@@ -85,8 +92,10 @@ def _build_examples(tool: Tool) -> dict[str, tuple[str, str]]:
     result = dict(tool.example_result)
     document = json.dumps(result, indent=2)
     keywords = ", ".join(f"{name}={value!r}" for name, value in arguments.items())
-    options = " ".join(f"--{name.replace('_', '-')} {shlex.quote(str(value))}" for name, value in arguments.items())
-    caller = "conductor-1" if tool.conductor_only else "worker-1"
+    python = f"client.{tool.name}({keywords})" if tool in TOOLS else f"client.call({tool.name!r}, {arguments!r})"
+    command = ["shampoo", "call", tool.name, "--as", "conductor-1" if "denied" in tool.error_codes else "worker-1"]
+    for name, value in arguments.items():
+        command += [f"--{name.replace('_', '-')}", value if isinstance(value, str) else json.dumps(value)]
     mcp_request = {"method": "tools/call", "params": {"name": tool.name, "arguments": arguments}}
     mcp_result = {"content": [{"type": "text", "text": json.dumps(result)}], "structuredContent": result}
     curl = (
@@ -97,7 +106,7 @@ def _build_examples(tool: Tool) -> dict[str, tuple[str, str]]:
     )
     return {
         "HTTP": ("\n".join(curl), document),
-        "Python": (f"client.{tool.name}({keywords})", repr(tool.result.model_validate(result))),
-        "Command line": (f"shampoo call {tool.name} --as {caller} {options}", document),
+        "Python": (python, repr(tool.result.model_validate(result) if tool in TOOLS else result)),
+        "Command line": (shlex.join(command), document),
         "MCP": (json.dumps(mcp_request, indent=2), json.dumps(mcp_result, indent=2)),
     }

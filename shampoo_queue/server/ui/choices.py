@@ -1,4 +1,4 @@
-"""Which forms a page offers. Hiding a form is a convenience: the Lua scripts enforce the rules."""
+"""Which forms a page offers. The Lua scripts enforce the queue's rules, whatever a page shows."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -10,6 +10,9 @@ from shampoo_queue.operations.queries.history import Event
 from shampoo_queue.operations.queries.scope import find_grants
 from shampoo_queue.operations.queries.triage import ACTION_STATUSES
 from shampoo_queue.server.auth import RequestContext, Role
+
+CONDUCTORS_STEPS = frozenset({"in_progress", "done", "submit", "merged", "conflicted"})
+"""The states, decisions and outcomes that `shampoo conduct` alone sets on a plan's lanes."""
 
 _WAITING_STATUSES = ("queued", "delayed", "retrying", "blocked", "expired")
 
@@ -46,7 +49,8 @@ def list_lane_choices(
 ) -> dict[str, Any]:
     """Return whether to offer ``submit`` and ``decide``, and the ``states`` and merge ``outcomes`` to offer.
 
-    `shampoo conduct` submits its own lanes. A person who did so would ask for a review of a change that is not ready.
+    `shampoo conduct` starts, submits and merges its own lanes, together with their branches. A person who did so would
+    leave the task stuck, and so may only review such a lane or give it up.
     """
     can_write = user.has_scope("ops:write")
     is_ready = lane["review_state"] in ("", "changes_requested") and not (is_conducted or plans.is_abandoned(lane))
@@ -60,17 +64,20 @@ def list_lane_choices(
     }
     outcomes = tuple(outcome for outcome in allowed if allowed[outcome] and lane["merge_state"] != "merged")
     states = LANE_TRANSITIONS.get(lane["state"], ())
+    if is_conducted:
+        outcomes = tuple(outcome for outcome in outcomes if outcome not in CONDUCTORS_STEPS)
+        states = tuple(state for state in states if state not in CONDUCTORS_STEPS)
     return {"submit": submit, "decide": plans.awaits_review(lane), "states": states, "outcomes": outcomes}
-
-
-async def can_read_notes(user: RequestContext, lane: Mapping[str, Any]) -> bool:
-    """Return whether the user's grants cover the lane's notes. A conductor sees the lane itself without them."""
-    return not {"*", lane["project"]}.isdisjoint((await user.run(find_grants, [lane["project"]])).projects)
 
 
 async def can_add_note(user: RequestContext, lane: Mapping[str, Any]) -> bool:
     """Return whether the user has the scope and the explicit grant that a note on this lane needs."""
     return user.has_scope("ops:write") and lane["project"] in (await user.run(find_grants, [lane["project"]])).projects
+
+
+def needs_quorum(role: Role) -> bool:
+    """Return whether a user sees only the lanes of the quorums that they have joined."""
+    return not (role.conductor or role.all_projects)
 
 
 async def can_operate(user: RequestContext) -> bool:

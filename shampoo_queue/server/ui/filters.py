@@ -1,5 +1,6 @@
 """The Jinja filters, which format durations, counts, times and links."""
 
+import shlex
 from collections.abc import Callable
 from datetime import datetime
 from urllib.parse import quote
@@ -7,7 +8,7 @@ from urllib.parse import quote
 from shampoo_queue.contract.events import label_event
 from shampoo_queue.contract.results import format_time
 from shampoo_queue.operations.batches import format_rate
-from shampoo_queue.operations.plans import awaits_review, is_abandoned, parse_branch
+from shampoo_queue.operations.plans import awaits_review, find_omission, is_abandoned, parse_branch
 from shampoo_queue.operations.queries.triage import describe_action
 from shampoo_queue.server.ui.untrusted import (
     format_diff,
@@ -134,6 +135,8 @@ FILTERS: dict[str, Callable[..., object]] = {
     "output": format_output,
     "diff": format_diff,
     "plan_and_task": parse_branch,
+    "omission": find_omission,
+    "command": shlex.join,
     "inline_code": format_inline_code,
     "duration": format_timer,
     "milliseconds": format_milliseconds,

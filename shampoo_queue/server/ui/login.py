@@ -45,6 +45,7 @@ class Login:
         """Show the sign-in form, or exchange a token or the code of a `SignInLink` for a session."""
         next_path = check_address(request.query_params.get("next", ""))
         values: dict[str, Any] = {"next": next_path, "code": "", "tries_next": False}
+        values["has_ended"] = "ended" in request.query_params
         # Show the form even with an error, such as the rate limit. Otherwise a flood of anonymous requests could keep
         # an operator from signing in.
         try:
@@ -206,6 +207,8 @@ def _redirect_to_sign_in(request: Request) -> Response:
     wanted = check_address(read_address(request))
     if request.method == "GET" and wanted != HOME_PATH:
         address += "?" + urlencode({"next": wanted})
+    elif request.method == "POST" and wanted != HOME_PATH:  # a form other than that for signing out
+        address += "?ended=1"
     response = redirect(request, address)
     clear_cookie(request, response)
     return response

@@ -34,6 +34,8 @@ class Outcome:
         jobs: Other jobs that need attention, each with a remark.
         address: The page that reports it. By default, that is the page that had the form.
         search_again: The address that confirms a bulk action for the jobs that it left.
+        origin: The address of the jobs of a bulk action.
+        batch_id: The batch that it was limited to.
         form: The path that a refused form was sent to.
         typed: What the user typed into that form.
         running: A random value of the request that is still working on the form.
@@ -45,9 +47,16 @@ class Outcome:
     is_refusal: bool = False
     address: str = ""
     search_again: str = ""
+    origin: str = ""
+    batch_id: str = ""
     form: str = ""
     typed: dict[str, str] = field(default_factory=dict)
     running: str = ""
+
+    @property
+    def is_passing(self) -> bool:
+        """Whether it only confirms a change. It then goes when its page changes, because it may no longer be true."""
+        return not (self.is_refusal or self.details or self.jobs or self.address)
 
 
 def identify_submission(path: str, form: Mapping[str, str]) -> str:

@@ -38,7 +38,7 @@ HEADERS = DEFAULT_HEADERS | {
     "connect-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
     "referrer-policy": "no-referrer",
 }
-_ID_PARAMETERS = ("lane", "batch", "quorum_id")
+_ID_PARAMETERS = ("lane", "batch", "quorum_id", "cause")
 _ADDRESS = re.compile(r"/ui/[!-~]{0,4000}")
 _TIMER_TEXT = re.compile(r"(<time [^>]*data-counts[^>]*>)[^<]*")
 _STATIC_FILES = StaticFiles(directory=Path(__file__).with_name("static"))
@@ -101,7 +101,8 @@ class Page:
         if self.get("part"):
             request_id = self.get("request_id") or ""
         forms = Forms(self.csrf, request_id, str(back), self.outcome, self.request.state.root_path)
-        refresh = back.include_query_params(part="live", request_id=request_id, **self.read_filters("flash"))
+        flash = {} if self.outcome and self.outcome.is_passing else self.read_filters("flash")
+        refresh = back.include_query_params(part="live", request_id=request_id, **flash)
         return render(self.request, name, user=self.user, forms=forms, refresh=refresh if live else None, **values)
 
 
@@ -132,7 +133,15 @@ def render(request: Request, name: str, error: CallError | None = None, **values
     """Render a page with the status of ``error``. A refresh, which has ``?part=live``, gets 304 if nothing changed."""
     template = _load_templates(request.state.root_path).get_template(name)
     status = error.http_status if error else 200
-    defaults = {"user": None, "forms": None, "refresh": None, "now": "", "path": request.url.path, "error": error}
+    defaults: dict[str, Any] = {
+        "user": None,
+        "forms": None,
+        "refresh": None,
+        "now": "",
+        "path": request.url.path,
+        "error": error,
+    }
+    defaults["is_outage"] = status in (429, 503) and request.method == "GET"
     html = template.render(defaults | values)
     if request.query_params.get("part") != "live" or error:
         return HTMLResponse(html, status, HEADERS | ERROR_HEADERS.get(status, {}))

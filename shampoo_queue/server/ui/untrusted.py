@@ -34,6 +34,7 @@ _MAX_COMBINING_MARKS = 3  # per letter; more would overlap the neighboring lines
 # Matches one JSON token: a string, an empty object or array, a punctuation mark, or a number, boolean or null.
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[{}\[\],:]|[^\s{}\[\],:]+')
 _MAX_INDENT = 20
+_CODE_SPAN = re.compile("``?([^`]+)``?")
 _DIFF_STYLES = {"diff --git ": "file", "+": "added", "-": "removed", "@@": "hunk"}
 
 
@@ -118,7 +119,7 @@ def _reveal_run(harmless: re.Pattern[str], run: re.Match[str]) -> str:
 
 
 def format_inline_code(text: str) -> Markup:
-    """Escape text and render spans in double backticks as code."""
-    parts = text.split("``")
+    """Escape text and render spans in single or double backticks as code."""
+    parts = _CODE_SPAN.split(text)
     parts[1::2] = [Markup("<code>{}</code>").format(code) for code in parts[1::2]]
     return Markup("").join(parts)

@@ -25,6 +25,9 @@ def count_causes(*errors: str, cancelled: bool = False) -> int:
         ("HTTP 404 from http://10.0.0.1:80/items/{}", "7 4711"),
         ("<Job at {}> is stale", "0x7f3a 2026-01-02T03:04:05.6+00:00 12:30"),
         ("no key user:{}", "17 4711"),
+        ("no such user {}", "alice bob ann.lee"),
+        ("no order {}", "ORD-1 A1 B2 Ab3x Order17 x-Abc1"),
+        ("bad cell ({}, 3)", "450 550"),
         ("read tcp 10.0.0.5:{}->10.0.0.9:5432: reset", "51234 40002"),
         ("cannot reach db1:5432 after {} tries", "3 10"),
     ],
@@ -85,6 +88,11 @@ def test_hosts_and_ports_are_separate_causes(template: str) -> None:
         ('(1045, "access {}")', "denied expired"),
         ("{}", "S3Error EC2Error"),
         ("exit status {}", "1 2"),
+        ("service '{}' is unavailable for order 7", "stripe twilio"),
+        ("{} is down", "S3 EC2 Auth0 OAuth2"),
+        ("SMTPDataError: ({}, b'rejected')", "550 451"),
+        ("SMTP {} rejected", "550 451"),
+        ("refused: {}-5.1.1 try again", "550 553"),
     ],
 )
 def test_addresses_messages_types_and_exit_codes_are_separate_causes(template: str, values: str) -> None:

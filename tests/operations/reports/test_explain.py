@@ -257,15 +257,20 @@ def test_deferral_does_not_use_the_last_attempt(scenario: Scenario) -> None:
 
 
 def test_jobs_ahead_follows_priority(scenario: Scenario) -> None:
-    grouped = [scenario.create(priority=-1, group="g", group_limit=2) for _ in range(2)]
     urgent = scenario.create(priority=9)
-    expected = [urgent, scenario.job_id, *grouped]
-    assert [scenario.ops.explain(job_id).jobs_ahead for job_id in expected] == [0, 1, 2, 3]
+    assert [scenario.ops.explain(job_id).jobs_ahead for job_id in (urgent, scenario.job_id)] == [0, 1]
     unpromoted = scenario.create(priority=9, delay_seconds=1)
     scenario.clock.advance(1)
     assert scenario.ops.explain(unpromoted).jobs_ahead == 1
-    expected.insert(1, unpromoted)
-    assert [claim.job_id for claim in scenario.worker.claim_many(5)] == expected
+    grouped = [scenario.create(priority=-1, group="g", group_limit=2) for _ in range(2)]
+    assert [claim.job_id for claim in scenario.worker.claim_many(2)] == [urgent, unpromoted]
+    assert [scenario.ops.explain(job_id).jobs_ahead for job_id in grouped] == [1, 2]
+    assert [claim.job_id for claim in scenario.worker.claim_many(3)] == [scenario.job_id, *grouped]
+
+
+def test_job_behind_other_groups_has_no_place_in_line(scenario: Scenario) -> None:
+    last = [scenario.create(group=group) for group in "abc" for _ in range(2)][-1]
+    assert [scenario.ops.explain(job_id).jobs_ahead for job_id in (last, scenario.create())] == [None, None]
 
 
 def test_claimable_job_is_found_on_a_later_page_of_queues(unaudited: Queue) -> None:

@@ -69,6 +69,8 @@ def test_a_worker_that_cannot_claim_does_not_count(
     queue.create(boss, project="a")
     worker = queue.principal("w", "a")
     beat(worker, "k")
+    queue.create(boss, project="a")
+    worker.complete(worker.job_claim())
     assert find(queue) == {}
     stop(queue, clock, worker)
     assert find(queue) == {"k": ["a"]}
@@ -105,3 +107,37 @@ def test_jobs_that_a_control_holds_back_are_not_flagged(queue: Queue, boss: Clie
     ops.pause("kind", "paused")
     ops.pause("project", "b")
     assert find(queue) == {"k": ["a"]}
+
+
+@pytest.mark.parametrize("holds_a_job", [False, True])
+def test_crashed_worker_stops_serving_with_its_heartbeat(
+    queue: Queue, boss: Client, clock: Clock, holds_a_job: bool
+) -> None:
+    worker = queue.principal("w", "a")
+    queue.create(boss, project="a")
+    beat(worker, "k")
+    claim = worker.job_claim()
+    if not holds_a_job:
+        worker.complete(claim)
+    (job_id,) = queue.create(boss, project="a")
+    clock.advance(29)
+    assert find(queue) == {}
+    clock.advance(2)
+    beat(queue.principal("bystander", "a"), "other")
+    assert find(queue) == {"k": ["a"]} and queue.shampoo.ops.explain(job_id).unserved
+
+    clock.advance(30)
+    poller = queue.principal("poller", "a")
+    poller.complete(poller.job_claim())
+    queue.create(boss, project="a")
+    clock.advance(120)
+    assert find(queue) == {}
+
+
+def test_crash_of_another_kinds_worker_does_not_hide_a_poller(queue: Queue, boss: Client, clock: Clock) -> None:
+    beat(queue.principal("w", "a"), "other")
+    beat(queue.principal("stranger", "b"), "k")
+    queue.create(boss, 2, project="a")
+    boss.complete(boss.job_claim())
+    clock.advance(120)
+    assert find(queue) == {}

@@ -241,6 +241,94 @@ const commands = {
     return report;
   },
 
+  /** Write comments on two tasks, decide one, and sign in again once the session has ended. Report the drafts. */
+  async draft(browser, options) {
+    const { context, page } = await open(browser, options, { ignoreHTTPSErrors: true });
+    const click = (selector) => Promise.all([page.waitForEvent("load"), page.click(selector)]);
+    const readDrafts = () => page.locator("textarea").evaluateAll((fields) => fields.map((field) => field.value));
+    await signIn(page, options.token);
+    await page.goto(options.path);
+    await page.fill("#task-a textarea", "half a word");
+    await page.fill("#task-b textarea", "add a test");
+    await click("#task-b button:text-is('Request changes')");
+    const report = { afterOtherForm: await readDrafts() };
+    console.log(JSON.stringify("ready"));
+    await page.waitForSelector("[data-ended]");
+    report.notices = await page.locator(".notice:visible").allInnerTexts();
+    await click("#task-a button:text-is('Approve')");
+    report.signIn = await page.innerText(".flash");
+    await page.fill("#token", options.token);
+    await click("main button");
+    await page.goto(options.path);
+    report.afterSignIn = await readDrafts();
+    await click("text=Sign out");
+    report.afterSignOut = await page.evaluate(() => sessionStorage.length);
+    await context.close();
+    return report;
+  },
+
+  /** Hold a page still while the queue changes. Report whether its timers ran before, meanwhile and afterwards. */
+  async hold(browser, options) {
+    const { context, page } = await open(browser, options);
+    const readTimers = async () => (await page.locator("time[data-counts]").allTextContents()).join();
+    const doTimersRun = async () => {
+      const before = await readTimers();
+      for (let polls = 0; polls < 2; polls++) await page.waitForResponse((response) => response.url().includes("part=live"));
+      return before !== (await readTimers());
+    };
+    await signIn(page, options.token);
+    await page.goto(options.path);
+    await (options.click ? page.click(options.click) : page.hover(options.hover));
+    const running = [await doTimersRun()];
+    console.log(JSON.stringify("ready"));
+    const notice = await (await page.waitForSelector("[data-news]")).innerText();
+    running.push(await doTimersRun());
+    await page.click("[data-news] button");
+    running.push(await doTimersRun());
+    await context.close();
+    return { running, notice };
+  },
+
+  /** Press a button, and wait until its confirmation gives way to somebody else's change. */
+  async confirm(browser, options) {
+    const { context, page } = await open(browser, options);
+    await signIn(page, options.token);
+    await page.goto(options.path);
+    await Promise.all([page.waitForEvent("load"), page.click("main button")]);
+    await page.mouse.move(0, 0);
+    await page.waitForResponse((response) => response.url().includes("part=live"));
+    const messages = [await page.locator(".flash").allTextContents()];
+    console.log(JSON.stringify("ready"));
+    await page.waitForSelector(options.appears);
+    messages.push(await page.locator(".flash").allTextContents());
+    await context.close();
+    return messages;
+  },
+
+  /** Load a page during an outage, and wait until it has recovered. Return both headings. */
+  async outage(browser, options) {
+    const { context, page } = await open(browser, { ...options, reportError: () => {} });
+    await signIn(page, options.token);
+    console.log(JSON.stringify("ready"));
+    await page.waitForSelector("[data-stale]");
+    await page.goto(options.path);
+    const titles = [await page.textContent("h1")];
+    console.log(JSON.stringify("ready"));
+    await page.waitForSelector("main[data-live]");
+    titles.push(await page.textContent("h1"));
+    await context.close();
+    return titles;
+  },
+
+  /** Open a sign-in link that no longer works, and return what the page says. */
+  async refused(browser, options) {
+    const { context, page } = await open(browser, options);
+    await page.goto(options.link);
+    const report = { error: await page.innerText("#error"), cookies: await context.cookies() };
+    await context.close();
+    return report;
+  },
+
   /** Click a button, and once more as the second half of a double click after the next page has loaded. */
   async clickTwice(browser, options) {
     const { context, page } = await open(browser, options);
@@ -294,7 +382,7 @@ const commands = {
     for (const javaScriptEnabled of [true, false]) {
       const { context, page } = await open(browser, options, { javaScriptEnabled });
       await page.goto("/tools");
-      await page.fill("#q", "lease_expired");
+      await page.fill("#q", "nothing_under_review");
       if (!javaScriptEnabled) {
         await page.click("main form button");
         await page.waitForURL("**/tools?q=*");

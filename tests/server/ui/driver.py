@@ -3,7 +3,7 @@
 import json
 import os
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -31,3 +31,17 @@ def start_driver(url: str, home: Path, command: str, /, **options: Any) -> Itera
             yield driver
         finally:
             driver.kill()
+
+
+def run_driver(url: str, home: Path, command: str, /, *changes: Callable[[], object], **options: Any) -> Any:
+    """Run a command, make the next change whenever it is ready for one, and return its result."""
+    with start_driver(url, home, command, **options) as driver:
+        assert driver.stdout and driver.stderr
+        for change in changes:
+            assert driver.stdout.readline() == '"ready"\n', driver.stderr.read()
+            change()
+        out, err = driver.communicate(timeout=TIMEOUT_SECONDS)
+    assert driver.returncode == 0, err
+    report = json.loads(out)
+    assert report["errors"] == []
+    return report["result"]

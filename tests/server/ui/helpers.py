@@ -75,6 +75,15 @@ class Browser:
 SignIn = Callable[..., Browser]
 
 
+def find_link(browser: Browser, path: str, text: str) -> str:
+    links = re.findall(r'<a [^>]*href="([^"]+)"[^>]*>(.*?)</a>', browser.get(path).text.partition("<main")[2])
+    return next(unescape(address) for address, content in links if text in content)
+
+
+def list_job_ids(browser: Browser, path: str) -> set[str]:
+    return set(re.findall(r'href="/ui/jobs/([0-9a-f-]{36})"', browser.get(path).text))
+
+
 def get_version(queue: Queue, lane_id: str) -> str:
     """Return the version that a lane's page would now put into its forms."""
     return str(queue.shampoo.history(lane_id)[-1].id)

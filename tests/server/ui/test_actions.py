@@ -312,7 +312,7 @@ def test_actions_reject_anonymous_users_and_other_sessions(
     before = queue.contents()
     for path, form in forms.items():
         assert eve.post(path, **form | {"csrf": ada.csrf}).status_code == 403
-        assert anonymous.client.post(path, data=form).headers["location"] == "/ui/sign-in"
+        assert anonymous.client.post(path, data=form).headers["location"] == "/ui/sign-in?ended=1"
     assert queue.contents() == before
 
 

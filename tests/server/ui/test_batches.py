@@ -1,16 +1,22 @@
 """The pages of batches, and the batch filter of other pages."""
 
 import re
-from html import unescape
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from threading import Event
 
 import pytest
 
 from shampoo_queue import Client
+from shampoo_queue.contract.errors import JobAlreadyTerminal
+from shampoo_queue.contract.states import CompletionOutcome
 from shampoo_queue.server.ui.pages import batches
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses
-from tests.server.ui.helpers import MARKUP, Browser, SignIn, check_page, read_flash
+from tests.server.ui.helpers import MARKUP, Browser, SignIn, check_page, find_link, list_job_ids, read_flash
 from tests.support.cli import Cli
+from tests.support.http_server import RunningServer
 from tests.support.queue import Clock, Queue
+from tests.support.servers import wait_until
 
 
 @pytest.fixture
@@ -21,15 +27,6 @@ def ada(sign_in: SignIn) -> Browser:
 @pytest.fixture
 def client(queue: Queue) -> Client:
     return queue.principal("boss", "p", conductor=True)
-
-
-def find_link(browser: Browser, path: str, text: str) -> str:
-    links = re.findall(r'<a [^>]*href="([^"]+)"[^>]*>(.*?)</a>', browser.get(path).text.partition("<main")[2])
-    return next(unescape(address) for address, content in links if text in content)
-
-
-def list_job_ids(browser: Browser, path: str) -> set[str]:
-    return set(re.findall(r'href="/ui/jobs/([0-9a-f-]{36})"', browser.get(path).text))
 
 
 def test_list_shows_progress_and_batches_that_were_left_open(clock: Clock, ada: Browser, client: Client) -> None:
@@ -140,3 +137,73 @@ def test_retry_says_why_the_batch_cannot_complete(queue: Queue, clock: Clock, ad
     clock.advance(120)
     Cli(queue).done("prune")
     assert "retention has deleted 1 of its failed jobs" in check_page(ada.get(f"/ui/batches/{batch_id}")).text
+
+
+@pytest.mark.parametrize(
+    ("outcome", "promise", "status"), [("completed", "wait for it run", "queued"), ("failed", "It will fail", "failed")]
+)
+def test_closing_says_what_becomes_of_the_dependents(
+    ada: Browser, client: Client, outcome: CompletionOutcome, promise: str, status: str
+) -> None:
+    batch_id, _ = fill(client, 1, close=False)
+    report = follow(client, after=[batch_id])
+    finish(client, outcome)
+    path = f"/ui/batches/{batch_id}"
+    assert re.findall("wait for it run|It will fail", check_page(ada.get(path)).text) == [promise]
+    ada.send(ada.find_form(path, "Close batch"))
+    assert statuses(client, report) == [status]
+
+
+def test_cancellation_is_undone_from_the_page_of_its_batch(ada: Browser, client: Client) -> None:
+    batch_id, job_ids = fill(client, 3)
+    report = follow(client, after=[batch_id])
+    finish(client, "failed")
+    path = f"/ui/batches/{batch_id}"
+    ada.send(ada.find_form(path, "Cancel batch"))
+    ada.send(ada.find_form(find_link(ada, path, "Undo the cancellation"), "Retry 3 jobs"))
+    assert statuses(client, *job_ids, report) == ["queued"] * 3 + ["blocked"]
+    assert not client.batch(batch_id).cancelled
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("engine", ["redis7"], indirect=True)
+def test_large_batch_is_cancelled_beside_busy_workers(unaudited: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(batches, "_CANCEL_SECONDS", 0)  # as for a batch that no request has the time to clear
+    boss = unaudited.principal("boss", "p", conductor=True)
+    batch_id = boss.batch_create("large", project="p").batch_id
+    for _ in range(20):
+        boss.create_many([{"kind": "k", "batch_id": batch_id}] * 1_000)
+    boss.batch_close(batch_id)
+    behind = boss.enqueue(kind="k", project="p").job_id
+    started: list[tuple[str, bool]] = []  # each job, and whether its claim was sent after the page's answer
+    is_cancelled, is_over = Event(), Event()
+
+    def work(worker: Client) -> None:
+        while not is_over.is_set():
+            is_late = is_cancelled.is_set()
+            if claim := worker.job_claim():
+                started.append((claim.job_id, is_late))
+                with suppress(JobAlreadyTerminal):
+                    worker.complete(claim)
+
+    with (
+        RunningServer(unaudited.engine.url) as server,
+        closing(Browser(server.url)) as ada,
+        ThreadPoolExecutor() as pool,
+    ):
+        ada.post("/ui/sign-in", token=unaudited.shampoo.registry.issue_token("boss", scope="ops:write").token)
+        form = ada.find_form(f"/ui/batches/{batch_id}", "Cancel batch")
+        workers = [pool.submit(work, unaudited.principal(name, "p")) for name in ("w1", "w2", "w3")]
+        try:
+            wait_until(lambda: len(started) > 50, "the workers are busy")
+            response = ada.client.post(form.action, data=form.values)
+            is_cancelled.set()
+            assert "starts none of them" in ada.follow(response).text
+            wait_until(lambda: boss.batch(batch_id).ended and boss.job(behind).status == "completed", "it ends", 120)
+        finally:
+            is_over.set()
+    for worker in workers:
+        worker.result()
+    assert {job_id for job_id, is_late in started if is_late} <= {behind}
+    batch = boss.batch(batch_id)
+    assert (batch.status, batch.completed + batch.failed) == ("failed", 20_000) and batch.completed < len(started)

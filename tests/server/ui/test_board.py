@@ -71,9 +71,8 @@ def test_notes_and_output_stay_within_the_viewers_grants(boss: Client, submitted
     boss.job_create(kind="code", lane_id=submitted)
     claim = boss.job_claim()
     boss.append_log(claim, 0, "hush")
-    outsider = sign_in("eve", "other")  # a conductor, so it sees the lane itself
-    (card,) = read_cards(outsider)
-    assert not re.search("hush|note|Running", card)
+    outsider = sign_in("eve", "other")
+    assert read_cards(outsider) == []
     assert "hush" not in outsider.get(f"/ui/lanes/{submitted}").text
     hidden, missing = (outsider.get(f"/ui/jobs/{job_id}/log") for job_id in (claim.job_id, submitted))
     assert (hidden.status_code, hidden.content) == (404, missing.content)

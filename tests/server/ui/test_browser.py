@@ -309,7 +309,7 @@ def test_link_from_another_site_leads_to_its_page(queue: Queue, drive: Drive) ->
 
 @pytest.mark.slow
 def test_catalogue_search_with_and_without_javascript(drive: Drive) -> None:
-    assert drive("search") == [[2, "2 tools"]] * 2
+    assert drive("search") == [[1, "1 tool"]] * 2
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 
 import pytest
 
@@ -9,12 +10,14 @@ from shampoo_queue import contract
 from shampoo_queue.contract.errors import ERRORS_BY_CODE
 from shampoo_queue.server.ui import catalogue
 from tests.server.ui.helpers import Browser, ParsedPage
+from tests.support.cli import Cli
+from tests.support.queue import Queue
 
 
 def list_visible(html: str) -> list[str]:
     """Return the names of the visible tools."""
     articles = [attributes for tag, attributes in ParsedPage(html).tags if tag == "article"]
-    assert len(articles) == len(contract.TOOLS)
+    assert len(articles) == len(contract.ALL_TOOLS)
     return [attributes["id"] for attributes in articles if "hidden" not in attributes]
 
 
@@ -30,11 +33,11 @@ def test_catalogue_is_public_and_valid(anonymous: Browser) -> None:
     assert "9 documented tools" in response.text
 
 
-@pytest.mark.parametrize("tool", contract.TOOLS, ids=lambda tool: tool.name)
+@pytest.mark.parametrize("tool", contract.ALL_TOOLS, ids=lambda tool: tool.name)
 def test_each_tool_is_fully_described(anonymous: Browser, tool: contract.Tool) -> None:
     text = get_section(anonymous.get("/tools").text, tool.name)
     for expected in (tool.access, tool.summary, tool.boundaries, tool.lifecycle, *tool.events, *tool.result_keys):
-        assert expected in text
+        assert expected.replace("`", "") in text
     for name, schema in contract.argument_schema(tool.name)["properties"].items():
         assert name in text
         for value in re.findall(r'"(?:maxLength|maximum)": (\d+)', json.dumps(schema)):
@@ -48,7 +51,7 @@ def test_each_tool_is_fully_described(anonymous: Browser, tool: contract.Tool) -
         assert interface in text
     for call in (
         f"/v1/tools/{tool.name}",
-        f"client.{tool.name}(",
+        f"client.{tool.name}(" if tool in contract.TOOLS else f"client.call({tool.name!r}, ",
         f"shampoo call {tool.name} ",
         f'"name": "{tool.name}"',
     ):
@@ -57,8 +60,8 @@ def test_each_tool_is_fully_described(anonymous: Browser, tool: contract.Tool) -
 
 def test_backticks_are_rendered(anonymous: Browser) -> None:
     html = anonymous.get("/tools").text
-    assert "``" not in html
-    assert html.count("<h4>Errors</h4>") == len(contract.TOOLS)
+    assert "`" not in ParsedPage(html).text
+    assert html.count("<h4>Errors</h4>") == len(contract.ALL_TOOLS)
 
 
 def test_common_errors_are_listed(anonymous: Browser) -> None:
@@ -75,11 +78,11 @@ def test_common_errors_are_listed(anonymous: Browser) -> None:
 @pytest.mark.parametrize(
     "query, expected",
     [
-        ("", [tool.name for tool in contract.TOOLS]),
-        ("lease_seconds", ["job_claim"]),
-        ("LEASE_EXPIRED", ["job_complete", "job_release"]),
+        ("", [tool.name for tool in contract.ALL_TOOLS]),
+        ("lease_seconds", ["job_claim", "job_renew"]),
+        ("NOTHING_UNDER_REVIEW", ["lane_review"]),
         ("decision request-changes", ["lane_review"]),
-        ("result_commit", ["lane_list", "lane_merge"]),
+        ("result_commit", ["lane_list", "lane_merge", "lane_get"]),
         ("xyzzy", []),
         ('"><script>', []),
     ],
@@ -96,8 +99,18 @@ def test_long_query_is_truncated(anonymous: Browser) -> None:
 
 
 def test_curl_examples_match_the_contract() -> None:
-    for entry in map(catalogue.Entry, contract.TOOLS):
+    for entry in map(catalogue.Entry, contract.ALL_TOOLS):
         call, result = entry.examples["HTTP"]
         body = call.partition("-d ")[2].strip("'")
         assert json.loads(body) == entry.tool.example
         assert json.loads(result) == entry.tool.example_result
+
+
+def test_review_example_names_a_caller_who_may_approve(queue: Queue) -> None:
+    boss = queue.principal("conductor-1", "p", conductor=True)
+    queue.principal("worker-1", "p")
+    lane_id = boss.lane_create(quorum_id=queue.shampoo.registry.quorum_open("p")).lane_id
+    boss.lane_review(lane_id=lane_id, decision="submit")
+    command, _ = catalogue.Entry(contract.BY_NAME["lane_review"]).examples["Command line"]
+    Cli(queue).done(*shlex.split(command.replace("<uuid>", lane_id))[1:])
+    assert boss.lane(lane_id).review_state == "approved"

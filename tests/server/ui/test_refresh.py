@@ -1,6 +1,6 @@
 """In Chromium, a page follows the queue, but never moves what its user is reading or about to press."""
 
-import json
+import re
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -10,7 +10,8 @@ import pytest
 
 from shampoo_queue import AttemptError, Client
 from shampoo_queue.contract.tokens import TokenScope
-from tests.server.ui.driver import TIMEOUT_SECONDS, start_driver
+from shampoo_queue.operations.jobs.workers import remove_worker, send_heartbeat
+from tests.server.ui.driver import run_driver
 from tests.support.http_server import RunningServer
 from tests.support.queue import Queue
 
@@ -34,15 +35,7 @@ def disturb(queue: Queue, server: RunningServer, tmp_path: Path) -> Disturb:
     def run(path: str, change: Callable[[], object], scope: TokenScope = "ops:write", **options: Any) -> Any:
         token = queue.shampoo.registry.issue_token("ada", scope=scope).token
         options = {"target": "h1", "viewport": {"width": 1200, "height": 720}} | options
-        with start_driver(server.url, tmp_path, "disturb", token=token, path=path, **options) as driver:
-            assert driver.stdout and driver.stderr
-            assert driver.stdout.readline() == '"ready"\n', driver.stderr.read()
-            change()
-            out, err = driver.communicate(timeout=TIMEOUT_SECONDS)
-        assert driver.returncode == 0, err
-        report = json.loads(out)
-        assert report["errors"] == []
-        return report["result"]
+        return run_driver(server.url, tmp_path, "disturb", change, token=token, path=path, **options)
 
     return run
 
@@ -122,3 +115,36 @@ def test_causes_of_failure_are_followed(ada: Client, disturb: Disturb, path: str
     ada.enqueue(kind="k", project="p")
     fail = partial(ada.fail, ada.job_claim(), error=AttemptError("Refused", "no route"))
     assert disturb(path, fail, appears="text=no route") == {"falseNews": False, "news": False}
+
+
+@pytest.mark.parametrize("page", ["job", "workers"])
+def test_page_that_holds_still_stops_its_timers(
+    queue: Queue, ada: Client, server: RunningServer, tmp_path: Path, page: str
+) -> None:
+    ada.enqueue(kind="k", project="p")
+    claim = ada.job_claim()
+    worker = queue.principal("w", "p")
+    worker.execute(send_heartbeat(worker.caller, "1", ["k"], 1, 0))
+    worker.execute(send_heartbeat(worker.caller, "2", ["k"], 1, 0))
+    options = {"path": f"/ui/jobs/{claim.job_id}", "click": "text=Cancel…"}
+    change: Callable[[], object] = partial(ada.renew, claim)
+    if page == "workers":
+        options = {"path": "/ui/workers", "hover": "tbody tr"}
+        change = partial(worker.execute, remove_worker(worker.caller, "2"))
+    token = queue.shampoo.registry.issue_token("ada", scope="ops:write").token
+    report = run_driver(server.url, tmp_path, "hold", change, token=token, **options)
+    assert report["running"] == [True, False, True]
+    assert re.search(r"holds still as of \d\d:\d\d:\d\d UTC", report["notice"])
+
+
+def test_confirmation_goes_when_its_change_is_undone(
+    queue: Queue, ada: Client, server: RunningServer, tmp_path: Path
+) -> None:
+    ada.enqueue(kind="k", project="p")
+    token = queue.shampoo.registry.issue_token("ada", scope="ops:write").token
+    resume = partial(queue.shampoo.ops.resume, "kind", "k")
+    options = {"token": token, "path": "/ui/kinds", "appears": "button:text-is('Pause')"}
+    assert run_driver(server.url, tmp_path, "confirm", resume, **options) == [
+        ["Kind paused. Running jobs continue."],
+        [],
+    ]

@@ -9,7 +9,7 @@ from shampoo_queue.contract.errors import Unauthenticated, Unavailable
 from shampoo_queue.operations.jobs.workers import remove_worker, send_heartbeat
 from shampoo_queue.operations.manage.controls import PauseTarget
 from shampoo_queue.operations.schedules import fire_schedules
-from tests.server.ui.helpers import Browser, SignIn, check_page
+from tests.server.ui.helpers import Browser, SignIn, check_page, find_link
 from tests.support.cli import Cli
 from tests.support.queue import Clock, Queue
 
@@ -269,3 +269,51 @@ def test_password_of_a_repository_is_masked(queue: Queue, boss: Client, viewer: 
     assert "***@git.example" in read(viewer, f"/ui/lanes/{lane_id}")
     for shown in (Cli(queue).run("job", "list"), Cli(queue).run("lane", "show", lane_id, tty=True)):
         assert b"***@git.example" in shown.out and b"hunter2" not in shown.out
+
+
+def test_run_time_counts_every_attempt(queue: Queue, clock: Clock, sign_in: SignIn) -> None:
+    boss = queue.principal("boss", "p", conductor=True)
+    queue.create(boss, project="p")
+    for seconds, end in ((0.9, boss.release), (0.8, boss.release), (0.1, boss.complete)):
+        claim = boss.job_claim()
+        clock.advance(seconds)
+        end(claim)
+    ada = sign_in("ada", "p")
+    for path in ("/ui/kinds?kind=k", "/ui/"):
+        assert "running 600 ms" in read(ada, path)
+
+
+def test_job_behind_other_groups_has_no_place_in_line(queue: Queue, sign_in: SignIn) -> None:
+    boss = queue.principal("boss", "p", conductor=True)
+    last = [boss.enqueue(kind="k", project="p", group=group).job_id for group in "aabbcc"][-1]
+    page = read(sign_in("ada", "p"), f"/ui/jobs/{last}")
+    assert "Claimable for" in page and "ahead of it" not in page and "next in line" not in page
+
+
+def test_explanations_have_no_raw_backticks(queue: Queue, clock: Clock, sign_in: SignIn) -> None:
+    boss = queue.principal("boss", "p", conductor=True)
+    job_id = boss.enqueue(kind="k", project="p", max_attempts=1).job_id
+    boss.job_claim(lease_seconds=1)
+    clock.advance(2)
+    ada = sign_in("ada", "p")
+    for path in (f"/ui/jobs/{job_id}", find_link(ada, "/ui/failures", "lease expired")):
+        page = ada.get(path).text
+        assert "<code>lease_seconds</code>" in page and "`" not in page
+
+
+def test_overview_and_job_say_within_a_minute_that_the_only_worker_is_gone(
+    queue: Queue, clock: Clock, sign_in: SignIn
+) -> None:
+    boss, worker = queue.principal("boss", "p", conductor=True), queue.principal("w", "p")
+    worker.execute(send_heartbeat(worker.caller, "1", ["k"], 1, 0))
+    _, job_id = queue.create(boss, 2, project="p")
+    worker.job_claim()
+    clock.advance(31)
+    ada = sign_in("ada", "p")
+    assert "No worker serves k" in read(ada, "/ui/") and "no worker serves it" in read(ada, f"/ui/jobs/{job_id}")
+
+
+def test_times_of_a_schedule_name_their_zone_on_a_phone(queue: Queue, sign_in: SignIn) -> None:
+    queue.principal("boss", "p", conductor=True).add_schedule("nightly", "0 3 * * *", kind="k", project="p")
+    tags = check_page(sign_in("ada", "p").get("/ui/schedules")).tags
+    assert {"Last run (UTC)", "Next run (UTC)"} <= {attributes.get("data-label") for _, attributes in tags}

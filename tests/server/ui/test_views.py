@@ -201,7 +201,7 @@ def test_idle_hour_shows_placeholders(sign_in: SignIn) -> None:
     for expected in (
         "No activity is recorded for the last hour.",
         "No job was claimed in the last hour.",
-        "No job finished in the last hour.",
+        "No attempt ended in the last hour.",
     ):
         assert expected in text
     assert "0 to 1" not in text

@@ -1,33 +1,39 @@
 """The pages and forms of batches."""
 
 from contextlib import suppress
+from typing import Any
 
 from starlette.responses import Response
 
+from shampoo_queue.contract import BatchInfo, BatchListResult
 from shampoo_queue.contract.errors import BatchNotFound, NotFound
 from shampoo_queue.contract.states import BATCH_STATUSES
-from shampoo_queue.contract.text import encode_id
+from shampoo_queue.contract.text import encode_id, parse_id_prefix
 from shampoo_queue.operations import batches
+from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.queries import records
+from shampoo_queue.operations.queries.paging import MAX_PAGE_SIZE, PAGE_SECONDS
 from shampoo_queue.operations.queries.search import read_snippets
 from shampoo_queue.server.auth import RequestContext
 from shampoo_queue.server.ui import choices
-from shampoo_queue.server.ui.addresses import PAGE_SIZE
+from shampoo_queue.server.ui.addresses import PAGE_SIZE, read_typed_filters
 from shampoo_queue.server.ui.filters import format_job_count
 from shampoo_queue.server.ui.forms import Form, refuse_outdated
 from shampoo_queue.server.ui.outcomes import Outcome
 from shampoo_queue.server.ui.rendering import Page
+from shampoo_queue.storage.steps import Operation
 from shampoo_queue.util import clock
 
 _PENDING_ROWS = 10
+_MAX_RETRYING = 1_000
 _CANCEL_SECONDS = 2  # The upkeep cancels the jobs that a request leaves.
 
 
 async def show_batches(page: Page) -> Response:
     """Show one page of batches with their progress, newest first."""
-    filters = page.read_filters("status", "name", "project")
+    filters = await read_typed_filters(page, "status", "name", "project")
     cursor = page.get("cursor")
-    listing = await page.user.run(batches.list_batches, limit=PAGE_SIZE, cursor=cursor, **filters)
+    listing = await _find_batches(page.user, cursor, **filters)
     return page.render(
         "batches.html",
         live=not cursor,
@@ -35,22 +41,57 @@ async def show_batches(page: Page) -> Response:
         listing=listing,
         filters=filters,
         cursor=cursor,
-        statuses=BATCH_STATUSES,
+        statuses=(*BATCH_STATUSES, "cancelled"),
     )
 
 
+async def _find_batches(user: RequestContext, cursor: str | None, name: str = "", **filters: Any) -> BatchListResult:
+    """Like `list_batches`, but ``name`` may be any part of a name or the start of an ID, and ``status`` "cancelled"."""
+    only_cancelled = filters.get("status") == "cancelled"
+    if only_cancelled:
+        del filters["status"]
+
+    def matches(batch: BatchInfo) -> bool:
+        has_name = name.casefold() in batch.name.casefold() or batch.batch_id.startswith(parse_id_prefix(name) or "-")
+        return has_name and (batch.cancelled or not only_cancelled)
+
+    found: list[BatchInfo] = []
+    deadline = clock.now() + PAGE_SECONDS
+    while True:
+        listing = await user.run(batches.list_batches, limit=PAGE_SIZE, cursor=cursor, **filters)
+        found += filter(matches, listing.batches)
+        cursor = listing.cursor
+        if not cursor or len(found) >= PAGE_SIZE or clock.now() >= deadline:
+            return listing.model_copy(update={"batches": found})
+
+
 async def show_batch(page: Page, batch_id: str) -> Response:
-    """Show a batch's progress, and the newest of the jobs that it waits for."""
+    """Show a batch's progress, the newest of the jobs that it waits for, and those that wait for it."""
     batch = await page.user.run(batches.get_batch, batch_id)
     pending = await page.user.run(records.list_pending_jobs, batch_id, _PENDING_ROWS)
+    dependents = await page.user.run(records.list_dependents, batch_id, _PENDING_ROWS)
     return page.render(
         "batch.html",
         now=pending.now,
         batch=batch,
         pending=pending.entries,
-        snippets=await page.user.run(read_snippets, pending.entries),
+        snippets=await page.user.run(read_snippets, [*pending.entries, *dependents.entries]),
+        dependents=dependents,
+        retrying=await page.shared.run(_count_retrying, batch_id),
         can_operate=await choices.can_operate(page.user),
     )
+
+
+def _count_retrying(caller: Caller, batch_id: str) -> Operation[tuple[int, bool]]:
+    """Return how many of a batch's jobs are retrying, and whether there may be more. No counter has that number."""
+    listing = records.JobListing(caller, status="retrying", batch_id=batch_id, brief=True)
+    count, cursor = 0, None
+    deadline = clock.now() + PAGE_SECONDS
+    while cursor != "" and count < _MAX_RETRYING and clock.now() < deadline:
+        jobs = yield from listing.read_page(MAX_PAGE_SIZE, cursor)
+        count += len(jobs.entries)
+        cursor = jobs.cursor
+    return count, bool(cursor)
 
 
 async def update_batch(page: Page, form: Form, batch_id: str, action: str) -> Outcome:

@@ -4,6 +4,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
+from urllib.parse import urlencode
 
 from starlette.datastructures import URL
 from starlette.responses import Response
@@ -38,10 +39,13 @@ async def confirm_bulk(page: Page, action: str) -> Response:
         raise NotFound
     if not await choices.can_operate(page.user):
         raise Denied("bulk actions require a conductor's token with the ops:write scope")
-    filters = page.read_filters(*JOB_FILTERS, "cause", "error")
+    filters = page.read_filters(*JOB_FILTERS)
     where = triage.JobFilter(**to_arguments(filters))
-    query = triage.select_jobs(page.user.caller, action, where, limit=_BULK_JOBS, seconds=_BULK_SEARCH_SECONDS)
-    selection = await page.user.execute(query)
+    # A new priority, unlike the other actions, leaves a job matching. So a second search must skip those that have it.
+    priority = read_priority(page.request.query_params) if action == "prioritize" and page.get("priority") else None
+    selection = await page.user.run(
+        triage.select_jobs, action, where, priority=priority, limit=_BULK_JOBS, seconds=_BULK_SEARCH_SECONDS
+    )
     snippets = await page.user.run(read_snippets, selection.sample)
     return page.render(
         "bulk.html",
@@ -53,6 +57,7 @@ async def confirm_bulk(page: Page, action: str) -> Response:
         priority=page.get("priority") or "",
         selection=selection,
         snippets=snippets,
+        origin=_find_origin(page),
     )
 
 
@@ -63,7 +68,7 @@ async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
     await page.user.verify()
     reason = form.get("reason") or date_cancel_reason()
     priority = read_priority(form) if action == "prioritize" else None
-    where = triage.JobFilter(**to_arguments(page.read_filters(*JOB_FILTERS, "cause", "error")))
+    where = triage.JobFilter(**to_arguments(page.read_filters(*JOB_FILTERS)))
     bulk = page.user.controls.begin_bulk(action, reason, priority, where=where)
     batch = None
     if action == "retry":
@@ -80,10 +85,24 @@ async def update_jobs(page: Page, form: Form, action: str) -> Outcome:
     problems += _describe_skipped(result.rejected)
 
     text = _BULK_MESSAGES[action].format(format_job_count(bulk.count))
-    outcome = Outcome(text, [*problems, *result.warnings], address=RESULT_PATH)
+    outcome = Outcome(
+        text,
+        [*problems, *result.warnings],
+        address=RESULT_PATH,
+        origin=_find_origin(page),
+        batch_id=page.get("batch") or "",
+    )
     if problems or "partial" in form:
         outcome = replace(outcome, search_again=_build_confirmation_url(page, action, reason, priority))
     return add_dependents(outcome, len(result.dependents_retried), dict(result.dependents_held_back))
+
+
+def _find_origin(page: Page) -> str:
+    """Return the address of the page that shows the jobs of a bulk action's filters."""
+    filters = page.read_filters(*JOB_FILTERS)
+    if "cause" in filters:  # the cause itself may be gone afterwards
+        return f"/ui/failures?{urlencode(page.read_filters('project', 'batch'))}".rstrip("?")
+    return f"/ui/jobs?{urlencode(filters)}"
 
 
 def _read_selection(form: Form) -> Selection:

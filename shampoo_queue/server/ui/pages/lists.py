@@ -3,11 +3,11 @@
 from starlette.responses import Response
 
 from shampoo_queue.contract.errors import NotFound
-from shampoo_queue.operations import schedules
+from shampoo_queue.operations import lanes, schedules
 from shampoo_queue.operations.jobs.workers import WORKER_STATUSES, list_workers
 from shampoo_queue.operations.queries import history
 from shampoo_queue.server.ui import choices
-from shampoo_queue.server.ui.addresses import PAGE_SIZE, describe_paging
+from shampoo_queue.server.ui.addresses import PAGE_SIZE, describe_paging, read_typed_filters
 from shampoo_queue.server.ui.forms import Form
 from shampoo_queue.server.ui.outcomes import Outcome
 from shampoo_queue.server.ui.rendering import Page
@@ -41,14 +41,17 @@ async def show_workers(page: Page) -> Response:
 
 async def show_history(page: Page) -> Response:
     """Show one page of events, newest first."""
-    filters = page.read_filters("event", "project", "actor")
+    filters = await read_typed_filters(page, "event", "project", "actor")
     listing = await page.user.run(history.list_events, limit=PAGE_SIZE, cursor=page.get("cursor"), **filters)
+    # A conductor may read the events of every lane, but the dashboard shows only the lanes within the user's grants.
+    projects = {event["project"] for event in listing.entries if event["event"].startswith("lane.")}
+    hidden = projects - await page.user.run(lanes.find_covered, projects)
     paging = describe_paging(page, filters, listing.cursor)
     return page.render(
         "history.html",
         live=not page.get("cursor"),
         now=listing.now,
-        events=listing.entries,
+        events=[event for event in listing.entries if event.get("project") not in hidden],
         prefixes=_EVENT_PREFIXES,
         **paging,
     )

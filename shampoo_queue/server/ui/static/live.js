@@ -1,31 +1,43 @@
 // Progressive enhancement: refreshes the page, updates timers and filters the catalogue. Pages work without it.
 //
 // A page refreshes as a whole. While that would disturb the user, it stays as it is and says that it has news.
+// Its timers run only while it is known to be current. Otherwise a lease that has been renewed would seem to expire.
 
 const POLL_MS = 2000;
+const MESSAGE_MS = 6000; // how long the confirmation of a form stays at least
 const TIMEOUT_MS = 60000;
 const REST_PER_WAIT = 10; // a page that is slow to build is fetched less often, which spares the server
 
 const main = document.querySelector("main");
 const staleNotice = document.querySelector("[data-stale]");
 const newsNotice = document.querySelector("[data-news]");
+const endedNotice = document.querySelector("[data-ended]");
 const clockOffsetMs = Date.parse(document.body.dataset.now) - Date.now() || 0; // server time minus browser time
 let shown = readContent(main);
 let news = null; // a newer `main` that is not shown yet
 let etag = null;
+let fetchedAt = readClock(); // the time of the latest answer
+let shownAt = fetchedAt; // the latest time at which what is shown was true
+let isCurrent = Boolean(main.dataset.live);
 
-/** Return an element's HTML without the text of its timers, which tick by themselves. */
+function readClock() {
+  return Date.now() + clockOffsetMs;
+}
+
+/** Return an element's HTML without the text of its timers, which tick by themselves, and a form's confirmation. */
 function readContent(element) {
-  return element.innerHTML.replace(/(<time [^>]*data-counts[^>]*>)[^<]*/g, "$1");
+  const copy = element.cloneNode(true);
+  copy.querySelector("[data-passing]")?.replaceChildren();
+  return copy.innerHTML.replace(/(<time [^>]*data-counts[^>]*>)[^<]*/g, "$1");
 }
 
 /** Fetch the page again, and keep it as `news` if it differs from what is shown. */
 async function fetchNews() {
   const headers = etag ? { "If-None-Match": etag } : {};
   const response = await fetch(main.dataset.live, { headers, redirect: "error", signal: AbortSignal.timeout(TIMEOUT_MS) });
-  // The session has ended, so a reload leads to the sign-in page. That would lose a draft.
-  if (response.status === 401 && listDrafts().length === 0) return location.reload();
-  if (response.status === 304) return;
+  endedNotice.hidden = response.status !== 401;
+  if (response.status === 401 && listDrafts().length === 0) endedNotice.querySelector("a").click();
+  if (response.status === 304 || response.status === 401) return;
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   // A proxy may answer with a page of its own, such as a sign-in form.
   if (!response.ok || !response.headers.has("ETag") || !page.querySelector("main#main")) throw new Error("not our page");
@@ -82,22 +94,32 @@ function showNews() {
     field.closest("details")?.setAttribute("open", "");
   }
   news = null;
+  shownAt = fetchedAt;
+  isCurrent = staleNotice.hidden && endedNotice.hidden;
   newsNotice.hidden = true;
   updateTimers();
 }
 
 /** Offer to show the news, unless a draft would be left without its field. */
 function offerNews() {
-  newsNotice.hidden = !news || !staleNotice.hidden;
+  newsNotice.hidden = !news || !staleNotice.hidden || !endedNotice.hidden;
   newsNotice.querySelector("button").hidden = !news || listDrafts().some(({ id }) => !news.ownerDocument.getElementById(id));
 }
 
 async function poll() {
   const startedAt = performance.now();
-  if (!document.hidden) {
+  if (document.hidden) {
+    isCurrent = false;
+  } else {
     staleNotice.hidden = await fetchNews().then(() => true, () => false);
+    if (!staleNotice.hidden) endedNotice.hidden = true;
+    const isAnswered = staleNotice.hidden && endedNotice.hidden;
+    if (isAnswered) fetchedAt = readClock();
+    isCurrent = isAnswered && !news;
+    if (isCurrent) shownAt = fetchedAt;
     if (news && !isBusy() && !wouldLosePlace()) showNews();
     offerNews();
+    updateTimers();
   }
   const restMs = staleNotice.hidden ? REST_PER_WAIT * (performance.now() - startedAt) : 0;
   if (main.dataset.live) setTimeout(poll, Math.min(Math.max(POLL_MS, restMs), TIMEOUT_MS));
@@ -113,7 +135,9 @@ function formatDuration(milliseconds) {
 
 /** Count leases and delays down and ages up. */
 function updateTimers() {
-  const now = Date.now() + clockOffsetMs;
+  const now = isCurrent ? readClock() : shownAt;
+  const asOf = new Date(shownAt).toISOString().slice(11, 19);
+  for (const time of document.querySelectorAll("[data-as-of]")) if (time.textContent !== asOf) time.textContent = asOf;
   for (const timer of document.querySelectorAll("time[data-counts]")) {
     const remaining = Date.parse(timer.dateTime) - now;
     if (timer.dataset.counts === "up") timer.textContent = formatDuration(Math.max(0, -remaining));
@@ -126,9 +150,37 @@ if (main.dataset.live) {
   document.querySelector("[data-no-script]").remove();
   newsNotice.querySelector("button").addEventListener("click", showNews);
   main.addEventListener("input", offerNews);
-  setTimeout(poll, POLL_MS);
+  setTimeout(poll, main.querySelector("[data-passing] *") ? MESSAGE_MS : POLL_MS);
+  setInterval(updateTimers, 1000);
 }
-setInterval(updateTimers, 1000);
+
+/** Load the page of an outage again, once the server has something else to say. */
+async function awaitRecovery() {
+  const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => null);
+  if (response && response.status !== 429 && response.status < 500) location.reload();
+  else setTimeout(awaitRecovery, POLL_MS);
+}
+if (main.querySelector("[data-retry]")) setTimeout(awaitRecovery, POLL_MS);
+
+// The tab keeps each comment until the server has answered its form. So a comment outlasts another form, and a sign-in.
+function buildDraftKey(form) {
+  return `draft ${document.body.dataset.user} ${form.getAttribute("action")}`;
+}
+if (document.body.dataset.user) {
+  if (main.querySelector(".outcome")) sessionStorage.removeItem(sessionStorage.getItem("sent"));
+  sessionStorage.removeItem("sent");
+  for (const field of main.querySelectorAll("textarea")) {
+    const draft = sessionStorage.getItem(buildDraftKey(field.form));
+    if (!draft) continue;
+    field.value = draft;
+    field.closest("details")?.setAttribute("open", "");
+  }
+  main.addEventListener("input", ({ target }) => {
+    if (target.matches("textarea")) sessionStorage.setItem(buildDraftKey(target.form), target.value);
+  });
+  main.addEventListener("submit", ({ target }) => target.querySelector("textarea") && sessionStorage.setItem("sent", buildDraftKey(target)));
+  document.querySelector(".account form").addEventListener("submit", () => sessionStorage.clear());
+}
 
 // The next page may load between the two halves of a double click, with another button in the same place.
 document.addEventListener("click", (event) => {
