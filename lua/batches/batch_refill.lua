@@ -60,7 +60,7 @@ local function retry_page(ctx, batch, cursor)
 end
 
 return Script.tool(Index.buffered(function(ctx, batch_id, fence, cursor)
-  local batch, problem = Filling.find(ctx, batch_id .. ' ' .. fence)
+  local batch, problem = Filling.check(ctx, batch_id, fence)
   if not batch then
     return nil, problem or 'BATCH_NOT_FOUND'
   end

@@ -44,7 +44,7 @@
 -- batch_admission.lua
 --   links_followed, leases_read   how much of its budgets for reading jobs this call has used
 -- filling.lua
---   fill                  the latest `option` that was checked, and its `batch` or `problem`
+--   fill                  the latest `run` that was checked, and its `batch` or `problem`
 -- creation.lua
 --   admitted              the encoded `options`, `project` and `batch` of the first job whose only option is its batch
 -- slot_timers.lua

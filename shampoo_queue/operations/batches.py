@@ -129,7 +129,8 @@ def open_for_job(
     """
     CREATE.validate({"name": name, "project": project})
     check_integer("occurrence", occurrence, 0, 2**53)
-    batch_id = derive_id(json.dumps([job_id, project, name, check_name("step", step, empty=True), occurrence]))
+    identity = json.dumps([job_id, project, name, check_name("step", step, empty=True), occurrence])
+    batch_id = derive_id(f"\n{identity}")  # a job's `id_seed` cannot have a newline, so no job can take this ID
     arguments = (batch_id, project, name, encode_id(job_id), check_fence(fence))
     _effect, row = yield from caller.run_script("batch_create", *arguments)
     return decode_batch(row)

@@ -9,6 +9,7 @@ import pytest
 from shampoo_queue import App, Batch, current_job
 from shampoo_queue.contract.errors import BatchClosed, LeaseExpired, QuotaExceeded
 from shampoo_queue.operations.batches import open_for_job
+from shampoo_queue.operations.jobs.filling import Fill
 from shampoo_queue.worker.inline import InlineWorker
 from tests.support.cli import Cli
 from tests.support.queue import Clock, Queue
@@ -235,6 +236,17 @@ def test_batch_on_another_queue_is_new_in_each_run(app: App, inline: InlineWorke
     with other.testing():
         split.enqueue().result()
         assert [batch.total for batch in other.client.batches().batches] == [1, 1]
+
+
+def test_another_tenant_cannot_take_or_probe_the_key_of_a_job(queue: Queue) -> None:
+    owner, other = (queue.principal(name, name, conductor=True) for name in ("owner", "other"))
+    owner.enqueue(kind="split", project="owner")
+    claim = owner.job_claim()
+    batch = owner.execute(open_for_job(owner.caller, "b", "owner", claim.job_id, claim.fence or 0, "", 0))
+    job = {"kind": "k", "fill": Fill(batch.batch_id, claim.fence or 0).take_key({"kind": "k"})}
+    clients = (other, owner, other, owner)
+    job_ids = [client.create_many([job | {"project": client.principal}])[0].job_id for client in clients]
+    assert (len(set(job_ids)), job_ids[1]) == (3, job_ids[3])
 
 
 def test_handle_that_another_job_uses_is_an_ordinary_one(app: App, inline: InlineWorker) -> None:

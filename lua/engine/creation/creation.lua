@@ -122,9 +122,8 @@ function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
     end
     if options and options.fill then
       filled, problem = Filling.find(ctx, options.fill)
-      local result = filled and Filling.recall(ctx, filled, job_id)
-      if result then
-        return 'replayed', result
+      if filled and filled.result then
+        return 'replayed', filled.result
       end
     end
   end
@@ -153,7 +152,7 @@ function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
       return nil, problem
     end
     if filled then
-      Filling.remember(ctx, filled, job_id, '=' .. holder)
+      Filling.remember(filled, '=' .. holder)
     end
     return 'written', '=' .. holder
   end
@@ -164,7 +163,7 @@ function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
       Cascade.fail(ctx, Records.read(ctx, job_id), parent.id, parent.status)
     end
     if filled then
-      Filling.remember(ctx, filled, job_id, job_id)
+      Filling.remember(filled, job_id)
     end
     -- Other options, and quotas, must be checked for each job.
     if batch and not (options or ctx.controls or ctx.admitted) then

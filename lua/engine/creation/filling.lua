@@ -1,8 +1,8 @@
 -- Lets a job fill a batch in a way that is safe to repeat. That job is the batch's `filler`.
 --
--- The client derives the IDs of the batch and of its jobs from the filler, so each run sends the same IDs. Retention
--- may delete a job between two runs, so the hash `batch_fill:<batch ID>` remembers each ID, with the result of its
--- create: '', or `=<ID>` for a duplicate. batch_parents.lua deletes that hash once the filler cannot run again.
+-- The client derives the batch's ID from the filler, and gives each job a key that is the same in every run. The hash
+-- `batch_fill:<batch ID>` maps each key to the result of its create: the job's ID, or `=<ID>` for a duplicate. It
+-- outlasts the jobs, which retention may delete between two runs. batch_parents.lua deletes it in the end.
 local Auth = require('lib.auth')
 local Batches = require('engine.store.batches')
 local Records = require('engine.store.records')
@@ -16,36 +16,41 @@ function Filling.is_current_run(ctx, job, fence)
   return job and job.fence == fence and Records.has_live_lease(ctx, job)
 end
 
-local function check_option(ctx, option)
-  local batch_id, fence = option:match('^(%S*) ?(.*)')
+-- Returns the batch if the caller may fill it, or nil and an error. Returns neither for a batch that the caller cannot
+-- see, because a filler may also create ordinary jobs on another queue.
+function Filling.check(ctx, batch_id, fence)
   ctx.has_wildcard = Auth.granted(ctx, '*')
-  -- A filler may also create jobs on another queue, or as another principal. Only their IDs then prevent duplicates.
   local batch = Batches.get_visible(ctx, batch_id)
   if not (batch and ctx.conductor and Auth.granted(ctx, batch.project)) then
-    return { option = option }
+    return nil
   end
   if not Filling.is_current_run(ctx, batch.filler and Records.read(ctx, batch.filler), fence) then
-    return { option = option, problem = 'LEASE_EXPIRED' }
+    return nil, 'LEASE_EXPIRED'
   end
-  return { option = option, batch = batch }
+  return batch
 end
 
--- Returns the batch that a new job's option `fill` names as `<batch ID> <fence>`, if any, and an error, if any.
+-- Checks a new job's option `fill`, which is `<batch ID> <fence> <key>`. Returns a table with the batch's `filler` and
+-- the `result` of an earlier create, if any. Otherwise returns what `check` does.
 function Filling.find(ctx, option)
-  if not (ctx.fill and ctx.fill.option == option) then
-    ctx.fill = check_option(ctx, option)
+  local run, key = option:match('^(%S* %S*) (.*)')
+  if not run then
+    return nil, 'INVALID_ARGUMENT options'
   end
-  return ctx.fill.batch, ctx.fill.problem
+  if not (ctx.fill and ctx.fill.run == run) then
+    local batch, problem = Filling.check(ctx, run:match('(%S*) (%S*)'))
+    ctx.fill = { run = run, batch = batch, problem = problem }
+  end
+  local batch = ctx.fill.batch
+  if not batch then
+    return nil, ctx.fill.problem
+  end
+  local hash = Batches.fill_key(ctx, batch)
+  return { filler = batch.filler, hash = hash, key = key, result = call('HGET', hash, key) }
 end
 
--- Returns the result of an earlier create of this job, or false.
-function Filling.recall(ctx, batch, job_id)
-  local result = call('HGET', Batches.fill_key(ctx, batch), job_id)
-  return result == '' and job_id or result
-end
-
-function Filling.remember(ctx, batch, job_id, result)
-  call('HSET', Batches.fill_key(ctx, batch), job_id, result == job_id and '' or result)
+function Filling.remember(entry, result)
+  call('HSET', entry.hash, entry.key, result)
 end
 
 return Filling

@@ -10,7 +10,7 @@ local MAX_TRACE_BYTES = 1024
 -- minimum and a maximum. The measure 'bytes' limits a string's length, and 'number' limits an integer's value.
 local OTHER_RULES = {
   lane_id = { 'bytes', 1, Limits.link * BYTES_PER_CHARACTER },
-  fill = { 'bytes', 1, 64 }, -- see filling.lua
+  fill = { 'bytes', 1, 128 }, -- see filling.lua
   project = { 'bytes', 1, Limits.project * BYTES_PER_CHARACTER },
   reason = { 'bytes', 1, Limits.reason * BYTES_PER_CHARACTER },
   error = { 'bytes', 0, Limits.error },

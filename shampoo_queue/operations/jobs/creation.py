@@ -28,7 +28,7 @@ from shampoo_queue.operations.calls.arguments import (
 from shampoo_queue.operations.calls.caller import Caller
 from shampoo_queue.operations.calls.remote import remote
 from shampoo_queue.operations.calls.tool_script import Fields, Reply, ToolScript, decode_meta
-from shampoo_queue.operations.jobs.filling import Fill, decode_key, find_fill
+from shampoo_queue.operations.jobs.filling import Fill, check_key, find_fill
 from shampoo_queue.storage.steps import Operation
 
 # Validates a whole chunk of results in one call, which takes half as long as validating them one by one.
@@ -89,8 +89,8 @@ def encode_job(job: Any, trace: str = "", seed_id: Callable[[Fields], str] | Non
     fill_key = job.pop("fill", None)
     arguments = validate_job(job)
     if fill_key is not None:
-        arguments["id_seed"], arguments["fill"] = decode_key(fill_key)
-    elif seed_id:
+        arguments["fill"] = check_key(fill_key)
+    if seed_id:
         arguments["id_seed"] = seed_id(arguments)
     return _encode_fields(arguments, trace)
 
@@ -235,7 +235,7 @@ def create(
     if id_seed:
         extra["id_seed"] = check_name("id_seed", id_seed)
     if fill:
-        extra["id_seed"], extra["fill"] = decode_key(fill)
+        extra["fill"] = check_key(fill)
     if options:
         encoded = encode_job_options(options)
         if encoded:

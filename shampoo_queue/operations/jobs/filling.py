@@ -13,7 +13,7 @@ from typing import Any
 
 from shampoo_queue.contract.errors import InvalidArgument, ToolError
 
-_KEY = re.compile(r"(?P<batch_id>[0-9a-f-]{36}) (?P<fence>[0-9]{1,18}) (?P<job>[0-9a-f]{32}\.[0-9]{1,18})")
+_KEY = re.compile(r"[0-9a-f-]{36} [0-9]{1,18} [0-9a-f]{32}\.[0-9]{1,18}")
 
 current_fill: ContextVar[Fill | None] = ContextVar("current_fill", default=None)  # that of the innermost `with` block
 # A later run skips each finished `Job.step`. So occurrences are counted by step, or the later ones would shift.
@@ -62,9 +62,8 @@ def find_fill(options: Mapping[str, Any]) -> Fill | None:
     return current_fill.get()
 
 
-def decode_key(key: object) -> tuple[str, str]:
-    """Return the seed of a job's ID, which is the same in each run, and its script option `fill`."""
-    match = _KEY.fullmatch(key) if isinstance(key, str) else None
-    if not match:
-        raise InvalidArgument("fill is set by app.batch(): leave it out")
-    return f"{match['batch_id']} {match['job']}", f"{match['batch_id']} {match['fence']}"
+def check_key(key: object) -> str:
+    """Validate and return a key from `Fill.take_key`, which scripts take as the option `fill`."""
+    if isinstance(key, str) and _KEY.fullmatch(key):
+        return key
+    raise InvalidArgument("fill is set by app.batch(): leave it out")
