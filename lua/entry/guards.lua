@@ -34,8 +34,13 @@ function Guards.job_action(body)
 end
 
 -- Whether the job has an event after `event`, the number of the last one that the caller saw. '0' or nil accepts any.
+-- Values and messages do not count, or a job that keeps saving could never be cancelled in this way.
 function Guards.has_changed_since(job, event)
-  return (event or '0') ~= '0' and event ~= job.last_event
+  if (event or '0') == '0' or event == job.last_event then
+    return false
+  end
+  local seen = tonumber(event) or 0
+  return seen < (tonumber(Records.state_event(job)) or math.huge) or seen > tonumber(job.last_event)
 end
 
 -- Returns a job whose live lease the caller holds, or nil and an error. See fences.lua for the forms of `fence`.

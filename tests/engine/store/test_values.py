@@ -99,6 +99,17 @@ def test_cursor_records_one_event_and_counts_toward_the_quota(queue: Queue, boss
     boss.enqueue(kind="k", payload="x")
 
 
+def test_job_that_keeps_saving_has_not_changed_for_an_operator(queue: Queue, boss: Client) -> None:
+    created = boss.job(boss.enqueue(kind="k").job_id).last_event
+    claim = boss.job_claim()
+    save(boss, claim, "first")
+    seen = boss.job(claim.job_id).last_event
+    save(boss, claim, "second")
+    with pytest.raises(errors.JobChanged):
+        queue.shampoo.ops.cancel(claim.job_id, "stop", event=created)
+    queue.shampoo.ops.cancel(claim.job_id, "stop", event=seen)
+
+
 def test_total_size_is_limited(unaudited: Queue) -> None:
     boss = unaudited.principal("boss", "", conductor=True)
     claim, large = start(boss), "x" * 1_040_000
