@@ -228,7 +228,7 @@ class _OpsMethods[Execute](Namespace[Execute]):
 
     retry = Method(Controls.retry, Controls)
     cancel = Method(Controls.cancel, Controls)
-    send = Method(values.send)
+    send = Method(Controls.send, Controls)
     prioritize = Method(Controls.prioritize, Controls)
     prioritize_many = Method(Controls.prioritize_many, Controls)
     run_now = Method(Controls.run_now, Controls)

@@ -213,6 +213,12 @@ def load(scope: Scope, job_id: str, name: str = "", fence: int | None = None) ->
     return JobLoadResult(job_id=job_id, **decode_sections(reply))
 
 
+def preview_steps(scope: Scope, job_id: str, max_bytes: int) -> Operation[list[tuple[str, str]]]:
+    """Return the name of each finished step, oldest first, and at most ``max_bytes`` of its result's JSON."""
+    texts = _decode_texts((yield from run_query(scope, "job_steps", encode_id(job_id), str(max_bytes))))
+    return [(field.removeprefix("step:"), text) for field, text in texts.items()]
+
+
 def decode_sections(reply: Sequence[bytes]) -> dict[str, Any]:
     """Return the ``values``, ``steps`` and ``messages`` among a job's entries. Corrupt JSON is left out."""
     sections: dict[str, Any] = {section: {} for section in _SECTIONS.values()}

@@ -7,11 +7,11 @@ from typing import Literal, TypedDict, get_args
 
 from shampoo_queue import contract
 from shampoo_queue.contract import errors
-from shampoo_queue.contract.results import JobInfo, JobRetryResult
+from shampoo_queue.contract.results import JobInfo, JobRetryResult, JobSendResult
 from shampoo_queue.contract.text import encode_id
 from shampoo_queue.operations.calls.arguments import check_fence, check_integer, check_name, encode_reason, is_unicode
 from shampoo_queue.operations.calls.caller import Operator
-from shampoo_queue.operations.jobs import retries
+from shampoo_queue.operations.jobs import retries, values
 from shampoo_queue.operations.manage.bulk_actions import BulkAction, BulkResult
 from shampoo_queue.operations.queries.records import list_claims
 from shampoo_queue.operations.queries.scope import check_filters, run_query
@@ -162,6 +162,10 @@ class Controls(ProfileOperations):
         """
         reason = check_reason(reason, min_length=1)
         yield from self._operator.run_script("job_cancel", "operator", encode_id(job_id), reason, str(event))
+
+    def send(self, job_id: str, name: str, value: object = None) -> Operation[JobSendResult]:
+        """Send a job a message, as `Client.send` does."""
+        return values.send(self._operator, job_id, name, value)
 
     def prioritize(self, job_id: str, priority: int, *, event: int = 0) -> Operation[None]:
         """Give a waiting job another priority, from -100 to 100. Higher goes first within the project.

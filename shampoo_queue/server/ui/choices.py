@@ -25,6 +25,7 @@ def list_job_actions(user: RequestContext, role: Role, job: JobInfo, *, group_de
     allowed = {
         "release": claimed and (role.conductor or owns),
         "fail": claimed and (role.conductor or (owns and job.status == "claimed")),
+        "send": role.conductor and job.status == "delayed" and job.fence is not None,  # it is deferred
         **{action: role.conductor and job.status in statuses for action, statuses in ACTION_STATUSES.items()},
     }
     allowed["run-now"] |= role.conductor and waits_for_group

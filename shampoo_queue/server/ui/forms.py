@@ -16,7 +16,7 @@ from shampoo_queue.server.ui.rendering import Page, check_address, redirect
 Form = Mapping[str, str]
 Action = Callable[..., Awaitable[Outcome]]  # takes a `Page`, a `Form` and the path parameters
 
-_TYPED_FIELDS = ("text", "reason", "priority", "result_ref", "outcome", "result_commit")
+_TYPED_FIELDS = ("text", "reason", "priority", "result_ref", "outcome", "result_commit", "message", "value")
 
 
 async def submit(page: Page, form: Form, action: Action, path_params: Mapping[str, str]) -> Response:

@@ -1,6 +1,7 @@
 """The rules that every form follows. The forms are found on the pages, so a new one is tested too."""
 
 import asyncio
+import json
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -42,6 +43,11 @@ class Subjects:
     def running_job(self) -> str:
         path = self.queued_job()
         self._boss.job_claim(kind=self._kind)
+        return path
+
+    def deferred_job(self) -> str:
+        path = self.queued_job()
+        self._boss.defer(self._boss.job_claim(kind=self._kind), delay_seconds=600)
         return path
 
     def failed_job(self) -> str:
@@ -156,7 +162,7 @@ def list_forms(browser: Browser, path: str) -> list[PageForm]:
 
 
 def type_into(field: str) -> str:
-    return "7" if field == "priority" else MARKUP
+    return {"priority": "7", "message": "approval", "value": json.dumps(MARKUP)}.get(field, MARKUP)
 
 
 def each_form(browser: Browser, prepare: Callable[[], str]) -> Iterator[PageForm]:
@@ -217,7 +223,7 @@ def test_outdated_form_changes_nothing_and_keeps_what_was_typed(
     queue: Queue, ada: Browser, subjects: Subjects, name: str
 ) -> None:
     for form in each_form(ada, getattr(subjects, name)):
-        if form.action.endswith("/note"):
+        if form.action.endswith(("/note", "/send")):
             continue
         subjects.outdate()
         before = count_changes(queue)

@@ -8,14 +8,14 @@ from starlette.responses import Response
 
 from shampoo_queue.contract import LogEntry, limit
 from shampoo_queue.contract.errors import JobNotFound, NotFound
-from shampoo_queue.operations.jobs import logs
+from shampoo_queue.operations.jobs import logs, values
 from shampoo_queue.operations.queries import history, records
 from shampoo_queue.operations.queries.triage import CANCEL_REASON
 from shampoo_queue.operations.reports import explain
 from shampoo_queue.server.service import ToolService
 from shampoo_queue.server.ui import choices
 from shampoo_queue.server.ui.filters import build_batch_url, format_job_count
-from shampoo_queue.server.ui.forms import Form, read_number, read_priority
+from shampoo_queue.server.ui.forms import Form, read_number, read_priority, read_text
 from shampoo_queue.server.ui.outcomes import Outcome
 from shampoo_queue.server.ui.pages.batches import is_batch
 from shampoo_queue.server.ui.rendering import Page, redirect
@@ -24,6 +24,7 @@ _PAYLOAD_PREVIEW_BYTES = 16_384
 # Enough pages to read a log of the maximum size, even if each page is one entry short of full. Without a limit,
 # `show_log` might never finish for a job that keeps writing.
 _MAX_LOG_PAGES = limit("log") // (limit("log_page") - limit("log_entry")) + 1
+_STEP_PREVIEW_BYTES = 512  # more than the page shows, so that it marks a result that is cut short
 _HELD_BACK_REASONS = {
     "parent_failed": "another of its parents has failed",
     "batch_cancelled": "its batch is cancelled",
@@ -55,6 +56,7 @@ async def show_job(page: Page, job_id: str) -> Response:
         explanation=explanation,
         output=_join_attempts((await page.user.run(logs.job_log, job_id)).entries),
         events=await page.user.run(history.job_history, job_id, cursor=before) if before else latest,
+        steps=await page.user.run(values.preview_steps, job_id, _STEP_PREVIEW_BYTES),
         may_still_run=choices.may_still_run(detail.job, latest.entries),
         before=before,
         actions=choices.list_job_actions(page.user, role, detail.job, group_delayed=group_delayed),
@@ -100,6 +102,10 @@ async def update_job(service: ToolService, page: Page, form: Form, job_id: str, 
     if action == "cancel":
         await user.execute(user.controls.cancel(job_id, form.get("reason") or CANCEL_REASON, event=event))
         return Outcome("Job cancelled.")
+    if action == "send":
+        value = values.parse_typed(read_text(form, "value") or "null")
+        sent = await user.execute(user.controls.send(job_id, form.get("message", "").strip(), value))
+        return Outcome("The job already has this message." if sent.duplicate else "Message sent.")
     if action == "run-now":
         await user.execute(user.controls.run_now(job_id, event=event))
         return Outcome("The job is due now.")
