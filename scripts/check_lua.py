@@ -21,7 +21,7 @@ LAYERS = (
     ("engine/claim",),
     ("engine/views",),
     ("engine/creation",),
-    ("engine/doctor",),
+    ("engine/doctor", "engine/upgrade"),
     ("entry",),
     ("jobs", "batches", "lanes", "schedules", "registry", "queries", "manage"),
     ("cli",),

@@ -1,4 +1,4 @@
-"""Convert a profile of an older schema. lua/manage/upgrade_step.lua says what changes."""
+"""Convert a profile of an older schema. lua/engine/upgrade/ says what changes."""
 
 from collections.abc import Iterator
 
@@ -19,7 +19,6 @@ _STAGES = {
     "begin_10": "",
     "keys_of_9": "keys checked",
     "held_queues": "waiting queues moved",
-    "results": "keys checked for the results of batches",
     "batches": "batches and their jobs checked",
 }
 
