@@ -10,7 +10,7 @@ from shampoo_queue.operations.queries import triage
 from shampoo_queue.server.ui.pages import bulk, job_list
 from tests.engine.batches.helpers import fill, follow, statuses
 from tests.server.ui.helpers import Browser, SignIn, check_page, find_link, list_job_ids, read_flash
-from tests.support.cli import Cli
+from tests.support.cli import Cli, on_terminal, plain
 from tests.support.queue import Queue
 
 
@@ -45,6 +45,9 @@ def test_each_message_of_a_cause_is_shown_and_retried_alone(queue: Queue, ada: B
     cli = Cli(queue)
     (row, _) = cli.done("failures")["causes"]
     assert (row["message_count"], [each["jobs"] for each in row["messages"]]) == (2, [2, 1])
+    assert f"{row['messages'][0]['cause']} 2 of these:" in " ".join(
+        plain(on_terminal(cli, "failures", env={"COLUMNS": "120"})).split()
+    )
     cli.done("job", "retry", "--cause", row["messages"][0]["cause"], "--yes")
     assert statuses(boss, *job_ids) == ["queued"] * 5 + ["failed"] * 2
 

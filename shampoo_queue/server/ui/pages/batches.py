@@ -77,7 +77,7 @@ async def show_batch(page: Page, batch_id: str) -> Response:
         pending=pending.entries,
         snippets=await page.user.run(read_snippets, [*pending.entries, *dependents.entries]),
         dependents=dependents,
-        retrying=await page.shared.run(_count_retrying, batch_id),
+        retrying=await page.shared.run(_count_retrying, batch_id) if batch.pending else (0, False),
         can_operate=await choices.can_operate(page.user),
     )
 
