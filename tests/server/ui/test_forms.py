@@ -59,6 +59,10 @@ class Subjects:
         self.queued_job()
         return f"/ui/kinds?kind={self._kind}"
 
+    def schedule(self) -> str:
+        self._boss.add_schedule("nightly", "0 3 * * *", kind="scheduled", project="p")
+        return "/ui/schedules"
+
     def bulk_cancel(self) -> str:
         self.queued_job()
         return f"/ui/bulk/cancel?kind={self._kind}"
@@ -176,11 +180,13 @@ def each_form(browser: Browser, prepare: Callable[[], str]) -> Iterator[PageForm
 
 
 def count_changes(queue: Queue) -> Counter[tuple[str, str]]:
-    """Count the events, notes and priorities of each job, lane, kind and token, and the batches that have ended."""
+    """Count the events, notes and priorities of each job, lane, kind and token, ended batches and paused schedules."""
     changes = Counter((event.event, event.entity_id) for event in queue.shampoo.history(limit=1_000))
     changes.update({("note", key): len(value) for key, (_, value) in queue.contents().items() if "notes:" in key})
     changes.update(("ended", batch.batch_id) for batch in queue.shampoo.ops.batches().batches if batch.ended)
     changes.update(("priority", job.job_id) for job in queue.shampoo.ops.jobs().entries if job.priority)
+    schedules = queue.shampoo.client("boss").schedules()
+    changes.update(("paused", row["name"]) for row in schedules if row["status"] == "paused")
     return changes
 
 
@@ -217,7 +223,8 @@ def test_form_acts_once_when_two_replicas_get_it_and_when_it_is_reloaded(
 
 # The other pages' forms name exactly what they change, whatever has happened to it since.
 @pytest.mark.parametrize(
-    "name", [name for name in SUBJECTS if name not in ("kind", "principals", "bulk_cancel", "bulk_prioritize")]
+    "name",
+    [name for name in SUBJECTS if name not in ("kind", "schedule", "principals", "bulk_cancel", "bulk_prioritize")],
 )
 def test_outdated_form_changes_nothing_and_keeps_what_was_typed(
     queue: Queue, ada: Browser, subjects: Subjects, name: str
