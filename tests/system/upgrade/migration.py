@@ -88,7 +88,7 @@ class Migration:
     def upgrade(self, old_schema: int) -> Any:
         """Upgrade twice, and return the records. The services are suspended, so that nothing else changes them."""
         self._fleet.send_signal([*OLD_SERVICES, "new-server"], signal.SIGSTOP)
-        before = json.loads(self._run("old-read", "operator", SAMPLE, "read"))
+        before = self._read_records("old-read")
         for job in before["jobs"].values():
             if job["attempts"] and old_schema == 8:
                 job["start_by"] = None  # it had ended with the first attempt
@@ -96,7 +96,7 @@ class Migration:
         keys = self._dump()
         self._run("new-upgrade", "operator", *CLI, "upgrade")
         self._expect_unchanged(keys, "the second upgrade")
-        after = json.loads(self._run("new-read", "operator", SAMPLE, "read"))
+        after = self._read_records("new-read")
         differences = list(find_differences(before, after))
         if differences:
             raise UpgradeFailed("\n".join(["records have changed:", *differences[:LOG_LINES]]))
@@ -160,6 +160,9 @@ class Migration:
     def _run(self, name: str, route: str, *arguments: str) -> str:
         self._start(name, route, *arguments)
         return self._fleet.finish(name)
+
+    def _read_records(self, name: str) -> Any:
+        return json.loads(self._run(name, "operator", SAMPLE, "read").splitlines()[-1])  # after any warnings
 
     def _serve(self, name: str) -> None:
         port = free_port()
