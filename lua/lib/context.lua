@@ -46,7 +46,7 @@
 -- filling.lua
 --   fill                  the latest `run` that was checked, and its `batch` or `problem`
 -- creation.lua
---   admitted              the encoded `options`, `project` and `batch` of the first job whose only option is its batch
+--   admitted              the encoded `options`, `project` and `batch` of an earlier job that had no option but a batch
 -- slot_timers.lua
 --   next_due              no timer is due before this time; 0 while work that takes several calls is unfinished
 -- groups.lua

@@ -205,3 +205,10 @@ def test_nothing_is_created_if_reading_the_input_raises(queue: Queue, client: Cl
         with pytest.raises(RuntimeError, match="unreadable"):
             client.create_many(jobs)
     assert "job.created" not in queue.events()
+
+
+def test_jobs_behind_accepted_ones_are_checked_too(queue: Queue) -> None:
+    client = queue.principal("c", "p", conductor=True)
+    jobs = [{"kind": "k", "project": project} for project in ("p", "p", "p", "hidden", "p")]
+    results = collect_results(client.create_many, jobs)
+    assert [isinstance(result, errors.Denied) for result in results] == [False, False, False, True, False]

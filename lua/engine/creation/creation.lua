@@ -107,14 +107,14 @@ end
 -- holds the unique key, the second value is `=<that job's ID>`.
 function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
   local options, problem, batch_id, batch, filled
+  -- Skip the checks if an earlier job of this call has passed them with the same project, and the same batch or none.
+  local admitted = ctx.admitted
+  if admitted and admitted.options == encoded_options and admitted.project == project and kind ~= '' then
+    batch = admitted.batch
+    local is_new = Transitions.create(ctx, job_id, batch and batch.project or project, kind, payload, nil, batch)
+    return is_new and 'written' or 'replayed', job_id
+  end
   if encoded_options ~= '' then
-    -- Skip the checks if an earlier job of this call has passed them with the same batch and project.
-    local admitted = ctx.admitted
-    if admitted and admitted.options == encoded_options and admitted.project == project and kind ~= '' then
-      batch = admitted.batch
-      local is_new = Transitions.create(ctx, job_id, batch.project, kind, payload, nil, batch)
-      return is_new and 'written' or 'replayed', job_id
-    end
     batch_id = #encoded_options == ONLY_BATCH_BYTES and ONLY_BATCH_ID[encoded_options]
     if not batch_id then
       options, problem = Options.decode(ctx, encoded_options)
@@ -165,8 +165,8 @@ function Creation.create(ctx, job_id, project, kind, payload, encoded_options)
     if filled then
       Filling.remember(filled, job_id)
     end
-    -- Other options, and quotas, must be checked for each job.
-    if batch and not (options or ctx.controls or ctx.admitted) then
+    -- Other options, and quotas, must be checked for each job. `ctx.created` shows that the call has several jobs.
+    if ctx.created and not (options or ctx.controls or ctx.admitted) then
       ctx.admitted = { options = encoded_options, project = given_project, batch = batch }
     end
     return 'written', job_id
