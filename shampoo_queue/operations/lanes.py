@@ -317,6 +317,8 @@ def lane_note(
 
 def find_covered(caller: Caller, projects: Collection[str]) -> Operation[set[str]]:
     """Return those of the projects that the caller's grants cover."""
+    if not projects:
+        return set()
     grants = (yield from find_grants(caller, list(projects))).projects
     return set(projects) if "*" in grants else set(projects).intersection(grants)
 

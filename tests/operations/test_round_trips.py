@@ -70,7 +70,7 @@ def test_plan_reads_its_tasks_side_by_side(client: Client) -> None:
     trips, rows = count_round_trips(lambda: client.execute(plans.read_tasks(client.caller, "search", quorum_id)))
 
     assert [row.job and row.job.job_id for row in rows] == job_ids
-    assert trips == 5
+    assert trips == 6
 
 
 def test_list_of_plans_reads_the_abandoned_lanes_side_by_side(client: Client) -> None:
@@ -83,14 +83,15 @@ def test_list_of_plans_reads_the_abandoned_lanes_side_by_side(client: Client) ->
     trips, [run] = count_round_trips(lambda: client.execute(plans.list_runs(client.caller)))
 
     assert {lane["lane_id"] for lane in run.lanes} == set(lane_ids[10:])
-    assert trips == 3
+    assert trips == 4
 
 
 def test_error_in_a_shared_round_trip_is_raised(client: Client) -> None:
     quorum_id, _ = create_lanes(client, 3)
     operation = plans.read_tasks(client.caller, "search", quorum_id)
     lanes = client.execute(run_step(next(operation)))
-    operation.send(lanes)
+    grants = client.execute(run_step(operation.send(lanes)))
+    operation.send(grants)
 
     with pytest.raises(Unavailable):
         operation.send([Unavailable()] * 3)
