@@ -32,6 +32,7 @@ CODES = {
     "index_missing": "An index lacks an entry.",
     "index_stale": "An index has an entry that should not be there.",
     "index_mismatch": "An index entry has the wrong score or value.",
+    "dependency_cycle": "Jobs and batches wait for each other, so none of them can end.",
     "counter_mismatch": "A job or byte counter is wrong.",
     "over_limits": "The profile holds clearly more than a retention setting allows.",
     "retention_failed": "The latest attempt to delete old jobs and events failed.",

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from shampoo_queue.admin.checks import (
     check_batches,
     check_counters,
+    check_cycles,
     check_history,
     check_indexes,
     check_records,
@@ -31,6 +32,7 @@ _STAGES: dict[str, Callable[[Scanner], bool]] = {
     "holders": check_records.check_paused_holders,
     "indexes": check_indexes.scan_indexes,
     "batches": check_batches.check_counts,
+    "cycles": check_cycles.check_cycles,
     "counters": check_counters.read_counters,
     "recount": check_counters.recount,
 }

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from shampoo_queue import Client
+from shampoo_queue import Client, admin
 from shampoo_queue.contract.errors import BatchClosed, InvalidArgument, ParentFailed
 from tests.engine.batches.helpers import counts, fill, finish, follow, statuses
 from tests.support.queue import Queue
@@ -136,3 +136,19 @@ def test_cancelling_leaves_a_completed_batch_alone(queue: Queue, client: Client)
     batch_id, _ = fill(client, 0)
     batch = queue.shampoo.ops.batch_cancel(batch_id)
     assert (batch.status, batch.cancelled) == ("completed", False)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("closes_cycle", [False, True])
+def test_doctor_finds_a_cycle_through_a_large_batch(queue: Queue, client: Client, closes_cycle: bool) -> None:
+    first, _ = fill(client, 0, close=False)
+    second, _ = fill(client, 1_001, after=[first])
+    report = follow(client, after=[second])
+    culprit = follow(client, batch_id=first if closes_cycle else None, after_any=[report])
+
+    findings = admin.doctor(queue.shampoo)
+
+    assert [finding.code for finding in findings] == ["dependency_cycle"] * closes_cycle
+    assert all(each in finding.message for finding in findings for each in (first, second, report))
+    client.cancel(culprit)
+    assert admin.doctor(queue.shampoo) == []
